@@ -20,7 +20,13 @@ const SOURCES: [(&str, &[&str]); 3] = [
 ];
 
 /// The RPCs that a service gained after its first release.
-const ADDED_RPCS: [(&str, &str); 3] = [("Kv", "command"), ("Kv", "rest"), ("Kv", "end_rest")];
+const ADDED_RPCS: [(&str, &str); 5] = [
+    ("Kv", "command"),
+    ("Kv", "rest"),
+    ("Kv", "end_rest"),
+    ("Kv", "import"),
+    ("Kv", "import_status"),
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     for (dir, files) in SOURCES {

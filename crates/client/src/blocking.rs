@@ -6,6 +6,7 @@ use tokio::runtime::Runtime;
 
 use crate::admin::{Change, ClusterStatus, Health, Members, Reshaped, Slots};
 use crate::error::{Error, Reason};
+use crate::import::ImportState;
 use crate::options::Options;
 use crate::reply::Reply;
 use crate::types::{Compare, Op, OpResult, Status, Version, Versioned};
@@ -151,6 +152,14 @@ impl Client {
     /// See [`crate::Client::health`].
     pub fn health(&self) -> Result<Option<Health>, Error> {
         self.runtime.block_on(self.client.health())
+    }
+
+    /// See [`crate::Client::import_state`].
+    ///
+    /// # Errors
+    /// See [`crate::Client::import_state`].
+    pub fn import_state(&self) -> Result<Option<ImportState>, Error> {
+        self.runtime.block_on(self.client.import_state())
     }
 
     /// See [`crate::Client::transfer`].

@@ -11,10 +11,11 @@ use kontiki_net::proto::{
     OpenSessionRequest, OpenSessionResponse, PutIfVersionRequest, Session, SetRequest,
     StatusRequest, StatusResponse, TransactionRequest,
 };
-use kontiki_net::{FailureCode, KeyForm};
+use kontiki_net::{FailureCode, KeyForm, with_import_epoch};
 use kontiki_types::Slot;
 use tokio::task::JoinSet;
 use tonic::Response;
+use tonic::metadata::MetadataValue;
 
 use crate::error::{Error, Reason};
 use crate::nodes::{Node, Nodes};
@@ -24,11 +25,26 @@ use crate::request_ids::RequestIds;
 use crate::retry::{Kind, retry};
 use crate::types::{Compare, Op, OpResult, Status, Version, Versioned};
 
+/// The metadata entry of a `Batch` call that needs no results. Nodes of earlier releases ignore it.
+#[doc(hidden)]
+pub const LOAD_METADATA: &str = "kontiki-load";
+
+/// The bytes by which a collection's row in a load may exceed `entry-bytes-max`. An element may have
+/// filled an entry when it was added, with less framing and under a shorter key.
+#[doc(hidden)]
+pub const LOAD_ALLOWANCE_BYTES: usize = 128 << 10;
+
+/// The most concurrent calls of a load that is split by slot. More would only time out in a queue.
+const SLOT_LOADS_MAX: usize = 128;
+
 /// A cluster client. Clones share the same client, and calls may run concurrently.
 ///
 /// Requires a tokio runtime with I/O and time enabled.
 #[derive(Clone)]
-pub struct Client(Arc<Inner>);
+pub struct Client(Arc<Inner>, ImportEpoch);
+
+/// See [`Client::with_import_epoch`].
+type ImportEpoch = Option<u64>;
 
 struct Inner {
     nodes: Nodes,
@@ -61,7 +77,7 @@ impl Client {
         let request_ids = RequestIds::new(session_info.log_time_ms, retention)
             .map_err(|error| Error::not_applied(Reason::Internal, error.to_string()))?;
         let entry_bytes_max = AtomicU64::new(session_info.entry_bytes_max);
-        Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max })))
+        Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max }), None))
     }
 
     /// Creates an admin client that uses only the given nodes and connects lazily. Each node
@@ -81,7 +97,7 @@ impl Client {
         let request_ids = RequestIds::without_log_time()
             .map_err(|error| Error::not_applied(Reason::Internal, error.to_string()))?;
         let entry_bytes_max = AtomicU64::new(u64::MAX);
-        Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max })))
+        Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max }), None))
     }
 
     /// Returns a key's value and version, or `None` if it does not exist. Linearizable.
@@ -212,6 +228,52 @@ impl Client {
         self.batch_by_slot(KeyForm::Stored, ops.into_iter().collect()).await
     }
 
+    /// Applies sets and deletes like [`Client::batch_stored`], but as one request without results.
+    /// That is one log entry if a single group [owns](Client::slots) all keys.
+    ///
+    /// # Errors
+    /// See [`Client::batch`].
+    pub async fn load_stored(&self, ops: &[Op]) -> Result<(), Error> {
+        match self.send_load(ops.to_vec()).await {
+            // The store has `cross-slot = "refuse"`, or cluster version 1.
+            Err(Error::NotApplied { message, .. }) if message.contains("CROSSSLOT") => {}
+            result => return result,
+        }
+        let mut parts: BTreeMap<Slot, Vec<Op>> = BTreeMap::new();
+        for op in ops {
+            parts.entry(Slot::of(op.key())).or_default().push(op.clone());
+        }
+        let mut calls = JoinSet::new();
+        for part in parts.into_values() {
+            if calls.len() == SLOT_LOADS_MAX
+                && let Some(joined) = calls.join_next().await
+            {
+                joined.map_err(|error| task_error(&error))??;
+            }
+            let client = self.clone();
+            calls.spawn(async move { client.send_load(part).await });
+        }
+        while let Some(joined) = calls.join_next().await {
+            joined.map_err(|error| task_error(&error))??;
+        }
+        Ok(())
+    }
+
+    async fn send_load(&self, ops: Vec<Op>) -> Result<(), Error> {
+        let slot = ops.first().map(|op| Slot::of(op.key()));
+        let (ops, length) = to_proto(ops);
+        let length = length.saturating_sub(LOAD_ALLOWANCE_BYTES);
+        let request = |session| BatchRequest { session: Some(session), ops };
+        let attempt = |node: Node, request| async move {
+            let mut request = self.request(KeyForm::Stored, request);
+            request.metadata_mut().insert(LOAD_METADATA, MetadataValue::from_static("1"));
+            node.kv().batch(request).await
+        };
+        let response = self.write(length, slot, request, attempt).await?;
+        self.0.request_ids.observe_log_time(response.log_time_ms);
+        Ok(())
+    }
+
     async fn batch_by_slot(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
         let Inner { nodes, options, .. } = &*self.0;
         // A client without discovery must ask, or a restore would depend on `cross-slot`.
@@ -238,10 +300,7 @@ impl Client {
         }
         let mut merged = Vec::new();
         while let Some(joined) = calls.join_next().await {
-            let (positions, results) = joined.map_err(|error| Error::Unknown {
-                reason: Reason::Internal,
-                message: error.to_string(),
-            })??;
+            let (positions, results) = joined.map_err(|error| task_error(&error))??;
             merged.extend(positions.into_iter().zip(results));
         }
         merged.sort_by_key(|(position, _)| *position);
@@ -255,7 +314,7 @@ impl Client {
         let sent = ops.clone();
         let request = |session| BatchRequest { session: Some(session), ops: sent };
         let attempt =
-            |node: Node, request| async move { node.kv().batch(form.request(request)).await };
+            |node: Node, request| async move { node.kv().batch(self.request(form, request)).await };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         decode_results(&ops, response.results)
@@ -309,8 +368,9 @@ impl Client {
         let length = length + compares.iter().map(|compare| compare.key.len()).sum::<usize>();
         let sent = ops.clone();
         let request = |session| TransactionRequest { session: Some(session), compares, ops: sent };
-        let attempt =
-            |node: Node, request| async move { node.kv().transaction(form.request(request)).await };
+        let attempt = |node: Node, request| async move {
+            node.kv().transaction(self.request(form, request)).await
+        };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         match response.succeeded {
@@ -372,6 +432,23 @@ impl Client {
         self.0.nodes.is_sharded()
     }
 
+    /// Returns a client whose batches and transactions belong to the [live
+    /// import](Client::begin_import) with this epoch. They see nothing as expired, and fail with
+    /// `FENCED` once the epoch is over.
+    #[must_use]
+    pub fn with_import_epoch(&self, epoch: u64) -> Self {
+        Self(Arc::clone(&self.0), Some(epoch))
+    }
+
+    /// Adds the metadata to a batch or a transaction.
+    fn request<T>(&self, form: KeyForm, message: T) -> tonic::Request<T> {
+        with_import_epoch(form.request(message), self.1)
+    }
+
+    pub(crate) fn observe_log_time(&self, millis: u64) {
+        self.0.request_ids.observe_log_time(millis);
+    }
+
     pub(crate) fn options(&self) -> Options {
         self.0.options.clone()
     }
@@ -422,7 +499,7 @@ impl Client {
 
     /// Sends an exactly-once write of `length` bytes to `slot`. `request` builds the message from
     /// its request id.
-    async fn write<R, T, F>(
+    pub(crate) async fn write<R, T, F>(
         &self,
         length: usize,
         slot: Option<Slot>,
@@ -471,6 +548,10 @@ async fn open_session(nodes: &Nodes, options: &Options) -> Result<OpenSessionRes
 async fn fetch_status(nodes: &Nodes, options: &Options) -> Result<StatusResponse, Error> {
     let attempt = |node: Node, request| async move { node.kv().status(request).await };
     retry(nodes, options, Kind::Idempotent, None, StatusRequest {}, attempt).await
+}
+
+fn task_error(error: &tokio::task::JoinError) -> Error {
+    Error::Unknown { reason: Reason::Internal, message: error.to_string() }
 }
 
 fn to_bytes(bytes: impl AsRef<[u8]>) -> Bytes {

@@ -41,6 +41,7 @@ mod admin;
 mod audit;
 mod client;
 mod error;
+mod import;
 mod nodes;
 mod options;
 mod reply;
@@ -59,7 +60,10 @@ pub use admin::{
 #[doc(hidden)]
 pub use audit::AUDIT_METADATA;
 pub use client::Client;
+#[doc(hidden)]
+pub use client::{LOAD_ALLOWANCE_BYTES, LOAD_METADATA};
 pub use error::{Error, Outcome, Reason};
+pub use import::{Checkpoint, ImportCommand, ImportError, ImportState};
 pub use options::Options;
 pub use reply::Reply;
 pub use store_view::{GroupView, Views};

@@ -43,6 +43,17 @@ pub trait Access {
     /// a query, it is the current log time, which may be ahead of the state's.
     fn now(&self) -> LogTime;
 
+    /// Returns the time for relative deadlines and stream timestamps. It differs from
+    /// [`Access::now`] only for the importer's writes, for which nothing has expired.
+    fn clock(&self) -> LogTime {
+        self.now()
+    }
+
+    /// Returns the group's [import epoch](crate::command::import::is_following).
+    fn import_epoch(&self) -> u64 {
+        0
+    }
+
     /// Returns the log time of the last applied entry, up to which expired keys may be deleted.
     fn log_time(&self) -> LogTime {
         self.now()
@@ -78,6 +89,13 @@ pub trait Access {
         self.get(key)
     }
 
+    /// Looks up `key` like [`Access::look_up`], for a command that reads only these hash fields. The
+    /// reply then does not depend on the deadlines of the others.
+    fn look_up_fields(&self, key: &[u8], fields: &[Bytes]) -> Option<Record> {
+        let _ = fields;
+        self.look_up(key)
+    }
+
     /// Looks up `key` like [`Access::look_up`], but leaves its LRU/LFU statistics untouched.
     fn look_at(&self, key: &[u8]) -> Option<Record> {
         self.look_up(key)
@@ -91,6 +109,13 @@ pub trait Access {
             Lookup::NO_TOUCH => self.look_at(key),
             _ => self.look_up(key),
         }
+    }
+
+    /// Stops or resumes recording accesses to existing keys for LRU and LFU. Returns the previous
+    /// setting.
+    fn set_no_touch(&self, is_no_touch: bool) -> bool {
+        let _ = is_no_touch;
+        false
     }
 
     /// Returns the key's access statistic, if the eviction policy tracks one.
@@ -283,6 +308,11 @@ pub trait AccessMut: Access {
     /// Records an access to `key` for LRU and LFU, without reading it.
     fn touch(&mut self, key: &[u8]) {
         let _ = key;
+    }
+
+    /// Raises the group's import epoch to at least `epoch`.
+    fn raise_import_epoch(&mut self, epoch: u64) {
+        let _ = epoch;
     }
 
     /// Empties the script cache.

@@ -56,6 +56,7 @@ pub struct AccessTable {
     since: LogTime,
     buckets: Vec<Cell<Bucket>>,
     accesses: Cell<u64>,
+    is_no_touch: Cell<bool>,
 }
 
 impl AccessTable {
@@ -66,6 +67,7 @@ impl AccessTable {
             since: now,
             buckets: vec![Cell::new(Bucket::from(LFU_INITIAL)); 1024],
             accesses: Cell::new(0),
+            is_no_touch: Cell::new(false),
         }
     }
 
@@ -86,8 +88,24 @@ impl AccessTable {
         now.0.saturating_sub(self.since.0) / 1000
     }
 
+    /// Disables or enables [`AccessTable::record_access`]. Returns the previous setting.
+    pub fn set_no_touch(&self, is_no_touch: bool) -> bool {
+        self.is_no_touch.replace(is_no_touch)
+    }
+
     /// Records an access to the key at `position`.
     pub fn record_access(&self, position: ScanPosition, now: LogTime) {
+        if !self.is_no_touch.get() {
+            self.record(position, now);
+        }
+    }
+
+    /// Records the creation of a key. It always counts, or the key would be evicted first.
+    pub fn record_creation(&self, position: ScanPosition, now: LogTime) {
+        self.record(position, now);
+    }
+
+    fn record(&self, position: ScanPosition, now: LogTime) {
         let count = self.stats(position, now).frequency;
         let uses = self.accesses.get() + 1;
         self.accesses.set(uses);

@@ -73,8 +73,8 @@ struct KvArgs {
     #[arg(long, default_value_t = 0)]
     wait: u32,
     /// Value size in bytes.
-    #[arg(long, default_value_t = 128)]
-    value_bytes: usize,
+    #[arg(long, default_value_t = 128, value_parser = crate::config::parse_size_or_zero)]
+    value_bytes: u64,
     /// Number of distinct keys.
     #[arg(long, default_value_t = 10_000)]
     keys: u64,
@@ -147,7 +147,7 @@ fn kv(args: KvArgs) -> Result<()> {
         connections: args.connections,
         pipeline: args.pipeline,
         wait: args.wait,
-        value_bytes: args.value_bytes,
+        value_bytes: usize::try_from(args.value_bytes).unwrap_or(usize::MAX),
         keys: args.keys,
         read_share: args.read_share,
         seconds: args.seconds,

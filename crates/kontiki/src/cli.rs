@@ -3,6 +3,7 @@
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use tracing_subscriber::layer::SubscriberExt;
@@ -81,8 +82,9 @@ pub(crate) enum Command {
     Restore(RestoreArgs),
     /// Write all keys of a running store to an RDB file, which Redis and Valkey can load.
     Export(ExportArgs),
-    /// Import keys from a Redis server or an RDB file into a running store.
-    Import(ImportArgs),
+    /// Import keys from a Redis server or an RDB file into a running store, or follow a server until
+    /// a cutover.
+    Import(Box<ImportArgs>),
     /// Build a backup from the surviving nodes after quorum loss. May lose acknowledged writes.
     RecoverWithLoss(SalvageArgs),
     /// Check a stopped node's data directory for corruption, without modifying it.
@@ -145,7 +147,8 @@ pub(crate) struct UpArgs {
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "Example, three machines:\n  kontiki node --id 1 --dir /var/lib/kontiki \
+#[command(after_help = "Example, a single node:\n  kontiki node --port 6379\n\n\
+                        Example, three machines:\n  kontiki node --id 1 --dir /var/lib/kontiki \
                         --listen 10.0.0.1:7001 --bootstrap --peer 2=10.0.0.2:7101 --peer \
                         3=10.0.0.3:7101 --requirepass-file /etc/kontiki/password \
                         --cluster-secret-file /etc/kontiki/secret\n(and the same on the other two, \
@@ -332,13 +335,13 @@ pub(crate) struct OverwriteArgs {
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Examples:\n  kontiki import dump.rdb\n  kontiki import redis://:password@localhost:6379"
+    after_help = "Examples:\n  kontiki import dump.rdb\n  kontiki import redis://:password@localhost:6379\n  kontiki import --follow redis://localhost:6379\n  kontiki import --cutover redis://localhost:6379"
 )]
 pub(crate) struct ImportArgs {
     /// A Redis or Valkey RDB file, or a server URL: `redis://USER:PASSWORD@HOST:PORT/DATABASE`. Only
-    /// the host is required.
-    #[arg(value_name = "FILE|URL")]
-    pub(crate) from: String,
+    /// the host is required. `rediss://` uses TLS.
+    #[arg(value_name = "FILE|URL", required_unless_present = "abandon")]
+    pub(crate) from: Option<String>,
     #[command(flatten)]
     pub(crate) overwrite: OverwriteArgs,
     /// Exit with 0 even if keys or functions were skipped. They are listed either way.
@@ -348,7 +351,64 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     pub(crate) check: bool,
     #[command(flatten)]
+    pub(crate) switch: SwitchArgs,
+    /// Directory for the temporary files of --follow and --compare [default: TMPDIR, or /tmp].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) spool_dir: Option<PathBuf>,
+    /// Longest pause of the server's writers during --cutover, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = parse_pause, requires = "cutover")]
+    pub(crate) pause: Duration,
+    #[command(flatten)]
+    pub(crate) source: SourceArgs,
+    #[command(flatten)]
     pub(crate) address: AddressArgs,
+}
+
+fn parse_pause(text: &str) -> Result<Duration, &'static str> {
+    let seconds = text.parse().ok().filter(|seconds| (0.0..=86_400.0).contains(seconds));
+    seconds.map(Duration::from_secs_f64).ok_or("expected 0 to 86400 seconds")
+}
+
+/// The steps of a switch from a live server.
+#[derive(Args, Debug)]
+#[group(conflicts_with_all = ["replace", "mirror", "allow_partial", "check"])]
+pub(crate) struct SwitchArgs {
+    /// Replicate the server into an empty store, which is read-only until --cutover or --abandon.
+    /// Resumes where it left off.
+    #[arg(long, conflicts_with_all = ["compare", "cutover"])]
+    pub(crate) follow: bool,
+    /// List the keys that differ between the server and the store. With --cutover, compare during
+    /// the pause, and cut over only if none does.
+    #[arg(long)]
+    pub(crate) compare: bool,
+    /// Pause the followed server's writers, wait for its last write, make it read-only, and open the
+    /// store for writes.
+    #[arg(long)]
+    pub(crate) cutover: bool,
+    /// Stop following, and open the store for writes with the keys that it has.
+    #[arg(long, conflicts_with_all = ["from", "follow", "compare", "cutover"])]
+    pub(crate) abandon: bool,
+}
+
+/// The credentials and TLS settings for the server that `import` reads.
+#[derive(Args, Debug, Default)]
+pub(crate) struct SourceArgs {
+    /// File whose first line is the server's password.
+    #[arg(long, value_name = "FILE", help_heading = "Source")]
+    pub(crate) source_password_file: Option<PathBuf>,
+    /// Certificate of the CA that signs the server's certificate (PEM) [default: SSL_CERT_FILE, or
+    /// the system's CAs].
+    #[arg(long, value_name = "FILE", help_heading = "Source")]
+    pub(crate) source_tls_authority: Option<PathBuf>,
+    /// Client certificate chain (PEM), if the server requires one.
+    #[arg(long, value_name = "FILE", help_heading = "Source", requires = "source_tls_key")]
+    pub(crate) source_tls_certificate: Option<PathBuf>,
+    /// Private key for that certificate (PEM).
+    #[arg(long, value_name = "FILE", help_heading = "Source", requires = "source_tls_certificate")]
+    pub(crate) source_tls_key: Option<PathBuf>,
+    /// Name to verify in the server's certificate [default: the host of the URL].
+    #[arg(long, value_name = "NAME", help_heading = "Source")]
+    pub(crate) source_tls_server_name: Option<String>,
 }
 
 #[derive(Args, Debug)]

@@ -3,6 +3,8 @@
 //! Resolves the address, password and TLS settings from flags, the environment or a node's
 //! configuration file. Every command that contacts a cluster connects through this module.
 
+mod wrong_port;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -121,6 +123,7 @@ impl AddressArgs {
             Some(addr) => addr.clone(),
             None => own_address(&config, tls.is_some())?,
         };
+        wrong_port::check_syntax(&addr)?;
         Ok(Connector { addr, timeout: self.call_timeout(), token, tls })
     }
 
@@ -297,6 +300,17 @@ impl Connector {
     pub(crate) fn connect_error(&self, error: Error) -> anyhow::Error {
         let text = error.to_string();
         let (cause, hint) = self.explain(&error, &text);
+        // Only a port that has responded in another protocol is worth a probe.
+        let symptoms = [
+            "h2 protocol error",
+            "http2 error",
+            "InvalidContentType",
+            "connection error",
+            "grpc-status header missing",
+        ];
+        let is_garbled = symptoms.iter().any(|symptom| text.contains(symptom));
+        let probed = is_garbled.then(|| wrong_port::probe(&self.addr));
+        let (cause, hint) = probed.flatten().unwrap_or_else(|| (cause, hint.to_owned()));
         let cause = if cause.is_empty() { text } else { format!("{cause}\ncause: {text}") };
         let problem = match error {
             Error::NotApplied { reason: Reason::Unauthenticated, .. } => "authentication failed",

@@ -33,6 +33,7 @@ mod mr;
 mod parent;
 mod progress;
 mod sim;
+mod usage_hints;
 
 use std::process::ExitCode;
 
@@ -93,7 +94,9 @@ const FILE_LIMIT_MIN: u64 = 1024;
 fn main() -> ExitCode {
     // A command that does run out of descriptors reports it.
     let _ = kontiki_platform::process::raise_file_limit(FILE_LIMIT_MIN);
-    let cli = Cli::parse_from(mr::arguments());
+    let arguments = mr::arguments();
+    let cli = Cli::try_parse_from(&arguments)
+        .unwrap_or_else(|error| usage_hints::improve(error, &arguments).exit());
     if !matches!(cli.command, Command::Node(_)) {
         // Simulated nodes log their injected faults, which would read as failures of the run.
         let level = if matches!(cli.command, Command::Sim(_)) { "off" } else { "warn" };

@@ -29,6 +29,12 @@ impl Drop for ProgressLine {
     }
 }
 
+/// Prints a message on stderr, in place of any progress line.
+pub(crate) fn notice(text: fmt::Arguments<'_>) {
+    show(format_args!(""));
+    let _ = writeln!(stderr(), "{text}");
+}
+
 fn show(text: fmt::Arguments<'_>) {
     if stderr().is_terminal() {
         // Progress is optional, so a closed terminal is no error.

@@ -5,6 +5,7 @@
 
 mod databases;
 mod dirty_keys;
+mod fields;
 mod pages;
 mod script_cache;
 
@@ -13,6 +14,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, Index, LogTime, SLOTS, Slot};
 
+pub(crate) use self::fields::{Reclaimed, version_after};
 pub(crate) use self::pages::PageGcCursor;
 
 use crate::locks::Locks;
@@ -29,18 +31,20 @@ use crate::state::watch_markers::Marker;
 use crate::watched_keys::WatchedKeys;
 use crate::{Gate, MachineError, SlotOwnership};
 use kontiki_commands::budget::SLOT_TABLE_STEPS;
+use kontiki_commands::command::import::IMPORT_TIME;
 use kontiki_commands::command::txn::publish::{Publication, Publish};
 use kontiki_commands::command::txn::watch::ABSENT_VERSION;
 use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::notifications::Events;
 use kontiki_commands::{Access, AccessMut, EventClass, Lookup, Meter, Record, Used};
 use kontiki_values::checksum::hash64;
+use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::collection::pages::PageLocation;
 use kontiki_values::layer::KeyedRow;
 use kontiki_values::layout::{self, Header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, PatchedString, Store, Value, sizes};
+use kontiki_values::{BadBytes, KeyMeta, PatchedString, Store, Value, sizes};
 
 /// Flag set in the version of a key that has expired but is not deleted yet. It makes the version
 /// differ from every version that the key had before, whether live or absent.
@@ -80,7 +84,7 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) page_gc_cursor: &'a mut PageGcCursor,
     pub(crate) expiry_cursor: &'a mut ExpiryCursor,
     /// The header of the row whose collection [`AccessMut::borrow`] has taken out of the overlay.
-    pub(crate) borrowed_header: Option<Header>,
+    pub(crate) borrowed_header: Option<KeyMeta>,
     /// The size of the borrowed key before its modification.
     pub(crate) borrowed_size: Option<u64>,
     /// The first error. Later results are irrelevant, because a failed batch is not committed.
@@ -88,7 +92,7 @@ pub(crate) struct Batch<'a, S> {
 }
 
 /// A row with its decoded header.
-type HeaderAndRow = (Header, KeyedRow);
+type HeaderAndRow = (KeyMeta, KeyedRow);
 
 impl<S: Store> Batch<'_, S> {
     /// Returns the key's row in the live incarnation, even if it has expired.
@@ -99,7 +103,7 @@ impl<S: Store> Batch<'_, S> {
         let incarnation = self.tables.slots.get(position.slot()).incarnation;
         let row_key = layout::data(position, incarnation, key);
         let row = self.check(self.merged().keyed(&row_key)).filter(|row| !row.is_tombstone())?;
-        let header = self.check(row.header())?;
+        let header = self.check(row.meta())?;
         Some((header, row))
     }
 
@@ -112,7 +116,7 @@ impl<S: Store> Batch<'_, S> {
             if self.cluster_version < ClusterVersion::FOURTH { Extent::Whole } else { extent };
         let found = row.and_then(|(header, mut row)| {
             self.check(self.merged().decode(&header, &mut row))?;
-            extent.read(key, header, &row, self.meter)
+            extent.read(key, header, &row, self.meter, self.now)
         });
         if found.is_some() && self.key_usage.is_some() {
             // As in Redis, a write command accesses its keys even if it changes nothing.
@@ -134,7 +138,7 @@ impl<S: Store> Batch<'_, S> {
     }
 
     /// Returns the header of the key's row, even if it has expired.
-    pub(crate) fn header(&self, position: ScanPosition, key: &[u8]) -> Option<Header> {
+    pub(crate) fn header(&self, position: ScanPosition, key: &[u8]) -> Option<KeyMeta> {
         self.row(position, key).map(|(header, _)| header)
     }
 
@@ -179,6 +183,42 @@ impl<S: Store> Batch<'_, S> {
         }
     }
 
+    /// Sets a key. Its row gets `stored_version` if given, and otherwise the slot's next version.
+    #[inline]
+    fn put_version(
+        &mut self,
+        key: &[u8],
+        value: Value,
+        expires: Option<LogTime>,
+        stored_version: Option<u64>,
+    ) {
+        self.meter.write(key, &value);
+        let position = ScanPosition::of(key);
+        let old = self.borrowed_header.take().or_else(|| self.header(position, key));
+        let expires = expires.map(|at| at.max(LogTime(1)));
+        let old_home = old.and_then(|old| old.location);
+        self.write(
+            position,
+            key,
+            (expires, value.field_expiry()),
+            old,
+            |batch, row_key, version| {
+                let (value, location) = match (value, old_home) {
+                    (value @ (Value::String(_) | Value::Form(..)), None) => (value, None),
+                    (value, _) => {
+                        batch.put_pages((position.slot(), row_key), value, old_home, version)
+                    }
+                };
+                let version = stored_version.unwrap_or(version);
+                KeyedRow::of(
+                    row_key,
+                    Header { kind: value.kind(), expires, version, location },
+                    &value,
+                )
+            },
+        );
+    }
+
     /// Writes a new version of a key over `old`, and updates the slot table, expiry index and
     /// counters.
     ///
@@ -187,8 +227,8 @@ impl<S: Store> Batch<'_, S> {
         &mut self,
         position: ScanPosition,
         key: &[u8],
-        expires: Option<LogTime>,
-        old: Option<Header>,
+        (expires, fields): (Option<LogTime>, FieldExpiry),
+        old: Option<KeyMeta>,
         row: impl FnOnce(&mut Self, &[u8], u64) -> KeyedRow,
     ) {
         let slot = position.slot();
@@ -196,8 +236,8 @@ impl<S: Store> Batch<'_, S> {
             // Overwriting an expired row counts as an expiry followed by a creation.
             Some(header) if !header.is_expired(self.now) => {}
             old => {
-                if old.is_some() {
-                    self.tell(EventClass::Expired, "expired", key);
+                if let Some(old) = &old {
+                    self.tell_expired(key, old);
                 }
                 self.tell(EventClass::New, "new", key);
             }
@@ -208,8 +248,13 @@ impl<S: Store> Batch<'_, S> {
         }
         dirty_keys::mark_dirty(self, slot, key);
         self.watched_keys.record_change(key);
-        if self.accessed.take() != Some(position) {
-            self.record_access(position);
+        if let Some(uses) = self.key_usage {
+            let is_recorded = self.accessed.take() == Some(position);
+            if old.is_none_or(|old| old.is_expired(self.now)) {
+                uses.record_creation(position, self.now);
+            } else if !is_recorded {
+                uses.record_access(position, self.clock());
+            }
         }
         let old_size = self.borrowed_size.take().unwrap_or_else(|| self.size(position, key));
         let version = self.tables.slots.record_write(slot, old.is_none());
@@ -218,13 +263,9 @@ impl<S: Store> Batch<'_, S> {
             self.update_key_counts((slot, incarnation), key, 1, 0);
         }
         // Keep the expiry index in step with the row.
-        let expiry = old.and_then(|header| header.expires);
-        if expiry != expires {
-            self.remove_expiry(expiry, slot, incarnation, key);
-            if let Some(expires) = expires {
-                self.put_expiry(expires, slot, incarnation, key);
-                *self.next_due = expires.0.min(*self.next_due);
-            }
+        let before = old.map_or((None, FieldExpiry::NONE), |old| (old.expires, old.fields));
+        if before != (expires, fields) {
+            self.reindex((slot, incarnation), key, before, (expires, fields));
         }
         let row_key = layout::data(position, incarnation, key);
         let row = row(self, &row_key, version);
@@ -266,7 +307,7 @@ impl<S: Store> Batch<'_, S> {
         }
     }
 
-    /// Deletes an existing key, given its expiry and the location of its pages.
+    /// Deletes a key without field rows, given its expiry and the location of its pages.
     pub(crate) fn remove_row(
         &mut self,
         key: &[u8],
@@ -347,6 +388,11 @@ impl<S: Store> Access for Batch<'_, S> {
         self.now
     }
 
+    fn clock(&self) -> LogTime {
+        let is_import = self.now == IMPORT_TIME && self.tables.import.is_following();
+        if is_import { self.tables.log_time } else { self.now }
+    }
+
     fn keyspace_version(&self) -> u64 {
         keyspace_version(&self.tables.slots, self.ownership)
     }
@@ -367,6 +413,12 @@ impl<S: Store> Access for Batch<'_, S> {
         self.find(key, Lookup::READ, Extent::Whole)
     }
 
+    fn set_no_touch(&self, is_no_touch: bool) -> bool {
+        // A lookup that was not recorded must not stand in for the next command's write.
+        self.accessed.set(None);
+        self.key_usage.is_some_and(|uses| uses.set_no_touch(is_no_touch))
+    }
+
     fn look_at(&self, key: &[u8]) -> Option<Record> {
         self.find(key, Lookup::NO_TOUCH, Extent::Whole)
     }
@@ -381,7 +433,7 @@ impl<S: Store> Access for Batch<'_, S> {
 
     fn version(&self, key: &[u8]) -> u64 {
         let position = ScanPosition::of(key);
-        let header = self.header(position, key);
+        let header = self.header(position, key).map(|meta| self.observe(key, meta, self.now));
         version(self.tables, self.cluster_version, (position.slot(), key), header, self.now)
     }
 
@@ -420,18 +472,7 @@ impl<S: Store> Access for Batch<'_, S> {
 
 impl<S: Store> AccessMut for Batch<'_, S> {
     fn put_value(&mut self, key: &[u8], value: Value, expires: Option<LogTime>) {
-        self.meter.write(key, &value);
-        let position = ScanPosition::of(key);
-        let old = self.borrowed_header.take().or_else(|| self.header(position, key));
-        let expires = expires.map(|at| at.max(LogTime(1)));
-        let old_home = old.and_then(|old| old.location);
-        self.write(position, key, expires, old, |batch, row_key, version| {
-            let (value, location) = match (value, old_home) {
-                (value @ (Value::String(_) | Value::Form(..)), None) => (value, None),
-                (value, _) => batch.put_pages((position.slot(), row_key), value, old_home, version),
-            };
-            KeyedRow::of(row_key, Header { kind: value.kind(), expires, version, location }, &value)
-        });
+        self.put_version(key, value, expires, None);
     }
 
     fn put_patched(&mut self, key: &[u8], value: PatchedString, expires: Option<LogTime>) {
@@ -462,7 +503,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
             let incarnation = self.tables.slots.get(position.slot()).incarnation;
             self.overlay.set(KeyedRow::of(
                 &layout::data(position, incarnation, key),
-                header,
+                header.header(),
                 &value,
             ));
         }
@@ -478,9 +519,15 @@ impl<S: Store> AccessMut for Batch<'_, S> {
                 return self.put_patched(key, string, expires);
             }
             let expires = expires.map(|at| at.max(LogTime(1)));
-            self.write(position, key, expires, Some(header), |_, row_key, version| {
-                KeyedRow::of(row_key, Header { expires, version, ..header }, &value)
-            });
+            self.write(
+                position,
+                key,
+                (expires, header.fields),
+                Some(header),
+                |_, row_key, version| {
+                    KeyedRow::of(row_key, Header { expires, version, ..header.header() }, &value)
+                },
+            );
         }
     }
 
@@ -490,7 +537,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         let Some(header) = found.filter(|header| !header.is_expired(self.now)) else {
             return false;
         };
-        self.remove_row(key, header.expires, header.location);
+        self.remove_key(key, &header);
         true
     }
 
@@ -558,6 +605,14 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         self.record_access(ScanPosition::of(key));
     }
 
+    fn raise_import_epoch(&mut self, epoch: u64) {
+        if self.tables.import.raise(epoch, self.overlay) {
+            // Revisit the rows that the sweep has skipped.
+            *self.next_due = (*self.next_due).min(*self.first_skipped);
+            *self.expiry_cursor = ExpiryCursor::default();
+        }
+    }
+
     fn forget_scripts(&mut self) {
         script_cache::flush(self);
     }
@@ -602,12 +657,16 @@ impl Extent {
     pub(crate) fn read(
         self,
         key: &[u8],
-        header: Header,
+        header: KeyMeta,
         row: &KeyedRow,
         meter: Meter<'_>,
+        now: LogTime,
     ) -> Option<Record> {
-        let Header { kind, expires, version, .. } = header;
+        let KeyMeta { kind, expires, mut version, fields, .. } = header;
         let mut value = row.value(kind);
+        if fields.is_any_expired(now) {
+            version = version_after(version, value.expired_fields(now));
+        }
         let fits = match self {
             Self::Whole => {
                 if let Value::Held(_) = value {
@@ -627,7 +686,7 @@ pub(crate) fn version(
     tables: &Tables,
     cluster_version: ClusterVersion,
     (slot, key): (Slot, &[u8]),
-    header: Option<Header>,
+    header: Option<KeyMeta>,
     now: LogTime,
 ) -> u64 {
     let unmarked = match header {

@@ -4,6 +4,10 @@
 //! then on. Its row is deleted later: each entry deletes a bounded number of expired keys, in
 //! (expiry, slot, key) order. The pages of deleted large collections are collected the same way.
 //! Both depend only on the log, so key versions and key counts agree on all replicas.
+//!
+//! Hash fields expire by the same rule and in the same sweep, where each counts as one key.
+
+use std::collections::BTreeSet;
 
 use kontiki_commands::{AccessMut, EventClass};
 use kontiki_types::LogTime;
@@ -13,7 +17,8 @@ use kontiki_values::layout::{self, read_expiry_key};
 use kontiki_values::page_key::PageKey;
 
 use crate::MachineError;
-use crate::batch::Batch;
+use crate::batch::{Batch, Reclaimed};
+use crate::state::field_index::is_field_row;
 use crate::state::overlay::{Merged, Rows};
 
 /// The maximum number of keys that a tick deletes. If a backlog remains,
@@ -41,8 +46,8 @@ impl<S: Store> Batch<'_, S> {
         // or a collection's tombstone, which is inserted at log time and is missing from the rows
         // already read.
         let (mut has_skipped, mut has_inserted) = (false, false);
-        while *self.next_due <= self.tables.log_time.0 && remaining > 0 {
-            let now = self.tables.log_time.0;
+        let now = self.tables.sweep_time().0;
+        while *self.next_due <= now && remaining > 0 {
             let (from, to) = layout::expiry_range(self.tables.generation, *self.next_due, now);
             let from = resume_key.take().unwrap_or_else(|| self.expiry_cursor.resume(from));
             let merged = Merged { store: self.store, overlay: self.overlay };
@@ -50,7 +55,9 @@ impl<S: Store> Batch<'_, S> {
             let rows = merged.range(&from, &to, batch_size)?;
             let is_last = rows.len() < batch_size;
             let mut wrote_tombstones = false;
-            for (row, _) in rows {
+            // The hashes deleted at a field row, whose later rows may have been read already.
+            let mut deleted = BTreeSet::new();
+            for (row, value) in rows {
                 let due = read_expiry_key(&row)?;
                 *self.next_due = due.expires_at;
                 if remaining == 0 {
@@ -66,9 +73,11 @@ impl<S: Store> Batch<'_, S> {
                 if is_locked {
                     self.locks.prepared.has_skipped_expiry.set(true);
                 }
-                if is_locked || self.is_frozen(due.slot) || due.incarnation > live {
-                    // The key is locked, or the slot is frozen or still staged. The row is revisited
-                    // after an unlock or an ownership change.
+                let is_imported =
+                    self.tables.import.is_following() && !PageKey::is_page_key(&due.key);
+                if is_locked || is_imported || self.is_frozen(due.slot) || due.incarnation > live {
+                    // The key is locked or left to an import's source, or the slot is frozen or still
+                    // staged. The row is revisited when that changes.
                     resume_key = Some(layout::successor(&row));
                     has_skipped = true;
                     *self.first_skipped = due.expires_at.min(*self.first_skipped);
@@ -86,6 +95,26 @@ impl<S: Store> Batch<'_, S> {
                         return Ok(());
                     }
                     remaining -= collected / PAGES_PER_KEY;
+                } else if live == due.incarnation && deleted.contains(&due.key) {
+                    // The row went with its key.
+                } else if live == due.incarnation && is_field_row(&value) {
+                    match self.reclaim_fields(&due.key, LogTime(now), remaining) {
+                        Reclaimed::Key { had_pages } => {
+                            wrote_tombstones |= had_pages;
+                            has_inserted |= had_pages;
+                            deleted.insert(due.key);
+                            remaining -= 1;
+                        }
+                        Reclaimed::Fields(count) if count == remaining => {
+                            // More fields may have this deadline, so the row may have stayed.
+                            self.expiry_cursor.deleted = previous;
+                            return Ok(());
+                        }
+                        Reclaimed::Fields(0) => self.overlay.delete(row),
+                        Reclaimed::Fields(count) => remaining -= count,
+                    }
+                } else if is_field_row(&value) {
+                    self.overlay.delete(row);
                 } else if live == due.incarnation {
                     let home = self.page_location(due.slot, &due.key);
                     wrote_tombstones |= home.is_some();

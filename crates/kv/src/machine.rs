@@ -8,6 +8,7 @@ mod control;
 mod counts;
 mod effects;
 mod evict;
+mod import;
 mod offload;
 mod participant;
 mod register;
@@ -50,6 +51,7 @@ use crate::state::databases;
 use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::export_cache::ExportCache;
+use crate::state::import_epoch::ImportEpoch;
 use crate::state::lookup_stats::Lookups;
 use crate::state::overlay::{Merged, Overlay, Stored};
 use crate::state::watch_markers::WatchMarkers;
@@ -133,6 +135,7 @@ impl<S: Store> Machine<S> {
         let locks = Locks::open(&rows)?;
         let progress = EntryProgress::open(&store)?;
         tables.markers = WatchMarkers::open(&rows)?;
+        tables.import = ImportEpoch::open(&store)?;
         tables.slots.has_databases = databases::has_counters(&rows)?;
         if next_due == u64::MAX {
             tables.slots.expiry_totals.reset();
@@ -463,7 +466,8 @@ impl<S: Store> Machine<S> {
         self.inspect_at(self.tables.log_time, look)
     }
 
-    /// Like [`Machine::inspect`], but keys that expire by `now` are absent too.
+    /// Like [`Machine::inspect`], but keys that expire by `now` are absent too. At the
+    /// importer's timestamp, none has expired.
     ///
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
@@ -473,7 +477,7 @@ impl<S: Store> Machine<S> {
         look: &mut dyn FnMut(&dyn Access, Index),
     ) -> Result<(), MachineError> {
         self.check_usable()?;
-        let time = self.tables.log_time.max(now);
+        let time = if self.is_import_time(now) { now } else { self.tables.log_time.max(now) };
         let view = QueryView { expired_by: time, ..self.view(time) };
         look(&view, self.applied.index);
         view.error.take().or_else(|| self.page_failure()).map_or(Ok(()), Err)
@@ -594,7 +598,9 @@ impl<S: Store> Machine<S> {
     /// The leader proposes a tick when its clock passes this time. A time in the past means that
     /// more keys have expired than one tick deletes.
     pub fn next_due(&self) -> Option<LogTime> {
-        Some(LogTime(self.next_due)).filter(|due| due.0 != u64::MAX)
+        let is_following = self.tables.import.is_following();
+        let due = if is_following { self.next_due_in_import() } else { self.next_due };
+        Some(LogTime(due)).filter(|due| due.0 != u64::MAX)
     }
 
     /// Returns the underlying store, which lacks the changes that await [`Machine::commit`].

@@ -7,13 +7,14 @@ use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::{Access, Lookup, Meter, Record, Used};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_values::collection::expiring_hash::ExpiringHash;
+use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::layer::KeyedRow;
-use kontiki_values::layout::{self, Header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, Row, Store};
+use kontiki_values::{BadBytes, KeyMeta, Kind, Row, Store, layout};
 
-use crate::batch::{Extent, keyspace_version, version};
+use crate::batch::{Extent, keyspace_version, version, version_after};
 use crate::expiry::first_expiry;
 use crate::ownership::first_unserved;
 use crate::state::delta_log::Tables;
@@ -54,15 +55,27 @@ impl<S: Store> QueryView<'_, S> {
     }
 
     #[inline(always)]
-    fn row(&self, key: &[u8]) -> Option<(Header, KeyedRow)> {
+    fn row(&self, key: &[u8]) -> Option<(KeyMeta, KeyedRow)> {
         let incarnation = self.tables.slots.incarnation_of(key);
         let row = self.overlay.cached(incarnation, key).or_else(|| self.load(incarnation, key))?;
-        let header = self.check(row.header())?;
-        if let Some(LogTime(expiry)) = header.expires.filter(|at| *at > self.expired_by) {
+        let header = self.check(row.meta())?;
+        self.depend_on(header.end());
+        Some((header, row))
+    }
+
+    /// Notes that the reply changes at `expiry`, unless that has passed.
+    #[inline(always)]
+    fn depend_on(&self, expiry: Option<LogTime>) {
+        if let Some(LogTime(expiry)) = expiry.filter(|at| *at > self.expired_by) {
             self.valid_until.set(self.valid_until.get().min(expiry));
             self.needs_tick.set(self.needs_tick.get() || self.is_expired_by_clock_only(expiry));
         }
-        Some((header, row))
+    }
+
+    /// Notes that the reply depends on all fields of the hash in a decoded row.
+    #[cold]
+    fn depend_on_fields(&self, row: &KeyedRow) {
+        self.depend_on(row.value(Kind::Hash).next_field_deadline(self.expired_by));
     }
 
     /// Returns a live key's record, and updates the statistics.
@@ -85,12 +98,16 @@ impl<S: Store> QueryView<'_, S> {
             return None;
         }
         self.check(self.merged().decode(&header, &mut row))?;
-        extent.read(key, header, &row, self.meter)
+        if header.fields != FieldExpiry::NONE && matches!(extent, Extent::Whole) {
+            self.depend_on_fields(&row);
+        }
+        extent.read(key, header, &row, self.meter, now)
     }
 
-    /// Returns the expiry in a key's row, even if it has passed.
+    /// Returns the earliest expiry of a key or its fields, even if it has passed.
     pub(crate) fn expiry(&self, key: &[u8]) -> Option<LogTime> {
-        self.row(key)?.0.expires
+        let KeyMeta { expires, fields, .. } = self.row(key)?.0;
+        expires.into_iter().chain((fields != FieldExpiry::NONE).then_some(fields.first)).min()
     }
 
     /// Reads a row that is not in the key table.
@@ -155,6 +172,10 @@ impl<S: Store> Access for QueryView<'_, S> {
         self.tables.log_time
     }
 
+    fn import_epoch(&self) -> u64 {
+        self.tables.import.get()
+    }
+
     fn unique_micros(&self, earliest: u64) -> u64 {
         self.last_micros.set(earliest.max(self.last_micros.get().saturating_add(1)));
         self.last_micros.get()
@@ -191,6 +212,24 @@ impl<S: Store> Access for QueryView<'_, S> {
         self.find(key, Lookup::READ, Extent::Whole)
     }
 
+    fn set_no_touch(&self, is_no_touch: bool) -> bool {
+        self.key_usage.is_some_and(|uses| uses.set_no_touch(is_no_touch))
+    }
+
+    fn look_up_fields(&self, key: &[u8], fields: &[Bytes]) -> Option<Record> {
+        let record = self.find(key, Lookup::READ, Extent::Partial)?;
+        match record.value.field_expiry() {
+            FieldExpiry::NONE => {}
+            FieldExpiry { first, .. } if first > self.now() => self.depend_on(Some(first)),
+            // Other fields may expire all the time, and must not make every read wait for a tick.
+            _ => {
+                let hash: ExpiringHash = self.check(record.value.typed()?)?;
+                fields.iter().for_each(|field| self.depend_on(hash.deadline(field)));
+            }
+        }
+        Some(record)
+    }
+
     fn look_at(&self, key: &[u8]) -> Option<Record> {
         self.find(key, Lookup::NO_TOUCH, Extent::Whole)
     }
@@ -204,7 +243,15 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn version(&self, key: &[u8]) -> u64 {
-        let header = self.row(key).map(|(header, _)| header);
+        let header = self.row(key).and_then(|(mut header, mut row)| {
+            if header.fields != FieldExpiry::NONE && !header.is_expired(self.expired_by) {
+                self.check(self.merged().decode(&header, &mut row))?;
+                self.depend_on_fields(&row);
+                let expired = row.value(header.kind).expired_fields(self.expired_by);
+                header.version = version_after(header.version, expired);
+            }
+            Some(header)
+        });
         version(self.tables, self.cluster_version, (Slot::of(key), key), header, self.expired_by)
     }
 

@@ -41,10 +41,12 @@ mod views;
 
 pub use backup::export::{RdbSummary, export_rdb};
 pub use cluster::bootstrap::is_stale;
+pub use config::byte_size::parse_byte_size;
 pub use config::listeners::Addresses;
 pub use config::management::{BackupDestination, BackupSchedule, Management, RestoreSource};
 pub use config::settings::{Membership, RaftLimits, Settings};
 pub use error::StartError;
+pub use health::import::reports_import;
 pub use health::render::{condition_name, health_json};
 pub use kontiki_replica::host::PipelineOrder;
 pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};

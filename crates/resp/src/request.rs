@@ -10,7 +10,8 @@ pub struct RequestLimits {
     /// The maximum number of arguments, including the command name. Default 1,048,576.
     pub args_max: usize,
     /// The maximum size of one argument. Default 16 MiB, which exceeds the store's largest value,
-    /// so that a slightly oversized value gets the store's error instead of a disconnect.
+    /// so that a slightly oversized value gets the store's error instead of a disconnect. The
+    /// payload of `RESTORE`, a whole collection, is limited only by `request_bytes_max`.
     pub bulk_bytes_max: usize,
     /// The maximum size of a request, including headers. Default 64 MiB.
     pub request_bytes_max: usize,
@@ -226,7 +227,7 @@ impl RequestParser {
         let (len, next) = self.parse_header(buffer, ProtocolError::BulkCountTooBig)?;
         let len = len
             .and_then(|len| usize::try_from(len).ok())
-            .filter(|len| *len <= self.limits.bulk_bytes_max)
+            .filter(|len| *len <= self.bulk_bytes_max(buffer))
             .ok_or(ProtocolError::InvalidBulkLength)?;
         if self.unauthenticated && len > UNAUTHENTICATED_BULK_BYTES_MAX {
             return Err(ProtocolError::UnauthenticatedBulkLength.into());
@@ -237,6 +238,16 @@ impl RequestParser {
             return Err(ProtocolError::RequestTooBig.into());
         }
         Ok(())
+    }
+
+    /// Returns the maximum size of the next argument.
+    fn bulk_bytes_max(&self, buffer: &[u8]) -> usize {
+        match self.spans[..] {
+            [name, _, _] if buffer[name.start..][..name.len].eq_ignore_ascii_case(b"restore") => {
+                self.limits.request_bytes_max
+            }
+            _ => self.limits.bulk_bytes_max,
+        }
     }
 
     fn bulk_body(&mut self, buffer: &[u8], missing: usize, len: usize) -> Result<(), Stop> {

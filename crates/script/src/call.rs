@@ -114,11 +114,6 @@ impl CallContext {
         if self.is_read_only.get() && entry.may_write() {
             return Ok(error(b"ERR Write commands are not allowed from read-only scripts."));
         }
-        if blocks(entry, argv) {
-            let name = entry.name;
-            let line = format!("ERR {name} command is not allowed with BLOCK option from scripts");
-            return Ok(error(line.as_bytes()));
-        }
         self.watchdog.called(self.database.get(), argv);
         if entry.is_local() {
             return Ok(self.execute_local(entry, argv, speculation));
@@ -187,23 +182,6 @@ impl CallContext {
         let seed = self.seed.replace(self.seed.get().wrapping_add(SplitMix64::GAMMA));
         SplitMix64::new(seed).number()
     }
-}
-
-/// Returns whether the command is an XREAD or XREADGROUP with the BLOCK option.
-fn blocks(entry: &Entry, argv: &[Bytes]) -> bool {
-    let first = match entry.name {
-        "xread" => 1,
-        "xreadgroup" => 4,
-        _ => return false,
-    };
-    let mut options = argv.iter().skip(first);
-    options
-        .find(|word| is_any(word, &["BLOCK", "STREAMS"]))
-        .is_some_and(|word| is_any(word, &["BLOCK"]))
-}
-
-fn is_any(word: &[u8], names: &[&str]) -> bool {
-    names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// Copies a command's arguments out of Lua. The inner error is the reply for invalid arguments.

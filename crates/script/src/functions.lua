@@ -1,6 +1,6 @@
 -- The environment of function libraries. Runs once per interpreter, after the sandbox.
 --
--- While a library is loading, its only global is `redis`, with which it registers its functions. The functions
+-- While a library is loading, its only global is `redis` (or `server`), to register its functions. The functions
 -- get the same globals as scripts, except KEYS and ARGV: keys and arguments are passed as parameters.
 local host, globals, prepare_script, seal = ...
 
@@ -17,7 +17,7 @@ end
 local redis = copy(host.redis)
 redis.replicate_commands, redis.breakpoint, redis.debug = nil, nil, nil
 local seen = copy(globals)
-seen.redis, seen._G = freeze(redis), seen
+seen.redis, seen.server, seen._G = freeze(redis), redis, seen
 seal(seen)
 
 -- The libraries' environment: a proxy for `seen`, or for `seen_first` while a library is loading.
@@ -115,7 +115,7 @@ for name, value in next, host.redis do
     registering[name] = value
   end
 end
-local seen_first = seal { redis = seal(registering) }
+local seen_first = seal { redis = seal(registering), server = registering }
 
 -- Both functions set all the state that they depend on, since an earlier run may have been stopped at any point.
 local function prepare_load(chunk, registered)

@@ -1,6 +1,7 @@
 //! The Rust functions exposed to the Lua sandbox.
 
 use std::rc::Rc;
+use std::time::Instant;
 
 use kontiki_commands::sha1_hex;
 use kontiki_commands::table::CommandId;
@@ -15,7 +16,7 @@ use crate::memory::Charge;
 use crate::vm;
 
 /// The emulated Redis version, as a string and as a number.
-const VERSION: (&str, u32) = ("7.0.15", 0x0007_000f);
+const VERSION: (&str, u32) = ("7.4.0", 0x0007_0400);
 
 /// Maximum length of a `redis.log` message, as in Redis.
 const LOG_BYTES_MAX: usize = 1024;
@@ -40,6 +41,9 @@ pub(crate) fn build_host_table(
         lua.create_string(&text[..memchr::memchr(0, &text).unwrap_or(text.len())])
     };
     host.raw_set("until_zero", lua.create_function(until_zero)?)?;
+    // `os.clock` has an arbitrary origin, so scripts can use only differences.
+    let origin = Instant::now();
+    host.raw_set("clock", lua.create_function(move |_, ()| Ok(origin.elapsed().as_secs_f64()))?)?;
     host.raw_set("redis", build_redis_table(lua, calls)?)?;
     Ok(host)
 }

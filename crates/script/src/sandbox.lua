@@ -74,6 +74,8 @@ function redis.breakpoint() return false end
 function redis.debug() end
 
 globals.redis = freeze(redis)
+globals.server = redis -- Valkey's name for it.
+globals.os = freeze { clock = host.clock }
 for name, replacements in pairs {
   string = host.libraries.patterns, math = host.libraries.random, table = {}, coroutine = {},
 } do

@@ -7,12 +7,23 @@ pub trait ClientRegistry {
     /// Publishes a connection's changed attributes for `CLIENT LIST`.
     fn update_client(&self, id: u64, description: &Description);
 
+    /// Publishes a connection's `CLIENT NO-TOUCH` flag for `CLIENT LIST`.
+    fn update_no_touch(&self, id: u64, is_no_touch: bool) {
+        let _ = (id, is_no_touch);
+    }
+
     /// Returns the `CLIENT LIST` lines of the open connections, filtered by `ids` unless it is
     /// empty, and by `kind`.
     fn client_list(&self, ids: &[u64], kind: Option<&str>) -> String;
 
     /// Closes the matching connections, and returns their number.
     fn client_kill(&self, filter: &KillFilter) -> usize;
+
+    /// Closes the matching connections that are at least `age_seconds` old, and returns their
+    /// number. By default, every connection counts as new.
+    fn client_kill_aged(&self, filter: &KillFilter, age_seconds: u64) -> usize {
+        if age_seconds == 0 { self.client_kill(filter) } else { 0 }
+    }
 
     /// Unblocks the connection with this id, with an error or as if it had timed out. Returns
     /// whether it was blocked.

@@ -206,8 +206,8 @@ pub(crate) enum HeldCommand {
     SnapshotRead(Box<SnapshotRead>),
     /// A blocking command.
     Blocking(Box<Blocked>),
-    /// `WAIT`, which replies with this number once all earlier commands are answered.
-    Wait(i64),
+    /// `WAIT` or `WAITAOF`, which gets this reply once all earlier commands are answered.
+    Wait(Reply),
 }
 
 /// A client connection.

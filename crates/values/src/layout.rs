@@ -42,6 +42,8 @@ const TXN_CHUNKS: u8 = 0x4b;
 /// The key of the group's register, if it has been written.
 pub const REGISTER: [u8; 1] = [0x4c];
 const WATCH_MARKERS: u8 = 0x4d;
+/// The key of the group's import epoch, if the store has ever followed a Redis server.
+pub const IMPORT_EPOCH: [u8; 1] = [0x4e];
 
 /// The format version of row values, independent of the cluster version.
 pub const FORMAT: u8 = 1;
@@ -264,7 +266,7 @@ pub fn migration_tables() -> Bounds {
 /// Returns the range of the auxiliary tables, which snapshots copy verbatim: migrations, scripts,
 /// transactions, the checkpoint, the register and watch markers.
 pub fn auxiliary_tables() -> Bounds {
-    (vec![STAGED], vec![WATCH_MARKERS + 1])
+    (vec![STAGED], vec![IMPORT_EPOCH[0] + 1])
 }
 
 /// Returns the key of a watch marker, given the hash of the watched key.
@@ -579,6 +581,7 @@ pub(crate) fn short_header(header: Header) -> [u8; HEADER] {
 }
 
 /// Decodes the header of a data row.
+#[inline]
 pub fn read_header(row: &[u8]) -> Result<Header, BadBytes> {
     let mut cursor = Cursor::new(row);
     let format = cursor.u8()?;

@@ -4,9 +4,11 @@ use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::Slot;
 use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{LogTime, Slot};
 
+use crate::collection::expiring_hash::ExpiringHash;
+use crate::collection::field_expiry::FieldExpiry;
 use crate::collection::hash::Hash;
 use crate::collection::list::List;
 use crate::collection::pages::{Page, PageChange, PageLocation, Paged, Pages, page_number};
@@ -15,7 +17,7 @@ use crate::collection::sorted_set::SortedSet;
 use crate::collection::stream::Stream;
 use crate::collection::{Collection, Typed, open, read};
 use crate::layout::{self, Header};
-use crate::{BadBytes, Kind};
+use crate::{BadBytes, KeyMeta, Kind};
 
 /// The value of a key.
 #[derive(Clone, Debug)]
@@ -62,7 +64,8 @@ impl Value {
         match self {
             Self::Form(kind, encoded) if *kind == C::KIND => Some(C::take(encoded)),
             Self::Held(collection) => {
-                (&**collection as &dyn Any).downcast_ref::<C>().cloned().map(Ok)
+                let collection: &dyn Any = &**collection;
+                collection.downcast_ref::<C>().cloned().or_else(|| convert_hash(collection)).map(Ok)
             }
             _ => None,
         }
@@ -83,7 +86,7 @@ impl Value {
             }))
         }
         match self.kind() {
-            Kind::Hash => add::<Hash>(self, part, before),
+            Kind::Hash => add::<ExpiringHash>(self, part, before),
             Kind::List => add::<List>(self, part, before),
             Kind::Set => add::<Set>(self, part, before),
             Kind::SortedSet => add::<SortedSet>(self, part, before),
@@ -151,6 +154,57 @@ impl Value {
             Self::String(bytes) | Self::Form(_, bytes) => bytes.len(),
             Self::Held(collection) => collection.weight(),
         }
+    }
+}
+
+/// Converts between the two types of hashes, if `C` is the other one.
+#[cold]
+fn convert_hash<C: Typed>(collection: &dyn Any) -> Option<C> {
+    let other: Box<dyn Any> = match collection.downcast_ref::<Hash>() {
+        Some(plain) => Box::new(ExpiringHash::from(plain.clone())),
+        None => Box::new(collection.downcast_ref::<ExpiringHash>()?.clone().into_plain()),
+    };
+    other.downcast().ok().map(|other| *other)
+}
+
+/// Field expiry. A corrupt hash has no expired fields here, and is reported when a command decodes it.
+impl Value {
+    /// Returns the summary of a hash's field deadlines, without decoding it.
+    #[inline]
+    pub fn field_expiry(&self) -> FieldExpiry {
+        match self {
+            Self::String(_) => FieldExpiry::NONE,
+            Self::Form(kind, form) => FieldExpiry::read(*kind, form).unwrap_or(FieldExpiry::NONE),
+            Self::Held(collection) => collection.field_expiry(),
+        }
+    }
+
+    /// Returns the number of stored hash fields that have expired at `now`.
+    pub fn expired_fields(&self, now: LogTime) -> usize {
+        self.hash_with_expired_fields(now).map_or(0, |hash| hash.expired(now))
+    }
+
+    /// Returns the earliest deadline of a hash field after `now`.
+    #[inline]
+    pub fn next_field_deadline(&self, now: LogTime) -> Option<LogTime> {
+        match self.field_expiry() {
+            FieldExpiry::NONE => None,
+            FieldExpiry { first, .. } if first > now => Some(first),
+            _ => self.hash_with_expired_fields(now)?.next_deadline(now),
+        }
+    }
+
+    /// Returns the value without the hash fields that have expired at `now`, for export.
+    #[must_use]
+    pub fn without_expired_fields(self, now: LogTime) -> Self {
+        self.hash_with_expired_fields(now).map_or(self, |mut hash| {
+            hash.reclaim(now, usize::MAX);
+            Self::of(&hash)
+        })
+    }
+
+    fn hash_with_expired_fields(&self, now: LogTime) -> Option<ExpiringHash> {
+        self.field_expiry().is_any_expired(now).then(|| self.typed()?.ok())?
     }
 }
 
@@ -273,6 +327,15 @@ impl Row {
             Self::Bytes(row) => layout::read_header(row),
             Self::Held(held) => Ok(held.header),
             Self::Page(_) => Ok(PAGE_HEADER),
+        }
+    }
+
+    /// Returns the metadata in a data row.
+    pub fn meta(&self) -> Result<KeyMeta, BadBytes> {
+        match self {
+            Self::Bytes(row) => KeyMeta::read(row),
+            Self::Held(held) => Ok(KeyMeta::new(held.header, held.collection.field_expiry())),
+            Self::Page(_) => Ok(KeyMeta::new(PAGE_HEADER, FieldExpiry::NONE)),
         }
     }
 

@@ -5,6 +5,7 @@ import threading
 import time
 
 import redis
+from redis.cache import CacheConfig
 
 
 def connect(port, protocol=3):
@@ -105,6 +106,20 @@ def errors(client):
         assert str(error) == "value is not an integer or out of range", error
 
 
+def client_side_cache(port: int, other: redis.Redis) -> None:
+    cached = redis.Redis(port=port, protocol=3, cache_config=CacheConfig(), decode_responses=True, socket_timeout=20)
+    # This node might apply a write of `other` during the read, which would invalidate it at once.
+    cached.set("py:cached", "old")
+    assert cached.get("py:cached") == "old"
+    assert cached.get_cache().size == 1
+    other.set("py:cached", "new")
+    deadline = time.monotonic() + 60
+    while cached.get("py:cached") != "new":
+        assert time.monotonic() < deadline, "the cached value was never invalidated"
+        time.sleep(0.01)
+    cached.close()
+
+
 def server(client):
     assert client.ping() is True
     assert client.echo("x") == "x"
@@ -130,4 +145,5 @@ for index, port in enumerate(PORTS):
         transactions(client, other)
         errors(client)
         server(client)
+        client_side_cache(port, other)
 print(f"redis-py {redis.__version__}: all as expected on {len(PORTS)} nodes")

@@ -65,8 +65,18 @@ pub const BINARY: &str = "kontiki";
 
 /// Third-party crates that a core may use. None does I/O, reads a clock or draws randomness; check
 /// that before adding one.
-pub const PURE_DEPENDENCIES: [&str; 9] =
-    ["bytes", "thiserror", "crc", "crc32c", "hashbrown", "libm", "sha1", "sha2", "smallvec"];
+pub const PURE_DEPENDENCIES: [&str; 10] = [
+    "bytes",
+    "thiserror",
+    "crc",
+    "crc32c",
+    "hashbrown",
+    "libm",
+    "sha1",
+    "sha2",
+    "smallvec",
+    "xxhash-rust",
+];
 
 /// Looks up a crate by its directory under `crates/`.
 pub fn find_by_dir(dir: &str) -> Option<&'static CrateInfo> {

@@ -3,7 +3,7 @@
 //! The client's node parses a request into a [`Parsed`] command ([`parse`]). A [`Write`] is encoded
 //! into the log ([`Write::encode`]) and executes on every replica at apply time
 //! ([`Write::execute`]). A [`Read`] executes on one replica ([`Read::execute`]). Replies and error
-//! messages are those of Redis 7.0.
+//! messages are those of Redis 7.0, or of Redis 8.8 for what was added later.
 //!
 //! # Layers
 //! This module defines the enums that all layers share, and the registry of commands. Each layer
@@ -45,6 +45,7 @@ pub(crate) mod dispatch;
 pub(crate) mod framework;
 pub mod generic;
 pub mod glob;
+pub mod import;
 pub(crate) mod numeric;
 pub mod run;
 pub mod scripting;
@@ -333,11 +334,14 @@ pub enum Read {
 /// The command registry: all entries, by file. [`table`] indexes it at compile time.
 const TABLES: &[&[&table::Entry]] = &[
     types::strings::COMMANDS,
+    types::compare::COMMANDS,
     types::numbers::COMMANDS,
     types::lcs::COMMANDS,
     types::bits::COMMANDS,
     types::bit_fields::COMMANDS,
     types::hashes::COMMANDS,
+    types::field_expiry::ttl::COMMANDS,
+    types::field_expiry::get_set::COMMANDS,
     types::lists::COMMANDS,
     types::lists::blocking::COMMANDS,
     types::sorted_sets::blocking::COMMANDS,

@@ -3,8 +3,9 @@
 use std::iter::once;
 
 use bytes::Bytes;
+use kontiki_types::LogTime;
 use kontiki_values::collection::Typed;
-use kontiki_values::collection::hash::Hash;
+use kontiki_values::collection::expiring_hash::ExpiringHash;
 use kontiki_values::collection::list::List;
 use kontiki_values::collection::set::Set;
 use kontiki_values::collection::sorted_set::SortedSet;
@@ -30,9 +31,9 @@ impl KeyRow {
             }
             Kind::Set => Set::take(encoded)?.iter().map(|member| vec![member]).collect(),
             Kind::Hash => {
-                let hash = Hash::take(encoded)?;
-                hash.0
-                    .iter()
+                let hash = ExpiringHash::take(encoded)?;
+                // A view has already dropped the expired fields.
+                hash.iter(LogTime(0))
                     .map(|(field, value)| vec![copy_bytes(field), copy_bytes(value)])
                     .collect()
             }

@@ -10,6 +10,7 @@ use kontiki_values::layout::read_cluster_version;
 
 use crate::ScriptEffects;
 use crate::budget::Budget;
+use crate::command::generic::dump::LargeRestore;
 use crate::command::run::WriteRun;
 use crate::command::scripting::scripts;
 use crate::command::txn::protocol::Commit;
@@ -298,6 +299,13 @@ impl Proposal {
                 .map_or_else(|| scripts::needs_speculation(write), |flags| flags.0)
         };
         encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(has_scripts)
+    }
+
+    /// Returns whether an encoded proposal is a [`LargeRestore`], which may exceed an entry.
+    #[inline]
+    pub fn is_large_restore(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&WRITE)
+            && encoded.get(COMMAND..).is_some_and(LargeRestore::is_encoded)
     }
 
     /// Returns whether an encoded proposal is a [`WriteRun`].

@@ -30,7 +30,7 @@ impl Speculation<'_> {
     /// Writes a key to the overlay.
     fn put_record(&mut self, key: &[u8], record: Record) {
         self.meter().write(key, &record.value);
-        if let Some(expiry) = record.expires.filter(|expiry| *expiry > self.now) {
+        if let Some(expiry) = self.next_expiry(&record) {
             self.earliest_expiry = Some(self.earliest_expiry.map_or(expiry, |at| at.min(expiry)));
         }
         self.changes.set(key, Some(record));
@@ -89,6 +89,10 @@ impl Access for Speculation<'_> {
         self.now
     }
 
+    fn clock(&self) -> LogTime {
+        self.clock
+    }
+
     fn level(&self) -> ClusterVersion {
         self.source.level
     }
@@ -122,6 +126,10 @@ impl Access for Speculation<'_> {
             self.note_key_access(key);
         }
         Some(record)
+    }
+
+    fn set_no_touch(&self, is_no_touch: bool) -> bool {
+        self.accesses.is_no_touch.replace(is_no_touch)
     }
 
     fn used(&self, key: &[u8]) -> Option<Used> {

@@ -178,7 +178,8 @@ impl Speculation<'_> {
         if let Some(Assign { key, events, .. }) = effect.data() {
             let (kind, form) = (Kind::String, Bytes::new());
             let value = Some(TransferredValue { kind, form, expires: None, version: 0 });
-            *effect = Assign { key: key.clone(), value, events: events.clone() }.into();
+            let emptied = Write::from(Assign { key: key.clone(), value, events: events.clone() });
+            *effect = emptied.with_no_touch(effect.is_no_touch());
             self.charges.refund_effect(bytes);
         }
     }

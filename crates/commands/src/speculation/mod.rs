@@ -20,12 +20,14 @@
 
 mod access;
 mod effects;
+mod import;
 mod interpreter;
 mod overlay;
 mod pages;
 mod plan;
 mod reads;
 mod recency;
+mod restore;
 mod run;
 mod working_set;
 
@@ -40,6 +42,8 @@ use kontiki_values::Reply;
 
 use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes, reply_weight};
 use crate::command::framework::error;
+use crate::command::generic::dump::LargeRestore;
+use crate::command::import::{ImportStep, is_following, is_import};
 use crate::command::scripting::functions::{self, Fcall, Function, Library, Running};
 use crate::command::scripting::scripts::{Eval, ExecScripts, KeepScript, Lacked};
 use crate::command::txn::fetch::{Fetch, Fetched};
@@ -275,6 +279,10 @@ pub struct Speculation<'a> {
     source: Source<'a>,
     interpreter: Option<&'a mut dyn Interpreter>,
     now: LogTime,
+    /// See [`Access::clock`].
+    clock: LogTime,
+    /// Whether the batch is a write of the importer, which the coordinator always executes alone.
+    is_import: bool,
     /// The running script's `TIME`, once it has asked.
     script_micros: Option<u64>,
     /// The earliest expiry after `now` that the batch has given to a key.
@@ -333,6 +341,8 @@ impl<'a> Speculation<'a> {
             source: Source::new(base, now),
             interpreter: Some(interpreter),
             now,
+            clock: now,
+            is_import: false,
             script_micros: None,
             earliest_expiry: None,
             hits: Cell::new(0),
@@ -369,6 +379,10 @@ impl<'a> Speculation<'a> {
             _ => None,
         };
         let writes: Vec<_> = writes.iter().map(decode).collect();
+        if matches!(&writes[..], [Some((write, _))] if is_import(write)) {
+            self.is_import = true;
+            self.source.span_all_groups();
+        }
         self.source.prefetch(writes.iter().flatten().map(|(write, _)| write));
         let (mut bytes_left, mut failed) = (bytes_max, BTreeMap::new());
         let results = writes.iter().map(|decoded| {
@@ -456,6 +470,9 @@ impl<'a> Speculation<'a> {
         if self.charges.has_overflowed.get() && !is_alone {
             return Err(SpeculationFailure::NotAlone);
         }
+        if self.is_import {
+            (self.earliest_expiry, self.source.valid_until) = Default::default();
+        }
         // Validation covers only stored keys. One in the overlay must not outlive its expiry either.
         if self.earliest_expiry.is_some_and(|expiry| expiry <= self.source.horizon.get()) {
             return Err(SpeculationFailure::Stale);
@@ -475,7 +492,8 @@ impl<'a> Speculation<'a> {
         };
         let checked = checked.map(|bytes| bytes + self.command_bytes);
         let bytes = *checked.as_ref().unwrap_or(&bytes_max);
-        let is_exempt = is_alone && self.may_span && !runs_scripts(write);
+        let may_stage = self.may_span || self.source.level >= ClusterVersion::FOURTH;
+        let is_exempt = self.is_import || is_alone && may_stage && !runs_scripts(write);
         if checked.is_ok() && (bytes <= bytes_max || is_exempt) {
             for (group, effect) in self.take_access_effects(&changes) {
                 match group == self.source.own {
@@ -519,8 +537,8 @@ impl<'a> Speculation<'a> {
 
     /// Resets the per-write state.
     fn begin_write(&mut self, slot: Slot, write: &Write, decision: Option<&Decision>) {
-        let has_several = matches!(write, Write::Exec { .. } | Write::Transaction { .. })
-            || crate::command::scripts::needs_leader(write);
+        let has_several =
+            matches!(write, Write::Exec { .. } | Write::Transaction { .. }) || is_script(write);
         let scope = if has_several { Scope::Transaction } else { Scope::Command };
         self.usage = Rc::new(Usage::new(Budget::STANDARD, scope));
         (self.needs_memory, self.command_bytes, self.slot) = (false, 0, slot);
@@ -548,7 +566,9 @@ impl<'a> Speculation<'a> {
         let has_missing = !missing.keys.is_empty() || !missing.scripts.is_empty();
         let aborted = self.aborted.take().or_else(|| self.usage.rollback_error());
         let is_killed = matches!(&aborted, Some(Reply::Error(line)) if line.starts_with(KILLED));
-        let skips_validation = self.source.is_consistent() || self.has_oversized_read_set();
+        // The importer acts on an error, so it must not come from an outdated state.
+        let is_consistent = self.source.is_consistent() && !self.is_import;
+        let skips_validation = is_consistent || self.has_oversized_read_set();
         if is_killed || aborted.is_some() && skips_validation {
             // The abort stands whatever has changed since, so there is nothing to validate.
             self.reads.take();
@@ -680,6 +700,15 @@ impl<'a> Speculation<'a> {
             Parsed::Read(read) => return read.execute(self),
             Parsed::Write(write) => write,
         };
+        // The write becomes an effect, which every replica must be able to decode. Scripts
+        // themselves need version 2.
+        let version = self.source.level.max(ClusterVersion::SECOND);
+        if version < ClusterVersion::NEWEST && write.min_cluster_version() > version {
+            if let Some(restore) = write.data::<LargeRestore>() {
+                return self.call(&restore.downgraded());
+            }
+            return error::cluster_version(write.min_cluster_version(), version);
+        }
         if effects::needs_all_groups(write)
             && self.first_unserved(Slot::default(), Slot::LAST).is_some()
         {
@@ -699,6 +728,14 @@ impl<'a> Speculation<'a> {
 
     /// Executes a client's request.
     fn execute_request(&mut self, write: &Write) -> Reply {
+        if self.is_import || is_following(self.source.import_epoch) {
+            if let Some((step, commands)) = ImportStep::of(write) {
+                return self.execute_import(step, commands);
+            }
+            if let Some(refusal) = self.check_import_epoch(write) {
+                return refusal;
+            }
+        }
         if self.source.base.is_quick() && self.is_long(write) {
             self.defer();
             return Reply::Nil;
@@ -757,10 +794,22 @@ impl<'a> Speculation<'a> {
     }
 
     fn write(&mut self, write: &Write) -> Reply {
+        if write.is_no_touch() {
+            return self.write_without_touch(write);
+        }
+        if let Some(restore) = write.data() {
+            return self.restore_large(restore);
+        }
         if let Some(reply) = self.run_scripting_write(write) {
             // Charge the script's reply too, since a transaction accumulates its replies.
             let meter = self.meter();
             return meter.finish(meter.begin(true), reply);
+        }
+        if is_following(self.source.import_epoch)
+            && !self.is_import
+            && let Some(refusal) = self.check_import_epoch(write)
+        {
+            return refusal;
         }
         self.execute_with_effects(write)
     }
@@ -801,9 +850,12 @@ impl<'a> Speculation<'a> {
     }
 }
 
+fn is_script(write: &Write) -> bool {
+    crate::command::scripts::needs_leader(write) && write.data::<LargeRestore>().is_none()
+}
+
 /// Returns whether a request is a script, or a transaction with scripts.
 fn runs_scripts(write: &Write) -> bool {
-    let is_script = |write: &Write| crate::command::scripts::needs_leader(write);
     match write.data::<ExecScripts>() {
         Some(ExecScripts { commands, .. }) => commands
             .iter()

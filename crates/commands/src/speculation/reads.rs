@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, SLOTS, Slot};
-use kontiki_values::Value;
+use kontiki_values::collection::field_expiry::pages_version;
 use kontiki_values::collection::pages::{self, Pages};
+use kontiki_values::{Kind, Value};
 
 use super::overlay::{KeyRead, ReadSet};
 use super::pages::{FetchedPages, Readahead};
@@ -53,6 +54,8 @@ pub(super) struct Source<'a> {
     /// The coordinator's group.
     pub(super) own: GroupId,
     pub(super) level: ClusterVersion,
+    /// The own group's import epoch when the execution began.
+    pub(super) import_epoch: u64,
     /// Whether accesses to keys are logged, because the eviction policy needs them.
     pub(super) logs_access: bool,
     /// Whether the store has other groups, and transactions may involve them.
@@ -69,7 +72,7 @@ pub(super) struct Source<'a> {
     /// The latest log time at which a key was found absent, and so may have expired. Keys that were
     /// found alive must still be alive then.
     pub(super) horizon: Cell<LogTime>,
-    /// The earliest expiry of a key that was found alive.
+    /// The earliest expiry of a key or hash field that was found alive.
     pub(super) valid_until: Cell<Option<LogTime>>,
     /// Bytes of the values in the read set.
     cached_bytes: Cell<usize>,
@@ -86,7 +89,9 @@ impl<'a> Source<'a> {
         let groups = base.groups();
         let assumes_one_group = groups.as_ref().is_some_and(|groups| !groups.is_sharded());
         let (mut level, mut tracks_access) = (ClusterVersion::default(), false);
+        let mut import_epoch = 0;
         base.look(&mut |state, _| {
+            import_epoch = state.import_epoch();
             (level, tracks_access) = (state.level(), state.used(b"").is_some())
         });
         let may_span = groups.as_ref().is_some_and(|groups| groups.may_span());
@@ -96,6 +101,7 @@ impl<'a> Source<'a> {
             working_set: Arc::new(WorkingSet::new(groups.clone())),
             groups,
             level,
+            import_epoch,
             logs_access: tracks_access && level >= ClusterVersion::FOURTH,
             may_span: may_span && level >= ClusterVersion::THIRD,
             assumes_one_group: assumes_one_group && level >= ClusterVersion::THIRD,
@@ -109,6 +115,11 @@ impl<'a> Source<'a> {
             prefetched: RefCell::default(),
             keyspaces: RefCell::default(),
         }
+    }
+
+    /// Lets the batch involve other groups, even if `cross-slot` forbids that to clients.
+    pub(super) fn span_all_groups(&mut self) {
+        self.may_span = self.groups.as_ref().is_some_and(|groups| groups.is_sharded());
     }
 
     pub(super) fn validated_at(&self) -> Option<Index> {
@@ -348,7 +359,8 @@ impl Speculation<'_> {
         let state = self.key_state(group, &key, KeyState::of_record);
         let record = state.and_then(|(log_time, state)| {
             let record = self.open(group, &key, state).filter(|record| self.is_live(record));
-            if record.is_none() {
+            // Any hash may have lost fields to expiry.
+            if record.as_ref().is_none_or(|record| record.value.kind() == Kind::Hash) {
                 self.source.raise_horizon(log_time);
             }
             record
@@ -373,7 +385,7 @@ impl Speculation<'_> {
                     groups: Arc::clone(self.source.groups.as_ref()?),
                     group,
                     key: key.clone(),
-                    version,
+                    version: pages_version(kind, location, &trunk, version),
                     readahead: Mutex::new(Readahead::new(&self.source.working_set)),
                 });
                 let pages =
@@ -389,14 +401,21 @@ impl Speculation<'_> {
     }
 
     /// Returns whether a record has not expired at the execution's timestamp. If so, the batch must
-    /// commit before it does.
+    /// commit before it or one of its fields does.
     pub(super) fn is_live(&self, record: &Record) -> bool {
-        let Some(expires) = record.expires else { return true };
-        if expires > self.now {
+        let is_live = record.expires.is_none_or(|expires| expires > self.now)
+            && !record.value.field_expiry().are_all_expired(self.now);
+        if is_live && let Some(expires) = self.next_expiry(record) {
             let valid_until = &self.source.valid_until;
             valid_until.set(Some(valid_until.get().map_or(expires, |until| until.min(expires))));
         }
-        expires > self.now
+        is_live
+    }
+
+    /// Returns the first time after the execution's timestamp at which a key or its fields expire.
+    pub(super) fn next_expiry(&self, record: &Record) -> Option<LogTime> {
+        let own = record.expires.filter(|expires| *expires > self.now);
+        own.into_iter().chain(record.value.next_field_deadline(self.now)).min()
     }
 
     /// Returns the live record of a key, including uncommitted changes. Reads no pages.

@@ -3,17 +3,18 @@
 //! Replicas replay only the commands that modified something, and a coordinator reads from any
 //! replica. Other accesses therefore reach the eviction policies as an effect of their own.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, GroupId};
+use kontiki_values::Reply;
 
 use super::Speculation;
 use super::overlay::Overlay;
-use crate::Used;
 use crate::command::txn::record_access::RecordAccess;
 use crate::command::{SYSTEM_KEYS, Write};
+use crate::{Access, Used};
 
 /// The accesses of the current write. Each key is also in the batch's read set or overlay, which
 /// bounds their number.
@@ -21,13 +22,32 @@ use crate::command::{SYSTEM_KEYS, Write};
 pub(super) struct Accesses {
     keys: RefCell<BTreeSet<Bytes>>,
     scripts: BTreeSet<Bytes>,
+    /// See [`Access::set_no_touch`].
+    pub(super) is_no_touch: Cell<bool>,
+    /// Whether any effect has the no-touch mark.
+    has_marked_effects: bool,
 }
 
 impl Speculation<'_> {
     pub(super) fn note_key_access(&self, key: &[u8]) {
-        if self.source.logs_access && SYSTEM_KEYS.iter().all(|system| **system != key) {
+        if self.source.logs_access
+            && !self.accesses.is_no_touch.get()
+            && SYSTEM_KEYS.iter().all(|system| **system != key)
+        {
             self.accesses.keys.borrow_mut().insert(Bytes::copy_from_slice(key));
         }
+    }
+
+    /// Executes a write that has the no-touch mark, and passes the mark on to its effects.
+    pub(super) fn write_without_touch(&mut self, write: &Write) -> Reply {
+        let (before, first) = (self.set_no_touch(true), self.effects.len());
+        let reply = self.write(&write.clone().with_no_touch(false));
+        self.set_no_touch(before);
+        for (_, effect) in self.effects.iter_mut().skip(first) {
+            *effect = effect.clone().with_no_touch(true);
+            self.accesses.has_marked_effects = true;
+        }
+        reply
     }
 
     /// Notes the use of a script in the coordinator's cache.
@@ -55,14 +75,18 @@ impl Speculation<'_> {
     }
 
     /// Takes the current write's accesses, as one effect per group. Writing a key in `changes`
-    /// already counts as an access.
+    /// already counts as an access, unless the effect has the no-touch mark.
     pub(super) fn take_access_effects(&mut self, changes: &Overlay) -> Vec<(GroupId, Write)> {
         if self.accesses.keys.get_mut().is_empty() && self.accesses.scripts.is_empty() {
             return Vec::new();
         }
-        let Accesses { keys, scripts } = std::mem::take(&mut self.accesses);
+        let Accesses { keys, scripts, has_marked_effects, .. } = std::mem::take(&mut self.accesses);
         let mut groups: BTreeMap<GroupId, (Vec<Bytes>, Vec<Bytes>)> = BTreeMap::new();
-        for key in keys.into_inner().into_iter().filter(|key| !changes.has_changed(key)) {
+        for key in keys
+            .into_inner()
+            .into_iter()
+            .filter(|key| has_marked_effects || !changes.has_changed(key))
+        {
             groups.entry(self.group_of(&key)).or_default().0.push(key);
         }
         for sha1 in scripts {

@@ -1,24 +1,30 @@
 //! Bulk reading and loading, shared by `backup`, `restore` and `import`.
 //!
 //! The loader assumes that the store has no other writers. Every write sets a key to its final
-//! value, so retried and delayed writes are harmless.
+//! value, so retried and delayed writes are harmless. Each batch has the keys of one group, and is
+//! one log entry there.
 
-use std::collections::HashSet;
+mod key_difference;
+mod slot_owners;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Compare, Error, Op, OpResult, Options, Reason, Row, Version};
-use kontiki_types::{SYSTEM_DATABASE, split_key};
+use kontiki_types::{SYSTEM_DATABASE, Slot, split_key};
 use tokio::task::JoinSet;
 
 use crate::cli::OverwriteArgs;
 use crate::connect::{Connector, client_error};
+use key_difference::{KeyDifference, Side};
+use slot_owners::SlotOwners;
 
 /// Target size of a batch's keys and values.
 const BATCH_BYTES: usize = 512 << 10;
 /// Maximum number of keys per batch.
-const BATCH_KEYS: usize = 512;
+const BATCH_KEYS: usize = 1024;
+/// The most groups for which the loader buffers a batch each. With more, batches get smaller.
+const BUFFERED_BATCHES_MAX: usize = 16;
 /// Longer strings are written in two parts, because a maximum-size string does not fit in one log
 /// entry.
 const STRING_BYTES: usize = kontiki_kv::command::MAX_VALUE_BYTES / 2;
@@ -56,7 +62,7 @@ pub(crate) async fn connect(connector: &Connector, action: &[&str]) -> Result<Cl
 }
 
 /// Counts a store's keys, excluding system keys.
-async fn count_keys(client: &Client) -> Result<u64> {
+pub(crate) async fn count_keys(client: &Client) -> Result<u64> {
     let views = client.open_views().await.map_err(client_error)?;
     for view in &views.groups {
         let _ = view.node.close_view(view.opened.view).await;
@@ -67,10 +73,17 @@ async fn count_keys(client: &Client) -> Result<u64> {
 /// A bulk loader, which writes batches of rows concurrently.
 pub(crate) struct BulkLoader {
     client: Client,
+    owners: SlotOwners,
+    /// The operations that have not been sent yet, and the size of their keys and values.
+    buffer: Vec<(Slot, Op)>,
+    buffered_bytes: usize,
     in_flight: JoinSet<Result<u64>>,
+    /// The number of keys whose writes or deletions are acknowledged.
     written: u64,
+    /// Whether any key besides the system keys was added.
+    has_user_keys: bool,
     /// With `--mirror`: the keys written so far. All others are deleted at the end.
-    source_keys: Option<HashSet<Box<[u8]>>>,
+    source_keys: Option<KeyDifference>,
     /// Error context for a partial load.
     hint: &'static str,
 }
@@ -97,31 +110,73 @@ impl BulkLoader {
                 );
             }
         }
-        let source_keys = overwrite.mirror.then(HashSet::new);
+        let source_keys = overwrite.mirror.then(KeyDifference::new);
         Ok(Self { source_keys, ..Self::replacing(client, hint) })
     }
 
     /// Returns a loader that overwrites keys of the same name, and keeps all others.
     pub(crate) fn replacing(client: Client, hint: &'static str) -> Self {
-        Self { client, in_flight: JoinSet::new(), written: 0, source_keys: None, hint }
+        Self {
+            client,
+            owners: SlotOwners::default(),
+            buffer: Vec::new(),
+            buffered_bytes: 0,
+            in_flight: JoinSet::new(),
+            written: 0,
+            has_user_keys: false,
+            source_keys: None,
+            hint,
+        }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
     }
 
     /// Submits rows for writing. Returns the number of keys acknowledged so far.
     pub(crate) async fn add(&mut self, rows: Vec<AnyRow>) -> Result<u64> {
-        if let Some(keys) = &mut self.source_keys {
-            // Copy the key: a slice would keep its whole buffer, values included, in memory.
-            keys.extend(rows.iter().map(|any_row| Box::from(&any_row.row.key[..])));
+        for row in rows {
+            let key = &row.row.key;
+            self.has_user_keys |= split_key(key).0 != SYSTEM_DATABASE;
+            if let Some(keys) = &mut self.source_keys {
+                keys.add(Side::Source, key).with_context(spill_error)?;
+            }
+            self.push(Slot::of(key), to_op(row)).await?;
         }
-        for batch in split_into_batches(rows) {
+        Ok(self.written)
+    }
+
+    async fn push(&mut self, slot: Slot, op: Op) -> Result<()> {
+        self.buffered_bytes += op_bytes(&op);
+        self.buffer.push((slot, op));
+        // Aim below the limits, so that an uneven split rarely leaves a small remainder.
+        let target = |max: usize| max / 4 * 3 * self.owners.groups().clamp(1, BUFFERED_BATCHES_MAX);
+        if self.buffer.len() >= target(BATCH_KEYS) || self.buffered_bytes >= target(BATCH_BYTES) {
+            self.send_buffer().await?;
+        }
+        Ok(())
+    }
+
+    async fn send_buffer(&mut self) -> Result<()> {
+        self.owners.refresh(&self.client).await;
+        self.buffered_bytes = 0;
+        let parts = self.owners.partition(std::mem::take(&mut self.buffer));
+        for batch in parts.flat_map(split_into_batches) {
             // A continuation of a collection depends on the earlier parts, so wait for all batches
             // in flight.
-            let is_later_part = |op: &Op| matches!(op, Op::SetAny(row) if row.is_later_part());
             let max_in_flight =
                 if batch.iter().any(is_later_part) { 1 } else { BATCHES_IN_FLIGHT_MAX };
             self.drain_to(max_in_flight - 1).await?;
             self.in_flight.spawn(write_batch(self.client.clone(), batch));
         }
-        Ok(self.written)
+        Ok(())
+    }
+
+    /// Waits for all operations, and returns the number of their keys since the last call.
+    async fn complete(&mut self) -> Result<u64> {
+        self.send_buffer().await?;
+        self.drain_to(0).await?;
+        Ok(std::mem::take(&mut self.written))
     }
 
     /// Waits for all writes, and returns the number of keys written.
@@ -130,45 +185,47 @@ impl BulkLoader {
     /// prints their count. System keys are kept. Fails instead if the source had no keys, which
     /// usually means that it was the wrong one.
     pub(crate) async fn finish(mut self, only_database: Option<u64>) -> Result<u64> {
-        self.drain_to(0).await?;
+        let written = self.complete().await?;
         show_progress("");
-        let Some(source_keys) = self.source_keys.take() else { return Ok(self.written) };
-        let is_stale = |row: &AnyRow| {
+        let Some(mut keys) = self.source_keys.take() else { return Ok(written) };
+        let stored = self.add_store_keys(&mut keys, only_database).await.context(self.hint)?;
+        if !self.has_user_keys && stored > 0 {
+            bail!(
+                "the source has no keys, so --mirror would delete all {stored}; none was \
+                 deleted\nhint: check the source, or run FLUSHALL or FLUSHDB if that is intended"
+            );
+        }
+        while let Some(surplus) = keys.next_surplus().with_context(spill_error)? {
+            for key in surplus {
+                self.push(Slot::of(&key), Op::Delete { key }).await?;
+            }
+        }
+        println!("{} keys deleted, because the source does not have them", self.complete().await?);
+        Ok(written)
+    }
+
+    /// Scans the store for the keys that `--mirror` applies to, and returns their number.
+    async fn add_store_keys(
+        &self,
+        keys: &mut KeyDifference,
+        only_database: Option<u64>,
+    ) -> Result<u64> {
+        let is_mirrored = |row: &&AnyRow| {
             let (database, _) = split_key(&row.row.key);
             database != SYSTEM_DATABASE
                 && only_database.is_none_or(|only| only == u64::from(database))
                 && !row.is_later_part()
-                && !source_keys.contains(&row.row.key[..])
         };
-        let is_empty = source_keys.iter().all(|key| split_key(key).0 == SYSTEM_DATABASE);
-        let deleted = self.delete(is_stale, is_empty).await.context(self.hint)?;
-        if is_empty && deleted > 0 {
-            bail!(
-                "the source has no keys, so --mirror would delete all {deleted}; none was \
-                 deleted\nhint: check the source, or run FLUSHALL or FLUSHDB if that is intended"
-            );
-        }
-        println!("{deleted} keys deleted, because the source does not have them");
-        Ok(self.written)
-    }
-
-    /// Scans the whole store, deletes the selected keys, and returns their number. A dry run only
-    /// counts them.
-    async fn delete(&self, is_selected: impl Fn(&AnyRow) -> bool, is_dry_run: bool) -> Result<u64> {
         let views = self.client.open_views().await.map_err(client_error)?;
-        let mut deleted = 0;
+        let mut count = 0;
         for view in &views.groups {
             let mut after = None;
             loop {
                 let page = view.node.read_view_of_any_kind(view.opened.view, after, PAGE_BYTES);
                 let (rows, last) = page.await.map_err(client_error)?;
-                let deletes = rows.into_iter().filter(&is_selected);
-                let deletes: Vec<_> = deletes.map(|row| Op::Delete { key: row.row.key }).collect();
-                for batch in deletes.chunks(BATCH_KEYS) {
-                    deleted += match is_dry_run {
-                        true => batch.len() as u64,
-                        false => write_batch(self.client.clone(), batch.to_vec()).await?,
-                    };
+                for row in rows.iter().filter(is_mirrored) {
+                    keys.add(Side::Store, &row.row.key).with_context(spill_error)?;
+                    count += 1;
                 }
                 after = last;
                 if after.is_none() {
@@ -178,7 +235,7 @@ impl BulkLoader {
             // Best effort: an idle view expires anyway.
             let _ = view.node.close_view(view.opened.view).await;
         }
-        Ok(deleted)
+        Ok(count)
     }
 
     async fn drain_to(&mut self, max_in_flight: usize) -> Result<()> {
@@ -191,20 +248,46 @@ impl BulkLoader {
     }
 }
 
-fn split_into_batches(rows: Vec<AnyRow>) -> Vec<Vec<Op>> {
+fn spill_error() -> String {
+    format!("--mirror cannot keep the key names in {} (TMPDIR)", std::env::temp_dir().display())
+}
+
+fn to_op(row: AnyRow) -> Op {
+    if row.kind != 0 {
+        return Op::SetAny(row);
+    }
+    match row.row {
+        Row { key, value, expires_at_ms: None } => Op::Set { key, value },
+        Row { key, value, expires_at_ms: Some(expires_at_ms) } => {
+            Op::SetUntil { key, value, expires_at_ms }
+        }
+    }
+}
+
+fn op_bytes(op: &Op) -> usize {
+    match op {
+        Op::Get { key } | Op::Delete { key } => key.len(),
+        Op::Set { key, value }
+        | Op::SetUntil { key, value, .. }
+        | Op::Append { key, value }
+        | Op::SetAny(AnyRow { row: Row { key, value, .. }, .. }) => key.len() + value.len(),
+    }
+}
+
+fn is_later_part(op: &Op) -> bool {
+    matches!(op, Op::SetAny(row) if row.is_later_part())
+}
+
+fn split_into_batches(ops: Vec<Op>) -> Vec<Vec<Op>> {
     let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
-    for AnyRow { row: Row { key, value, expires_at_ms }, kind } in rows {
-        let length = key.len() + value.len();
+    for op in ops {
+        let length = op_bytes(&op);
         if !batch.is_empty() && (bytes + length > BATCH_BYTES || batch.len() == BATCH_KEYS) {
             batches.push(std::mem::take(&mut batch));
             bytes = 0;
         }
         bytes += length;
-        batch.push(match expires_at_ms {
-            _ if kind != 0 => Op::SetAny(AnyRow { row: Row { key, value, expires_at_ms }, kind }),
-            None => Op::Set { key, value },
-            Some(expires_at_ms) => Op::SetUntil { key, value, expires_at_ms },
-        });
+        batch.push(op);
     }
     if !batch.is_empty() {
         batches.push(batch);
@@ -214,11 +297,10 @@ fn split_into_batches(rows: Vec<AnyRow>) -> Vec<Vec<Op>> {
 
 /// Writes a batch, retrying until it is acknowledged or times out. Returns its number of keys.
 async fn write_batch(client: Client, batch: Vec<Op>) -> Result<u64> {
-    let is_key = |op: &&Op| !matches!(op, Op::SetAny(row) if row.is_later_part());
-    let keys = batch.iter().filter(is_key).count() as u64;
+    let keys = batch.iter().filter(|op| !is_later_part(op)).count() as u64;
     let start = Instant::now();
     loop {
-        match try_write_batch(&client, batch.clone()).await {
+        match try_write_batch(&client, &batch).await {
             Ok(()) => return Ok(keys),
             Err(Error::MayRetry { .. } | Error::Unknown { .. })
                 if start.elapsed() < RETRY_TIMEOUT =>
@@ -231,19 +313,20 @@ async fn write_batch(client: Client, batch: Vec<Op>) -> Result<u64> {
 }
 
 /// Sends a batch once. A string longer than [`STRING_BYTES`] is always alone in its batch.
-async fn try_write_batch(client: &Client, mut batch: Vec<Op>) -> Result<(), Error> {
-    let second_half: Option<(Bytes, Bytes)> = match &mut batch[..] {
-        [Op::Set { key, value } | Op::SetUntil { key, value, .. }]
+async fn try_write_batch(client: &Client, batch: &[Op]) -> Result<(), Error> {
+    let mut first = batch.first().cloned();
+    let (key, value) = match &mut first {
+        Some(Op::Set { key, value } | Op::SetUntil { key, value, .. })
             if value.len() > STRING_BYTES =>
         {
-            Some((key.clone(), value.split_off(STRING_BYTES)))
+            (key.clone(), value.split_off(STRING_BYTES))
         }
-        _ => None,
+        _ => return client.load_stored(batch).await,
     };
-    let results = client.batch_stored(batch).await?;
+    let results = client.batch_stored(first).await?;
     // The version check fences a delayed append from an earlier attempt, and keeps the append from
     // recreating an expired key.
-    if let (Some((key, value)), [OpResult::Set(version)]) = (second_half, &results[..])
+    if let [OpResult::Set(version)] = &results[..]
         && *version != Version::ABSENT
     {
         let unchanged = Compare { key: key.clone(), version: *version };

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use kontiki_client::blocking::Client;
 use kontiki_client::{
-    AddNode, Change, ClusterStatus, Condition, DrainNode, EnableSharding, Health, JoinGroup,
-    LeaveGroup, Members, MoveSlots, NodeStatus, Rebalance,
+    AddNode, Change, ClusterStatus, Condition, DrainNode, EnableSharding, Health, ImportState,
+    JoinGroup, LeaveGroup, Members, MoveSlots, NodeStatus, Rebalance,
 };
 use serde_json::{Value, json};
 
@@ -279,20 +279,29 @@ fn has_leader(connector: &Connector, group: u32) -> bool {
     leader(&status).or_else(|| others.filter_map(|status| leader(&status)).next()).unwrap_or(true)
 }
 
+/// The contents of `kontiki cluster status`.
+struct StatusPage {
+    status: ClusterStatus,
+    health: Option<Health>,
+    import: Option<ImportState>,
+}
+
 /// Fetches the status and the health. The health comes first, since it takes longer.
-fn fetch_status(client: &Client) -> Result<(ClusterStatus, Option<Health>), kontiki_client::Error> {
+fn fetch_status(client: &Client) -> Result<StatusPage, kontiki_client::Error> {
     let health = client.health()?;
-    Ok((client.cluster_status()?, health))
+    // Unlike the rest, the checkpoint needs a majority. The verdict reports the import without it.
+    let has_import = |it: &Health| kontiki_node::reports_import(it) && it.failures_tolerated >= 0;
+    let import = match health.as_ref().is_some_and(has_import) {
+        true => client.import_state().unwrap_or_default(),
+        false => None,
+    };
+    Ok(StatusPage { status: client.cluster_status()?, health, import })
 }
 
 fn print_status(connector: &Connector, json: bool) -> Result<()> {
     let fetched = fetch_status(&connector.admin_client()?);
-    let (status, health) = fetched.map_err(|error| connector.connect_error(error))?;
-    let text = if json {
-        format!("{:#}\n", status_json(&status, health.as_ref()))
-    } else {
-        status_table(&status, health.as_ref())
-    };
+    let page = fetched.map_err(|error| connector.connect_error(error))?;
+    let text = if json { format!("{:#}\n", status_json(&page)) } else { status_table(&page) };
     match std::io::stdout().write_all(text.as_bytes()) {
         // The reader has closed the pipe.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
@@ -306,7 +315,7 @@ fn watch_status(connector: &Connector) -> Result<()> {
     let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
         let text = match fetch_status(&client) {
-            Ok((status, health)) => status_table(&status, health.as_ref()),
+            Ok(page) => status_table(&page),
             Err(error) => format!("{error}\n"),
         };
         let mut out = std::io::stdout().lock();
@@ -319,7 +328,7 @@ fn watch_status(connector: &Connector) -> Result<()> {
     }
 }
 
-fn status_json(status: &ClusterStatus, health: Option<&Health>) -> Value {
+fn status_json(StatusPage { status, health, import }: &StatusPage) -> Value {
     let nodes = status.nodes.iter().map(|node| {
         json!({
             "id": node.id,
@@ -357,14 +366,20 @@ fn status_json(status: &ClusterStatus, health: Option<&Health>) -> Value {
         "nodes": nodes.collect::<Vec<_>>(),
         "groups": groups.collect::<Vec<_>>(),
         "without_state": status.without_state,
-        "health": health.map(kontiki_node::health_json),
+        "health": health.as_ref().map(kontiki_node::health_json),
+        "import": import.as_ref().map(|ImportState { checkpoint, updated_at_ms, .. }| json!({
+            "source": checkpoint.source,
+            "phase": checkpoint.phase,
+            "offset": checkpoint.offset,
+            "updated_at_ms": updated_at_ms,
+        })),
     })
 }
 
-fn status_table(status: &ClusterStatus, health: Option<&Health>) -> String {
+fn status_table(StatusPage { status, health, import }: &StatusPage) -> String {
     use std::fmt::Write;
     let is_empty = |id: u64| {
-        let mut nodes = health.into_iter().flat_map(|health| &health.nodes);
+        let mut nodes = health.iter().flat_map(|health| &health.nodes);
         nodes.any(|node| node.id == id && node.condition() == Condition::Empty)
     };
     let mut text = String::new();
@@ -417,5 +432,8 @@ fn status_table(status: &ClusterStatus, health: Option<&Health>) -> String {
                 writeln!(text, "  node {}  matched {matched}  behind {behind}{note}", replica.node);
         }
     }
-    text + &health.map(health::table).unwrap_or_default()
+    if let Some(import) = import {
+        let _ = writeln!(text, "\nimporting from {}", import.checkpoint.source);
+    }
+    text + &health.as_ref().map(health::table).unwrap_or_default()
 }

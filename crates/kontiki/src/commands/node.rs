@@ -1,8 +1,8 @@
 //! `kontiki node`: runs one node in the foreground.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
     unknown_variables(std::env::vars()).iter().for_each(|warning| tracing::warn!("{warning}"));
     let mut settings = settings(&config)?;
     let management = management(&config, &settings)?;
-    let dir = settings.dir.clone();
+    let (dir, is_single_node) = (settings.dir.clone(), management.is_single_node);
     let live = LiveSecurity::new(settings.security.clone());
     settings.live = Some(live.clone());
     let reloader = Reloader {
@@ -81,6 +81,9 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
             let resp = if resp.port() == 0 { "off".to_owned() } else { resp.to_string() };
             let tls = resp_tls.map(|tls| format!("  resp-tls {tls}")).unwrap_or_default();
             println!("listening  resp {resp}  grpc {grpc}  http {http}{tls}");
+            if is_single_node {
+                introduce_single_node(&dir, addresses);
+            }
         };
         kontiki_node::run_managed(settings, management, listening, stop).await
     });
@@ -121,31 +124,60 @@ fn restart_process(error: StartError) -> Result<()> {
     bail!("{error}\nand the automatic restart failed: {exec_error}")
 }
 
-/// Resolves the addresses and reads the credentials.
-pub(super) fn settings(config: &Config) -> Result<Settings> {
-    let members = config.members()?;
-    let id = config.id.with_context(|| match config.cluster_size {
-        None => {
-            "the node id is not set\nhint: pass --id N, the node's number in its cluster".into()
-        }
-        Some(_) => format!(
+fn node_id(config: &Config) -> Result<u64> {
+    match (config.id, config.membership_setting()) {
+        (Some(id), _) => Ok(id),
+        (None, None) => Ok(1),
+        (None, _) if config.cluster_size.is_some() => bail!(
             "cannot derive the node id from the host name '{}'\nhint: it must end in the node's \
              number, or be a host in `peer`; otherwise set `id` or `hostname`",
             config.host_name()
         ),
-    })?;
-    if id == 0 {
-        bail!("node ids start at 1");
+        (None, Some(setting)) => bail!(
+            "the node id is not set\nhint: `{setting}` is for members of a cluster, so pass --id N, \
+             the node's number there. For a single node, omit it, or pass --id 1 --bootstrap"
+        ),
     }
-    let dir = config.dir.clone();
-    let dir = dir.unwrap_or_else(|| PathBuf::from(format!("./kontiki-data/node-{id}")));
+}
+
+fn default_dir(id: u64) -> PathBuf {
+    PathBuf::from(format!("./kontiki-data/node-{id}"))
+}
+
+/// Prints where a single node keeps its data, and how to reach it.
+fn introduce_single_node(dir: &Path, Addresses { resp, grpc, .. }: &Addresses) {
+    let dir = dir.display();
+    print_stderr(format_args!(
+        "single node with its data in {dir}; other commands take --addr {grpc}"
+    ));
+    if resp.ip().is_loopback() && resp.port() != 0 {
+        print_stderr(format_args!(
+            "to serve other hosts, or from a container, set KONTIKI_LISTEN=0.0.0.0:{} and \
+             KONTIKI_REQUIREPASS",
+            resp.port()
+        ));
+    }
+}
+
+/// Resolves the addresses and reads the credentials.
+pub(super) fn settings(config: &Config) -> Result<Settings> {
+    let members = config.members()?;
+    let id = node_id(config)?;
+    let dir = config.dir.clone().unwrap_or_else(|| default_dir(id));
+    if config.is_single_node() && config.dir.is_none() && (2..=9).any(|id| default_dir(id).exists())
+    {
+        bail!(
+            "./kontiki-data has the directories of several nodes\nhint: restart them as before, with \
+             `kontiki up` or each with its --id; for a new single node, pass another --dir"
+        );
+    }
     let mut settings = Settings::new(NodeId(id), dir, 7000);
     settings.allocator = Some("mimalloc");
     apply_addresses(config, &mut settings)?;
     settings.peers = members.into_iter().map(|peer| (NodeId(peer.id), peer.address)).collect();
     settings.membership = match &config.join {
         Some(address) => Membership::Join(address.clone()),
-        None if config.bootstrap => Membership::Found,
+        None if config.bootstrap || config.is_single_node() => Membership::Found,
         None => Membership::Formatted,
     };
     if config.groups > GROUPS_MAX {
@@ -218,6 +250,7 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
 pub(super) fn management(config: &Config, settings: &Settings) -> Result<Management> {
     let mut management = Management::default();
     management.cluster_size = config.cluster_size;
+    management.is_single_node = config.is_single_node();
     management.replicas.send_replace(config.replicas);
     management.zone = config.zone.clone().map(|zone| zone.0).unwrap_or_default();
     management.sentinel_name.clone_from(&config.sentinel_name);
@@ -258,11 +291,24 @@ fn apply_addresses(config: &Config, settings: &mut Settings) -> Result<()> {
     if let Some(first) = first {
         let shifted = |offset: u16| -> Result<SocketAddr> {
             let port = first.port();
-            let port =
-                if port == 0 { 0 } else { port.checked_add(offset).context("port too large")? };
+            let port = if port == 0 {
+                0
+            } else {
+                port.checked_add(offset)
+                    .context("port too large\nhint: gRPC and HTTP use the port + 100 and + 200")?
+            };
             Ok(SocketAddr::new(first.ip(), port))
         };
         (settings.grpc, settings.http) = (shifted(100)?, shifted(200)?);
+    }
+    // Without peers, a password should suffice to serve clients. An exposed gRPC port needs more.
+    if config.is_single_node() && !config.insecure && !settings.grpc.ip().is_loopback() {
+        settings.grpc.set_ip(match settings.grpc {
+            SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+            SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+        });
+        settings.advertise_grpc =
+            config.listen_grpc.is_none().then(|| settings.grpc.ip().to_string());
     }
     if let Some(listen) = &config.listen_grpc {
         settings.grpc = resolve(listen)?;
@@ -271,7 +317,7 @@ fn apply_addresses(config: &Config, settings: &mut Settings) -> Result<()> {
         settings.http = resolve(listen)?;
     }
     settings.advertise.clone_from(&config.advertise);
-    settings.advertise_grpc.clone_from(&config.advertise_grpc);
+    settings.advertise_grpc = config.advertise_grpc.clone().or(settings.advertise_grpc.take());
     settings.advertise_http.clone_from(&config.advertise_http);
     Ok(())
 }
@@ -293,6 +339,15 @@ mod tests {
     use crate::examples::examples;
 
     use super::*;
+
+    #[test]
+    fn single_node_needs_only_a_password_to_serve_other_hosts() {
+        let mut config = Config { listen: Some("0.0.0.0:6379".into()), ..Config::default() };
+        assert!(settings(&config).expect("settings").refusal().is_some());
+        config.requirepass = Some("swordfish".into());
+        let settings = settings(&config).expect("settings");
+        assert_eq!((settings.refusal(), &*settings.grpc.to_string()), (None, "127.0.0.1:6479"));
+    }
 
     #[test]
     fn help_examples_are_accepted() {

@@ -14,15 +14,18 @@ const OTHER_VARIABLES: [&str; 7] =
 pub(super) fn key_of(name: &str) -> Option<&'static Key> {
     let renamed = RENAMED_SETTINGS.iter().find(|(old, _)| variable(old) == name);
     let current = renamed.map_or_else(|| name.to_owned(), |(_, new)| variable(new));
-    keys().find(|key| key.variable() == current)
+    keys().find(|key| key.variable() == current && key.field != "port")
 }
 
 /// Returns a warning for each `KONTIKI_*` variable that has no effect.
 pub(crate) fn unknown_variables(
     environment: impl IntoIterator<Item = (String, String)>,
 ) -> Vec<String> {
-    let warning = |(name, _): (String, String)| {
+    let warning = |(name, value): (String, String)| {
         let suffix = name.strip_prefix(PREFIX)?;
+        if suffix == "PORT" && value.parse::<u16>().is_ok() {
+            return Some(format!("{name} is ignored; pass --port {value}, or set KONTIKI_LISTEN"));
+        }
         if key_of(&name).is_some() || OTHER_VARIABLES.contains(&suffix) || is_service_link(suffix) {
             return None;
         }

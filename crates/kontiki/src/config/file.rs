@@ -3,9 +3,9 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::ConfigError;
 use super::keys::{Config, keys};
 use super::value::Value;
+use super::{ConfigError, redis_conf};
 use crate::compat::RENAMED_SETTINGS;
 
 /// Applies a file's settings to `config`. Errors are prefixed with `name` and the line number.
@@ -13,7 +13,8 @@ pub(super) fn apply(config: &mut Config, name: &str, text: &str) -> Result<(), C
     let location = |offset: usize| format!("{name}:{}", line_number(text, offset));
     let table = DeTable::parse(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
-        ConfigError::new(location(offset), error.message().to_owned())
+        redis_conf::diagnose(name, text)
+            .unwrap_or_else(|| ConfigError::new(location(offset), error.message().to_owned()))
     })?;
     let mut entries: Vec<_> = table.get_ref().iter().collect();
     // Sort by position, so that the first error in the file is the one reported.
@@ -45,6 +46,9 @@ fn to_value(value: &Spanned<DeValue<'_>>) -> Value {
 
 fn unknown_key(location: String, key_name: &str, value: &DeValue<'_>) -> ConfigError {
     let error = ConfigError::new(location, format!("unknown key `{key_name}`"));
+    if let Some(advice) = redis_conf::advice(key_name) {
+        return error.hint(advice);
+    }
     match suggestion(key_name) {
         Some(key) => error.hint(format!("did you mean `{key}`?")),
         None if value.is_table() => error.hint("there are no sections: all keys are top-level"),

@@ -115,7 +115,8 @@ const fn mib(count: u64) -> Size {
 sections! {
     "Node" {
         /// The node's id, unique in its cluster. Ids start at 1. With `cluster-size`, the default
-        /// comes from `hostname`.
+        /// comes from `hostname`. Without any setting about membership, the node is a [single
+        /// node](../operate/deploy.md#a-single-node).
         id: Option<u64> = None, "1";
         /// With `cluster-size`: the host name from which the id is derived. With `peer-template`,
         /// its trailing number is the placeholder's value. Otherwise it is looked up in `peer`.
@@ -124,7 +125,7 @@ sections! {
         /// The node's failure domain, such as a rack or an availability zone. Once all nodes have
         /// one, each group's replicas are spread over as many zones as possible.
         zone: Option<Label> = None, "\"eu-west-1a\"";
-        /// Data directory, which holds the node's log and state.
+        /// Data directory, which holds the node's log and state. Default: `./kontiki-data/node-ID`.
         dir: Option<PathBuf> = None, "\"/var/lib/kontiki\"";
     }
     "Addresses" {
@@ -132,6 +133,9 @@ sections! {
         /// a cluster secret (or mutual TLS), unless `insecure` is set. `off` serves clients only on
         /// `tls-listen`. Default: 127.0.0.1, port 7000 + id.
         listen: Option<String> = None, "\"127.0.0.1:7001\"";
+        /// Replaces the port of `listen`. It has no environment variable, because Kubernetes
+        /// defines `KONTIKI_PORT` for a service named `kontiki`.
+        port: Option<u16> = None, "6379";
         /// Listen address for Redis clients over TLS. Requires `tls-certificate`. These clients are
         /// given the TLS ports of other nodes. Default: disabled.
         tls_listen: Option<String> = None, "\"127.0.0.1:7401\"";

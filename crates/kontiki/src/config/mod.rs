@@ -13,6 +13,8 @@ mod file;
 mod keys;
 mod members;
 mod print;
+mod redis_conf;
+mod single_node;
 mod value;
 
 use std::fmt;
@@ -24,7 +26,8 @@ pub(crate) use keys::Config;
 #[cfg(test)]
 pub(crate) use print::reference_markdown;
 pub(crate) use print::{defaults_toml, effective_toml};
-pub(crate) use value::{LogFormat, Size, parse_size};
+pub(crate) use redis_conf::advice as redis_advice;
+pub(crate) use value::{LogFormat, Size, parse_size, parse_size_or_zero};
 
 use kontiki_net::Secret;
 use kontiki_node::{Redirect, RedisMode};
@@ -82,12 +85,27 @@ impl Config {
             let text = std::fs::read_to_string(path)
                 .map_err(|error| ConfigError::new(&location, format!("cannot be read: {error}")))?;
             file::apply(&mut config, &location, &text)?;
+            config.apply_port()?;
         }
         config.apply_environment(environment)?;
         flags.apply(&mut config)?;
+        config.apply_port()?;
         config.check()?;
         config.derive_identity();
         Ok(config)
+    }
+
+    /// Moves `port` into `listen`, which a later source can then override.
+    fn apply_port(&mut self) -> Result<(), ConfigError> {
+        let Some(port) = self.port.take() else { return Ok(()) };
+        let host = match self.listen.as_deref() {
+            Some(OFF) => return Err(ConfigError::new("port", "is set, but listen is off")),
+            Some(host) if host.ends_with(']') => host,
+            Some(listen) => listen.rsplit_once(':').map_or(listen, |(host, _)| host),
+            None => "127.0.0.1",
+        };
+        self.listen = Some(format!("{host}:{port}"));
+        Ok(())
     }
 
     fn apply_environment(

@@ -318,3 +318,23 @@ fn renamed_setting_keeps_old_name() {
     assert_eq!(config.cluster_version_max, kontiki_types::ClusterVersion::SECOND);
     crate::cli::Cli::try_parse_from(["kontiki", "node", "--level-max", "1"]).expect("a known flag");
 }
+
+#[test]
+fn sizes_take_the_units_of_redis() {
+    let sizes = [("2gb", 2 << 30), ("2G", 2_000_000_000), ("3 MB", 3 << 20), ("2gib", 2 << 30)];
+    for (text, bytes) in sizes {
+        assert_eq!(super::parse_size(text), Ok(bytes), "{text}");
+    }
+    for text in ["gb", "1.5gb", "1 2", "99999999999gb"] {
+        assert!(super::parse_size(text).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn port_keeps_the_host_of_listen() {
+    for (listen, expected) in [("0.0.0.0:7001", "0.0.0.0:9"), ("[::]", "[::]:9"), ("h", "h:9")] {
+        let environment = [("KONTIKI_LISTEN".to_owned(), listen.to_owned())];
+        let config = Config::load(None, environment, &ConfigArgs::default().with("port", "9"));
+        assert_eq!(config.expect("valid").listen.as_deref(), Some(expected));
+    }
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_kv::{EventFlags, Policy};
 use kontiki_net::ClientCertificates;
-use kontiki_node::{CrossSlot, PipelineOrder, Redirect, RedisMode};
+use kontiki_node::{CrossSlot, PipelineOrder, Redirect, RedisMode, parse_byte_size};
 use kontiki_types::ClusterVersion;
 
 /// A raw value from a configuration source.
@@ -130,6 +130,7 @@ macro_rules! number {
 number!(u64);
 number!(usize);
 number!(u32);
+number!(u16);
 
 impl Setting for ClusterVersion {
     const PLACEHOLDER: Option<&'static str> = Some("NUMBER");
@@ -197,7 +198,7 @@ impl Setting for PathBuf {
 /// Size units and their shifts, largest first.
 const SIZE_UNITS: [(&str, u32); 5] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10), ("B", 0)];
 
-/// A size in bytes, such as `256MiB` or `268435456`.
+/// A size in bytes, such as `256MiB`, `268435456`, or `256mb` as in Redis.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Size(pub(crate) u64);
 
@@ -207,11 +208,11 @@ impl Size {
         let (number, unit) = text.split_at(digits);
         let number: u64 = number.parse().ok()?;
         let unit = unit.trim_start();
-        let shift = match unit {
-            "" => 0,
-            _ => SIZE_UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?.1,
-        };
-        number.checked_mul(1 << shift)
+        match SIZE_UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)) {
+            Some((_, shift)) => number.checked_mul(1 << shift),
+            None if unit.contains(|c: char| c.is_ascii_digit()) => None,
+            None => parse_byte_size(&format!("{number}{unit}")),
+        }
     }
 }
 
@@ -229,6 +230,11 @@ impl fmt::Display for Size {
 /// Parses a size such as `64KiB`, `256MiB` or `1048576`.
 pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
     text.parse::<Size>().map(|size| size.0)
+}
+
+/// Like [`parse_size`], but accepts 0.
+pub(crate) fn parse_size_or_zero(text: &str) -> Result<u64, String> {
+    OrZero::<Size>::read(&Value::Untyped(text.to_owned())).map(|size| size.0.0)
 }
 
 const EXPECTED_SIZE: &str = "a number of bytes such as \"64KiB\", \"256MiB\" or \"2GiB\"";

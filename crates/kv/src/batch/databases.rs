@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::SYSTEM_KEYS;
+use kontiki_commands::command::import::IMPORT_KEY;
 use kontiki_commands::{Access, AccessMut, Record};
 use kontiki_types::{PAGE_MARK, SYSTEM_DATABASE, Slot, split_key};
 use kontiki_values::position::ScanPosition;
@@ -48,13 +49,13 @@ impl<S: Store> Batch<'_, S> {
     pub(crate) fn other_databases_have_keys(&self) -> bool {
         let selected = self.database.get().is_some();
         let system_key_count =
-            || SYSTEM_KEYS.iter().filter(|key| self.get(key).is_some()).count() as u64;
+            || all_system_keys().filter(|key| self.get(key).is_some()).count() as u64;
         selected && self.len() + system_key_count() < self.tables.slots.keys()
     }
 
     /// Returns the system keys, which survive a flush.
     pub(super) fn system_keys(&self) -> Vec<(&'static Bytes, Record)> {
-        SYSTEM_KEYS.into_iter().filter_map(|key| Some((key, self.get(key)?))).collect()
+        all_system_keys().filter_map(|key| Some((key, self.get(key)?))).collect()
     }
 
     /// Restores the system keys after a flush.
@@ -126,4 +127,8 @@ impl<S: Store> Batch<'_, S> {
         self.check(result);
         dead_keys.into_iter().for_each(|row_key| self.overlay.delete(row_key));
     }
+}
+
+fn all_system_keys() -> impl Iterator<Item = &'static Bytes> {
+    SYSTEM_KEYS.into_iter().chain([&IMPORT_KEY])
 }

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use kontiki_types::Slot;
+use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::encoding::Cursor;
-use kontiki_values::layout::{self, read_header};
-use kontiki_values::{Row, Store};
+use kontiki_values::{KeyMeta, Row, Store, layout};
 
 use super::Batch;
 use crate::MachineError;
+use crate::state::field_index::FieldRow;
 use crate::state::overlay::{Merged, for_each_row};
 use crate::state::slots::SlotState;
 
@@ -53,15 +54,19 @@ pub(super) fn reindex_staged_expiries<S: Store>(
         let (slot, state) = SlotState::decode(&mut Cursor::new(row))?;
         let (from, to) = layout::data_of(slot, state.incarnation);
         for_each_row(&merged, from, &to, |key, row| {
-            if let Some(expiry) = read_header(row)?.expires {
+            let KeyMeta { expires, fields, .. } = KeyMeta::read(row)?;
+            if expires.is_some() || fields != FieldExpiry::NONE {
                 let (_, incarnation, key) = layout::read_data_key(key)?;
-                expiries.push((expiry, slot, incarnation, key));
+                expiries.push((expires, fields, slot, incarnation, key));
             }
             Ok(())
         })
     })?;
-    for (expiry, slot, incarnation, key) in expiries {
-        batch.put_expiry_row(expiry, slot, incarnation, &key);
+    for (expires, fields, slot, incarnation, key) in expiries {
+        if let Some(expiry) = expires {
+            batch.put_expiry_row(expiry, slot, incarnation, &key);
+        }
+        batch.put_field_rows(FieldRow::all(expires, fields), (slot, incarnation), &key);
     }
     Ok(())
 }

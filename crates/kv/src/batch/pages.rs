@@ -94,7 +94,7 @@ impl<S: Store> Batch<'_, S> {
         let result = self.overlay.write_pages(row_key);
         self.check(result);
         let tombstone = PageKey { slot, generation, page: TOMBSTONE_PAGE };
-        let due = self.tables.log_time.max(LogTime(1));
+        let due = self.tables.sweep_time().max(LogTime(1));
         let header = Header { kind: Kind::String, expires: Some(due), version: 0, location: None };
         self.put_page(tombstone, Some(layout::data_row(header, &[]).into()), true);
         let incarnation = self.tables.slots.get(slot).incarnation;

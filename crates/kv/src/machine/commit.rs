@@ -102,7 +102,10 @@ impl<S: Store> Machine<S> {
         let is_locked = keyspace.is_some() && locks.conflicts(&LockSet::Group)
             || reads.keys.iter().any(|(key, _)| locks.is_locked(key))
             || writes().any(|write| locks.write_conflict(write, version).is_some());
-        if is_locked || !self.serves_all(&reads, writes()) {
+        if is_locked
+            || !self.serves_all(&reads, writes())
+            || !self.import_allows(writes(), effects.now)
+        {
             self.locks.counts.conflicts += u64::from(is_locked);
             return Ok(false);
         }

@@ -8,6 +8,7 @@ use super::Machine;
 use crate::MachineError;
 use crate::state::databases;
 use crate::state::expiry_stats::{Expiring, KeyCounts};
+use crate::state::field_index::is_field_row;
 use crate::state::overlay::Rows;
 use crate::state::row_totals::RowTotals;
 
@@ -58,9 +59,9 @@ impl<S: Store> Machine<S> {
         let from = if cursor.is_empty() { start } else { layout::successor(cursor) };
         let rows = self.merged().range(&from, &end, limit)?;
         let slots = &mut self.tables_mut().slots;
-        for (row, _) in &rows {
+        for (row, value) in &rows {
             let due = read_expiry_key(row)?;
-            if PageKey::is_page_key(&due.key) {
+            if PageKey::is_page_key(&due.key) || is_field_row(value) {
                 continue;
             }
             let is_live = slots.get(due.slot).incarnation == due.incarnation;

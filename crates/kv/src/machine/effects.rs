@@ -36,6 +36,7 @@ impl<S: Store> Machine<S> {
         let is_valid = rejections.iter().all(Option::is_none)
             && (self.validate_read_set(index, &effects)?
                 || injected(InjectedBug::ScriptOverOldState))
+            && self.import_allows(effects.runs.iter().flat_map(|run| &run.commands), effects.now)
             && !self.writes_oversized_key(&effects)?;
         self.finish_runs(index, effects, rejections, is_valid, outcomes)
     }

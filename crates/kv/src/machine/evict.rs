@@ -19,6 +19,7 @@ use kontiki_values::{Row, Store, sizes};
 use super::Machine;
 use crate::batch::Batch;
 use crate::eviction::{Limit, Order, Policy};
+use crate::state::field_index::is_field_row;
 use crate::state::overlay::Rows;
 use crate::state::row_totals::RowTotals;
 use crate::state::scan::{LiveRows, ReadPacer};
@@ -106,7 +107,7 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn victims(&mut self) -> Result<Vec<(Bytes, u64)>, MachineError> {
-        let mut excess = self.excess();
+        let mut excess = if self.tables.import.is_following() { 0 } else { self.excess() };
         let mut victims = BTreeMap::new();
         let Policy::Evict { order, only_expiring } = self.eviction.limit.policy else {
             return Ok(Vec::new());
@@ -188,7 +189,7 @@ impl<S: Store> Machine<S> {
         let mut size = 0;
         while size < excess && candidates.len() < VICTIMS_MAX {
             let rows = self.merged().range(&from, &to, SAMPLES)?;
-            for (row, _) in &rows {
+            for (row, _) in rows.iter().filter(|(_, value)| !is_field_row(value)) {
                 let due = read_expiry_key(row)?;
                 let is_live = self.tables.slots.get(due.slot).incarnation == due.incarnation;
                 let position = ScanPosition::of(&due.key);
@@ -217,7 +218,7 @@ impl<S: Store> Machine<S> {
         order: Order,
         only_expiring: bool,
     ) -> Result<Option<Candidate>, MachineError> {
-        let header = row.header()?;
+        let header = row.meta()?;
         let position = ScanPosition::of(&key);
         if only_expiring && header.expires.is_none()
             || header.is_expired(self.tables.log_time)
@@ -239,13 +240,14 @@ impl<S: Store> Machine<S> {
         Ok(Some(Candidate { rank, size, key, version: header.version }))
     }
 
-    /// Applies an eviction entry. Skips victims whose slot is not served or has locked keys.
+    /// Applies an eviction entry. Skips victims whose slot is not served or has locked keys, and all
+    /// during a live import.
     pub(super) fn evict(&mut self, victims: &[(Bytes, u64)]) -> Result<(), MachineError> {
         let open = |key: &[u8]| {
             let slot = Slot::of(key);
             let is_open =
                 self.ownership.as_ref().is_none_or(|ownership| ownership.gate(slot) == Gate::Open);
-            is_open && self.locks.may_evict(key, slot)
+            is_open && !self.tables.import.is_following() && self.locks.may_evict(key, slot)
         };
         let eligible: Vec<_> = victims.iter().filter(|(key, _)| open(key)).collect();
         let mut batch = self.batch();
@@ -310,7 +312,7 @@ impl<S: Store> Batch<'_, S> {
         if header.version != version || header.is_expired(self.now) {
             return false;
         }
-        self.remove_row(key, header.expires, header.location);
+        self.remove_key(key, &header);
         self.tell(EventClass::Evicted, "evicted", key);
         true
     }

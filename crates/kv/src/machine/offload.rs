@@ -13,6 +13,7 @@ use kontiki_types::LogTime;
 
 use super::Machine;
 use crate::query::QueryView;
+use crate::state::field_index::is_field_row;
 use crate::state::overlay::Rows;
 use crate::{MachineError, QueryAnswer};
 use kontiki_commands::TransferredValue;
@@ -103,8 +104,8 @@ impl<S: Store> Machine<S> {
         efforts.fold(0, usize::saturating_add) >= LARGE
     }
 
-    /// Returns whether an entry is a tick that expires so many keys that it should not run on a
-    /// thread which also sends heartbeats.
+    /// Returns whether an entry is a tick that expires so many keys or fields that it should not run
+    /// on a thread which also sends heartbeats.
     pub fn expires_many(&self, payload: &[u8]) -> bool {
         const MASS_EXPIRY_KEYS: usize = 64;
         let Some(timestamp) = Proposal::tick_stamp(payload) else { return false };
@@ -115,7 +116,16 @@ impl<S: Store> Machine<S> {
         let (from, to) = layout::expiry_range(self.tables.generation, self.next_due, now);
         // A store error is reported when the entry is applied.
         let due = self.merged().range(&self.expiry_cursor.resume(from), &to, MASS_EXPIRY_KEYS);
-        due.is_ok_and(|due| due.len() == MASS_EXPIRY_KEYS)
+        let view = self.view(self.tables.log_time);
+        let fields = |(row, _): &(Bytes, _)| {
+            let hash = view.get(&layout::read_expiry_key(row).ok()?.key)?;
+            Some(hash.value.expired_fields(LogTime(now)))
+        };
+        due.is_ok_and(|due| {
+            let hashes = due.iter().filter(|(_, value)| is_field_row(value));
+            due.len() == MASS_EXPIRY_KEYS
+                || hashes.filter_map(fields).sum::<usize>() >= MASS_EXPIRY_KEYS
+        })
     }
 
     /// Executes a read like [`Machine::query`], but returns a long read for offloading instead of
@@ -141,7 +151,7 @@ impl<S: Store> Machine<S> {
         let lookups = self.query_lookups.counts();
         let (mut records, mut bytes) = (BTreeMap::new(), 0);
         read.each_key(&mut |key| {
-            let record = view.look_up(key);
+            let record = if read.is_no_touch() { view.look_at(key) } else { view.look_up(key) };
             bytes += record.as_ref().map_or(0, |record| record.value.weight());
             let copied = match record.as_ref().map(|record| &record.value) {
                 Some(Value::String(bytes) | Value::Form(_, bytes)) => bytes.len() as u64,

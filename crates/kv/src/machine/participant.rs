@@ -70,6 +70,7 @@ impl<S: Store> Machine<S> {
             return Ok(false);
         };
         let is_valid = self.serves_all(&reads, writes.iter().map(|(_, write)| write))
+            && self.import_allows(writes.iter().map(|(_, write)| write), now)
             && self.is_before(valid_until)
             && (self.validate(&reads, now)? || injected(InjectedBug::PrepareUnvalidated));
         if is_valid {
@@ -191,9 +192,9 @@ impl<S: Store> Machine<S> {
 
     /// Returns whether a read set from the time `now` is still valid. It must hold at that time,
     /// because the writes are executed then, and at log time, because other clients may have seen a
-    /// key expire since.
+    /// key expire since. The importer's need not: it may revive keys.
     pub(super) fn validate(&mut self, reads: &Reads, now: LogTime) -> Result<bool, MachineError> {
-        let log_time = self.tables.log_time;
+        let log_time = if self.is_import_time(now) { now } else { self.tables.log_time };
         if reads.keyspace.is_some() && now < log_time && self.has_expiry_since(now)? {
             return Ok(false);
         }
@@ -201,8 +202,8 @@ impl<S: Store> Machine<S> {
         let is_unchanged = |(key, version): &(Bytes, Option<u64>)| {
             let header = batch.header(ScanPosition::of(key), key);
             [now, log_time].into_iter().all(|time| {
-                header.filter(|header| !header.is_expired(time)).map(|live| live.version)
-                    == *version
+                let live = header.filter(|header| !header.is_expired(time));
+                live.map(|live| batch.observe(key, live, time).version) == *version
             })
         };
         let is_valid = reads.keys.iter().all(is_unchanged)

@@ -53,6 +53,11 @@ impl<S: Store> Machine<S> {
         if write.covers_keyspace() || !self.has_valid_keys(write) {
             return Ok(None);
         }
+        if self.tables.import.is_following()
+            && let Some(refusal) = write.import_refusal(self.import_epoch())
+        {
+            return Ok(Some(refusal));
+        }
         self.within_budget(Some(Budget::IN_RUN), write, |batch| write.execute(batch))
             .map(Result::ok)
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kontiki_commands::WriteRequest;
 use kontiki_commands::budget::{Budget, reply_weight};
 use kontiki_commands::command::Write;
+use kontiki_commands::command::import::{IMPORT_TIME, ImportFence};
 use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::txn::protocol::{Control, Step};
 use kontiki_commands::key_rules::{KEY_BYTES_MAX, RESERVED, STORED_KEY_BYTES_MAX};
@@ -218,13 +219,24 @@ impl<S: Store> Machine<S> {
         if let Write::Joint { step } = write {
             return self.apply_legacy_v2_step(*step, self.tables.log_time, budget);
         }
+        let is_import = ImportFence::of(&write).is_some();
+        if (is_import || self.tables.import.is_following())
+            && let Some(refusal) = write.import_refusal(self.import_epoch())
+        {
+            return Ok(refusal);
+        }
         let creates_garbage = write.leaves_garbage();
         let reply = match (write, budget) {
             (Write::Exec { watched, commands }, None) => {
                 self.exec_unbudgeted(watched, &commands)?
             }
             (write, _) => {
-                let reply = self.within_budget(budget, &write, |batch| write.execute(batch))?;
+                let reply = self.within_budget(budget, &write, |batch| {
+                    if is_import {
+                        batch.now = IMPORT_TIME;
+                    }
+                    write.execute(batch)
+                })?;
                 reply.unwrap_or_else(std::convert::identity)
             }
         };

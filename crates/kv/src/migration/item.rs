@@ -15,6 +15,7 @@ const SLOT: u8 = b'S';
 const LOW: u8 = b'L';
 const RECORD: u8 = b'C';
 const MARKER: u8 = b'W';
+const IMPORT_EPOCH: u8 = b'I';
 
 /// An item of a migration chunk.
 #[derive(Debug)]
@@ -33,6 +34,8 @@ pub(super) enum Item<'a> {
     Record { client: ClientId, record: Record, reply: Option<&'a [u8]> },
     /// A watch marker.
     Marker(Marker),
+    /// The source group's import epoch.
+    ImportEpoch(u64),
 }
 
 impl Item<'_> {
@@ -70,6 +73,10 @@ impl Item<'_> {
                 out.push(RECORD);
                 out.extend_from_slice(&client.to_bytes());
                 put_record(out, record, *reply);
+            }
+            Self::ImportEpoch(epoch) => {
+                out.push(IMPORT_EPOCH);
+                put_varint(out, *epoch);
             }
             Self::Marker(marker) => {
                 out.push(MARKER);
@@ -115,6 +122,7 @@ pub(super) fn for_each_item<'a>(
                 let (record, reply) = read_record(&mut cursor)?;
                 Item::Record { client, record, reply }
             }
+            IMPORT_EPOCH => Item::ImportEpoch(cursor.varint()?),
             MARKER => Item::Marker(Marker::decode(&mut cursor)?),
             _ => return Err(BadBytes::new("migration chunk: unknown item tag")),
         })?;

@@ -139,6 +139,10 @@ impl<S: Store> Machine<S> {
     ) -> Result<SlotPiece, MachineError> {
         let mut out = Vec::new();
         if from.is_empty() {
+            // The epoch cannot change while a slot is frozen, so the target gets the current one.
+            if self.import_epoch() > 0 {
+                Item::ImportEpoch(self.import_epoch()).encode(&mut out);
+            }
             for slot in slots {
                 let state = self.tables().slots.get(*slot);
                 let (version, deleted) = (state.version, state.deleted);

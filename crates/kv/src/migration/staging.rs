@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kontiki_commands::AccessMut as _;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::encoding::{BadBytes, Cursor};
-use kontiki_values::layout::{self, read_header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{Row, Store, sizes};
+use kontiki_values::{KeyMeta, Row, Store, layout, sizes};
 
 use super::checksums::{add_counters, add_pinned, for_each_dirty, for_each_pinned};
 use super::item::{Item, for_each_item, put_low, put_record, read_low, read_record};
@@ -17,6 +17,7 @@ use super::stored_incarnation;
 use crate::batch::Batch;
 use crate::state::delta_log::free_reply;
 use crate::state::export_cache::row_checksum;
+use crate::state::field_index::FieldRow;
 use crate::state::overlay::{Merged, for_each_row};
 use crate::state::slots::SlotState;
 use crate::{MachineError, SlotRows, SlotSums};
@@ -117,7 +118,10 @@ impl<S: Store> Batch<'_, S> {
         let row_key = layout::data(position, state.incarnation, key);
         let old = Merged { store: self.store, overlay: self.overlay }.get(&row_key)?;
         let Some(old) = old.map(Row::into_bytes) else { return Ok(()) };
-        if let Some(expiry) = read_header(&old)?.expires {
+        let KeyMeta { expires, fields, .. } = KeyMeta::read(&old)?;
+        let field_rows = FieldRow::all(expires, fields);
+        self.delete_field_rows(field_rows, (position.slot(), state.incarnation), key);
+        if let Some(expiry) = expires {
             self.delete_expiry(expiry, position.slot(), state.incarnation, key);
         }
         if !PageKey::is_page_key(key) {
@@ -142,7 +146,7 @@ impl<S: Store> Batch<'_, S> {
             Item::Cleared { slot } | Item::Slot { slot, .. } => *slot,
             Item::Record { record, .. } => record.slot,
             Item::Marker(marker) => marker.slot(),
-            Item::Low { .. } => slots.first().copied().unwrap_or_default(),
+            Item::Low { .. } | Item::ImportEpoch(_) => slots.first().copied().unwrap_or_default(),
         };
         let unexpected_slot = || BadBytes::new("migration chunk: unexpected slot");
         slots.binary_search(&slot).map_err(|_| unexpected_slot())?;
@@ -155,7 +159,9 @@ impl<S: Store> Batch<'_, S> {
                 self.update_key_counts((slot, incarnation), key, 1, 0);
                 *staged.state.counter_for(key) += 1;
                 staged.checksum = staged.checksum.wrapping_add(row_checksum(key, row));
-                if let Some(expiry) = read_header(row)?.expires {
+                let KeyMeta { expires, fields, .. } = KeyMeta::read(row)?;
+                self.put_field_rows(FieldRow::all(expires, fields), (slot, incarnation), key);
+                if let Some(expiry) = expires {
                     self.put_expiry(expiry, slot, incarnation, key);
                 }
                 let row_key = layout::data(ScanPosition::of(key), incarnation, key);
@@ -182,6 +188,7 @@ impl<S: Store> Batch<'_, S> {
                 staged.state = SlotState { version, deleted, ..staged.state };
                 self.tables.markers.remove_slot(slot, self.overlay);
             }
+            Item::ImportEpoch(epoch) => self.raise_import_epoch(epoch),
             // Markers need no staging, since nothing reads them until the slot is served.
             Item::Marker(marker) => self.tables.markers.insert(marker, self.overlay),
             Item::Low { client, low, until } => {

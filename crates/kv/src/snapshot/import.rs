@@ -11,7 +11,7 @@ use kontiki_values::encoding::Cursor;
 use kontiki_values::layout::{self, read_cluster_version, read_header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, Kind, Row, Store, StoreError, Value};
+use kontiki_values::{BadBytes, KeyMeta, Kind, Row, Store, StoreError, Value};
 
 use super::{
     AUXILIARY, CLIENT, END, FRAME_HEADER, HEADER, MAGIC, OWNERSHIP, ROW, SLOT, STAGED, read_frame,
@@ -20,6 +20,7 @@ use crate::DatabaseKeys;
 use crate::sessions::{Client, RecordedReply};
 use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::digest::StateDigest;
+use crate::state::field_index::FieldRow;
 use crate::state::overlay::Overlay;
 use crate::state::slots::SlotState;
 
@@ -175,14 +176,7 @@ impl<S: Store> Import<S> {
                 if *layout::data(ScanPosition::of(&name), incarnation, &name) != *key {
                     return Err(BadBytes::new("staged row key does not match its key").into());
                 }
-                let expires = read_header(row)?.expires;
-                self.count_key((slot, incarnation), &name, expires.is_some());
-                if let Some(expiry) = expires {
-                    self.put(
-                        layout::expiry_key(0, expiry.0, slot, incarnation, &name),
-                        Bytes::new(),
-                    )?;
-                }
+                self.index_key((slot, incarnation), &name, row)?;
                 self.put(key, Bytes::copy_from_slice(row))?;
             }
             (SLOT, Some(_)) => {
@@ -253,11 +247,7 @@ impl<S: Store> Import<S> {
         let slot = position.slot();
         let incarnation = self.tables.slots.get(slot).incarnation;
         let header = read_header(row)?;
-        // Snapshots omit the per-database counters and the expiry index, so rebuild them.
-        self.count_key((slot, incarnation), key, header.expires.is_some());
-        if let Some(expiry) = header.expires {
-            self.put(layout::expiry_key(0, expiry.0, slot, incarnation, key), Bytes::new())?;
-        }
+        self.index_key((slot, incarnation), key, row)?;
         let row_key = Bytes::copy_from_slice(&layout::data(position, incarnation, key));
         *if PageKey::is_page_key(key) { &mut self.pages } else { &mut self.rows } += 1;
         let mut row = Bytes::copy_from_slice(row);
@@ -266,6 +256,22 @@ impl<S: Store> Import<S> {
             row = Row::of(header, &Value::of(&stream)).into_bytes();
         }
         self.put(row_key, row)
+    }
+
+    /// Adds a data row to the per-database counters and the expiry index, which snapshots omit.
+    fn index_key(
+        &mut self,
+        (slot, incarnation): (Slot, u64),
+        key: &[u8],
+        row: &[u8],
+    ) -> Result<(), SnapshotError> {
+        let KeyMeta { expires, fields, .. } = KeyMeta::read(row)?;
+        self.count_key((slot, incarnation), key, expires.is_some());
+        let field_rows = FieldRow::all(expires, fields).map(|row| (row.due, row.value()));
+        for (due, value) in field_rows.chain(expires.map(|due| (due, Bytes::new()))) {
+            self.put(layout::expiry_key(0, due.0, slot, incarnation, key), value)?;
+        }
+        Ok(())
     }
 
     fn count_key(&mut self, (slot, incarnation): (Slot, u64), key: &[u8], expires: bool) {

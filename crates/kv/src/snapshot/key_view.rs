@@ -1,11 +1,12 @@
 //! Paginated reads of a point-in-time view of the keys, concurrent with apply.
 //!
 //! Keys are ordered by [`ScanPosition`], so ranges of positions partition the keys and can be read
-//! in parallel. Keys that have expired at the view's log time are omitted.
+//! in parallel. Keys and hash fields that have expired at the view's log time are omitted.
 
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use kontiki_commands::command::import::IMPORT_KEY;
 use kontiki_commands::key_row::{KeyRow, export_part};
 use kontiki_types::{LogId, LogTime, SLOTS, SYSTEM_DATABASE, Slot};
 use kontiki_values::position::ScanPosition;
@@ -209,15 +210,20 @@ impl<V: StoreView> KeyView<V> {
                 if ScanPosition::of(&key).cursor() >= to {
                     return Ok(page);
                 }
-                let header = row.header()?;
-                let is_wanted =
-                    key.starts_with(prefix) && (any_kind || header.kind == Kind::String);
+                let header = row.meta()?;
+                // A store that is restored from a backup follows no source.
+                let is_wanted = key.starts_with(prefix)
+                    && key != IMPORT_KEY
+                    && (any_kind || header.kind == Kind::String);
                 if is_wanted && !header.is_expired(self.log_time) {
                     let offset = within.take().filter(|(_, cached_key)| *cached_key == key);
                     let offset = offset.map_or(0, |(offset, _)| offset);
                     let (value, next_offset) = match header.location {
                         Some(_) => self.read_part(slot, &key, &row, offset)?,
-                        None => (row.value(header.kind).to_bytes(), None),
+                        None => {
+                            let live = row.value(header.kind).without_expired_fields(self.log_time);
+                            (live.to_bytes(), None)
+                        }
                     };
                     bytes += (key.len() + value.len()) as u64;
                     if bytes > bytes_max && !page.rows.is_empty() {
@@ -272,7 +278,7 @@ impl<V: StoreView> KeyView<V> {
                 let decoded =
                     materialize(&Viewed(&self.view), slot_incarnation, &row.detached(), |_| None)?;
                 let row = decoded.as_ref().unwrap_or(row);
-                row.value(row.header()?.kind)
+                row.value(row.header()?.kind).without_expired_fields(self.log_time)
             }
         };
         let (form, next_offset) = export_part(&collection, offset);

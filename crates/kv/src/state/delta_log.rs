@@ -27,6 +27,7 @@ use kontiki_values::layout::{self, FORMAT};
 
 use crate::MachineError;
 use crate::sessions::{CLIENT_PAGES, Client, Clients, Record};
+use crate::state::import_epoch::{ImportEpoch, TOMBSTONE_TIME};
 use crate::state::overlay::{Overlay, Rows, for_each_row};
 use crate::state::slots::{SLOT_PAGES, SLOTS_PER_PAGE, SlotState, Slots};
 use crate::state::watch_markers::WatchMarkers;
@@ -70,6 +71,7 @@ pub(crate) struct Tables {
     pub(crate) generation: u64,
     /// The watch markers, which have rows of their own instead of deltas.
     pub(crate) markers: WatchMarkers,
+    pub(crate) import: ImportEpoch,
 }
 
 impl Tables {
@@ -81,7 +83,13 @@ impl Tables {
             log_time: LogTime(0),
             generation: 0,
             markers: WatchMarkers::default(),
+            import: ImportEpoch::default(),
         }
+    }
+
+    /// Returns the time up to which entries sweep the expiry index.
+    pub(crate) fn sweep_time(&self) -> LogTime {
+        if self.import.is_following() { TOMBSTONE_TIME } else { self.log_time }
     }
 }
 

@@ -156,7 +156,7 @@ impl MemoryRows {
     fn write_pages_beyond(&mut self, row_key: &[u8], pages_max: usize) -> Result<usize, BadBytes> {
         let found = self.dirty.find(self.dirty.hasher().of_row(row_key), row_key);
         let Some(found) = found.filter(|row| row.is_decoded()) else { return Ok(0) };
-        let (Some(mut row), Some(home)) = (found.to_row(), found.header()?.location) else {
+        let (Some(mut row), Some(home)) = (found.to_row(), found.meta()?.location) else {
             return Ok(0);
         };
         let (slot, incarnation, _) = layout::read_data_key(&found.to_key())?;

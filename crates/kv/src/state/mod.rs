@@ -8,6 +8,8 @@ pub(crate) mod digest;
 pub(crate) mod expiry_cursor;
 pub(crate) mod expiry_stats;
 pub(crate) mod export_cache;
+pub(crate) mod field_index;
+pub(crate) mod import_epoch;
 mod key_table;
 pub(crate) mod lookup_stats;
 mod memory_rows;

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use kontiki_values::layer::{KeyedRow, Layer, RowHasher};
-use kontiki_values::layout::{self, Header, successor};
+use kontiki_values::layout::{self, successor};
 use kontiki_values::store::TableUsage;
-use kontiki_values::{BadBytes, Row, Store, StoreError, StoreView};
+use kontiki_values::{BadBytes, KeyMeta, Row, Store, StoreError, StoreView};
 
 use super::memory_rows::MemoryRows;
 use crate::MachineError;
@@ -79,13 +79,13 @@ impl Overlay {
 
     /// Takes out the row of a large collection, so that the caller has the only reference and can
     /// update it in place. Returns its header. The caller must put it back.
-    pub(crate) fn take_for_update(&mut self, key: &[u8]) -> Option<Header> {
+    pub(crate) fn take_for_update(&mut self, key: &[u8]) -> Option<KeyMeta> {
         let rows = self.rows.get_mut();
         let row = rows.take_decoded(key)?;
         if !self.saves_borrowed {
             rows.dirty.release();
         }
-        row.header().ok()
+        row.meta().ok()
     }
 
     /// Sets a savepoint. Unless `saves_borrowed` is set, [`Overlay::take_for_update`] drops it.

@@ -16,9 +16,9 @@ use crate::MachineError;
 use crate::state::overlay::{Merged, Rows};
 pub(crate) use kontiki_values::collection::pages::{PageLoader, PageLocation, Pages, Source};
 use kontiki_values::layer::KeyedRow;
-use kontiki_values::layout::{self, Header, read_data_key, successor};
+use kontiki_values::layout::{self, read_data_key, successor};
 use kontiki_values::page_key::PageKey;
-use kontiki_values::{BadBytes, Kind, PageRows, Row, Store, StoreError};
+use kontiki_values::{BadBytes, KeyMeta, Kind, PageRows, Row, Store, StoreError};
 
 /// Pages per range read.
 const PAGES_PER_READ: usize = 256;
@@ -26,7 +26,7 @@ const PAGES_PER_READ: usize = 256;
 impl<S: Store> Merged<'_, S> {
     /// Converts a key's row, which has `header`, to the form that commands operate on.
     #[inline(always)]
-    pub(crate) fn decode(&self, header: &Header, row: &mut KeyedRow) -> Result<(), MachineError> {
+    pub(crate) fn decode(&self, header: &KeyMeta, row: &mut KeyedRow) -> Result<(), MachineError> {
         let is_small = header.location.is_none() && row.unpacked().is_none();
         match is_small || header.kind == Kind::String || row.is_decoded() {
             true => Ok(()),

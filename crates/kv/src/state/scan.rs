@@ -10,6 +10,7 @@ use kontiki_values::position::ScanPosition;
 
 use crate::MachineError;
 use crate::state::databases;
+use crate::state::field_index::counts_as_expired_key;
 use crate::state::overlay::Rows;
 use crate::state::slots::Slots;
 
@@ -173,7 +174,7 @@ impl<R: Rows> KeyScanner<'_, R> {
             let remaining = limit - keys.len();
             let Some(chunk) = live_rows.chunk(&self.rows, self.slots, remaining)? else { break };
             for LiveRow { key, row, .. } in chunk {
-                if split_key(&key).0 == self.database && !row.header()?.is_expired(self.now) {
+                if split_key(&key).0 == self.database && !row.meta()?.is_expired(self.now) {
                     keys.push(key);
                 }
             }
@@ -242,10 +243,13 @@ impl<R: Rows> KeyScanner<'_, R> {
         let (mut from, to) = layout::expiry_range(self.generation, self.next_due, self.now.0);
         loop {
             let chunk = self.rows.range(&from, &to, CHUNK)?;
-            for (row, _) in &chunk {
+            for (row, value) in &chunk {
                 let due = read_expiry_key(row)?;
                 let is_live = self.slots.get(due.slot).incarnation == due.incarnation;
-                if is_live && !PageKey::is_page_key(&due.key) {
+                if is_live
+                    && !PageKey::is_page_key(&due.key)
+                    && counts_as_expired_key(value, self.now)
+                {
                     visit(due.slot, &due.key);
                 }
             }

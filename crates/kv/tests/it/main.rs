@@ -6,6 +6,8 @@ mod commands;
 mod contradictions;
 mod eviction;
 mod exactly_once;
+mod field_expiry;
+mod import;
 mod large_strings;
 mod legacy_v2;
 mod long_writes;

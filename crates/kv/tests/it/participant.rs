@@ -31,7 +31,7 @@ fn prepare_until(number: u64, reads: Reads, valid_until: Option<LogTime>) -> Ste
     let writes = vec![(ClientId::default(), write(&format!("APPEND k {number}")))];
     let part = Payload {
         staged: 0,
-        tail: encode_field(&Part { now: LogTime(0), valid_until, reads, writes }),
+        tail: encode_field(&Part { now: LogTime(1), valid_until, reads, writes }),
     };
     let locks = LockSet::Keys(["k".into()].into());
     Step::Prepare { txn, stamp: LogTime(0), locks, frees: false, part }

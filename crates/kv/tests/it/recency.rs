@@ -1,9 +1,9 @@
 //! Recency: the idle time of keys, and eviction from the script cache.
 
 use kontiki_kv::command::Parsed;
-use kontiki_kv::command::scripts::KeepScript;
+use kontiki_kv::command::scripts::{ExecScripts, KeepScript};
 use kontiki_kv::{Limit, Policy, Proposal, Reply, sha1_hex};
-use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_types::{ClusterVersion, LogTime, Slot};
 
 use crate::speculation::{entry, write};
 use crate::support::group::{Group, Write, done, parsed};
@@ -32,6 +32,31 @@ fn commands_refresh_idle_time_as_in_redis() {
             scripted.write(entry(&scripted, 5_000, &[write(1, &[request])]));
             let times = [plain, scripted].map(|group| group.query("OBJECT IDLETIME k"));
             assert_eq!(times, [idle; 2].map(Reply::Integer), "{request}");
+        }
+    }
+}
+
+#[test]
+fn no_touch_commands_leave_idle_time() {
+    let ignored = "GET k; SET k w; SET k w NX; APPEND k w; EXPIRE k 100; LCS k k; MGET k k";
+    for (requests, idle) in [(ignored, 5), ("TOUCH k; SET new v", 0)] {
+        for request in requests.split("; ") {
+            let command = parsed(request).with_no_touch(true);
+            let key = request.split(' ').nth(1).unwrap();
+            let [mut plain, mut speculated] = [(); 2].map(|()| idle_for_five_seconds());
+            match &command {
+                Parsed::Read(read) => plain.execute_read(read),
+                Parsed::Write(write) => plain.execute(write),
+            };
+            let exec = ExecScripts { watched: Vec::new(), commands: vec![command] }.into();
+            let exec = Write::from_command(1, 1, Slot::default(), &exec);
+            speculated.write(entry(&speculated, 5_000, &[exec]));
+            for mut group in [plain, speculated] {
+                let query = format!("OBJECT IDLETIME {key}");
+                assert_eq!(group.query(&query), Reply::Integer(idle), "{request}");
+                group.run(&format!("SET {key} x"));
+                assert_eq!(group.query(&query), Reply::Integer(0), "after {request}");
+            }
         }
     }
 }

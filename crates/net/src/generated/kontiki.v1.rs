@@ -474,6 +474,179 @@ pub struct Failure {
     #[prost(uint64, tag = "5")]
     pub log_time_ms: u64,
 }
+/// The importer's position in its source, of at most 4 KiB. The store only displays it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportCheckpoint {
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub phase: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    /// The importer's private state.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub data: ::prost::bytes::Bytes,
+    /// The importer's wall clock.
+    #[prost(uint64, tag = "5")]
+    pub updated_at_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportState {
+    /// The fencing token of the current importer.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// The number of batches committed in this epoch.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    #[prost(message, optional, tag = "3")]
+    pub checkpoint: ::core::option::Option<ImportCheckpoint>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportCommand {
+    #[prost(uint32, tag = "1")]
+    pub database: u32,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub args: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// A compare-and-set of the import's state.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImportRequest {
+    #[prost(message, optional, tag = "1")]
+    pub session: ::core::option::Option<Session>,
+    #[prost(enumeration = "import_request::Action", tag = "2")]
+    pub action: i32,
+    /// 0 if no import is expected.
+    #[prost(uint64, tag = "3")]
+    pub expected_epoch: u64,
+    #[prost(uint64, tag = "4")]
+    pub expected_revision: u64,
+    #[prost(message, optional, tag = "5")]
+    pub checkpoint: ::core::option::Option<ImportCheckpoint>,
+    #[prost(message, repeated, tag = "6")]
+    pub commands: ::prost::alloc::vec::Vec<ImportCommand>,
+}
+/// Nested message and enum types in `ImportRequest`.
+pub mod import_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Action {
+        Unspecified = 0,
+        /// Starts or takes over an import, with a new epoch.
+        Begin = 1,
+        /// Commits the commands, which see nothing as expired.
+        Apply = 2,
+        /// Ends the import. Unconditional if the expected epoch is 0.
+        End = 3,
+    }
+    impl Action {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "ACTION_UNSPECIFIED",
+                Self::Begin => "ACTION_BEGIN",
+                Self::Apply => "ACTION_APPLY",
+                Self::End => "ACTION_END",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+                "ACTION_BEGIN" => Some(Self::Begin),
+                "ACTION_APPLY" => Some(Self::Apply),
+                "ACTION_END" => Some(Self::End),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportResponse {
+    #[prost(enumeration = "import_response::Verdict", tag = "1")]
+    pub verdict: i32,
+    /// The state after a commit or a conflict, unless there is no import.
+    #[prost(message, optional, tag = "2")]
+    pub state: ::core::option::Option<ImportState>,
+    #[prost(uint64, tag = "3")]
+    pub failed_index: u64,
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub log_time_ms: u64,
+}
+/// Nested message and enum types in `ImportResponse`.
+pub mod import_response {
+    /// Only a committed request has changed anything.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Verdict {
+        Unspecified = 0,
+        Committed = 1,
+        /// The state is not the expected one.
+        Conflict = 2,
+        /// The command at `failed_index` has failed.
+        Failed = 3,
+        /// The batch exceeds a budget or a memory limit.
+        TooLarge = 4,
+    }
+    impl Verdict {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "VERDICT_UNSPECIFIED",
+                Self::Committed => "VERDICT_COMMITTED",
+                Self::Conflict => "VERDICT_CONFLICT",
+                Self::Failed => "VERDICT_FAILED",
+                Self::TooLarge => "VERDICT_TOO_LARGE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "VERDICT_UNSPECIFIED" => Some(Self::Unspecified),
+                "VERDICT_COMMITTED" => Some(Self::Committed),
+                "VERDICT_CONFLICT" => Some(Self::Conflict),
+                "VERDICT_FAILED" => Some(Self::Failed),
+                "VERDICT_TOO_LARGE" => Some(Self::TooLarge),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportStatusRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportStatusResponse {
+    /// Absent if there is no import.
+    #[prost(message, optional, tag = "1")]
+    pub state: ::core::option::Option<ImportState>,
+}
 /// A value's type. Values other than strings use Kontiki's own encoding, and must be
 /// passed back unchanged. With 128 added, the pair continues the collection of the preceding pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -1065,6 +1238,52 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "CloseView"));
             self.inner.unary(req, path, codec).await
         }
+        /// Begins, advances or ends a live import, atomically in all groups. Meanwhile, other writes fail
+        /// with READONLY, except batches and transactions whose metadata `kontiki-import-epoch` has the
+        /// current epoch. Needs cluster version 4.
+        pub async fn import(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ImportResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/Import");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "Import"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the state of the live import. Linearizable.
+        pub async fn import_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kontiki.v1.Kv/ImportStatus",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kontiki.v1.Kv", "ImportStatus"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1193,6 +1412,25 @@ pub mod kv_server {
             tonic::Response<super::CloseViewResponse>,
             tonic::Status,
         >;
+        /// Begins, advances or ends a live import, atomically in all groups. Meanwhile, other writes fail
+        /// with READONLY, except batches and transactions whose metadata `kontiki-import-epoch` has the
+        /// current epoch. Needs cluster version 4.
+        async fn import(
+            &self,
+            request: tonic::Request<super::ImportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ImportResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("import"))
+        }
+        /// Returns the state of the live import. Linearizable.
+        async fn import_status(
+            &self,
+            request: tonic::Request<super::ImportStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportStatusResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("import_status"))
+        }
     }
     #[derive(Debug)]
     pub struct KvServer<T> {
@@ -1986,6 +2224,92 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CloseViewSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kontiki.v1.Kv/Import" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::ImportRequest>
+                    for ImportSvc<T> {
+                        type Response = super::ImportResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::import(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kontiki.v1.Kv/ImportStatus" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportStatusSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::ImportStatusRequest>
+                    for ImportStatusSvc<T> {
+                        type Response = super::ImportStatusResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImportStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::import_status(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportStatusSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

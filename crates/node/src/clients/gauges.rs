@@ -42,6 +42,8 @@ pub(crate) struct Gauges {
     is_reading: AtomicBool,
     is_blocked: AtomicBool,
     is_paused: AtomicBool,
+    /// Whether `CLIENT NO-TOUCH` is on.
+    pub(super) is_no_touch: AtomicBool,
 }
 
 fn set(gauge: &AtomicUsize, number: usize) {
@@ -158,6 +160,7 @@ impl Gauges {
             (description.tracking.is_some_and(|(_, is_broadcast)| is_broadcast), 'B'),
             (description.is_readonly, 'r'),
             (description.is_kept, 'e'),
+            (self.is_no_touch.load(Ordering::Relaxed), 'T'),
         ];
         let [channels, patterns, shards] = self.subscriptions.each_ref().map(get);
         let mut flags: String =

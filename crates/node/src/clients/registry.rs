@@ -232,6 +232,12 @@ impl Registry {
         }
     }
 
+    pub(crate) fn set_no_touch(&self, id: u64, is_no_touch: bool) {
+        if let Some(entry) = self.lock().get(&id) {
+            entry.outbox.gauges.is_no_touch.store(is_no_touch, Ordering::Relaxed);
+        }
+    }
+
     /// Unblocks a client that is blocked on keys (`CLIENT UNBLOCK`). Returns whether it was
     /// blocked.
     pub(crate) fn unblock(&self, id: u64, with_error: bool) -> bool {
@@ -245,11 +251,14 @@ impl Registry {
         self.lock().values().filter(|entry| entry.outbox.gauges.is_blocked()).count()
     }
 
-    /// Closes the connections that match `filter`, and returns their number.
-    pub(crate) fn kill(&self, filter: &KillFilter) -> usize {
+    /// Closes the connections that match `filter` and are at least `age_seconds` old, and returns
+    /// their number.
+    pub(crate) fn kill(&self, filter: &KillFilter, age_seconds: u64) -> usize {
+        let now = clock::now();
         let entries = self.lock();
         let matching = entries.iter().filter(|(id, entry)| {
             filter.id.is_none_or(|wanted| wanted == **id)
+                && now.since(entry.connected_at).as_secs() >= age_seconds
                 && filter.skip != Some(**id)
                 && filter.address.as_ref().is_none_or(|wanted| *wanted == entry.peer.to_string())
                 && filter

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::users::Users;
 use kontiki_replica::AclDenial;
-use kontiki_types::Instant;
+use kontiki_types::{Instant, LogTime};
 
 use crate::runtime::clock;
 
@@ -33,6 +33,8 @@ pub(crate) struct UserCache {
     version: AtomicU64,
     /// The `ACL LOG` entries, newest first.
     acl_log: Mutex<VecDeque<Entry>>,
+    /// The id of the next new entry. `ACL LOG RESET` does not reset it.
+    next_entry_id: AtomicU64,
 }
 
 struct Entry {
@@ -41,6 +43,10 @@ struct Entry {
     client: String,
     count: i64,
     at: Instant,
+    id: u64,
+    /// The wall-clock times of the first and the last denial.
+    created: LogTime,
+    updated: LogTime,
 }
 
 impl UserCache {
@@ -79,8 +85,12 @@ impl UserCache {
                 && now.since(entry.at) < MERGE_WINDOW
         };
         let same = log.iter().position(is_same).and_then(|index| log.remove(index));
-        let count = same.map_or(0, |entry| entry.count) + 1;
-        log.push_front(Entry { denial, client, count, at: now });
+        let updated = clock::wall_time();
+        let (count, id, created) = match same {
+            Some(entry) => (entry.count + 1, entry.id, entry.created),
+            None => (1, self.next_entry_id.fetch_add(1, Ordering::Relaxed), updated),
+        };
+        log.push_front(Entry { denial, client, count, at: now, id, created, updated });
         log.truncate(LOG_ENTRIES_MAX);
     }
 
@@ -102,7 +112,7 @@ impl UserCache {
         };
         let now = clock::now();
         let text = |text: &str| Reply::Bulk(Bytes::copy_from_slice(text.as_bytes()));
-        let to_reply = |Entry { denial, client, count, at }: &Entry| {
+        let to_reply = |Entry { denial, client, count, at, id, created, updated }: &Entry| {
             Reply::Map(vec![
                 (text("count"), Reply::Integer(*count)),
                 (text("reason"), text(denial.reason)),
@@ -111,6 +121,9 @@ impl UserCache {
                 (text("username"), Reply::Bulk(denial.user.clone())),
                 (text("age-seconds"), Reply::Double(now.since(*at).as_millis() as f64 / 1000.0)),
                 (text("client-info"), text(client)),
+                (text("entry-id"), Reply::Integer(id.cast_signed())),
+                (text("timestamp-created"), Reply::Integer(created.millis().cast_signed())),
+                (text("timestamp-last-updated"), Reply::Integer(updated.millis().cast_signed())),
             ])
         };
         Reply::Array(self.acl_log().iter().take(count).map(to_reply).collect())

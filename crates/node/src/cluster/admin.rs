@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
 use crate::audit::Actor;
-use crate::cluster::handshake::{channel, check_hello, from_proto, to_proto};
+use crate::cluster::handshake::{channel, check_hello, from_proto, single_node_refusal, to_proto};
 use crate::cluster::reshard;
 use crate::cluster::state_recovery::SnapshotServer;
 use crate::input::{Input, StatusReport};
@@ -245,6 +245,9 @@ impl Admin for AdminService {
         request: Request<proto::HelloRequest>,
     ) -> RpcResult<proto::HelloResponse> {
         check_hello(request.get_ref(), self.node.cluster)?;
+        if self.node.is_single_node {
+            return Err(single_node_refusal());
+        }
         self.peers.introduce(&request)?;
         if let Some(caller) = &request.get_ref().caller {
             self.node.local.events.send(Input::PeerHello(from_proto(caller)));

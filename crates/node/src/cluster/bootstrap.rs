@@ -57,6 +57,13 @@ pub(crate) async fn open_directory(
 ) -> Result<Directory<RealDisk>, StartError> {
     let dir = &settings.dir;
     let discover = |former| discover((settings, management), listener, addresses, former, &on_wait);
+    if management.is_single_node && !peers_file::read(dir)?.is_empty() {
+        return Err(StartError::Refused(format!(
+            "the directory {} belongs to a cluster of several nodes\nhint: start the node with its \
+             --id and the cluster's settings; for a new single node, pass another --dir",
+            dir.display()
+        )));
+    }
     if !Directory::is_formatted(&RealDisk, dir)? {
         // The node may have crashed just after setting its directory aside.
         let former = stale::was_set_aside(dir).then(|| peers_file::read(dir)).transpose()?;
@@ -229,9 +236,9 @@ async fn decide(
                 return Err(StartError::Refused(format!(
                     "the cluster already exists, and node {} is registered with a different data \
                      directory\n\
-                     hint: if that directory is lost, start the node with --join, and then run \
-                     `kontiki cluster readmit --node {}`",
-                    me.id, me.id
+                     hint: if that directory is lost, start the node with --join and --id {}, and then \
+                     run `kontiki cluster readmit --node {}`",
+                    me.id, me.id, me.id
                 )));
             }
             DiscoveryStep::Join(via) => {

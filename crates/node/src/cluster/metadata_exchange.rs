@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
-use crate::cluster::handshake::{channel, to_proto};
+use crate::cluster::handshake::{channel, single_node_refusal, to_proto};
 use crate::shared::ControlPlane;
 
 /// The time after which a peer that has not responded counts as unreachable.
@@ -113,6 +113,9 @@ impl Metadata for MetadataService {
         &self,
         _: Request<DescribeRequest>,
     ) -> Result<Response<DescribeResponse>, Status> {
+        if self.node.is_single_node {
+            return Err(single_node_refusal());
+        }
         let nodes = self.node.local.status_report().await.ok_or_else(stopping)?.nodes;
         let me = nodes.iter().find(|(info, _)| info.id == self.node.local.id);
         let directory = self.directory.lock().unwrap_or_else(PoisonError::into_inner);

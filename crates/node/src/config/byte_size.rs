@@ -1,7 +1,7 @@
 //! Byte sizes in Redis syntax.
 
 /// Parses a size with a Redis unit, such as `8mb`.
-pub(crate) fn parse_byte_size(text: &str) -> Option<u64> {
+pub fn parse_byte_size(text: &str) -> Option<u64> {
     let text = text.to_ascii_lowercase();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let unit: u64 = match &text[digits..] {

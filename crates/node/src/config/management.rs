@@ -19,6 +19,9 @@ pub struct Management {
     /// The number of nodes, which enables automatic membership. Their ids start at 1, and
     /// [`Settings::peers`](crate::Settings::peers) has their addresses.
     pub cluster_size: Option<u64>,
+    /// Whether the node stays alone: it admits no other nodes, and rejects a directory that knows
+    /// any. Settings that bootstrap by default can then never be those of a cluster's member.
+    pub is_single_node: bool,
     /// The configured replication factor. A value that is sent while the node runs becomes the
     /// cluster's.
     pub replicas: watch::Sender<Option<usize>>,
@@ -51,6 +54,7 @@ impl Default for Management {
     fn default() -> Self {
         Self {
             cluster_size: None,
+            is_single_node: false,
             replicas: watch::Sender::new(None),
             zone: String::new(),
             pipeline_order: PipelineOrder::default(),

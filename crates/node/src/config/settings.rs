@@ -373,12 +373,14 @@ impl LiveSettings {
     }
 
     /// Returns the parser's limits. They exceed the entry size, so that an oversized write gets the
-    /// error that names the entry limit.
+    /// error that names the entry limit. A request also fits the longest reply to `DUMP`, and a key.
     pub(crate) fn request_limits(&self) -> RequestLimits {
         let bulk_bytes_max = self.entry_bytes_max.saturating_mul(2);
         RequestLimits {
             bulk_bytes_max,
-            request_bytes_max: bulk_bytes_max.saturating_mul(4),
+            request_bytes_max: bulk_bytes_max
+                .saturating_mul(4)
+                .max(self.output_bytes_max.saturating_add(128 << 10)),
             ..RequestLimits::default()
         }
     }

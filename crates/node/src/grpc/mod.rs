@@ -2,5 +2,7 @@
 
 pub(crate) mod barrier;
 pub(crate) mod command;
+mod import;
+mod load;
 pub(crate) mod service;
 pub(crate) mod views;

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_kv::command::import::{ImportFence, is_import};
 use kontiki_kv::command::keys::{Del, Exists};
-use kontiki_kv::command::strings::{Append, Set};
-use kontiki_kv::command::{Deadline, Expiry, Parsed, Read, Write};
-use kontiki_kv::{
-    KeyRow, Proposal, Reply, RequestId, WriteRequest, check_client_key, check_existing_key,
-};
+use kontiki_kv::command::strings::Append;
+use kontiki_kv::command::{Parsed, Read, Write};
+use kontiki_kv::{Proposal, Reply, RequestId, WriteRequest, check_client_key, check_existing_key};
 use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure as NetFailure, FailureCode, KeyForm};
@@ -21,6 +20,7 @@ use tokio::sync::oneshot;
 use tonic::{Response, Status};
 
 use crate::audit::Actor;
+use crate::grpc::load::{self, set};
 use crate::input::Input;
 use crate::shared::Shared;
 
@@ -130,7 +130,7 @@ impl KvService {
         let mut command = Vec::new();
         write.encode(&mut command);
         let max = self.0.local.settings.entry_bytes_max();
-        if command.len() > max {
+        if command.len() > max.saturating_add(load::allowance(&write)) {
             let message = format!(
                 "the write has {} bytes, which exceeds entry-bytes-max ({max})",
                 command.len()
@@ -142,7 +142,10 @@ impl KvService {
         let spans_slots = routing.is_sharded()
             && write.slot().is_none()
             && !Parsed::Write(write.clone()).keys().is_empty();
-        if spans_slots && self.0.local.settings.cross_slot == CrossSlot::Refuse {
+        if spans_slots
+            && self.0.local.settings.cross_slot == CrossSlot::Refuse
+            && !is_import(&write)
+        {
             return Err(invalid(CROSS_SLOT));
         }
         let (client, seq) = (ClientId::from_bytes(&id), Seq(session.seq));
@@ -236,7 +239,7 @@ impl Kv for KvService {
         check_client_key(&key).map_err(error_reply_status)?;
         let commands = vec![Parsed::Write(set(key.clone(), value, 0)), read_version(key)];
         let mut replies =
-            self.transaction(session, Vec::new(), commands).await?.unwrap_or_default();
+            self.transaction(session, None, Vec::new(), commands).await?.unwrap_or_default();
         let (_, version) = parse_versioned(replies.pop().unwrap_or(Reply::Nil));
         Ok(Response::new(proto::SetResponse { version, log_time_ms: self.now() }))
     }
@@ -270,7 +273,8 @@ impl Kv for KvService {
         check_client_key(&key).map_err(error_reply_status)?;
         let append = Append { key: key.clone(), value };
         let commands = vec![append.into(), read_version(key)];
-        let replies = self.transaction(session, Vec::new(), commands).await?.unwrap_or_default();
+        let replies =
+            self.transaction(session, None, Vec::new(), commands).await?.unwrap_or_default();
         let [length, version] = &replies[..] else { return Err(unexpected()) };
         let length = match length {
             Reply::Integer(length) => length.cast_unsigned(),
@@ -297,13 +301,20 @@ impl Kv for KvService {
         &self,
         request: tonic::Request<proto::BatchRequest>,
     ) -> RpcResult<proto::BatchResponse> {
-        let form = KeyForm::of(&request);
+        let (form, epoch) = (KeyForm::of(&request), kontiki_net::import_epoch_of(&request));
+        let is_load = request.metadata().contains_key(kontiki_client::LOAD_METADATA);
         let proto::BatchRequest { session, ops } = request.into_inner();
         if form == KeyForm::Client {
             self.check_loaded()?;
             check_keys(&ops)?;
         }
-        let results = self.execute_ops(session, Vec::new(), ops).await?.unwrap_or_default();
+        let results = if is_load && let Some(commands) = load::commands(&ops) {
+            let replies = self.transaction(session, epoch, Vec::new(), commands).await?;
+            load::check(&ops, &replies.ok_or_else(unexpected)?, self.now())?;
+            Vec::new()
+        } else {
+            self.execute_ops(session, epoch, Vec::new(), ops).await?.unwrap_or_default()
+        };
         Ok(Response::new(proto::BatchResponse { results, log_time_ms: self.now() }))
     }
 
@@ -311,7 +322,7 @@ impl Kv for KvService {
         &self,
         request: tonic::Request<proto::TransactionRequest>,
     ) -> RpcResult<proto::TransactionResponse> {
-        let form = KeyForm::of(&request);
+        let (form, epoch) = (KeyForm::of(&request), kontiki_net::import_epoch_of(&request));
         let proto::TransactionRequest { session, compares, ops } = request.into_inner();
         if form == KeyForm::Client {
             self.check_loaded()?;
@@ -322,7 +333,7 @@ impl Kv for KvService {
             check_keys(&ops)?;
         }
         let compare = compares.into_iter().map(|compare| (compare.key, compare.version)).collect();
-        let results = self.execute_ops(session, compare, ops).await?;
+        let results = self.execute_ops(session, epoch, compare, ops).await?;
         Ok(Response::new(proto::TransactionResponse {
             succeeded: results.is_some(),
             results: results.unwrap_or_default(),
@@ -338,6 +349,23 @@ impl Kv for KvService {
         self.0.local.await_topology().await.map_err(to_net_failure)?;
         let caller = kontiki_net::caller_address(&request);
         self.execute_command(request.into_inner(), caller).await.map(Response::new)
+    }
+
+    async fn import(
+        &self,
+        request: tonic::Request<proto::ImportRequest>,
+    ) -> RpcResult<proto::ImportResponse> {
+        self.check_loaded()?;
+        self.0.local.await_topology().await.map_err(to_net_failure)?;
+        let caller = kontiki_net::caller_address(&request);
+        self.execute_import(request.into_inner(), caller).await.map(Response::new)
+    }
+
+    async fn import_status(
+        &self,
+        _request: tonic::Request<proto::ImportStatusRequest>,
+    ) -> RpcResult<proto::ImportStatusResponse> {
+        Ok(Response::new(proto::ImportStatusResponse { state: self.import_state().await? }))
     }
 
     async fn status(
@@ -427,11 +455,17 @@ impl KvService {
     async fn transaction(
         &self,
         session: Option<proto::Session>,
+        import_epoch: Option<u64>,
         compare: Vec<(Bytes, u64)>,
-        commands: Vec<Parsed>,
+        mut commands: Vec<Parsed>,
     ) -> Result<Option<Vec<Reply>>, Status> {
+        if let Some(epoch) = import_epoch {
+            commands.insert(0, ImportFence { epoch }.into());
+        }
         match self.write(session, Write::Transaction { compare, commands }).await? {
-            Reply::Array(replies) => Ok(Some(replies)),
+            Reply::Array(replies) => {
+                Ok(Some(replies.into_iter().skip(import_epoch.iter().len()).collect()))
+            }
             Reply::NilArray => Ok(None),
             _ => Err(unexpected()),
         }
@@ -440,6 +474,7 @@ impl KvService {
     async fn execute_ops(
         &self,
         session: Option<proto::Session>,
+        import_epoch: Option<u64>,
         compare: Vec<(Bytes, u64)>,
         ops: Vec<proto::Op>,
     ) -> Result<Option<Vec<proto::OpResult>>, Status> {
@@ -451,11 +486,7 @@ impl KvService {
         let commands = ops.iter().flat_map(|op| match op {
             op::Op::Get(get) => vec![read_version(get.key.clone())],
             op::Op::Set(args) => {
-                let (key, expires) = (args.key.clone(), args.expires_at_ms);
-                let kind = u8::try_from(args.kind).unwrap_or_default();
-                let write = KeyRow::unpacked(&key, kind, &args.value, expires);
-                let write = write.unwrap_or_else(|| set(key, args.value.clone(), expires));
-                vec![Parsed::Write(write), read_version(args.key.clone())]
+                vec![Parsed::Write(load::put_row(args)), read_version(args.key.clone())]
             }
             op::Op::Append(args) => vec![
                 Append { key: args.key.clone(), value: args.value.clone() }.into(),
@@ -463,18 +494,16 @@ impl KvService {
             ],
             op::Op::Delete(args) => vec![Del { keys: vec![args.key.clone()] }.into()],
         });
-        let Some(replies) = self.transaction(session, compare, commands.collect()).await? else {
+        let Some(replies) =
+            self.transaction(session, import_epoch, compare, commands.collect()).await?
+        else {
             return Ok(None);
         };
-        // As in MULTI, one failed operation does not undo the others, so "not applied" would be
-        // false.
         let mut index = 0;
         for (nth, op) in ops.iter().enumerate() {
             let is_write = matches!(op, op::Op::Set(_) | op::Op::Append(_));
             if let Some(Reply::Error(line)) = replies.get(index).filter(|_| is_write) {
-                let line = String::from_utf8_lossy(line);
-                let message = format!("operation {nth} failed, and the others took effect: {line}");
-                return Err(NetFailure::unknown(FailureCode::Invalid, message).into());
+                return Err(load::partial_failure(nth, line).into());
             }
             index += 1 + usize::from(is_write);
         }
@@ -526,15 +555,6 @@ fn routes(routing: &RoutingTable) -> Vec<proto::Route> {
         }
     }
     routes
-}
-
-/// Builds a `SET` that expires at log time `expires_at_ms`, or never if that is 0.
-fn set(key: Bytes, value: Bytes, expires_at_ms: u64) -> Write {
-    let expiry = match expires_at_ms {
-        0 => Expiry::Clear,
-        at => Expiry::Until(Deadline::At(i64::try_from(at).unwrap_or(i64::MAX))),
-    };
-    Set { expiry, ..Set::new(key, value) }.into()
 }
 
 fn read_version(key: Bytes) -> Parsed {

@@ -46,7 +46,7 @@ fn add_attempts(
 }
 
 /// Adds a problem to the summary, in which `label` replaces "Healthy".
-fn qualify(health: &mut HealthResponse, label: &str, problem: &str) {
+pub(super) fn qualify(health: &mut HealthResponse, label: &str, problem: &str) {
     health.summary = match health.summary.strip_prefix("Healthy: ") {
         Some(tolerance) => format!("{label}: {problem}; {tolerance}"),
         None => format!("{}; {problem}", health.summary),

@@ -4,6 +4,7 @@
 //! responses ([`verdict`]). It needs no majority, and works with peers of older releases.
 
 mod backups;
+pub(crate) mod import;
 pub(crate) mod monitor;
 pub(crate) mod render;
 mod survey;

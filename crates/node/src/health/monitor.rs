@@ -130,7 +130,9 @@ impl HealthMonitor {
             survey = self.poll(|id| survey.reports.contains_key(&id)).await;
             verdict = survey.verdict(&targets);
         }
-        super::backups::amend(&self.node.control, verdict).await
+        let mut verdict = super::backups::amend(&self.node.control, verdict).await;
+        super::import::amend(&self.node, &mut verdict).await;
+        verdict
     }
 
     /// Polls this node, and the peers that `includes` selects.

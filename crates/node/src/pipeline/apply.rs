@@ -415,6 +415,7 @@ impl<E: Engine> ApplyStage<E> {
         if group == DATA_GROUP {
             self.node.local.published.applied.store(machine.applied().index.0, Ordering::Relaxed);
         }
+        self.node.local.note_import_epoch(machine.import_epoch());
         let published = self.published.get_or_default(group);
         if published.keys.replace(keys) != Some(keys) {
             self.node.local.set_keys(group, Some(keys));
@@ -460,6 +461,8 @@ impl<E: Engine> ApplyStage<E> {
                 Err(error) => warn!(%group, %error, "garbage collection failed"),
             }
             let published = self.published.get_or_default(group);
+            // A restart or a snapshot changes the epoch without a batch.
+            self.node.local.note_import_epoch(machine.import_epoch());
             if machine.is_counted() {
                 continue;
             }

@@ -152,12 +152,20 @@ impl ClientRegistry for Shared {
         self.local.registry.describe(id, description);
     }
 
+    fn update_no_touch(&self, id: u64, is_no_touch: bool) {
+        self.local.registry.set_no_touch(id, is_no_touch);
+    }
+
     fn client_list(&self, ids: &[u64], kind: Option<&str>) -> String {
         self.local.registry.list(ids, kind)
     }
 
     fn client_kill(&self, filter: &KillFilter) -> usize {
-        self.local.registry.kill(filter)
+        self.client_kill_aged(filter, 0)
+    }
+
+    fn client_kill_aged(&self, filter: &KillFilter, age_seconds: u64) -> usize {
+        self.local.registry.kill(filter, age_seconds)
     }
 
     fn client_unblock(&self, id: u64, with_error: bool) -> bool {

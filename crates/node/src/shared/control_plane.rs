@@ -27,6 +27,8 @@ pub(crate) struct ControlPlane {
     pub(crate) disconnected_peers: watch::Sender<BTreeSet<NodeId>>,
     /// The peers that have rejected the transport since it was last connected to them.
     pub(crate) rejecting_peers: watch::Sender<BTreeSet<NodeId>>,
+    /// See [`Management::is_single_node`].
+    pub(crate) is_single_node: bool,
     /// See [`Management::isolation`].
     isolation: Arc<AtomicBool>,
     /// The name by which Sentinel clients ask for the master.
@@ -54,6 +56,7 @@ impl ControlPlane {
             metadata: ClusterMetadata::new(profile),
             disconnected_peers: watch::Sender::default(),
             rejecting_peers: watch::Sender::default(),
+            is_single_node: management.is_single_node,
             isolation: Arc::clone(&management.isolation),
             sentinel_name: management.sentinel_name.clone(),
             backup_interval: management.backups.as_ref().map(|schedule| schedule.interval),

@@ -63,6 +63,8 @@ pub(crate) struct PublishedState {
     /// The term and applied index of the local replica of group 1, if there is one.
     pub(crate) term: AtomicU64,
     pub(crate) applied: AtomicU64,
+    /// The highest import epoch of any local replica.
+    pub(crate) import_epoch: AtomicU64,
     /// The lowest voter count of any data group.
     pub(crate) voters: AtomicUsize,
     /// Whether every slot has an owner with a known, live leader.
@@ -151,6 +153,13 @@ impl LocalNode {
             Some(keys) => by_group.insert(group, keys),
             None => by_group.remove(&group),
         };
+    }
+
+    /// Publishes a local replica's import epoch.
+    pub(crate) fn note_import_epoch(&self, epoch: u64) {
+        if epoch > 0 {
+            self.published.import_epoch.fetch_max(epoch, Ordering::Relaxed);
+        }
     }
 
     /// Returns whether the group has a local replica.

@@ -11,7 +11,7 @@ use kontiki_types::{GroupId, NodeId};
 use super::Core;
 use super::internal::InternalCaller;
 use crate::blocking::{Waiter, WakeTarget};
-use crate::group::{Group, is_valid_write};
+use crate::group::{Group, is_valid_write, staging_time};
 use crate::peer::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
 use crate::routed_request::{ReturnReason, Routed, is_ordered};
 use crate::routing::forwarding;
@@ -178,7 +178,8 @@ impl Core {
             let answer = ForwardedAnswer::Failed(Failure::Overloaded);
             return self.frames.to(from).answer(asker, &answer);
         }
-        let wait = Duration::from_millis(u64::from(wait_ms)).min(self.config.request_timeout);
+        let wait_max = self.config.request_timeout + staging_time(&request);
+        let wait = Duration::from_millis(u64::from(wait_ms)).min(wait_max);
         let routed = Routed {
             caller: self.internal.register(InternalCaller::Peer(from, asker)),
             to: Target::Group(group),

@@ -220,10 +220,26 @@ impl Core {
     /// # Errors
     /// Fails if the frame is malformed. Messages before the malformed one have been processed.
     pub fn receive(&mut self, from: NodeId, frame: Bytes) -> Result<(), FrameError> {
-        let (wall, mut frame) = Frame::open(frame)?;
+        let (wall, frame) = Frame::open(frame)?;
         if !self.nodes.record_contact(from, wall, self.now) {
             self.gossip.routing_changed();
         }
+        let mut reassembled = Vec::new();
+        self.handle_messages(from, frame, &mut reassembled)?;
+        while let Some(frame) = reassembled.pop() {
+            self.handle_messages(from, Frame::open(frame)?.1, &mut reassembled)?;
+        }
+        self.request_evidence(from);
+        Ok(())
+    }
+
+    /// Handles a frame's messages, and adds the frames that its fragments complete to `reassembled`.
+    fn handle_messages(
+        &mut self,
+        from: NodeId,
+        mut frame: Frame,
+        reassembled: &mut Vec<Bytes>,
+    ) -> Result<(), FrameError> {
         // Whether this is the first copy of the frame. Computed lazily, since only forwarded
         // requests are deduplicated.
         let mut is_first = None;
@@ -238,6 +254,10 @@ impl Core {
             }
             if let Some(packet) = frame.next_view_packet()? {
                 self.queues.view_packets.push((from, packet));
+                continue;
+            }
+            if let Some(fragment) = frame.next_fragment()? {
+                reassembled.extend(self.frames.on_fragment(from, fragment, self.now));
                 continue;
             }
             let Some(message) = frame.next_message()? else { break };
@@ -287,7 +307,6 @@ impl Core {
                 PeerMessage::Published(published) => self.on_published(from, published),
             }
         }
-        self.request_evidence(from);
         Ok(())
     }
 
@@ -313,6 +332,7 @@ impl Core {
         self.reconcile();
         self.check_consistency();
         if self.nodes.announce_if_due(now, self.config.info_interval, &mut self.frames) {
+            self.frames.expire_transfers(now);
             self.forget_removed_nodes();
             self.gossip_periodically();
             self.gossip_membership();

@@ -31,7 +31,7 @@ use kontiki_types::{ClusterVersion, GroupId, Slot};
 use super::Core;
 use super::internal::InternalCaller;
 use crate::effect::Effect;
-use crate::group::{Group, SCRIPT_TIMEOUT};
+use crate::group::{Group, SCRIPT_TIMEOUT, staging_time};
 use crate::peer::ForwardedAnswer;
 use crate::routed_request::{ReturnReason, Returned, Routed, needs_leader, timeout_failure};
 use crate::routing::forwarding::InFlight;
@@ -61,10 +61,13 @@ impl Core {
             Ask::Read(read @ Read::Wait { .. }) => return self.register_blocked(to, caller, read),
             request => request,
         };
-        let has_scripts =
-            matches!(&request, Ask::Write(write) if Proposal::needs_speculation(&write.proposal));
-        let script_timeout = if has_scripts { SCRIPT_TIMEOUT } else { Duration::ZERO };
-        let deadline = self.now + self.config.request_timeout + script_timeout;
+        let execution_time = match &request {
+            Ask::Write(write) if Proposal::needs_speculation(&write.proposal) => {
+                SCRIPT_TIMEOUT.max(staging_time(&request))
+            }
+            _ => Duration::ZERO,
+        };
+        let deadline = self.now + self.config.request_timeout + execution_time;
         let routed = Routed { caller, to, request, deadline, attempts };
         if let Ask::Write(write) = &routed.request {
             // Writes that name their group, such as the steps of a migration, are never held.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_kv::command::Write;
+use kontiki_kv::command::import::is_import;
 use kontiki_kv::command::run::WriteRun;
 use kontiki_kv::{Body, Footprint, LockSet, Proposal, Step, WriteRequest};
 use kontiki_raft::Reason;
@@ -97,6 +98,7 @@ impl Group {
             let footprint = self.declared_footprint(&write, node);
             let mut request = Request::new(queued, request.after, footprint, node.now);
             request.run_weight = write.data().map(WriteRun::weight);
+            request.is_import = is_import(&write);
             self.coordinator.push(request);
         } else {
             self.locks.queue_write(queued, request.after, locks.unwrap_or_default());

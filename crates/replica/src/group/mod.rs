@@ -59,7 +59,7 @@ use writes::{Pending, Writes};
 pub use coordinator::Speculation;
 pub(crate) use coordinator::{QUEUED_MAX, SCRIPT_TIMEOUT};
 pub use writes::required_version;
-pub(crate) use writes::{BYTES_PER_RETRY_EXTENSION, is_valid_write};
+pub(crate) use writes::{BYTES_PER_RETRY_EXTENSION, is_valid_write, retry_weight, staging_time};
 
 /// Timeouts and limits for a node's groups.
 #[derive(Clone, Debug)]

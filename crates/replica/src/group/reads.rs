@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use kontiki_kv::command::run::StaleVersions;
-use kontiki_session::types::{Failure, PendingRead, Target};
+use kontiki_session::types::{Caller, Failure, PendingRead, Target};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{Index, Instant};
+use kontiki_types::{Index, Instant, LogTime};
 
 use super::{Group, Node};
 use crate::effect::Effect;
@@ -27,6 +27,9 @@ pub(super) struct Reads {
     confirmed: BTreeMap<Index, Vec<PendingRead>>,
     /// The reads that wait for a prepared transaction to be resolved.
     locked: Vec<PendingRead>,
+    /// The clock at which each read first waited for a tick, by deadline and caller. Its retries keep
+    /// that clock, or a steady stream of expiries would starve it. Entries stay until their deadline.
+    pinned_clocks: BTreeMap<(Instant, Caller), LogTime>,
     next_token: u64,
     count: usize,
     /// When an [ordered](is_ordered) read was last sent to the apply stage.
@@ -36,6 +39,22 @@ pub(super) struct Reads {
 impl Reads {
     pub(super) fn len(&self) -> usize {
         self.count
+    }
+
+    /// Groups reads by their pinned clock, or else by `clock`.
+    fn by_clock(
+        &self,
+        mut reads: Vec<PendingRead>,
+        clock: LogTime,
+    ) -> impl Iterator<Item = (LogTime, Vec<PendingRead>)> {
+        let mut retries: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        if !self.pinned_clocks.is_empty() {
+            let pinned = |read: &PendingRead| self.pinned_clocks.get(&(read.give_up, read.caller));
+            for read in reads.extract_if(.., |read| pinned(read).is_some()) {
+                retries.entry(*pinned(&read).unwrap_or(&clock)).or_default().push(read);
+            }
+        }
+        retries.into_iter().chain((!reads.is_empty()).then_some((clock, reads)))
     }
 
     fn lists(&mut self) -> impl Iterator<Item = &mut Vec<PendingRead>> {
@@ -66,6 +85,13 @@ impl Group {
     /// Requeues reads of a key that has expired by the clock but not yet in log time, so that they
     /// wait for the tick.
     pub(crate) fn requeue_reads(&mut self, reads: Vec<PendingRead>, node: &mut Node<'_>) {
+        let (clock, pinned) = (self.clock.estimate(node.now), &mut self.reads.pinned_clocks);
+        for read in &reads {
+            pinned.entry((read.give_up, read.caller)).or_insert(clock);
+            if pinned.len() > self.config.waiting_max {
+                pinned.pop_first();
+            }
+        }
         if !self.is_leader() {
             // A new read index also brings the tick's commit.
             return reads.into_iter().for_each(|question| self.read(question, node));
@@ -150,15 +176,14 @@ impl Group {
             if reads.iter().any(|read| is_ordered_at(read, node)) {
                 self.reads.served_at = Some(node.now);
             }
-            node.effects.push(Effect::Query {
-                group: self.id,
-                log_time: if injected(InjectedBug::ExpiryByLocalClock) {
-                    node.wall
-                } else {
-                    self.clock.estimate(node.now)
-                },
-                reads,
-            });
+            let clock = if injected(InjectedBug::ExpiryByLocalClock) {
+                node.wall
+            } else {
+                self.clock.estimate(node.now)
+            };
+            for (log_time, reads) in self.reads.by_clock(reads, clock) {
+                node.effects.push(Effect::Query { group: self.id, log_time, reads });
+            }
         }
     }
 
@@ -203,6 +228,7 @@ impl Group {
             }
         }
         self.reads.count -= expired;
+        self.reads.pinned_clocks.retain(|(give_up, _), _| *give_up > now);
         // An unlock may have been reported before the reads that waited for it.
         self.retry_locked_reads(node);
     }

@@ -241,7 +241,9 @@ impl Group {
             return Dispatch::Later;
         }
         if leader.node != node.id {
-            node.frames.to(leader.node).forward(self.id, id.0, id.1, &pending.proposal);
+            node.frames.forward_write(leader.node, (id, &pending.proposal), node.now, |frame| {
+                frame.forward(self.id, id.0, id.1, &pending.proposal);
+            });
             pending.last_dispatch = Some((self.term, leader.node, node.now));
             pending.attempts += 1;
             return Dispatch::Sent;
@@ -259,7 +261,9 @@ impl Group {
                 _ => Dispatch::Later,
             };
         }
-        if !self.raft.has_room_for(pending.proposal.len()) {
+        if !self.raft.has_room_for(pending.proposal.len())
+            && !Proposal::is_large_restore(&pending.proposal)
+        {
             pending.backoff_until = Some(node.now);
             return Dispatch::Later;
         }
@@ -632,7 +636,7 @@ impl Group {
     /// Fails the writes that have timed out, and resends those that a leader has left unanswered
     /// for too long.
     pub(super) fn retry_writes(&mut self, node: &mut Node<'_>) {
-        let bytes = self.writes.pending.sum(|write| write.proposal.len());
+        let bytes = self.writes.pending.sum(|write| retry_weight(&write.proposal));
         let factor = u32::try_from(bytes / BYTES_PER_RETRY_EXTENSION).unwrap_or(u32::MAX);
         let retry_after = self.config.retry_after.saturating_mul(factor.saturating_add(1));
         for id in self.writes.pending.select(|pending| pending.deadline <= node.now) {
@@ -647,6 +651,21 @@ impl Group {
         });
         self.dispatch_pending(node);
     }
+}
+
+/// Returns the time beyond `request-timeout` in which a request may be transferred and staged.
+pub(crate) fn staging_time(request: &Ask) -> Duration {
+    match request {
+        Ask::Write(write) if Proposal::is_large_restore(&write.proposal) => QUEUED_MAX,
+        _ => Duration::ZERO,
+    }
+}
+
+/// Returns the bytes by which a pending write delays resends. The weight of a large `RESTORE` is
+/// capped, or no write would be resent before its deadline.
+pub(crate) fn retry_weight(proposal: &[u8]) -> usize {
+    const CAP: usize = 8 * BYTES_PER_RETRY_EXTENSION;
+    if proposal.len() > CAP && Proposal::is_large_restore(proposal) { CAP } else { proposal.len() }
 }
 
 /// Returns whether this release can apply a proposal as a write.

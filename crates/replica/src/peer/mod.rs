@@ -9,6 +9,7 @@
 //! make a replica diverge permanently, and TCP's 16-bit checksum misses one in 65,536 corruptions.
 
 mod forwarded;
+mod fragments;
 mod frames;
 mod gossip;
 mod locks;
@@ -138,6 +139,7 @@ const LOCK: u8 = 15;
 const MEMBERSHIP: u8 = 16;
 const NOTICE: u8 = 17;
 const VIEW_PACKET: u8 = 18;
+const FRAGMENT: u8 = 19;
 
 /// The version of the encoding of membership messages.
 const MEMBERSHIP_FORMAT: u8 = 1;
@@ -367,7 +369,7 @@ impl Frame {
     }
 
     /// Decodes the next message, or returns `None` at the end of the frame. Skips the messages about
-    /// membership, the notices and the view packets, which are private to the core.
+    /// membership, notices, view packets and fragments, which are private to the core.
     ///
     /// # Errors
     /// Fails on a malformed message. The rest of the frame is then unreadable.
@@ -375,6 +377,7 @@ impl Frame {
         while self.next_membership()?.is_some()
             || self.next_notice()?.is_some()
             || self.next_view_packet()?.is_some()
+            || self.next_fragment()?.is_some()
         {}
         if self.offset == self.bytes.len() {
             return Ok(None);

@@ -30,7 +30,7 @@ use kontiki_shard::Configuration;
 use kontiki_types::{ClientId, GroupId, Instant, NodeId, Seq};
 
 use crate::cluster::{GossipState, Nodes};
-use crate::group::{BYTES_PER_RETRY_EXTENSION, GroupConfig, QUEUED_MAX};
+use crate::group::{BYTES_PER_RETRY_EXTENSION, GroupConfig, QUEUED_MAX, retry_weight};
 use crate::peer::{Asker, Forwarded, ForwardedRequest, Frames};
 use crate::routed_request::{ReturnReason, Returned, Routed, remove_matching};
 
@@ -159,7 +159,14 @@ impl Forwarder {
         };
         let wait_ms = request.routed.deadline.since(now).as_millis();
         let wait_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX);
-        frames.to(to).request(&Forwarded { asker: id, group: request.group, wait_ms, what: body });
+        let message = Forwarded { asker: id, group: request.group, wait_ms, what: body };
+        match &request.routed.request {
+            Ask::Read(_) => frames.to(to).request(&message),
+            Ask::Write(write) => {
+                let write = ((write.client, write.seq), &write.proposal[..]);
+                frames.forward_write(to, write, now, |frame| frame.request(&message));
+            }
+        }
     }
 
     /// Moves a request of which no node holds a copy to a new number, so that late answers to its
@@ -187,7 +194,7 @@ impl Forwarder {
     /// Returns the requests that have gone unanswered for too long.
     pub(crate) fn overdue(&self, now: Instant, retry_after: Duration) -> Vec<u64> {
         let size = |request: &InFlight| match &request.routed.request {
-            Ask::Write(write) => write.proposal.len(),
+            Ask::Write(write) => retry_weight(&write.proposal),
             Ask::Read(_) => 0,
         };
         // Large writes take longer, and resending them would only add to the load.

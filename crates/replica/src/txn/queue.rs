@@ -47,6 +47,8 @@ pub(crate) struct Request {
     pub(crate) is_slow: bool,
     /// Whether it must not share a batch.
     pub(crate) is_isolated: bool,
+    /// Whether it is a write of a live import, which has a timestamp and a batch of its own.
+    pub(crate) is_import: bool,
     /// Its [weight](run::weight), if it is a run.
     pub(crate) run_weight: Option<usize>,
     not_before: Instant,
@@ -69,6 +71,7 @@ impl Request {
             conflicts: 0,
             is_slow: false,
             is_isolated: false,
+            is_import: false,
             run_weight: None,
             not_before: now,
             stalled_since: None,
@@ -335,7 +338,7 @@ impl Forming {
     /// Adds a request if it belongs in this batch, and otherwise returns it.
     fn offer(&mut self, request: Request, schedule: &Schedule<'_>) -> Option<Request> {
         let lane = schedule.lane_of(&request);
-        let is_alone = request.is_slow || request.is_isolated;
+        let is_alone = request.is_slow || request.is_isolated || request.is_import;
         let weight = self.weight + request.run_weight.unwrap_or_else(|| request.footprint.weight());
         let has_runs = self.has_runs || request.run_weight.is_some();
         let belongs = match self.lane {

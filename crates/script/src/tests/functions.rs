@@ -148,3 +148,12 @@ fn rejects_duplicate_names() {
     let conflicts = ["ERR Function F already exists", "ERR Function g already exists"];
     assert_eq!(replies, ["a", conflicts[0], "b", conflicts[1], "Nil"]);
 }
+
+#[test]
+fn server_is_an_alias_of_redis() {
+    let body = "return server.call('ECHO', tostring(server == redis))";
+    let library = format!("#!lua name=a\nserver.register_function('f', function() {body} end)");
+    let replies =
+        execute_all(&[&["FUNCTION", "LOAD", &library], &["FCALL", "f", "0"], &["EVAL", body, "0"]]);
+    assert_eq!(replies.iter().map(text).collect::<Vec<_>>(), ["a", "true", "true"]);
+}

@@ -42,14 +42,14 @@ fn shared_tables_are_read_only() {
           end
         end)
         return tables";
-    // `_G`, nine libraries, and the metatables of `_G` and of strings.
-    assert_eq!(run((), &[&format!("{WALK}{script}")]), ["Integer(12)"]);
+    // `_G`, ten libraries, and the metatables of `_G` and of strings.
+    assert_eq!(run((), &[&format!("{WALK}{script}")]), ["Integer(13)"]);
 
     let library = format!(
         "#!lua name=a\nredis.register_function('f', function(KEYS, ARGV) {WALK}{script} end)"
     );
     let replies = execute_all(&[&["FUNCTION", "LOAD", &library], &["FCALL", "f", "0"]]);
-    assert_eq!(text(&replies[1]), "Integer(12)");
+    assert_eq!(text(&replies[1]), "Integer(13)");
 }
 
 #[test]
@@ -113,10 +113,17 @@ fn random_seed_differs_per_script() {
 
 #[test]
 fn unsafe_globals_are_absent() {
-    for name in "getfenv setfenv newproxy debug io os package require dofile loadfile".split(' ') {
+    for name in "getfenv setfenv newproxy debug io package require dofile loadfile".split(' ') {
         let replies = run((), &[&format!("return {name}")]);
         assert!(replies[0].contains("nonexistent global variable"), "{name}: {}", replies[0]);
     }
+}
+
+#[test]
+fn os_has_only_a_clock() {
+    let script = "local start = os.clock() repeat until os.clock() > start
+        return next(os) .. ' ' .. tostring(next(os, 'clock'))";
+    assert_eq!(run((), &[script]), ["clock nil"]);
 }
 
 #[test]

@@ -12,7 +12,11 @@ pub(crate) enum ClientCommand {
         ids: Vec<u64>,
         kind: Option<Bytes>,
     },
-    Kill(KillFilter),
+    Kill {
+        filter: KillFilter,
+        /// `MAXAGE`: the age from which connections match.
+        age_seconds: u64,
+    },
     Unblock {
         id: u64,
         with_error: bool,
@@ -44,7 +48,9 @@ impl ClientCommand {
                 let kind = kind.as_deref().map(String::from_utf8_lossy);
                 outcome.lists.push(registry.client_list(ids, kind.as_deref()).into());
             }
-            Self::Kill(ref filter) => outcome.count = registry.client_kill(filter) as u64,
+            Self::Kill { ref filter, age_seconds } => {
+                outcome.count = registry.client_kill_aged(filter, age_seconds) as u64;
+            }
             Self::Unblock { id, with_error } => {
                 outcome.count = registry.client_unblock(id, with_error).into();
             }
@@ -62,10 +68,10 @@ impl ClientCommand {
     pub(crate) fn is_local(&self, registry: &dyn ClientRegistry) -> bool {
         match *self {
             Self::List { ref ids, .. } => matches!(ids[..], [id] if exists(id, registry)),
-            Self::Kill(KillFilter { id: Some(id), .. })
+            Self::Kill { filter: KillFilter { id: Some(id), .. }, .. }
             | Self::Unblock { id, .. }
             | Self::Redirect(id) => exists(id, registry),
-            Self::Kill(_) | Self::Pause { .. } | Self::Unpause => false,
+            Self::Kill { .. } | Self::Pause { .. } | Self::Unpause => false,
         }
     }
 }

@@ -129,7 +129,8 @@ impl Network {
 
 fn kill() -> ClientCommand {
     let text = |text: &str| Some(text.to_owned());
-    ClientCommand::Kill(KillFilter { user: text("u"), kind: text("k"), ..KillFilter::default() })
+    let filter = KillFilter { user: text("u"), kind: text("k"), ..KillFilter::default() };
+    ClientCommand::Kill { filter, age_seconds: 0 }
 }
 
 fn killed(count: u64) -> CallStatus {

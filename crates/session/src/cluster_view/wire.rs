@@ -70,7 +70,7 @@ tagged!(StreamItem, "stream item", {
 });
 tagged!(ClientCommand, "client command", {
     0 => List { ids, kind }
-    1 => Kill { 0: filter }
+    1 => Kill { filter, age_seconds }
     2 => Unblock { id, with_error }
     3 => Pause { millis, only_writes }
     4 => Unpause {}

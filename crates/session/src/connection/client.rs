@@ -27,6 +27,8 @@ pub(crate) struct ClientState {
     /// The authenticated user, if it is not `default`.
     login: Option<Login>,
     is_closing: bool,
+    /// Whether `CLIENT NO-TOUCH` is on.
+    is_no_touch: bool,
     description: Description,
 }
 
@@ -48,6 +50,7 @@ impl ClientState {
             is_authenticated,
             login: None,
             is_closing: false,
+            is_no_touch: false,
             description: Description { protocol: 2, queued: -1, ..Description::default() },
         }
     }
@@ -110,6 +113,15 @@ impl ClientState {
         }
     }
 
+    pub(crate) fn is_no_touch(&self) -> bool {
+        self.is_no_touch
+    }
+
+    pub(crate) fn set_no_touch(&mut self, is_no_touch: bool, registry: &dyn ClientRegistry) {
+        self.is_no_touch = is_no_touch;
+        registry.update_no_touch(self.id, is_no_touch);
+    }
+
     pub(crate) fn is_closing(&self) -> bool {
         self.is_closing
     }
@@ -142,6 +154,7 @@ impl ClientState {
         self.description.name.clear();
         self.description.is_readonly = false;
         self.description.is_kept = false;
+        self.set_no_touch(false, host);
         if std::mem::take(&mut self.description.is_monitor) {
             host.set_monitor(self.id, false);
         }
@@ -159,5 +172,5 @@ pub(crate) fn invalid_name() -> Reply {
     error("ERR Client names cannot contain spaces, newlines or special characters.")
 }
 
-/// The Redis version whose commands and error messages Kontiki follows.
-pub const COMPATIBLE_WITH: &str = "7.0.15";
+/// The Redis version that Kontiki reports, and whose commands it has.
+pub const COMPATIBLE_WITH: &str = "7.4.0";

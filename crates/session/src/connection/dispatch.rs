@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_kv::Reply;
-use kontiki_kv::command::{self, Parsed, unknown, wrong_arity};
+use kontiki_kv::command::{self, Blocking, Parsed, unknown, wrong_arity};
 use kontiki_kv::table::{self, Entry, Flag};
 
 use super::args::{parse_resolved, unknown_subcommand};
@@ -171,7 +171,8 @@ impl Connection {
             _ if entry.is_local() => self.execute_local(name, args, host),
             _ => match parse_resolved(entry, self.client.database(), args, host) {
                 Ok(command) => {
-                    let command = self.client.attach_rules(command);
+                    let command =
+                        self.client.attach_rules(command).with_no_touch(self.client.is_no_touch());
                     self.tracking.collect_keys(std::iter::once(&command));
                     self.route_parsed(entry, command, args, host)
                 }
@@ -190,11 +191,20 @@ impl Connection {
         if !entry.is(Flag::Blocking) {
             return self.route(command, host);
         }
+        // The attempts need the same cluster version as the whole command.
+        let command = match host.routing_table().adapt_to_cluster_version(command) {
+            Ok(command) => command,
+            Err(refusal) => return Step::Reply(refusal),
+        };
         match command::blocking(
             &table::with_stored_keys(self.client.database(), entry, args),
             host.random(),
         ) {
-            Ok(Some(blocking)) => self.route_blocking(blocking, host),
+            Ok(Some(Blocking { attempts, whole, timeout_ms })) => {
+                let mark = |attempt: Parsed| attempt.with_no_touch(command.is_no_touch());
+                let (attempts, whole) = (attempts.into_iter().map(mark).collect(), whole.map(mark));
+                self.route_blocking(Blocking { attempts, whole, timeout_ms }, host)
+            }
             Ok(None) => self.route(command, host),
             Err(reply) => Step::Reply(reply),
         }

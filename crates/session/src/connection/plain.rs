@@ -34,6 +34,7 @@ impl Connection {
         let is_ordinary = !self.multi.is_open()
             && description.queued_bytes == 0
             && !description.is_monitor
+            && !self.client.is_no_touch()
             && !self.cluster.is_asking()
             && self.subscriber.check_command(entry, self.client.protocol()).is_none();
         if !is_ordinary || host.is_monitored() || !host.knows_topology() {

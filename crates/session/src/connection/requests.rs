@@ -98,8 +98,8 @@ impl Connection {
                 let (state, tickets) = self.begin_blocking(blocked, host, requests);
                 return (state, (tickets, tickets));
             }
-            HeldCommand::Wait(replicas) => {
-                return (CommandState::Ready(Reply::Integer(replicas)), (1, 1));
+            HeldCommand::Wait(reply) => {
+                return (CommandState::Ready(reply), (1, 1));
             }
         };
         requests.push(Request { ticket, to, ask });

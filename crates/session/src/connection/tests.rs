@@ -198,7 +198,7 @@ impl Monitoring for FakeHost {
 
 impl Telemetry for FakeHost {
     fn info(&self, _mode: RedisMode, _sections: &[String]) -> String {
-        "redis_version:7.0.15\r\n".to_owned()
+        "redis_version:7.4.0\r\n".to_owned()
     }
 }
 

@@ -89,6 +89,7 @@ impl<'a> Oracle<'a> {
             may_be_sharded: self.store.simulated().is_none_or(|it| it.configuration().is_some()),
             is_ordered_per_slot: self.store.simulated().is_some_and(|it| it.orders_per_slot()),
         };
+        generator.predates_version_4 = history.predates_exact_watch;
         let (in_flight, is_faulty) = (Vec::new(), false);
         let mut episode = Episode { oracle: self, generator, history, in_flight, is_faulty };
         episode.run(upgrade).map_err(|violation| episode.explain(violation))?;

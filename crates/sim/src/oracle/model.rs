@@ -13,7 +13,7 @@ use std::hash::{Hash, Hasher};
 use bytes::Bytes;
 use kontiki_kv::command::txn::watch::WatchAbsent;
 use kontiki_kv::command::{self, Parsed, Read, Write};
-use kontiki_kv::{Machine, MemStore, Proposal, QueryAnswer, Verdict, hash64};
+use kontiki_kv::{Machine, MemStore, Proposal, QueryAnswer, Verdict, hash64, rdb};
 use kontiki_resp::Reply;
 use kontiki_types::{ClientId, ClusterVersion, LogId, LogTime, Seq, Term, key_in};
 
@@ -35,6 +35,25 @@ struct Value {
     digest: u64,
     payload: Bytes,
     expires_at: Option<i64>,
+    /// The earliest deadline of a hash field.
+    field_deadline: Option<LogTime>,
+}
+
+impl Value {
+    fn new(payload: Bytes, expires_at: Option<i64>) -> Self {
+        let value = rdb::value(&payload).expect("a valid dump");
+        let field_deadline = value.next_field_deadline(LogTime(0));
+        Self { digest: hash64(0, &payload), payload, expires_at, field_deadline }
+    }
+
+    /// Returns what is left of a hash after its earliest deadline.
+    fn after_field_deadline(self) -> Option<Self> {
+        let (hash, now) = (rdb::value(&self.payload).expect("a valid dump"), self.field_deadline?);
+        (!hash.field_expiry().are_all_expired(now)).then(|| {
+            let payload = rdb::dump(&hash.without_expired_fields(now)).expect("a valid hash");
+            Self::new(payload, self.expires_at)
+        })
+    }
 }
 
 impl Hash for Value {
@@ -119,6 +138,12 @@ impl<'a> Model<'a> {
             if state.values[row].take_if(|value| value.expires_at == deadline).is_some() {
                 state.notify_watchers(row);
             }
+            if let Some(hash) =
+                state.values[row].take_if(|value| value.field_deadline == self.history.deadline)
+            {
+                state.values[row] = hash.after_field_deadline();
+                state.notify_watchers(row);
+            }
         }
     }
 
@@ -189,7 +214,7 @@ impl<'a> Model<'a> {
             Reply::Integer(time @ 0..) => Some(time),
             _ => None,
         };
-        Some(Value { digest: hash64(0, &payload), payload, expires_at })
+        Some(Value::new(payload, expires_at))
     }
 
     fn run_on(&mut self, row: usize, name: &'static str, rest: &[Bytes]) -> Reply {

@@ -6,7 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use kontiki_kv::sha1_hex;
 use kontiki_kv::table::{self, Flag};
-use kontiki_types::LogTime;
+use kontiki_types::{ClusterVersion, LogTime};
 
 use super::Feature;
 use super::keyspace::{ALL_KEYS, KeySet, Keyspace, MEMBERS};
@@ -143,6 +143,11 @@ impl Unit {
     }
 }
 
+fn needs_version_4(command: &Command) -> bool {
+    let third = ClusterVersion::THIRD;
+    table::parse(&command.0, 0).is_ok_and(|it| it.downgrade_to(third).min_cluster_version() > third)
+}
+
 fn bytes(word: &str) -> Bytes {
     Bytes::copy_from_slice(word.as_bytes())
 }
@@ -174,6 +179,8 @@ pub(super) struct Generator {
     /// Whether the store may still be at cluster version 2, at which a lexicographic range over
     /// different scores has no defined result.
     pub(super) is_upgrading: bool,
+    /// Whether the store may refuse the commands of cluster version 4.
+    pub(super) predates_version_4: bool,
     pub(super) random: Random,
     family: &'static Family,
     /// A `DUMP` payload.
@@ -191,6 +198,7 @@ impl Generator {
             features,
             deadline: None,
             is_upgrading: false,
+            predates_version_4: false,
             random,
             family,
             payload,
@@ -224,11 +232,17 @@ impl Generator {
         commands
     }
 
-    /// Returns the commands that give about half of the keys the shared deadline.
+    /// Returns the commands that give about half of the keys, or some of their fields, the shared
+    /// deadline.
     pub(super) fn set_deadlines(&mut self) -> Vec<Command> {
         let keys = self.random.below(u64::from(ALL_KEYS)) as KeySet + 1;
         let names: Vec<_> = self.keyspace.iter(keys).cloned().collect();
-        names.iter().map(|key| self.expand(&format!("PEXPIREAT {key} $D"))).collect()
+        let has_fields = self.family.setup[0].starts_with("HSET") && !self.predates_version_4;
+        let set_deadline = |key| match has_fields && self.random.chance(700) {
+            true => self.expand(&format!("HPEXPIREAT {key} $D FIELDS 3 $M $M $M")),
+            false => self.expand(&format!("PEXPIREAT {key} $D")),
+        };
+        names.iter().map(set_deadline).collect()
     }
 
     /// Returns a pipeline of at most `units_max` units.
@@ -293,6 +307,9 @@ impl Generator {
                 continue;
             }
             let command = self.expand(template);
+            if self.predates_version_4 && needs_version_4(&command) {
+                continue;
+            }
             let required = match (command.spans_keyspace(), is_plain) {
                 (true, false) => Some(Feature::KeyspaceInTransactions),
                 (true, true) if command.may_write() => Some(Feature::KeyspaceWrites),

@@ -52,6 +52,10 @@ pub(super) fn canonical(command: &Command, reply: Reply) -> Reply {
         ("TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME", Reply::Integer(time)) => {
             Reply::Integer(time.min(0))
         }
+        ("HTTL" | "HPTTL" | "HEXPIRETIME" | "HPEXPIRETIME", Reply::Array(times)) => {
+            let ttl = Command::new(&["TTL"]);
+            Reply::Array(times.into_iter().map(|time| canonical(&ttl, time)).collect())
+        }
         // These results depend on the encoding, on idle times or on chance.
         ("DUMP" | "OBJECT" | "MEMORY" | "RANDOMKEY" | "PFDEBUG", _) => Reply::Integer(1),
         ("XINFO", _) if command.0[1] != "GROUPS" => Reply::Integer(1),
@@ -63,7 +67,8 @@ pub(super) fn canonical(command: &Command, reply: Reply) -> Reply {
         ("HGETALL", Reply::Array(items)) => sorted(&items, 2),
         (name @ ("SCAN" | "SSCAN" | "HSCAN" | "ZSCAN"), Reply::Array(parts)) => match &parts[..] {
             [cursor, Reply::Array(items)] => {
-                let width = if matches!(name, "HSCAN" | "ZSCAN") { 2 } else { 1 };
+                let has_values = command.0.last().is_none_or(|word| word != "NOVALUES");
+                let width = if matches!(name, "HSCAN" | "ZSCAN") && has_values { 2 } else { 1 };
                 Reply::Array(vec![cursor.clone(), sorted(items, width)])
             }
             _ => Reply::Array(parts),

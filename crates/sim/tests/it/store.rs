@@ -679,3 +679,22 @@ fn sole_voter_reads_a_key_while_it_expires() {
         assert!(cluster.now().since(start) < SECOND / 2, "seed {seed}");
     }
 }
+
+/// A deadline passes during every tick and every commit, so no retry finds the hash at rest.
+#[test]
+fn steady_field_expiry_starves_no_request() {
+    const FILL: &str = "for i = 1, 1500 do \
+                        redis.call('HSETEX', KEYS[1], 'PX', 500 + i, 'FIELDS', 1, i, 1) end";
+    let mut cluster = cluster(1);
+    let leader = leader(&mut cluster);
+    call(&mut cluster, leader, &["EVAL", FILL, "1", "hash"]);
+    cluster.run(SECOND / 2).unwrap();
+    for node in cluster.node_ids() {
+        let script = ["EVAL", "return redis.call('HLEN', KEYS[1])", "1", "hash"];
+        for words in [&["HLEN", "hash"][..], &["DBSIZE"], &script] {
+            let completed = call(&mut cluster, node, words);
+            let reply = completed.reply();
+            assert!(matches!(reply, Some(Reply::Integer(1..1500))), "{words:?}: {reply:?}");
+        }
+    }
+}

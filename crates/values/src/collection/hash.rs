@@ -1,4 +1,4 @@
-//! The Redis hash type.
+//! The Redis hash type, without field deadlines.
 
 use std::sync::Arc;
 

@@ -5,9 +5,10 @@
 //! that return every member that exists for the whole scan.
 
 use bytes::Bytes;
+use kontiki_types::Slot;
 
 use super::blob::Blob;
-use super::pages::{Paged, Pages, Stored, TreeItem};
+use super::pages::{PageLocation, Paged, Pages, Stored, TreeItem};
 use super::tree::Tree;
 use super::{count_fitting, is_in_small_form};
 use crate::BadBytes;
@@ -121,7 +122,7 @@ struct Element<V> {
     value: V,
 }
 
-fn name_hash(name: &[u8]) -> u64 {
+pub(super) fn name_hash(name: &[u8]) -> u64 {
     hash64(0, name) >> (64 - HASH_BITS)
 }
 
@@ -283,6 +284,11 @@ impl<V: MemberValue> Members<V> {
         }
     }
 
+    /// Returns the slot and location of the map's pages, if it has any.
+    pub(super) fn location(&self) -> Option<(Slot, PageLocation)> {
+        if let Self::Large(tree_map) = self { tree_map.tree.location } else { None }
+    }
+
     /// See [`Collection::put_trunk`](super::Collection::put_trunk).
     pub(crate) fn put_trunk(&self, out: &mut Vec<u8>) {
         if let Self::Large(tree_map) = self {
@@ -359,6 +365,11 @@ impl<V: MemberValue> LargeMap<V> {
         Self::from_owned(
             pairs.iter().map(|(name, value)| (name.detached(), value.copied())).collect(),
         )
+    }
+
+    /// See [`Tree::beside`].
+    pub(super) fn beside(location: Option<(Slot, PageLocation)>) -> Self {
+        Self { tree: Tree::beside(location), bytes: 0 }
     }
 
     /// Builds a tree from pairs that own their buffers.

@@ -24,6 +24,8 @@
 #![expect(clippy::len_without_is_empty, reason = "the trait `Collection` has `is_empty`")]
 
 pub mod blob;
+pub mod expiring_hash;
+pub mod field_expiry;
 pub mod hash;
 pub mod list;
 pub(crate) mod members;
@@ -39,6 +41,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::field_expiry::FieldExpiry;
 use self::pages::{Paged, Pages};
 use crate::encoding::Cursor;
 use crate::{BadBytes, Kind};
@@ -86,6 +89,11 @@ fn is_in_small_form(
 pub trait Collection: Any + Debug + Send + Sync {
     /// Returns the collection's type.
     fn kind(&self) -> Kind;
+
+    /// Returns the summary of a hash's field deadlines.
+    fn field_expiry(&self) -> FieldExpiry {
+        FieldExpiry::NONE
+    }
 
     /// Appends the encoded collection to `out`.
     fn put(&self, out: &mut Vec<u8>);
@@ -152,7 +160,7 @@ pub trait Typed: Collection + Clone + Default {
 /// Decodes a collection of the given type.
 pub fn read(kind: Kind, encoded: &Bytes) -> Result<Arc<dyn Collection>, BadBytes> {
     Ok(match kind {
-        Kind::Hash => Arc::new(hash::Hash::take(encoded)?),
+        Kind::Hash => Arc::new(expiring_hash::ExpiringHash::take(encoded)?),
         Kind::List => Arc::new(list::List::take(encoded)?),
         Kind::Set => Arc::new(set::Set::take(encoded)?),
         Kind::SortedSet => Arc::new(sorted_set::SortedSet::take(encoded)?),
@@ -169,7 +177,7 @@ pub(crate) fn open(
 ) -> Result<Arc<dyn Collection>, BadBytes> {
     let (cursor, source) = (&mut Cursor::new(trunk), &mut pages);
     let collection: Arc<dyn Collection> = match kind {
-        Kind::Hash => Arc::new(hash::Hash::open(cursor, source)?),
+        Kind::Hash => Arc::new(expiring_hash::ExpiringHash::open(cursor, source)?),
         Kind::List => Arc::new(list::List::open(cursor, source)?),
         Kind::Set => Arc::new(set::Set::open(cursor, source)?),
         Kind::SortedSet => Arc::new(sorted_set::SortedSet::open(cursor, source)?),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::layout::{self, Header};
-use crate::{BadBytes, Kind, Row, Value};
+use crate::{BadBytes, KeyMeta, Kind, Row, Value};
 
 /// The size of the largest packed row, with its key. No row this small is kept decoded, unless it
 /// has pages.
@@ -147,10 +147,10 @@ impl KeyedRow {
         }
     }
 
-    /// Returns the header of a data row.
+    /// Returns the metadata in a data row.
     #[inline]
-    pub fn header(&self) -> Result<Header, BadBytes> {
-        self.unpacked().map_or_else(|| layout::read_header(self.packed()), Row::header)
+    pub fn meta(&self) -> Result<KeyMeta, BadBytes> {
+        self.unpacked().map_or_else(|| KeyMeta::read(self.packed()), Row::meta)
     }
 
     /// Returns the value in a data row.

@@ -1,8 +1,9 @@
 //! The RDB checksum: CRC-64 with the Jones polynomial, reflected.
 
-use crc::{CRC_64_REDIS, Crc};
+use crc::{CRC_64_REDIS, Crc, Table};
 
-static CRC: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
+/// Slicing-by-16, since an import checksums every byte of its file.
+static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 pub(super) fn checksum(bytes: &[u8]) -> u64 {
     CRC.checksum(bytes)

@@ -1,9 +1,10 @@
 //! Serialization of values in the plain RDB encodings.
 
 use super::writer::{put_length, put_string};
-use super::{stream, types};
+use super::{field_expiry, stream, types};
 use crate::collection::Typed;
-use crate::collection::hash::Hash;
+use crate::collection::expiring_hash::ExpiringHash;
+use crate::collection::field_expiry::FieldExpiry;
 use crate::collection::list::List;
 use crate::collection::set::Set;
 use crate::collection::sorted_set::SortedSet;
@@ -28,8 +29,11 @@ pub(super) fn encode_value(value: &Value) -> Result<Vec<u8>, BadBytes> {
             put_header(&mut out, types::SET, set.len());
             set.iter().for_each(|member| put_string(&mut out, &member));
         }
+        Kind::Hash if value.field_expiry() != FieldExpiry::NONE => {
+            field_expiry::put(downcast(value)?, &mut out);
+        }
         Kind::Hash => {
-            let hash = downcast::<Hash>(value)?;
+            let hash = downcast::<ExpiringHash>(value)?.into_plain();
             put_header(&mut out, types::HASH, hash.0.len());
             for text in hash.0.iter().flat_map(|(field, value)| [field, value]) {
                 put_string(&mut out, text);

@@ -4,7 +4,8 @@
 //! payload := type (1 byte) · body · version (2 bytes, little-endian) · CRC-64 of the above (8 bytes, little-endian)
 //! ```
 //!
-//! The writer uses the plain encodings of version 10, which Redis 7.0 and later can read. The
+//! The writer uses the plain encodings of version 10, which Redis 7.0 and later can read. Only
+//! a hash with field deadlines needs Redis 7.4, which accepts it in a file of any version. The
 //! reader accepts all encodings of versions 1 to 14 (Redis 8.8) and of Valkey's version 80,
 //! including compact encodings (`compact`) and compressed strings. A type's layout never changes,
 //! so decoding goes by the type byte. The version only distinguishes Redis' types from Valkey's.
@@ -117,12 +118,18 @@ pub fn checksum(crc: u64, bytes: &[u8]) -> u64 {
 /// # Errors
 /// Fails if the value is a collection whose stored bytes are corrupt.
 pub fn dump(value: &Value) -> Result<Bytes, BadBytes> {
-    encode::encode_value(value).map(seal)
+    let content = encode::encode_value(value)?;
+    let version = if content[0] == types::HASH_TTL { field_expiry::VERSION } else { VERSION };
+    Ok(seal_as(content, version))
 }
 
 /// Turns `content` into a payload by appending the version and checksum.
-pub fn seal(mut content: Vec<u8>) -> Bytes {
-    content.extend_from_slice(&VERSION.to_le_bytes());
+pub fn seal(content: Vec<u8>) -> Bytes {
+    seal_as(content, VERSION)
+}
+
+fn seal_as(mut content: Vec<u8>, version: u16) -> Bytes {
+    content.extend_from_slice(&version.to_le_bytes());
     let crc = crc64::checksum(&content);
     content.extend_from_slice(&crc.to_le_bytes());
     content.into()
@@ -235,10 +242,7 @@ impl Reader {
                 self.compact_elements(CompactEncoding::ListPack)?,
             )?),
             types::HASH_TTL_PRERELEASE..=types::HASH_TTL_LIST_PACK => {
-                match field_expiry::read(self, value_type)? {
-                    Some(fields) => build_hash(fields),
-                    None => Ok(Decoded::Unsupported(Unsupported::FieldExpiry)),
-                }
+                Ok(decoded_collection(&field_expiry::read(self, value_type)?))
             }
             types::STREAM
             | types::STREAM_2

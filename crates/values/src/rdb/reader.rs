@@ -1,6 +1,6 @@
 //! RDB primitives: lengths, numbers and strings.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use super::lzf;
 use crate::BadBytes;
@@ -19,6 +19,7 @@ pub struct Reader {
     budget: usize,
     budget_max: usize,
     is_short: bool,
+    is_over_budget: bool,
     is_valkey: bool,
 }
 
@@ -31,7 +32,14 @@ enum Length {
 impl Reader {
     /// Creates a reader over `bytes`.
     pub fn new(bytes: Bytes) -> Self {
-        Self { rest: bytes, budget: BUDGET, budget_max: BUDGET, is_short: false, is_valkey: false }
+        Self {
+            rest: bytes,
+            budget: BUDGET,
+            budget_max: BUDGET,
+            is_short: false,
+            is_over_budget: false,
+            is_valkey: false,
+        }
     }
 
     /// Selects Valkey's or Redis's meaning for the types and opcodes above those that both share.
@@ -44,7 +52,7 @@ impl Reader {
     }
 
     /// Sets the memory budget per value.
-    pub(super) fn set_budget(&mut self, bytes: usize) {
+    pub fn set_budget(&mut self, bytes: usize) {
         (self.budget, self.budget_max) = (bytes, bytes);
     }
 
@@ -56,6 +64,11 @@ impl Reader {
     /// the file.
     pub fn is_short(&self) -> bool {
         self.is_short
+    }
+
+    /// Returns whether a read exceeded the budget, so that it might succeed with a larger one.
+    pub fn is_over_budget(&self) -> bool {
+        self.is_over_budget
     }
 
     /// Returns whether all input has been read.
@@ -80,16 +93,19 @@ impl Reader {
     pub fn take(&mut self, length: u64) -> Result<Bytes, BadBytes> {
         match usize::try_from(length) {
             Ok(length) if length <= self.rest.len() => Ok(self.rest.split_to(length)),
-            _ => {
-                self.is_short = true;
-                Err(BadBytes::new("RDB: unexpected end of input"))
-            }
+            _ => Err(self.truncated()),
         }
     }
 
+    fn truncated(&mut self) -> BadBytes {
+        self.is_short = true;
+        BadBytes::new("RDB: unexpected end of input")
+    }
+
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], BadBytes> {
-        let bytes = self.take(N as u64)?;
-        bytes[..].try_into().map_err(|_| BadBytes::new("RDB: unexpected end of input"))
+        let bytes = self.rest.first_chunk().copied().ok_or_else(|| self.truncated())?;
+        self.rest.advance(N);
+        Ok(bytes)
     }
 
     /// Reads one byte.
@@ -160,6 +176,7 @@ impl Reader {
     /// Charges `bytes` of memory to the budget.
     pub(super) fn charge(&mut self, bytes: usize) -> Result<(), BadBytes> {
         let remaining = self.budget.checked_sub(bytes);
+        self.is_over_budget |= remaining.is_none();
         self.budget = remaining.ok_or_else(|| BadBytes::new("RDB: value too large"))?;
         Ok(())
     }

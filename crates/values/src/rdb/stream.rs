@@ -56,9 +56,6 @@ pub(super) fn read(reader: &mut Reader, value_type: u8) -> Result<Stream, BadByt
         read_id(reader)?;
         stream.deleted = read_id(reader)?;
         stream.added = reader.length()?;
-        if i64::try_from(stream.added).is_err() {
-            return Err(BadBytes::new("RDB: a stream's count of added entries is out of range"));
-        }
     }
     for _ in 0..reader.length()? {
         let mut group = read_group(reader, value_type)?;
@@ -148,8 +145,8 @@ fn read_group(reader: &mut Reader, value_type: u8) -> Result<Group, BadBytes> {
     let (name, last) = (reader.string()?, read_id(reader)?);
     let read = match value_type {
         types::STREAM => None,
-        // A negative count means unknown.
-        _ => Some(reader.length()?.cast_signed()).filter(|read| *read >= 0),
+        // -1 means unknown. Other negative counts have wrapped around.
+        _ => Some(reader.length()?.cast_signed()).filter(|read| *read != -1),
     };
     reader.charge(MEMBER_BYTES)?;
     let mut group = Group::new(&name, last, read);

@@ -93,7 +93,7 @@ fn decodes_by_type_regardless_of_version() {
 }
 
 #[test]
-fn rejects_hash_only_if_a_field_expires() {
+fn reads_every_encoding_of_field_deadlines() {
     let plain = value(&sealed(b"\x04\x01\x01f\x01v", 11)).unwrap();
     let list_pack =
         |time: u8| [&b"\x0f\x0f\0\0\0\x03\0\x81f\x02\x81v\x02"[..], &[time, 1, 0xff]].concat();
@@ -103,7 +103,7 @@ fn rejects_hash_only_if_a_field_expires() {
         let cases = [
             (12, [&[22, 1, time][..], b"\x01f\x01v"].concat()),
             (12, [&[23][..], &list_pack(time)].concat()),
-            (12, [&[24][..], &[7; 8], &[1, time], b"\x01f\x01v"].concat()),
+            (12, [&[24][..], &7_u64.to_le_bytes(), &[1, time / 3], b"\x01f\x01v"].concat()),
             (12, [&[25][..], &[7; 8], &list_pack(time)].concat()),
             (80, [&b"\x16\x01\x01f\x01v"[..], &valkey_expiry.to_le_bytes()].concat()),
         ];
@@ -111,7 +111,10 @@ fn rejects_hash_only_if_a_field_expires() {
             let mut reader = open(&sealed(&content, version)).unwrap();
             match reader.payload().unwrap() {
                 Decoded::Value(hash) if time == 0 => assert_eq!(hash, plain),
-                Decoded::Unsupported(Unsupported::FieldExpiry) if time > 0 => {}
+                Decoded::Value(hash) => {
+                    assert_eq!(hash.field_expiry().last.0, 9, "type {}", content[0]);
+                    assert_eq!(value(&dump(&hash).unwrap()).unwrap(), hash);
+                }
                 _ => panic!("type {} of version {version}, time {time}", content[0]),
             }
             assert!(reader.is_empty());
@@ -120,14 +123,14 @@ fn rejects_hash_only_if_a_field_expires() {
 }
 
 #[test]
-fn rejects_stream_overflow_and_amplification() {
+fn accepts_any_stream_counter_but_rejects_amplification() {
     let stream = |added: u64, groups: &[u8]| {
         let mut body = vec![types::STREAM_2, 0, 0, 0, 0, 0, 0, 0, 0];
         writer::put_length(&mut body, added);
         read(&[&body[..], groups].concat().into())
     };
     assert!(stream(5, &[0]).is_ok());
-    assert!(stream(u64::MAX, &[0]).is_err());
+    assert!(stream(u64::MAX, &[0]).is_ok());
     // One consumer with a name of 1 MiB owns all pending entries.
     let group = |pending: u8| {
         let mut group = vec![1, 1, b'g', 0, 0, 0];

@@ -12,7 +12,8 @@ pub enum Unsupported {
     /// A value of the module type with this name.
     #[error("a value of the module type {0}")]
     Module(String),
-    /// A hash in which at least one field has its own expiry.
+    /// A hash in which at least one field has its own expiry. The reader supports such hashes, and
+    /// never returns this variant.
     #[error("a hash with fields that have their own expiry")]
     FieldExpiry,
     /// A sparse array of Redis 8.8.

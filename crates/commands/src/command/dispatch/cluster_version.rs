@@ -6,13 +6,18 @@
 
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, split_key};
+use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::collection::stream::PENDING_PARTS;
 use kontiki_values::{Kind, Reply};
 
+use crate::command::generic::dump::LargeRestore;
+use crate::command::generic::dump::Restore;
 use crate::command::generic::keys::{Exists, ObjectUse, Touch};
 use crate::command::generic::keyspace::ScanRequest;
+use crate::command::scripting::scripts::ExecScripts;
 use crate::command::table::tags;
 use crate::command::types::lcs::RefusedLcs;
+use crate::command::types::streams::XRead;
 use crate::command::{Parsed, Read, Write};
 
 impl Parsed {
@@ -30,6 +35,11 @@ impl Parsed {
         if let Some(Touch { keys }) = self.data().filter(|_| version < ClusterVersion::FOURTH) {
             return Exists { keys: keys.clone() }.into();
         }
+        if let Some(restore) =
+            self.data::<LargeRestore>().filter(|_| version < ClusterVersion::FOURTH)
+        {
+            return restore.downgraded().downgrade_to(version);
+        }
         if version == ClusterVersion::FIRST { downgrade_to_version_1(self) } else { self }
     }
 }
@@ -39,7 +49,12 @@ impl Write {
     /// commands are opaque here, so only the ownership component knows their real requirement.
     pub fn min_cluster_version(&self) -> ClusterVersion {
         let required = match self {
-            Self::Data(command) => tags::write_cluster_version(command.tag()),
+            _ if has_field_deadlines(self) => ClusterVersion::FOURTH,
+            Self::Data(command) if command.is_no_touch() => ClusterVersion::FOURTH,
+            Self::Data(command) => {
+                let nested = self.data().map(|exec: &ExecScripts| highest_version(&exec.commands));
+                tags::write_cluster_version(command.tag()).max(nested.unwrap_or_default())
+            }
             Self::Exec { commands, .. } | Self::Transaction { commands, .. } => {
                 highest_version(commands)
             }
@@ -64,6 +79,10 @@ impl Read {
     /// Returns the cluster version that a group needs to execute the command.
     pub fn min_cluster_version(&self) -> ClusterVersion {
         let required = match self {
+            Self::Data(command) if command.is_no_touch() => ClusterVersion::FOURTH,
+            Self::Data(_) if self.data().is_some_and(XRead::reads_last_entry) => {
+                ClusterVersion::FOURTH
+            }
             Self::Data(command) => tags::read_cluster_version(command.tag()),
             Self::Answer(reply) => version_of_reply(reply),
             Self::IfLive { .. }
@@ -88,6 +107,16 @@ impl Read {
             }
         };
         required.max(version_of_keys(|visit| self.each_key(visit)))
+    }
+}
+
+/// Returns whether a write carries a whole hash in the encoding with deadlines.
+fn has_field_deadlines(write: &Write) -> bool {
+    match (write, write.data()) {
+        (Write::PutForm { kind, form, .. }, _) | (_, Some(Restore { kind, form, .. })) => {
+            FieldExpiry::read(*kind, form).is_some()
+        }
+        _ => false,
     }
 }
 
@@ -191,6 +220,33 @@ mod tests {
                 "{line}"
             );
         }
+    }
+
+    #[test]
+    fn later_commands_and_options_need_version_4() {
+        let lines = "SET k v IFEQ w; DELEX k; DELIFEQ k v; DIGEST k; MSETEX 1 k v; \
+                     ZRANK k m WITHSCORE; HSCAN k 0 NOVALUES; XREAD STREAMS a b 0 +; \
+                     XDELEX k IDS 1 1; XACKDEL k g IDS 1 1; XTRIM k MAXLEN 1 ACKED; \
+                     XADD k DELREF MAXLEN 1 * f v";
+        for line in lines.split("; ") {
+            let command = parse_line(line).downgrade_to(ClusterVersion::THIRD);
+            let exec = ExecScripts { watched: Vec::new(), commands: vec![command.clone()] };
+            for command in [command, exec.into()] {
+                assert_eq!(command.min_cluster_version(), ClusterVersion::FOURTH, "{line}");
+            }
+        }
+        assert_eq!(parse_line("XTRIM k MAXLEN 1 KEEPREF"), parse_line("XTRIM k MAXLEN 1"));
+    }
+
+    #[test]
+    fn large_restore_is_a_plain_one_before_version_4() {
+        let value = kontiki_values::Value::String(vec![7; 1 << 20].into());
+        let payload = kontiki_values::rdb::dump(&value).unwrap();
+        let words = ["RESTORE".into(), "k".into(), "0".into(), payload];
+        let command = crate::command::parse(&words, 0).unwrap();
+        assert_eq!(command.min_cluster_version(), ClusterVersion::FOURTH);
+        let downgraded = command.downgrade_to(ClusterVersion::THIRD);
+        assert!(downgraded.data::<crate::command::dump::Restore>().is_some());
     }
 
     #[test]

@@ -6,14 +6,16 @@ use std::convert::identity;
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::{Kind, Reply, Value};
 
 use crate::budget::logical_bytes;
 use crate::command::framework::{blocking, error};
+use crate::command::import::is_following;
 use crate::command::txn::encoding::encode_field;
 use crate::command::txn::shipped_values;
 use crate::command::txn::values::{TransferredValue, Values};
-use crate::command::{Parsed, Read, Write, slot_ranges};
+use crate::command::{Command, Parsed, Read, Shared, Write, slot_ranges};
 use crate::{Access, AccessMut, EventClass, Record};
 
 impl Write {
@@ -27,8 +29,17 @@ impl Write {
         state.meter().finish(mark, reply)
     }
 
+    #[cold]
+    fn dispatch_without_touch(&self, state: &mut dyn AccessMut) -> Reply {
+        let before = state.set_no_touch(true);
+        let reply = self.clone().with_no_touch(false).dispatch(state);
+        state.set_no_touch(before);
+        reply
+    }
+
     fn dispatch(&self, state: &mut dyn AccessMut) -> Reply {
         match self {
+            Self::Data(command) if command.is_no_touch() => self.dispatch_without_touch(state),
             Self::Data(command) => {
                 let event_count = state.told();
                 command.execute(state).unwrap_or_else(|error| {
@@ -69,7 +80,8 @@ impl Read {
 
     fn dispatch(&self, state: &dyn Access) -> Reply {
         match self {
-            Self::Data(command) => command.execute(state).unwrap_or_else(identity),
+            Self::Data(command) => honoring_no_touch(command, state, || command.execute(state))
+                .unwrap_or_else(identity),
             Self::Answer(reply) => reply.clone(),
             Self::IfLive { key, live, absent } => {
                 if state.look_at(key).is_some() {
@@ -123,18 +135,42 @@ impl Read {
 
 impl Write {
     pub(crate) fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
-        if let Self::Data(command) = self { command.ready(state) } else { Ok(0) }
+        // A client must get its `READONLY` without waiting for an element.
+        if is_following(state.import_epoch()) {
+            return Ok(1);
+        }
+        let Self::Data(command) = self else { return Ok(0) };
+        honoring_no_touch(command, state, || command.ready(state))
     }
 }
 
 impl Read {
     pub(crate) fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
-        if let Self::Data(command) = self { command.ready(state) } else { Ok(0) }
+        let Self::Data(command) = self else { return Ok(0) };
+        honoring_no_touch(command, state, || command.ready(state))
     }
 
     pub(crate) fn awaited_from_now(&self, state: &dyn Access) -> Vec<Self> {
-        if let Self::Data(command) = self { command.awaited_from_now(state) } else { Vec::new() }
+        let Self::Data(command) = self else { return Vec::new() };
+        let reads = honoring_no_touch(command, state, || command.awaited_from_now(state));
+        reads.into_iter().map(|read| read.with_no_touch(command.is_no_touch())).collect()
     }
+}
+
+/// Runs a command's lookups, without recording accesses if it has the no-touch mark.
+#[inline]
+fn honoring_no_touch<C: ?Sized + Command, T>(
+    command: &Shared<C>,
+    state: &dyn Access,
+    work: impl FnOnce() -> T,
+) -> T {
+    if !command.is_no_touch() {
+        return work();
+    }
+    let before = state.set_no_touch(true);
+    let result = work();
+    state.set_no_touch(before);
+    result
 }
 
 /// Returns the error for a slot ownership command in a group that has no ownership component.
@@ -206,8 +242,10 @@ fn put_form(
         Kind::String => Ok(Value::String(form.clone())),
         kind => Value::read(kind, form),
     };
-    // Append a later part of a large collection to the parts already stored.
-    if before > 0 {
+    // Append a later part of a large collection to the parts already stored. Those of a hash are
+    // gone if all their fields have expired.
+    let has_expired = || FieldExpiry::read(kind, form).is_some() && state.get(key).is_none();
+    if before > 0 && !has_expired() {
         let Some(stored) = state.get(key) else {
             return error::fixed("ERR a part of a collection that is not there");
         };

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use crate::command::framework::no_touch::command_tag;
 use crate::command::framework::traits::Cost;
 use crate::command::run::WriteRun;
 use crate::command::table::tags;
@@ -21,7 +22,8 @@ const SHORT_TRANSACTION_MAX: usize = 128;
 impl Write {
     /// Returns whether an encoded write may be, or may contain, a long write.
     pub(crate) fn may_take_long(encoded: &[u8]) -> bool {
-        encoded.get(1).is_some_and(|tag| tags::is_long(*tag) || TRANSACTION_TAGS.contains(tag))
+        command_tag(encoded)
+            .is_some_and(|tag| tags::is_long(tag) || TRANSACTION_TAGS.contains(&tag))
             || TxnStep::is_encoded_decision(encoded)
             || TxnStep::is_encoded_prepare(encoded)
             || Self::is_txn_step(encoded)

@@ -6,3 +6,4 @@ pub(crate) mod log_format;
 pub(crate) mod long_writes;
 pub(crate) mod properties;
 pub(crate) mod queue_use;
+mod read_only;

@@ -8,6 +8,7 @@ use kontiki_types::{Index, LogTime, Slot};
 use crate::Access;
 use crate::command::framework::traits::{Cost, Spread, WriteCommand};
 use crate::command::generic::keyspace::SwapDb;
+use crate::command::import::{ImportAction, ImportStep};
 use crate::command::scripting::scripts::{ExecScripts, ScriptFlush};
 use crate::command::table::tags;
 use crate::command::txn::fetch::Fetch;
@@ -264,6 +265,9 @@ impl Write {
     }
 
     fn compound_covers_keyspace(&self) -> bool {
+        if ImportStep::of(self).is_some_and(|(step, _)| step.action != ImportAction::Apply) {
+            return true;
+        }
         let commands = match (self, self.data::<ExecScripts>()) {
             (Self::Exec { commands, .. }, _) | (_, Some(ExecScripts { commands, .. })) => commands,
             (Self::FlushSlots { .. } | Self::InDatabase { .. }, _) => return true,

@@ -11,7 +11,7 @@ use crate::command::scripting::scripts::{ExecScripts, needs_leader};
 use crate::command::txn::writes::Assign;
 use crate::command::types::lists::{LMove, Push};
 use crate::command::types::sorted_sets::add::ZAdd;
-use crate::command::types::streams::{XAck, XAdd};
+use crate::command::types::streams::{XAck, XAdd, XAddWithPolicy};
 use crate::command::{Parsed, Write};
 
 /// A command's use of a list, sorted set or stream.
@@ -52,10 +52,11 @@ impl Write {
     /// Returns `false` if the write certainly neither pushes elements nor stores a collection.
     #[inline]
     pub fn may_push(&self) -> bool {
-        const TAGS: [u8; 7] = [
+        const TAGS: [u8; 8] = [
             Push::ENCODING.tag,
             ZAdd::ENCODING.tag,
             XAdd::ENCODING.tag,
+            XAddWithPolicy::ENCODING.tag,
             LMove::ENCODING.tag,
             Restore::ENCODING.tag,
             ExecScripts::ENCODING.tag,
@@ -70,7 +71,8 @@ impl Write {
             return None;
         }
         let moves_value = || self.is::<Rename>() || self.is::<Move>() || self.is::<Assign>();
-        Some(if self.is::<Push>() || self.is::<ZAdd>() || self.is::<XAdd>() {
+        let is_xadd = || self.is::<XAdd>() || self.is::<XAddWithPolicy>();
+        Some(if self.is::<Push>() || self.is::<ZAdd>() || is_xadd() {
             QueueUse::Push
         } else if self.needs_memory() && !needs_leader(self) || moves_value() {
             QueueUse::Replace

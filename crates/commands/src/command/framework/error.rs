@@ -1,6 +1,7 @@
 //! Error replies with the texts of Redis 7.0.
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_values::Reply;
 
 pub(crate) const WRONG_TYPE: &str =
@@ -188,4 +189,12 @@ const ECHO_BYTES_MAX: usize = 128;
 pub(crate) fn truncate(text: &[u8], bytes_max: usize) -> &[u8] {
     let prefix = &text[..text.len().min(bytes_max)];
     &prefix[..prefix.iter().position(|&byte| byte == 0).unwrap_or(prefix.len())]
+}
+
+/// Returns the error for a command that needs a later cluster version.
+pub(crate) fn cluster_version(needed: ClusterVersion, actual: ClusterVersion) -> Reply {
+    let line = format!(
+        "ERR the command needs cluster version {needed}, but the cluster is at version {actual}"
+    );
+    Reply::Error(line.into())
 }

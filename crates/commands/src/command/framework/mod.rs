@@ -6,6 +6,7 @@ pub(crate) mod declare;
 pub(crate) mod entry;
 pub(crate) mod error;
 pub(crate) mod flags;
+pub(crate) mod no_touch;
 pub(crate) mod reply;
 pub(crate) mod system_keys;
 pub(crate) mod traits;

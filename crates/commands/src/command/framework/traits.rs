@@ -227,6 +227,9 @@ pub enum Gather {
     Values,
 }
 
+/// The tag that precedes a command with the [no-touch](super::no_touch) mark.
+pub(super) const NO_TOUCH_TAG: u8 = 119;
+
 /// A type-erased, reference-counted command.
 pub struct Shared<C: ?Sized>(Arc<C>, CommandType);
 
@@ -236,11 +239,18 @@ struct CommandType {
     id: TypeId,
     tag: u8,
     is_long: bool,
+    /// The [no-touch](super::no_touch) mark. It is here because it fits into the padding.
+    is_no_touch: bool,
 }
 
 impl CommandType {
     fn of<C: Command>(command: &C) -> Self {
-        Self { id: TypeId::of::<C>(), tag: command.tag(), is_long: command.is_long() }
+        Self {
+            id: TypeId::of::<C>(),
+            tag: command.tag(),
+            is_long: command.is_long(),
+            is_no_touch: false,
+        }
     }
 }
 
@@ -253,6 +263,23 @@ impl<C: ?Sized + Command> Shared<C> {
     /// See [`Command::is_long`].
     pub fn is_long(&self) -> bool {
         self.1.is_long
+    }
+
+    pub(crate) fn is_no_touch(&self) -> bool {
+        self.1.is_no_touch
+    }
+
+    pub(super) fn set_no_touch(&mut self, is_no_touch: bool) {
+        self.1.is_no_touch = is_no_touch;
+    }
+
+    /// Appends the encoding of [`Command::put`], after the no-touch mark if there is one.
+    #[inline]
+    pub fn put(&self, out: &mut Vec<u8>) {
+        if self.is_no_touch() {
+            out.push(NO_TOUCH_TAG);
+        }
+        self.0.put(out);
     }
 
     /// Returns whether the command has the type `T`.
@@ -284,7 +311,7 @@ impl<C: ?Sized + fmt::Debug> fmt::Debug for Shared<C> {
 
 impl<C: ?Sized + Command> PartialEq for Shared<C> {
     fn eq(&self, other: &Self) -> bool {
-        self.0.equals(other.0.as_any())
+        self.0.equals(other.0.as_any()) && self.is_no_touch() == other.is_no_touch()
     }
 }
 

@@ -135,7 +135,7 @@ pub(crate) fn update_in_place<C: Typed, T>(
     let (value, expires) = match state.borrow(key) {
         Some(Record { value: Value::Held(shared), expires, .. })
             // From half the limit, no single command is large enough to exceed it.
-            if shared.kind() == C::KIND && shared.bytes() <= C::BYTES_MAX / 2 =>
+            if (&*shared as &dyn Any).is::<C>() && shared.bytes() <= C::BYTES_MAX / 2 =>
         {
             let is_shared = Arc::strong_count(&shared) > 1;
             let mut owned = if is_shared { shared.copied() } else { shared };

@@ -25,7 +25,7 @@ impl Deadline {
     pub(crate) fn millis(self, state: &dyn Access) -> i64 {
         match self {
             Self::At(at) => at,
-            Self::In(span) => signed_millis(state.now()).saturating_add(span),
+            Self::In(span) => signed_millis(state.clock()).saturating_add(span),
         }
     }
 

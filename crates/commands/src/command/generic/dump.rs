@@ -1,18 +1,32 @@
 //! DUMP and RESTORE, which use Redis' RDB serialisation format.
 
 use bytes::Bytes;
+use kontiki_values::collection::{BYTES_MAX, Collection};
 use kontiki_values::rdb::{self, Decoded};
 use kontiki_values::{Kind, Reply, Value};
 
 use super::deadline::{Deadline, ResolvedExpiry};
 use super::keys::put_as_new;
-use crate::budget::logical_bytes;
+use crate::budget::{STORE_PASSES, logical_bytes};
 use crate::command::framework::args::{Args, is, parse_integer};
-use crate::command::framework::declare::{LARGE, ReadCommand, WriteCommand, command};
+use crate::command::framework::declare::{Declared, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::no_touch::command_tag;
 use crate::command::{MAX_VALUE_BYTES, Parsed, Read};
 use crate::{Access, AccessMut, EventClass, Record};
+
+/// The longest payload, whatever the node's settings.
+pub const PAYLOAD_BYTES_MAX: usize = 512 << 20;
+
+/// The memory with which a gateway decodes a payload, on a thread that serves other clients.
+pub(crate) const GATEWAY_BUDGET_BYTES: usize = 4 << 20;
+
+/// The same budget before cluster version 4, when a gateway decodes all payloads.
+const LEGACY_BUDGET_BYTES: usize = 64 << 20;
+
+/// The framing that an exported part may have beyond an element of the maximum size.
+const PART_OVERHEAD_BYTES: usize = 1 << 10;
 
 pub(crate) const COMMANDS: &[&Entry] = &[&DUMP, &RESTORE];
 
@@ -37,7 +51,9 @@ impl ReadCommand for Dump {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let Some(record) = state.look_up(&self.key) else { return Ok(Reply::Nil) };
         state.meter().hold(logical_bytes(&record.value))?;
-        Ok(rdb::dump(&record.value).map_or_else(
+        let expired = record.value.expired_fields(state.now());
+        state.meter().scan_elements(&self.key, expired * STORE_PASSES, 0)?;
+        Ok(rdb::dump(&record.value.without_expired_fields(state.now())).map_or_else(
             |error| {
                 state.is_damaged(error);
                 Reply::Nil
@@ -57,13 +73,13 @@ const RESTORE: Entry = Entry::new("restore", -4, Group::Generic, "2.6.0")
     .keys(&[KeySpec::new("OW update", 1, 0, 1)])
     .syntax("key ttl# serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds#] [FREQ frequency#]")
     .parses_to::<Restore>(parse_restore)
+    .also::<LargeRestore>()
     .doc(
         "O(N) in the length of the value",
         "Creates a key from a DUMP payload of Kontiki, Redis up to 8.8, or Valkey.",
     )
     .differs(
-        "`IDLETIME` and `FREQ` are validated but ignored. Module values, arrays and hashes with \
-         field expiration are rejected.",
+        "`IDLETIME` and `FREQ` are validated but ignored. Module values and arrays are rejected.",
     );
 
 command! {
@@ -73,6 +89,17 @@ command! {
         kind: Kind,
         /// The value in its row encoding.
         form: Bytes,
+        ends: Option<Deadline>,
+        replaces: bool,
+    }
+}
+
+command! {
+    /// RESTORE of a value that may exceed a log entry. It is never logged: the leader decodes the
+    /// payload, and stages a [`Restore`] in chunks.
+    write 169 since FOURTH: LargeRestore [key] {
+        key: Bytes,
+        payload: Bytes,
         ends: Option<Deadline>,
         replaces: bool,
     }
@@ -104,19 +131,65 @@ fn parse_restore(args: &Args<'_>) -> Result<Parsed, Reply> {
     }
     let key = args.at(1);
     let deadline = |millis| if is_absolute { Deadline::At(millis) } else { Deadline::In(millis) };
-    let ends = parse_bounded(&args[2], i64::MAX, error::TIME_TO_LIVE);
-    let value = ends
-        .and_then(|millis| Ok((decode_payload(&args[3])?, (millis > 0).then(|| deadline(millis)))));
-    match value {
-        Ok((value, ends)) => {
-            let (kind, form) = (value.kind(), value.to_bytes());
-            Ok(Restore { key, kind, form, ends, replaces }.into())
+    let ends = match parse_bounded(&args[2], i64::MAX, error::TIME_TO_LIVE) {
+        Ok(millis) => (millis > 0).then(|| deadline(millis)),
+        Err(error) => return refuse(key, replaces, error),
+    };
+    let restore = LargeRestore { key, payload: args.at(3), ends, replaces };
+    match restore.payload.len() {
+        ..LARGE => {
+            restore.decode(GATEWAY_BUDGET_BYTES, LARGE).unwrap_or_else(|| Ok(restore.into()))
         }
-        Err(error) if replaces => Err(error),
-        // Redis checks the key first.
-        Err(absent) => {
-            Ok(Parsed::Read(Read::IfLive { key, live: error::fixed(error::BUSY_KEY), absent }))
+        LARGE..=PAYLOAD_BYTES_MAX => Ok(restore.into()),
+        _ => refuse(restore.key, replaces, error::fixed(error::VALUE_TOO_LARGE)),
+    }
+}
+
+/// Returns the command for an invalid `RESTORE`. Redis checks the key first.
+fn refuse(key: Bytes, replaces: bool, error: Reply) -> Result<Parsed, Reply> {
+    if replaces {
+        return Err(error);
+    }
+    Ok(Parsed::Read(Read::IfLive { key, live: error::fixed(error::BUSY_KEY), absent: error }))
+}
+
+impl LargeRestore {
+    /// Returns whether an encoded write is of this type, and so exempt from `entry-bytes-max`.
+    pub fn is_encoded(encoded: &[u8]) -> bool {
+        command_tag(encoded) == Some(Self::ENCODING.tag)
+    }
+
+    /// Converts the payload to a [`Restore`] or a refusal. Returns `None` if that needs more memory
+    /// than `budget`, or yields a row of more than `bytes_max`.
+    pub(crate) fn decode(&self, budget: usize, bytes_max: usize) -> Option<Result<Parsed, Reply>> {
+        let (key, ends, replaces) = (self.key.clone(), self.ends, self.replaces);
+        let Some(mut reader) = rdb::open(&self.payload) else {
+            return Some(refuse(key, replaces, error::fixed(error::PAYLOAD)));
+        };
+        reader.set_budget(budget);
+        match decode_value(&mut reader) {
+            Ok(value) => {
+                let (kind, form) = (value.kind(), value.to_bytes());
+                (form.len() <= bytes_max)
+                    .then(|| Ok(Restore { key, kind, form, ends, replaces }.into()))
+            }
+            Err(_) if reader.is_over_budget() => None,
+            Err(error) => Some(refuse(key, replaces, error)),
         }
+    }
+
+    /// Returns the command for a cluster version before 4, whose value must fit into one entry.
+    pub(crate) fn downgraded(&self) -> Parsed {
+        let too_large =
+            || refuse(self.key.clone(), self.replaces, error::fixed(error::VALUE_TOO_LARGE));
+        let decoded = self.decode(LEGACY_BUDGET_BYTES, MAX_VALUE_BYTES).unwrap_or_else(too_large);
+        decoded.unwrap_or_else(|error| Parsed::Read(Read::Answer(error)))
+    }
+}
+
+impl WriteCommand for LargeRestore {
+    fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        Err(error::fixed("ERR only a group's leader can decode a large RESTORE"))
     }
 }
 
@@ -127,8 +200,7 @@ fn parse_bounded(argument: &Bytes, max: i64, message: &'static str) -> Result<i6
 }
 
 /// Decodes the value in a DUMP payload.
-fn decode_payload(payload: &Bytes) -> Result<Value, Reply> {
-    let mut reader = rdb::open(payload).ok_or_else(|| error::fixed(error::PAYLOAD))?;
+fn decode_value(reader: &mut rdb::Reader) -> Result<Value, Reply> {
     let value = match reader.payload() {
         Ok(Decoded::Value(value)) => value,
         Ok(Decoded::Unsupported(unsupported)) => {
@@ -137,14 +209,34 @@ fn decode_payload(payload: &Bytes) -> Result<Value, Reply> {
         }
         Ok(Decoded::Empty) | Err(_) => return Err(error::fixed(error::BAD_DATA)),
     };
-    let bytes = match &value {
-        Value::Held(collection) => collection.bytes(),
-        Value::String(bytes) | Value::Form(_, bytes) => bytes.len(),
+    let Value::Held(collection) = &value else {
+        // A stream counts as small however long the names of its consumers are.
+        let fits = value.to_bytes().len() <= MAX_VALUE_BYTES;
+        return if fits { Ok(value) } else { Err(error::fixed(error::VALUE_TOO_LARGE)) };
     };
-    if bytes > MAX_VALUE_BYTES {
-        return Err(error::fixed(error::VALUE_TOO_LARGE));
+    if !matches!(value.kind(), Kind::List | Kind::Stream) && collection.bytes() > BYTES_MAX {
+        return Err(error::fixed("ERR the payload has a collection of more than 128 MiB"));
+    }
+    if has_oversized_part(&**collection) {
+        return Err(error::fixed(
+            "ERR the payload has an element, or consumer groups, of more than 8 MiB",
+        ));
     }
     Ok(value)
+}
+
+/// Returns whether a collection has a part that a migration or a backup could not move in one
+/// message.
+fn has_oversized_part(collection: &dyn Collection) -> bool {
+    let (mut next, mut part) = (Some(0), Vec::new());
+    while let Some(before) = next {
+        part.clear();
+        next = collection.put_part(before, MAX_VALUE_BYTES / 8, &mut part);
+        if part.len() > MAX_VALUE_BYTES + PART_OVERHEAD_BYTES {
+            return true;
+        }
+    }
+    false
 }
 
 impl WriteCommand for Restore {

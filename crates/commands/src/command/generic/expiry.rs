@@ -66,6 +66,17 @@ pub struct ExpireCondition {
     pub if_earlier: bool,
 }
 
+impl ExpireCondition {
+    /// Returns whether a condition forbids replacing the expiry `current` by `at`.
+    pub(crate) fn rejects(self, current: Option<LogTime>, at: i64) -> bool {
+        let current = current.map(signed_millis);
+        self.if_none && current.is_some()
+            || self.if_some && current.is_none()
+            || self.if_later && current.is_none_or(|current| at <= current)
+            || self.if_earlier && current.is_some_and(|current| at >= current)
+    }
+}
+
 /// One byte, with a bit per condition.
 impl Field for ExpireCondition {
     fn put(&self, out: &mut Vec<u8>) {
@@ -89,13 +100,7 @@ impl WriteCommand for Expire {
         let Some(record) = state.get_partial(key, Lookup::UNCOUNTED) else {
             return Ok(Reply::Integer(0));
         };
-        let at = deadline.millis(state);
-        let current = record.expires.map(signed_millis);
-        let is_rejected = condition.if_none && current.is_some()
-            || condition.if_some && current.is_none()
-            || condition.if_later && current.is_none_or(|current| at <= current)
-            || condition.if_earlier && current.is_some_and(|current| at >= current);
-        if is_rejected {
+        if condition.rejects(record.expires, deadline.millis(state)) {
             return Ok(Reply::Integer(0));
         }
         apply_deadline(state, key, *deadline);

@@ -213,7 +213,11 @@ command! {
 
 impl ReadCommand for Touch {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(count_live(state, &self.keys, Lookup::READ))
+        // TOUCH overrides CLIENT NO-TOUCH, even in a script.
+        let before = state.set_no_touch(false);
+        let count = count_live(state, &self.keys, Lookup::READ);
+        state.set_no_touch(before);
+        Ok(count)
     }
 
     fn cost(&self) -> Cost {

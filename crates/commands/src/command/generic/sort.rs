@@ -6,7 +6,7 @@ use std::ffi::CStr;
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, Slot, hash_tag, is_reserved, key_in, split_key};
 use kontiki_values::codec::fields;
-use kontiki_values::collection::hash::Hash;
+use kontiki_values::collection::expiring_hash::ExpiringHash;
 use kontiki_values::collection::list::{End, List};
 use kontiki_values::collection::set::Set;
 use kontiki_values::collection::sorted_set::SortedSet;
@@ -379,7 +379,7 @@ fn resolve_pattern(
     match (value, field) {
         (Value::String(value), None) => Some(value),
         (value, Some(field)) if value.kind() == Kind::Hash => {
-            downcast::<Hash>(state, &value).ok()?.0.get(field).map(Bytes::from)
+            downcast::<ExpiringHash>(state, &value).ok()?.get(field, state.now()).map(Bytes::from)
         }
         _ => None,
     }

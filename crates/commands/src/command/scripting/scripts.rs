@@ -12,6 +12,7 @@ use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Keys, ReadCommand, Spread, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::no_touch::command_tag;
 use crate::command::numeric::text;
 use crate::command::{Parsed, Read, Write};
 use crate::legacy_v2::TxnStep;
@@ -203,13 +204,12 @@ command! {
 
 /// Returns whether an encoded write must be executed by a [`Speculation`](crate::Speculation).
 pub(crate) fn needs_speculation(encoded: &[u8]) -> bool {
-    encoded.get(1).copied().is_some_and(is_speculative_tag)
-        || TxnStep::is_encoded_speculative(encoded)
+    command_tag(encoded).is_some_and(is_speculative_tag) || TxnStep::is_encoded_speculative(encoded)
 }
 
 #[inline]
 fn is_speculative_tag(tag: u8) -> bool {
-    matches!(tag, 141..=143 | 146 | 161..=164 | 168)
+    matches!(tag, 141..=143 | 146 | 161..=164 | 168 | 169)
 }
 
 /// Returns the slot to route a keyless script to, derived from its SHA-1. Returns `None` if the
@@ -250,11 +250,11 @@ where
     C: Into<Parsed> + Into<Write> + 'static,
 {
     if let Some(call) = write.data::<C>() {
-        return map(call).into();
+        return Write::with_no_touch(map(call).into(), write.is_no_touch());
     }
     let Some(ExecScripts { watched, commands }) = write.data() else { return write.clone() };
     let commands = commands.iter().map(|command| match command.data::<C>() {
-        Some(call) => map(call).into(),
+        Some(call) => Parsed::with_no_touch(map(call).into(), command.is_no_touch()),
         None => command.clone(),
     });
     ExecScripts { watched: watched.clone(), commands: commands.collect() }.into()

@@ -43,7 +43,7 @@ const CLUSTER: Entry = Entry::new("cluster", -2, Group::Cluster, "3.0.0")
             .flags(&[Flag::Stale])
             .doc("O(1)", "Returns this node's id, as shown in CLUSTER NODES."),
         Entry::new("cluster|myshardid", 2, Group::Cluster, "7.2.0")
-            .flags(&[Flag::Stale])
+            .flags(&[Flag::Loading, Flag::Stale])
             .tips(NONDETERMINISTIC)
             .doc("O(1)", "Returns the same id as CLUSTER MYID."),
         Entry::new("cluster|nodes", 2, Group::Cluster, "3.0.0")

@@ -3,7 +3,7 @@
 use crate::command::framework::entry::{Category, Entry, Flag, Group};
 
 pub(crate) const COMMANDS: &[&Entry] =
-    &[&AUTH, &CLIENT, &ECHO, &HELLO, &PING, &QUIT, &RESET, &SELECT, &WAIT];
+    &[&AUTH, &CLIENT, &ECHO, &HELLO, &PING, &QUIT, &RESET, &SELECT, &WAIT, &WAITAOF];
 
 const AUTH: Entry = Entry::new("auth", -2, Group::Connection, "1.0.0")
     .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy])
@@ -73,6 +73,12 @@ const CLIENT: Entry = Entry::new("client", -2, Group::Connection, "2.4.0")
                  evicted.",
             )
             .differs("No-op."),
+        Entry::new("client|no-touch", 3, Group::Connection, "7.2.0")
+            .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])
+            .categories(&[Category::Connection])
+            .syntax("enabled:ON|OFF")
+            .doc("O(1)", "Sets whether this connection's commands are ignored by LRU and LFU.")
+            .differs("Inside `MULTI`, it applies from the end of the transaction."),
         Entry::new("client|pause", -3, Group::Connection, "2.9.50")
             .flags(&[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
@@ -89,7 +95,8 @@ const CLIENT: Entry = Entry::new("client", -2, Group::Connection, "2.4.0")
         Entry::new("client|setinfo", 4, Group::Connection, "7.2.0")
             .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
-            .syntax("attribute value")
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+            .syntax("attribute:LIB-NAME libname|LIB-VER libver")
             .doc("O(1)", "Records the name or version of the client library."),
         Entry::new("client|setname", 3, Group::Connection, "2.6.9")
             .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])
@@ -166,3 +173,14 @@ const WAIT: Entry = Entry::new("wait", 3, Group::Generic, "3.0.0")
     .syntax("numreplicas timeout")
     .doc("O(1)", "Returns the number of replicas that have this connection's writes.")
     .differs("Never blocks, because acknowledged writes are already durable on a majority.");
+
+const WAITAOF: Entry = Entry::new("waitaof", 4, Group::Generic, "7.2.0")
+    .flags(&[Flag::Blocking])
+    .categories(&[Category::Blocking, Category::Connection])
+    .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+    .syntax("numlocal# numreplicas timeout")
+    .doc(
+        "O(1)",
+        "Returns the numbers of local and other copies of this connection's writes on disk.",
+    )
+    .differs("Like `WAIT`, never blocks, and is not for scripts. The local count is always 1.");

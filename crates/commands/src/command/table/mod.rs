@@ -1,6 +1,6 @@
 //! The command table, covering data commands and those that the node handles itself.
 //!
-//! Each entry has the metadata of Redis 7.0's COMMAND INFO (arity, flags, key specifications, ACL
+//! Each entry has the metadata of Redis' COMMAND INFO (arity, flags, key specifications, ACL
 //! categories), and our own text for COMMAND DOCS. Clients use the table to locate a request's
 //! keys; the node uses it to find the request's parser.
 //!

@@ -8,7 +8,8 @@ use kontiki_values::codec::{DecodeError, Reader};
 use super::index::str_eq;
 use super::{CommandId, Entry, Flag};
 use crate::command::framework::declare::{CommandEncoding, Decoder};
-use crate::command::{Read, TABLES, Write, run};
+use crate::command::framework::no_touch;
+use crate::command::{Read, TABLES, Write, import, run};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
 type WriteDecoder = fn(&mut Reader<'_>) -> Result<Write, DecodeError>;
@@ -82,12 +83,20 @@ pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 25
         }
         table += 1;
     }
-    let mut at = 0;
-    while at < run::ENCODINGS.len() {
-        add(&mut encodings, Some(run::ENCODINGS[at]));
-        at += 1;
-    }
+    add_all(&mut encodings, &run::ENCODINGS);
+    add_all(&mut encodings, &import::ENCODINGS);
+    add_all(&mut encodings, &no_touch::ENCODINGS);
     encodings
+}
+
+const fn add_all(
+    encodings: &mut [[Option<CommandEncoding>; 256]; 2],
+    mut more: &[CommandEncoding],
+) {
+    while let [first, rest @ ..] = more {
+        add(encodings, Some(*first));
+        more = rest;
+    }
 }
 
 const fn add(

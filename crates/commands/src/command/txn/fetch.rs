@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::codec::{DecodeError, Field, Reader, fields, tagged};
+use kontiki_values::collection::field_expiry::pages_version;
 use kontiki_values::collection::pages::PageLocation;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Kind, Value};
@@ -26,7 +27,7 @@ pub enum Fetch {
     Pages {
         /// The collection's key.
         key: Bytes,
-        /// The version at which its trunk was read.
+        /// The [version of its pages](pages_version) when its trunk was read.
         version: u64,
         /// The first page number.
         first: u64,
@@ -162,7 +163,13 @@ impl Fetch {
         match self {
             Self::Keys(keys) => Fetched::Keys(state.log_time(), key_states(state, keys)),
             Self::Pages { key, version, first, count } => {
-                let is_unchanged = state.get(key).is_some_and(|record| record.version == *version);
+                let current = state.get(key).map(|record| {
+                    let trunk = (record.value.kind() == Kind::Hash).then(|| record.value.trunk());
+                    trunk.flatten().map_or(record.version, |(location, trunk)| {
+                        pages_version(Kind::Hash, location, &trunk, record.version)
+                    })
+                });
+                let is_unchanged = current == Some(*version);
                 let numbers = (*first..first.saturating_add(*count)).filter(|_| is_unchanged);
                 let pages = numbers.filter_map(|number| Some((number, state.page(key, number)?)));
                 Fetched::Pages(take_bytes(pages, |(_, page)| page.len()))

@@ -14,6 +14,8 @@ use crate::{AccessMut, EventClass};
 const EVENTS: &[(EventClass, &str)] = &[
     (EventClass::Generic, "del"),
     (EventClass::Generic, "copy_to"),
+    (EventClass::Generic, "expire"),
+    (EventClass::Expired, "expired"),
     (EventClass::Generic, "rename_from"),
     (EventClass::Generic, "rename_to"),
     (EventClass::String, "set"),

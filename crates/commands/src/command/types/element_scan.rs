@@ -28,9 +28,19 @@ pub(crate) fn parse_scan(
     kind: Kind,
     command: impl FnOnce(Walk) -> Parsed,
 ) -> Result<Parsed, Reply> {
+    parse_scan_with_values(args, kind, |walk, _| command(walk))
+}
+
+/// Parses like [`parse_scan`]. `command` also gets whether values are wanted, which NOVALUES turns
+/// off for a hash.
+pub(crate) fn parse_scan_with_values(
+    args: &Args<'_>,
+    kind: Kind,
+    command: impl FnOnce(Walk, bool) -> Parsed,
+) -> Result<Parsed, Reply> {
     let cursor = parse_cursor(&args[2]).ok_or_else(|| error::fixed(error::INVALID_CURSOR))?;
-    Ok(match parse_options(args) {
-        Ok((pattern, count)) => command(Walk { cursor, pattern, count }),
+    Ok(match parse_options(args, kind) {
+        Ok((pattern, count, with_values)) => command(Walk { cursor, pattern, count }, with_values),
         // Redis checks the key before the options.
         Err(live) => {
             let absent = cursor_reply(0, Vec::new());
@@ -39,10 +49,17 @@ pub(crate) fn parse_scan(
     })
 }
 
-fn parse_options(args: &Args<'_>) -> Result<(Option<Bytes>, u64), Reply> {
-    let (mut pattern, mut count) = (None, 10);
+fn parse_options(args: &Args<'_>, kind: Kind) -> Result<(Option<Bytes>, u64, bool), Reply> {
+    let (mut pattern, mut count, mut with_values) = (None, 10, true);
     let mut rest = args[3..].iter();
     while let Some(argument) = rest.next() {
+        if is(argument, "NOVALUES") {
+            if kind != Kind::Hash {
+                return Err(error::fixed("ERR NOVALUES option can only be used in HSCAN"));
+            }
+            with_values = false;
+            continue;
+        }
         let value = rest.next().ok_or_else(|| error::fixed(error::SYNTAX))?;
         if is(argument, "COUNT") {
             count = match parse_integer(value)? {
@@ -55,7 +72,7 @@ fn parse_options(args: &Args<'_>) -> Result<(Option<Bytes>, u64), Reply> {
             return Err(error::fixed(error::SYNTAX));
         }
     }
-    Ok((pattern, count))
+    Ok((pattern, count, with_values))
 }
 
 /// Executes one scan call, and replies with the next cursor and the matching names.

@@ -2,19 +2,20 @@
 
 use bytes::Bytes;
 use kontiki_values::codec::tagged;
-use kontiki_values::collection::hash::Hash;
+use kontiki_values::collection::expiring_hash::ExpiringHash;
 use kontiki_values::{Kind, Reply};
 
-use super::element_scan::{Walk, parse_scan, scan_reply};
-use super::sampling::{Draw, parse_sample_options, sample_metered};
+use super::element_scan::{Walk, parse_scan_with_values, scan_reply};
+use super::hash_access::{
+    charge_expired, look_up_fields, sample_fields, update_hash, write_back_hash,
+};
+use super::sampling::{Draw, parse_sample_options};
 use crate::command::framework::args::{Args, fail};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{
-    bulk, get_collection, look_up, update_in_place, write_back,
-};
+use crate::command::framework::typed::{bulk, get_collection, look_up};
 use crate::command::numeric::text;
 use crate::command::{Extended, Parsed};
 use crate::{Access, AccessMut, EventClass};
@@ -53,13 +54,13 @@ command! {
 
 impl WriteCommand for HDel {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut hash, expires)) = get_collection::<Hash>(state, &self.key)? else {
+        let Some((mut hash, expires)) = get_collection::<ExpiringHash>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let removed = self.fields.iter().filter(|field| hash.0.remove(field).is_some()).count();
+        let now = state.now();
+        let removed = self.fields.iter().filter(|field| hash.remove(field, now).is_some()).count();
         if removed > 0 {
-            state.tell(EventClass::Hash, "hdel", &self.key);
-            write_back(state, &self.key, &hash, expires);
+            write_back_hash(state, &self.key, (&hash, expires), "hdel");
         }
         Ok(length(removed))
     }
@@ -122,8 +123,8 @@ fn parse_lookup(args: &Args<'_>, fact: FieldFact) -> Result<Parsed, Reply> {
 
 impl ReadCommand for HLook {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
-        let value = hash.0.get(&self.field);
+        let hash = look_up_fields(state, &self.key, std::slice::from_ref(&self.field))?;
+        let value = hash.get(&self.field, state.now());
         Ok(match self.fact {
             FieldFact::Value => value.map_or(Reply::Nil, bulk),
             FieldFact::Exists => Reply::Integer(i64::from(value.is_some())),
@@ -151,7 +152,9 @@ command! {
 
 impl ReadCommand for HLen {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(length(look_up::<Hash>(state, &self.key)?.map_or(0, |hash| hash.0.len())))
+        Ok(length(
+            look_up::<ExpiringHash>(state, &self.key)?.map_or(0, |hash| hash.len(state.now())),
+        ))
     }
 
     fn cost(&self) -> Cost {
@@ -174,8 +177,8 @@ command! {
 
 impl ReadCommand for HMGet {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
-        let value = |field: &Bytes| hash.0.get(field).map_or(Reply::Nil, bulk);
+        let (hash, now) = (look_up_fields(state, &self.key, &self.fields)?, state.now());
+        let value = |field: &Bytes| hash.get(field, now).map_or(Reply::Nil, bulk);
         Ok(Reply::Array(state.meter().collect(self.fields.iter().map(value))?))
     }
 }
@@ -235,8 +238,9 @@ fn parse_getall(args: &Args<'_>, part: HashPart) -> Result<Parsed, Reply> {
 
 impl ReadCommand for HGetAll {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
-        let pairs = hash.0.iter().map(|(field, value)| (bulk(field), bulk(value)));
+        let hash = look_up::<ExpiringHash>(state, &self.key)?.unwrap_or_default();
+        charge_expired(state, &self.key, &hash, u64::MAX)?;
+        let pairs = hash.iter(state.now()).map(|(field, value)| (bulk(field), bulk(value)));
         Ok(match self.part {
             HashPart::Pairs => Reply::Map(state.meter().collect_pairs(pairs)?),
             HashPart::Fields => Reply::Array(state.meter().collect(pairs.map(|(field, _)| field))?),
@@ -285,9 +289,12 @@ fn parse_set(args: &Args<'_>, is_silent: bool, command: &str) -> Result<Parsed, 
 
 impl WriteCommand for HSet {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let added = update_in_place(state, &self.key, |hash: &mut Hash| {
-            let is_new =
-                |(field, value): &&(Bytes, Bytes)| hash.0.insert(field, value.clone()).is_none();
+        let added = update_hash(state, &self.key, |hash, now| {
+            let is_new = |(field, value): &&(Bytes, Bytes)| {
+                let is_new = hash.insert(field, value.clone(), now);
+                hash.persist(field);
+                is_new
+            };
             Ok((self.pairs.iter().filter(is_new).count(), true))
         })?;
         state.tell(EventClass::Hash, "hset", &self.key);
@@ -312,10 +319,10 @@ command! {
 
 impl WriteCommand for HSetNx {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let is_new = update_in_place(state, &self.key, |hash: &mut Hash| {
-            let is_new = hash.0.get(&self.field).is_none();
+        let is_new = update_hash(state, &self.key, |hash, now| {
+            let is_new = hash.get(&self.field, now).is_none();
             if is_new {
-                hash.0.insert(&self.field, self.value.clone());
+                hash.insert(&self.field, self.value.clone(), now);
             }
             Ok((is_new, is_new))
         })?;
@@ -343,15 +350,15 @@ command! {
 
 impl WriteCommand for HIncrBy {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let sum = update_in_place(state, &self.key, |hash: &mut Hash| {
-            let before = match hash.0.get(&self.field) {
+        let sum = update_hash(state, &self.key, |hash, now| {
+            let before = match hash.get(&self.field, now) {
                 None => 0,
                 Some(text) => {
                     text::parse_i64(text).ok_or_else(|| error::fixed(error::HASH_INTEGER))?
                 }
             };
             let sum = before.checked_add(self.by).ok_or_else(|| error::fixed(error::OVERFLOW))?;
-            hash.0.insert(&self.field, text::format_i64(sum));
+            hash.insert(&self.field, text::format_i64(sum), now);
             Ok((sum, true))
         })?;
         state.tell(EventClass::Hash, "hincrby", &self.key);
@@ -378,8 +385,8 @@ command! {
 
 impl WriteCommand for HIncrByFloat {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let text = update_in_place(state, &self.key, |hash: &mut Hash| {
-            let before = match hash.0.get(&self.field) {
+        let text = update_hash(state, &self.key, |hash, now| {
+            let before = match hash.get(&self.field, now) {
                 None => Extended::ZERO,
                 Some(text) => {
                     Extended::parse(text).ok_or_else(|| error::fixed(error::HASH_FLOAT))?
@@ -387,7 +394,7 @@ impl WriteCommand for HIncrByFloat {
             };
             let sum = before.checked_add(self.by).ok_or_else(|| error::fixed(error::NOT_FINITE))?;
             let text = Bytes::from(sum.format());
-            hash.0.insert(&self.field, text.clone());
+            hash.insert(&self.field, text.clone(), now);
             Ok((text, true))
         })?;
         state.meter().work(Extended::steps(&text))?;
@@ -401,11 +408,15 @@ const HSCAN: Entry = Entry::new("hscan", -3, Group::Hash, "2.8.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
-    .syntax("key cursor [MATCH pattern] [COUNT count]")
+    .syntax("key cursor [MATCH pattern] [COUNT count] [NOVALUES]")
     .parses_to::<HScan>(|args| {
         let key = args.at(1);
-        parse_scan(args, Kind::Hash, |walk| HScan { key: key.clone(), walk }.into())
+        parse_scan_with_values(args, Kind::Hash, |walk, with_values| match with_values {
+            true => HScan { key, walk }.into(),
+            false => HScanFields { key, walk }.into(),
+        })
     })
+    .also::<HScanFields>()
     .doc("O(COUNT) for each call", "Iterates over the fields of a hash with a cursor.");
 
 command! {
@@ -415,11 +426,26 @@ command! {
 
 impl ReadCommand for HScan {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
-        let step = |cursor, count| hash.0.scan(cursor, count);
+        let hash = look_up::<ExpiringHash>(state, &self.key)?.unwrap_or_default();
+        charge_expired(state, &self.key, &hash, self.walk.count)?;
+        let step = |cursor, count| hash.scan(cursor, count, state.now());
         scan_reply(state.meter(), (&self.key, &self.walk), step, |value, replies| {
             replies.push(bulk(value))
         })
+    }
+}
+
+command! {
+    /// HSCAN with NOVALUES.
+    read 122 since FOURTH: HScanFields [key] { key: Bytes, walk: Walk }
+}
+
+impl ReadCommand for HScanFields {
+    fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
+        let hash = look_up::<ExpiringHash>(state, &self.key)?.unwrap_or_default();
+        charge_expired(state, &self.key, &hash, self.walk.count)?;
+        let step = |cursor, count| hash.scan(cursor, count, state.now());
+        scan_reply(state.meter(), (&self.key, &self.walk), step, |_, _| {})
     }
 }
 
@@ -449,9 +475,8 @@ fn parse_random_field(args: &Args<'_>) -> Result<Parsed, Reply> {
 
 impl ReadCommand for HRandField {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
-        let indexes = sample_metered(state.meter(), &self.key, &self.draw, hash.0.len())?;
-        let sample = indexes.into_iter().filter_map(|at| hash.0.at(at));
+        let hash = look_up::<ExpiringHash>(state, &self.key)?.unwrap_or_default();
+        let sample = sample_fields(state, &self.key, &hash, &self.draw)?.into_iter();
         Ok(match (self.draw.count, self.with_values) {
             (None, _) => sample.into_iter().next().map_or(Reply::Nil, |(field, _)| bulk(field)),
             (Some(_), false) => {

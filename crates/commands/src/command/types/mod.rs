@@ -2,8 +2,11 @@
 
 pub mod bit_fields;
 pub mod bits;
+pub(crate) mod compare;
 pub(crate) mod element_scan;
+pub(crate) mod field_expiry;
 pub mod geo;
+mod hash_access;
 pub mod hashes;
 pub mod hyperloglog;
 pub mod lcs;

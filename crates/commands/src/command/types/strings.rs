@@ -5,11 +5,12 @@ use kontiki_types::LogTime;
 use kontiki_values::Reply;
 use kontiki_values::codec::tagged;
 
-use crate::command::framework::args::{Args, fail};
+use super::compare::Comparison;
+use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{
     Cost, Gather, ReadCommand, Spread, WriteCommand, command,
 };
-use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
+use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::framework::typed::{get_string, if_string, look_up_string, partial_string};
@@ -21,8 +22,8 @@ use crate::command::{MAX_VALUE_BYTES, Parsed};
 use crate::{Access, AccessMut, EventClass, Lookup};
 
 pub(crate) const COMMANDS: &[&Entry] = &[
-    &APPEND, &GET, &GETDEL, &GETEX, &GETRANGE, &GETSET, &MGET, &MSET, &MSETNX, &PSETEX, &SET,
-    &SETEX, &SETNX, &SETRANGE, &STRLEN, &SUBSTR,
+    &APPEND, &GET, &GETDEL, &GETEX, &GETRANGE, &GETSET, &MGET, &MSET, &MSETEX, &MSETNX, &PSETEX,
+    &SET, &SETEX, &SETNX, &SETRANGE, &STRLEN, &SUBSTR,
 ];
 
 const APPEND: Entry = Entry::new("append", 3, Group::String, "2.0.0")
@@ -258,6 +259,72 @@ impl WriteCommand for MSet {
     }
 }
 
+const MSETEX: Entry = Entry::new("msetex", -4, Group::String, "8.4.0")
+    .flags(&[Flag::Write, Flag::Denyoom, Flag::MovableKeys])
+    .categories(&[Category::String])
+    .keys(&[KeySpec {
+        flags: "OW update",
+        begin: Begin::Index(1),
+        find: Find::Count { at: 0, first: 1, step: 2 },
+    }])
+    .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
+    .syntax(
+        "numkeys (key_value:key value)... [condition:NX|XX] \
+         [expiration:EX seconds|PX milliseconds|EXAT unix-time-seconds|\
+         PXAT unix-time-milliseconds|KEEPTTL]",
+    )
+    .parses_to::<MSetEx>(parse_msetex)
+    .doc(
+        "O(N) in the number of keys",
+        "Sets several strings atomically, optionally with a condition or a TTL.",
+    );
+
+command! {
+    /// MSETEX: sets all keys if the condition holds for each of them, otherwise none.
+    write 123 since FOURTH: MSetEx [pairs] {
+        pairs: Vec<(Bytes, Bytes)>,
+        condition: Condition,
+        expiry: Expiry,
+    }
+}
+
+impl WriteCommand for MSetEx {
+    fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        let mut exists =
+            self.pairs.iter().map(|(key, _)| state.get_partial(key, Lookup::UNCOUNTED).is_some());
+        let applies = match self.condition {
+            Condition::Always => true,
+            Condition::IfAbsent => !exists.any(|exists| exists),
+            Condition::IfPresent => exists.all(|exists| exists),
+        };
+        if applies {
+            for (key, value) in &self.pairs {
+                Set { expiry: self.expiry, ..Set::new(key.clone(), value.clone()) }
+                    .execute(state)?;
+            }
+        }
+        Ok(Reply::Integer(applies.into()))
+    }
+
+    fn reads(&self, _: &Bytes) -> bool {
+        false
+    }
+}
+
+fn parse_msetex(args: &Args<'_>) -> Result<Parsed, Reply> {
+    let count = args.integer(1).ok().filter(|count| (1..=i64::from(i32::MAX)).contains(count));
+    let Some(count) = count else { return fail("ERR invalid numkeys value") };
+    let Some((words, rest)) = args[2..].split_at_checked(count as usize * 2) else {
+        return fail("ERR wrong number of key-value pairs");
+    };
+    let SetOptions { condition, comparison: None, get: false, expiry } = SetOptions::parse(rest)?
+    else {
+        return fail(error::SYNTAX);
+    };
+    let pairs = words.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+    Ok(MSetEx { pairs, condition, expiry: expiry.expiry("msetex")? }.into())
+}
+
 const MSETNX: Entry = Entry::new("msetnx", -3, Group::String, "1.0.1")
     .flags(&[Flag::Write, Flag::Denyoom])
     .categories(&[Category::String])
@@ -312,8 +379,9 @@ const SET: Entry = Entry::new("set", -3, Group::String, "1.0.0")
     .flags(&[Flag::Write, Flag::Denyoom])
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update variable_flags", 1, 0, 1)])
-    .syntax("key value [condition:NX|XX] [GET] [expiration:EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]")
+    .syntax("key value [condition:NX|XX|IFEQ value|IFNE value|IFDEQ digest|IFDNE digest] [GET] [expiration:EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]")
     .parses_to::<Set>(parse_set)
+    .also::<CompareAndSet>()
     .doc("O(1)", "Sets a key to a string, optionally with a condition or a TTL.");
 
 command! {
@@ -410,26 +478,91 @@ impl WriteCommand for Set {
     }
 }
 
-fn parse_set(args: &Args<'_>) -> Result<Parsed, Reply> {
-    let mut set = Set::new(args.at(1), args.at(2));
-    let mut options = ExpiryOptions::default();
-    let mut rest = args[3..].iter();
-    while let Some(argument) = rest.next() {
-        if argument.eq_ignore_ascii_case(b"NX") && set.condition != Condition::IfPresent {
-            set.condition = Condition::IfAbsent;
-        } else if argument.eq_ignore_ascii_case(b"XX") && set.condition != Condition::IfAbsent {
-            set.condition = Condition::IfPresent;
-        } else if argument.eq_ignore_ascii_case(b"GET") {
-            set.get = true;
-        } else {
-            match ExpiryOption::from_name(argument) {
-                None | Some(ExpiryOption::Persist) => return fail(error::SYNTAX),
-                Some(option) => options.take(option, &mut rest)?,
+command! {
+    /// SET with IFEQ, IFNE, IFDEQ or IFDNE.
+    write 120 since FOURTH: CompareAndSet [key] {
+        key: Bytes,
+        value: Bytes,
+        comparison: Comparison,
+        operand: Bytes,
+        get: bool,
+        expiry: Expiry,
+    }
+}
+
+impl WriteCommand for CompareAndSet {
+    fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        let Self { key, value, comparison, operand, get, expiry } = self;
+        let before = if *get { look_up_string(state, key) } else { get_string(state, key) }?;
+        let before = before.map(|record| record.value);
+        let reply = match comparison.holds(before.as_ref(), operand)? {
+            true => {
+                Set { expiry: *expiry, ..Set::new(key.clone(), value.clone()) }.execute(state)?
+            }
+            false => Reply::Nil,
+        };
+        Ok(if *get { before.map_or(Reply::Nil, Reply::Bulk) } else { reply })
+    }
+
+    fn key_flags(&self) -> &'static str {
+        if self.get { "RW access update" } else { "RW update" }
+    }
+}
+
+/// The options of SET, of which MSETEX has a subset.
+struct SetOptions<'a> {
+    condition: Condition,
+    /// The comparison and its operand. It excludes NX and XX.
+    comparison: Option<(Comparison, &'a Bytes)>,
+    get: bool,
+    expiry: ExpiryOptions<'a>,
+}
+
+impl<'a> SetOptions<'a> {
+    fn parse(words: &'a [Bytes]) -> Result<Self, Reply> {
+        let syntax_error = || error::fixed(error::SYNTAX);
+        let (mut condition, mut comparison, mut get) = (Condition::Always, None, false);
+        let mut expiry = ExpiryOptions::default();
+        let mut rest = words.iter();
+        while let Some(argument) = rest.next() {
+            if is(argument, "NX") && condition != Condition::IfPresent {
+                condition = Condition::IfAbsent;
+            } else if is(argument, "XX") && condition != Condition::IfAbsent {
+                condition = Condition::IfPresent;
+            } else if is(argument, "GET") {
+                get = true;
+            } else if let Some(option) = ExpiryOption::from_name(argument)
+                && option != ExpiryOption::Persist
+            {
+                expiry.take(option, &mut rest)?;
+            } else if let Some(next) = Comparison::from_name(argument)
+                && comparison.is_none_or(|(previous, _)| previous == next)
+            {
+                comparison = Some((next, rest.next().ok_or_else(syntax_error)?));
+            } else {
+                return Err(syntax_error());
             }
         }
+        if comparison.is_some() && condition != Condition::Always {
+            return Err(syntax_error());
+        }
+        Ok(Self { condition, comparison, get, expiry })
     }
-    set.expiry = options.expiry("set")?;
-    Ok(set.into())
+}
+
+fn parse_set(args: &Args<'_>) -> Result<Parsed, Reply> {
+    let (key, value) = (args.at(1), args.at(2));
+    if args.len() == 3 {
+        return Ok(Set::new(key, value).into());
+    }
+    let SetOptions { condition, comparison, get, expiry } = SetOptions::parse(&args[3..])?;
+    let expiry = expiry.expiry("set")?;
+    Ok(match comparison {
+        None => Set { key, value, condition, get, expiry }.into(),
+        Some((comparison, operand)) => {
+            CompareAndSet { key, value, comparison, operand: operand.clone(), get, expiry }.into()
+        }
+    })
 }
 
 const SETEX: Entry = Entry::new("setex", 4, Group::String, "2.0.0")

@@ -1,8 +1,7 @@
 //! Import from an RDB file.
 
 use std::fs::File;
-use std::io::Read;
-use std::path::Path;
+use std::io::{Read, Seek};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
@@ -18,9 +17,16 @@ const ITEM_MAX: usize = 1 << 30;
 /// Size of the checksum that follows the end marker.
 const CHECKSUM_BYTES: usize = 8;
 
+/// An open RDB file, and its name for messages.
+#[derive(Clone, Copy)]
+pub(super) struct RdbFile<'a> {
+    pub(super) file: &'a File,
+    pub(super) name: &'a str,
+}
+
 /// Validates the whole file, counting importable keys and recording skipped ones.
-pub(super) fn validate(path: &Path, summary: &mut ImportSummary) -> Result<()> {
-    let mut dump = RdbReader::open(path)?;
+pub(super) fn validate(input: RdbFile<'_>, summary: &mut ImportSummary) -> Result<()> {
+    let mut dump = RdbReader::open(input)?;
     let mut database = 0;
     loop {
         match dump.next()? {
@@ -30,9 +36,7 @@ pub(super) fn validate(path: &Path, summary: &mut ImportSummary) -> Result<()> {
             Record::Unsupported { key, value } => {
                 summary.skip_key(database, &key, &value.to_string())
             }
-            Record::Item(Item::Library(text)) => {
-                summary.skip_library(text.split(|byte| *byte == b'\n').next().unwrap_or_default());
-            }
+            Record::Item(Item::Library(code)) => summary.libraries.push(code),
             Record::Item(Item::Database(number)) => database = number,
             Record::Item(Item::End) => return dump.verify_trailer(),
             Record::Item(_) => {}
@@ -41,10 +45,10 @@ pub(super) fn validate(path: &Path, summary: &mut ImportSummary) -> Result<()> {
 }
 
 /// Imports the keys of a file that `read` has validated.
-pub(super) async fn copy(path: &Path, keys: u64, loader: &mut BulkLoader) -> Result<()> {
-    let mut dump = RdbReader::open(path)?;
+pub(super) async fn copy(input: RdbFile<'_>, keys: u64, loader: &mut BulkLoader) -> Result<()> {
+    let mut dump = RdbReader::open(input)?;
     let (mut summary, mut buffer, mut database) =
-        (ImportSummary::default(), RowBuffer::default(), 0);
+        (ImportSummary { is_quiet: true, ..ImportSummary::default() }, RowBuffer::default(), 0);
     let progress_suffix = format!("of {keys} keys");
     loop {
         let Record::Item(item) = dump.next()? else { continue };
@@ -60,6 +64,22 @@ pub(super) async fn copy(path: &Path, keys: u64, loader: &mut BulkLoader) -> Res
     }
 }
 
+/// Returns the database that the replication stream has selected at a snapshot. A source that is
+/// itself a replica sends no `SELECT` after it.
+pub(super) fn stream_database(input: RdbFile<'_>) -> Result<u64> {
+    const AUXILIARY_FIELD: u8 = 0xfa;
+    let mut dump = RdbReader::open(input)?;
+    dump.fill_buffer()?;
+    let mut fields = rdb::Reader::new(dump.buffer);
+    while fields.byte()? == AUXILIARY_FIELD {
+        let (name, value) = (fields.string()?, fields.string()?);
+        if name == "repl-stream-db" {
+            return String::from_utf8_lossy(&value).parse().context("malformed repl-stream-db");
+        }
+    }
+    Ok(0)
+}
+
 /// A streaming RDB reader.
 struct RdbReader {
     file: File,
@@ -73,9 +93,13 @@ struct RdbReader {
 }
 
 impl RdbReader {
-    fn open(path: &Path) -> Result<Self> {
-        let name = path.display().to_string();
-        let mut file = File::open(path).with_context(|| format!("cannot open {name}"))?;
+    fn open(input: RdbFile<'_>) -> Result<Self> {
+        let name = input.name.to_owned();
+        let mut file = input.file.try_clone()?;
+        // A pipe has no position, and is good for one pass.
+        if file.stream_position().is_ok() {
+            file.rewind()?;
+        }
         let mut header = Vec::new();
         let read = file.by_ref().take(VERSION_BYTES as u64).read_to_end(&mut header);
         read.with_context(|| format!("cannot read {name}"))?;

@@ -1,65 +1,147 @@
 //! `kontiki import`: loads keys from an RDB file or a live Redis server into a running store.
 //!
 //! A file is read twice. The first pass only validates it, so that a corrupt file does not leave a
-//! partial import.
+//! partial import. A server is either scanned once ([`live`]), or replicated ([`follow`]) until the
+//! [`cutover`].
 
+mod checkpoint;
+mod compare;
+mod connection;
+mod contents;
+mod cutover;
 mod file;
+mod follow;
 mod live;
+mod replication;
+mod scan;
+mod source;
+mod target;
+mod tls;
 
-use anyhow::{Result, bail};
+use std::fs::File;
+use std::io::Write;
+
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use kontiki_client::{AnyRow, Row};
+use kontiki_client::{AnyRow, Client, Error, LOAD_ALLOWANCE_BYTES, Row};
 use kontiki_kv::command::MAX_VALUE_BYTES;
 use kontiki_kv::{KeyRow, Reply, Value, check_client_key};
 use kontiki_types::{DATABASES, LogTime, key_in};
 
-use crate::cli::ImportArgs;
-use crate::commands::bulk::{BulkLoader, runtime, show_progress};
+use crate::cli::{ImportArgs, SwitchArgs};
+use crate::commands::bulk::{BulkLoader, connect, runtime, show_progress};
+use crate::connect::client_error;
+use cutover::Cutover;
+use file::RdbFile;
+use source::Source;
 
 /// Buffered rows are flushed when they reach this count or this size.
 const FLUSH_ROWS: usize = 512;
 const FLUSH_BYTES: usize = 4 << 20;
 /// Upper bound on the size of a write, excluding its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
-/// Longer keys are truncated in the list of skipped keys.
+/// Longer keys are truncated in messages.
 const KEY_BYTES_SHOWN: usize = 1024;
 
 pub(crate) fn run(args: &ImportArgs) -> Result<()> {
-    let server = live::Server::from_url(&args.from)?;
-    let mut summary = ImportSummary::default();
-    if server.is_none() {
-        file::validate(args.from.as_ref(), &mut summary)?;
-    }
-    if args.check {
-        if server.is_some() {
-            bail!("--check requires a file, not a URL");
+    let from = args.from.as_deref().unwrap_or_default();
+    let SwitchArgs { follow, compare, cutover, abandon } = args.switch;
+    let source = Source::from_url(from, &args.source)?;
+    runtime()?.block_on(async {
+        if abandon {
+            let client = connect(&args.address.connector()?, &["import", "--abandon"]).await?;
+            return cutover::abandon(&client).await;
         }
+        match (source, follow || compare || cutover) {
+            (Some(source), true) => switch(&source, args).await,
+            (Some(source), false) => import_server(&source, args).await,
+            (None, true) => bail!("--follow, --compare and --cutover require a redis:// URL"),
+            (None, false) => import_file(from, args).await,
+        }
+    })
+}
+
+/// Runs `--follow`, `--cutover` or `--compare`.
+async fn switch(source: &Source, args: &ImportArgs) -> Result<()> {
+    let SwitchArgs { follow, compare, cutover, .. } = args.switch;
+    ensure!(
+        source.database.is_none() || !(follow || cutover),
+        "replication covers all databases\nhint: remove the database from the URL"
+    );
+    let (connector, name) = (args.address.connector()?, source.to_string());
+    let connect = async |flag| connect(&connector, &["import", flag, &name]).await;
+    let spool_dir = args.spool_dir.clone().unwrap_or_else(std::env::temp_dir);
+    let timeout = connector.timeout;
+    if follow {
+        follow::run(&connect("--follow").await?, source, &spool_dir).await
+    } else if cutover {
+        let (client, compare_in) = (&connect("--cutover").await?, compare.then_some(&*spool_dir));
+        Cutover { client, source, timeout, pause: args.pause, compare_in }.run().await
+    } else {
+        compare::run(&connect("--compare").await?, source, &spool_dir, timeout).await
+    }
+}
+
+async fn import_file(name: &str, args: &ImportArgs) -> Result<()> {
+    let file = &File::open(name).with_context(|| format!("cannot open {name}"))?;
+    let mut summary = ImportSummary::default();
+    file::validate(RdbFile { file, name }, &mut summary)?;
+    if args.check {
         return summary.report(&format!("sound: {} keys", summary.keys), args.allow_partial);
     }
-    let keys = runtime()?.block_on(async {
-        let hint =
-            "the keys were only partly imported\nhint: import again with --mirror or --replace";
-        // A URL may contain a password.
-        let name = server.as_ref().map_or_else(|| args.from.clone(), live::Server::redacted_url);
-        let mut loader =
-            BulkLoader::open(&args.address.connector()?, ["import", &name], &args.overwrite, hint)
-                .await?;
-        match &server {
-            Some(server) => server.copy(args.overwrite.mirror, &mut summary, &mut loader).await?,
-            None => file::copy(args.from.as_ref(), summary.keys, &mut loader).await?,
-        }
-        loader.finish(server.as_ref().and_then(live::Server::database)).await
-    })?;
+    let mut loader = open_loader(name, args).await?;
+    file::copy(RdbFile { file, name }, summary.keys, &mut loader).await?;
+    finish(loader, None, summary, args).await
+}
+
+async fn import_server(source: &Source, args: &ImportArgs) -> Result<()> {
+    ensure!(!args.check, "--check requires a file, not a URL");
+    let mut summary = ImportSummary::default();
+    let mut loader = open_loader(&source.to_string(), args).await?;
+    live::copy(source, args.overwrite.mirror, &mut summary, &mut loader).await?;
+    finish(loader, source.database, summary, args).await
+}
+
+async fn open_loader(name: &str, args: &ImportArgs) -> Result<BulkLoader> {
+    let hint = "the keys were only partly imported\nhint: import again with --mirror or --replace";
+    BulkLoader::open(&args.address.connector()?, ["import", name], &args.overwrite, hint).await
+}
+
+/// Completes a plain import.
+async fn finish(
+    loader: BulkLoader,
+    only_database: Option<u64>,
+    mut summary: ImportSummary,
+    args: &ImportArgs,
+) -> Result<()> {
+    let client = loader.client().clone();
+    let keys = loader.finish(only_database).await?;
+    summary.load_libraries(&client, args.overwrite.replace || args.overwrite.mirror).await?;
     summary.report(&format!("{keys} keys imported"), args.allow_partial)
 }
 
-/// Counts of imported keys, and the list of skipped items.
+fn describe_key(database: u64, key: &[u8]) -> String {
+    let prefix = key.get(..KEY_BYTES_SHOWN).unwrap_or(key);
+    let ellipsis = if prefix.len() < key.len() { "..." } else { "" };
+    format!("key \"{}\"{ellipsis} of database {database}", prefix.escape_ascii())
+}
+
+/// Returns the first line of a function library, which has its name.
+fn library_title(code: &[u8]) -> &[u8] {
+    code.split(|byte| *byte == b'\n').next().unwrap_or_default()
+}
+
+/// The tally of an import. It lists skipped items on stdout as they occur.
 #[derive(Debug, Default)]
 struct ImportSummary {
     /// Number of importable keys.
     keys: u64,
-    /// Skipped keys and libraries, each with its reason.
-    skipped: Vec<String>,
+    /// The code of the function libraries.
+    libraries: Vec<Bytes>,
+    /// Number of skipped keys and libraries.
+    skipped: u64,
+    /// Whether an earlier pass has listed the skipped items.
+    is_quiet: bool,
 }
 
 impl ImportSummary {
@@ -92,11 +174,11 @@ impl ImportSummary {
             AnyRow { row: Row { key: row.key, value, expires_at_ms: expires_at }, kind }
         });
         let rows: Vec<AnyRow> = rows.collect();
-        // A write contains its key twice.
-        let part_bytes_max = MAX_VALUE_BYTES - 2 * stored_key.len() - ENTRY_OVERHEAD_BYTES;
+        let part_bytes_max =
+            MAX_VALUE_BYTES + LOAD_ALLOWANCE_BYTES - stored_key.len() - ENTRY_OVERHEAD_BYTES;
         if rows.iter().any(|any_row| any_row.kind != 0 && any_row.row.value.len() > part_bytes_max)
         {
-            let reason = "an element, or the consumer groups of a stream, of 8 MiB or more";
+            let reason = "an element, or the consumer groups of a stream, of more than 8 MiB";
             self.skip_key(database, key, reason);
             return Vec::new();
         }
@@ -105,23 +187,40 @@ impl ImportSummary {
     }
 
     fn skip_key(&mut self, database: u64, key: &[u8], reason: &str) {
-        let prefix = key.get(..KEY_BYTES_SHOWN).unwrap_or(key);
-        let ellipsis = if prefix.len() < key.len() { "..." } else { "" };
-        let key = prefix.escape_ascii();
-        self.skipped.push(format!("key \"{key}\"{ellipsis} of database {database}: {reason}"));
+        self.skip(&describe_key(database, key), reason);
     }
 
-    fn skip_library(&mut self, name: &[u8]) {
-        self.skipped.push(format!("functions, for FUNCTION LOAD: {}", name.escape_ascii()));
+    fn skip(&mut self, item: &str, reason: &str) {
+        self.skipped += 1;
+        if !self.is_quiet {
+            show_progress("");
+            // A closed stdout must not end the import half way. The count is still reported.
+            let _ = writeln!(std::io::stdout(), "left out: {item}: {reason}");
+        }
     }
 
-    /// Prints the skipped items and a summary.
+    /// Loads the function libraries, skipping those that the store rejects.
+    async fn load_libraries(&mut self, client: &Client, may_replace: bool) -> Result<()> {
+        for code in std::mem::take(&mut self.libraries) {
+            let words = ["FUNCTION", "LOAD"].into_iter().chain(may_replace.then_some("REPLACE"));
+            match client.command(words.map(str::as_bytes).chain([&code[..]])).await {
+                Ok(_) => {}
+                Err(Error::NotApplied { message, .. }) => {
+                    let title = library_title(&code).escape_ascii();
+                    self.skip(&format!("function library \"{title}\""), &message);
+                }
+                Err(error) => return Err(client_error(error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints the summary.
     ///
     /// # Errors
     /// Items were skipped, and `allow_partial` is not set.
     fn report(&self, summary: &str, allow_partial: bool) -> Result<()> {
-        self.skipped.iter().for_each(|line| println!("left out: {line}"));
-        let count = self.skipped.len();
+        let count = self.skipped;
         println!("{summary}, {count} left out");
         if count > 0 && !allow_partial {
             bail!(

@@ -122,7 +122,7 @@ impl Builder<'_> {
                 self.argument(part);
             }
             _ => {
-                if argument.name == "numkeys" {
+                if matches!(argument.name.as_str(), "numkeys" | "numids" | "numfields") {
                     self.numkeys = Some(self.args.len());
                 }
                 let value = values::value(argument, self.context, self.random);

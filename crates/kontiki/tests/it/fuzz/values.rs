@@ -151,6 +151,7 @@ fn ordinary(name: &str, kind: &str, is_id: bool, context: Context, random: &mut 
         _ if is_id => match (command, name) {
             ("xadd", _) => &["*"],
             ("xreadgroup", _) => &[">", ">", "0"],
+            ("xread", _) => &["0", "1-1", "3", "+"],
             (_, "start") => &["-", "0", "(1-1"],
             (_, "end") => &["+", "2"],
             _ => &["0", "1-1", "2-1", "3"],
@@ -176,12 +177,13 @@ fn ordinary(name: &str, kind: &str, is_id: bool, context: Context, random: &mut 
         ("encoding", _) => &["u8", "i1", "u63", "i64"],
         ("type", _) => &KINDS,
         ("subcommand", _) => &["GETREG", "DECODE", "ENCODING", "TODENSE"],
-        ("timeout", _) if command != "client|pause" && command != "wait" => &["0.001"],
+        ("timeout", _) if command != "client|pause" && !command.starts_with("wait") => &["0.001"],
         ("min" | "max", _) if command.contains("lex") => &["-", "+", "[1", "(b"],
         ("min" | "max", _) => &["-inf", "+inf", "1", "(3"],
         ("seconds" | "ttl", _) => &["1", "100000000"],
         (_, "unix-time") => &["1", "4102444800", "4102444800000"],
         ("cursor" | "bit" | "db" | "destination-db" | "index1" | "index2", _) => &["0", "1"],
+        ("digest", _) => &["0123456789abcdef"],
         ("protover", _) => &["2", "3"],
         ("start" | "stop" | "end" | "index" | "rank" | "count", _) => {
             &["0", "1", "2", "10", "-1", "-2"]
@@ -269,13 +271,14 @@ pub(super) fn pattern(random: &mut Random) -> Bytes {
 /// Returns a payload for RESTORE. A damaged one has a valid checksum, so that it reaches the
 /// decoder.
 fn payload(is_damaged: bool, random: &mut Random) -> Bytes {
-    // A string, a set, a hash, a sorted set, and a list of one plain node.
+    // A string, a set, a hash without and with a deadline, a sorted set, and a list of one plain node.
     let mut body = pick(
         random,
         &[
             &b"\x00\x01a"[..],
             b"\x02\x02\x01a\x01b",
             b"\x04\x01\x01a\x01b",
+            b"\x18\0\0\0\0\0\x04\0\0\x01\x01\x01a\x01b",
             b"\x05\x01\x01a\0\0\0\0\0\0\xf0\x3f",
             b"\x12\x01\x01\x01a",
         ],

@@ -35,7 +35,7 @@ fn prints_effective_settings_without_secrets() {
 #[test]
 fn rejects_what_a_node_would_reject() {
     for (file, cause) in [
-        ("memory = \"1GiB\"", "the node id is not set"),
+        ("cluster-secret = \"text\"", "the node id is not set"),
         ("id = 1\nmemroy = 1", "kontiki.toml:2: unknown key"),
         ("id = 1\nlisten = \"192.0.2.1:7001\"", "no client password is set"),
         ("id = 1\nrequirepass-file = \"missing\"", "cannot be read"),

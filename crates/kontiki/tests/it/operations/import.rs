@@ -151,19 +151,26 @@ fn imports_newer_rdb_versions_and_lists_skipped_keys() {
     let mut client = store.client(0);
     for (name, idempotent) in [("redis-7.4", "1"), ("redis-8.8", "2"), ("valkey-9.1", "1")] {
         let file = golden(&format!("rdb/{name}.rdb")).display().to_string();
-        let expiring = "a hash with fields that have their own expiry";
-        let mut expected = vec![("ttl:large", expiring), ("ttl:small", expiring)];
+        let mut expected = Vec::new();
         if name == "redis-8.8" {
-            expected.insert(0, ("array", "a value of the type array"));
+            expected.push(("array", "a value of the type array"));
             expected.push(("vectors", "a value of the module type vectorset"));
         }
         let line = |(key, reason): &(&str, &str)| format!("key \"{key}\" of database 0: {reason}");
         let expected: Vec<_> = expected.iter().map(line).collect();
-        assert_eq!(skipped_items(&import(&file, &store, &["--check"])), expected, "{name}");
-        assert_eq!(skipped_items(&import(&file, &store, &[])), expected, "{name}");
+        for flags in [&["--check"][..], &[]] {
+            let output = import(&file, &store, flags);
+            if expected.is_empty() {
+                expect_imported(&output);
+            } else {
+                assert_eq!(skipped_items(&output), expected, "{name}");
+            }
+        }
         let owner = if name == "redis-8.8" { "\n1\nme\n1" } else { "me\n2" };
         for (read, reply) in [
-            ("DBSIZE", "9"),
+            ("DBSIZE", "11"),
+            ("HPEXPIRETIME ttl:small FIELDS 2 a b", "4102444800000\n-1"),
+            ("HPEXPIRETIME ttl:large FIELDS 2 a b", "4102444800000\n-1"),
             ("GET text", "hello"),
             ("PEXPIRETIME expiring", "4102444800000"),
             ("LRANGE list 0 -1", "a\n2\nc"),
@@ -181,7 +188,8 @@ fn imports_newer_rdb_versions_and_lists_skipped_keys() {
             assert_eq!(client.text(&read.split(' ').collect::<Vec<_>>()), reply, "{name}: {read}");
         }
         let stdout = expect_imported(&import(&file, &store, &["--replace", "--allow-partial"]));
-        assert!(stdout.contains(&expected[0]) && stdout.contains("10 keys imported"), "{stdout}");
+        assert!(expected.iter().all(|line| stdout.contains(line)), "{stdout}");
+        assert!(stdout.contains("12 keys imported"), "{stdout}");
         client.text(&["FLUSHALL"]);
     }
 
@@ -225,8 +233,10 @@ fn skips_overlong_and_reserved_keys() {
     for from in [file, format!("redis://{}", redis.address)] {
         let lines = skipped_items(&import(&from, &store, &[]));
         let count = |word| lines.iter().filter(|line| line.contains(word)).count();
-        let counts = ["FUNCTION LOAD", "kkk", "long string", "long element", "reserved"].map(count);
-        assert_eq!((counts, lines.len()), ([1, 1, 1, 1, 3], 7), "{lines:?}");
+        let counts = ["kkk", "long string", "long element", "reserved"].map(count);
+        assert_eq!((counts, lines.len()), ([1, 1, 1, 3], 6), "{lines:?}");
+        assert_eq!(client.text(&["FCALL", "f", "0"]), "1");
+        client.text(&["FUNCTION", "FLUSH"]);
         assert_eq!(client.text(&["ACL", "USERS"]), "app\ndefault");
         assert_eq!(client.text(&["KEYS", "*"]), "fits");
         let keyspace = client.text(&["INFO", "keyspace"]);

@@ -9,6 +9,7 @@ mod connection_order;
 mod cross_group;
 mod disconnects;
 mod functions;
+mod later_commands;
 mod long_writes;
 mod maxmemory;
 mod mode;

@@ -7,8 +7,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use kontiki_testkit::process::{Logs, Process, tail};
 use kontiki_testkit::skip::skipped;
 
-use crate::support::libraries::{install_dir, scripts_dir};
-use crate::support::{Client, Nodes, TIMEOUT, WireClient, figure, is_full, run, until};
+use crate::support::libraries::{applications, scripts_dir};
+use crate::support::{Client, Nodes, TIMEOUT, WireClient, figure, is_full, until};
 
 const ASK: [&str; 3] = ["SENTINEL", "get-master-addr-by-name", "mymaster"];
 
@@ -178,15 +178,7 @@ fn stock_clients_and_queues_carry_on_after_the_master_is_killed_or_hangs() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
     }
-    let home = install_dir("client-apps");
-    let install =
-        "import pathlib, run, sys; run.install(pathlib.Path(sys.argv[1]), run.programs())";
-    let mut python = Command::new("python3");
-    let installed =
-        run(python.args(["-c", install]).arg(&home).current_dir(scripts_dir().join("apps")));
-    if !installed.as_ref().is_some_and(|(success, _)| *success) {
-        return skipped(&format!("the libraries cannot be installed: {installed:?}"));
-    }
+    let Some(home) = applications() else { return };
     check_failover(&home, &PROGRAMS, "KILL");
     let counters: Vec<&str> = PROGRAMS.into_iter().filter(|it| !it.contains("_jobs")).collect();
     check_failover(&home, &counters, "STOP");

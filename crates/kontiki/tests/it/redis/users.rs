@@ -104,8 +104,9 @@ fn acl_commands_match_redis() {
     // does not log.
     let listed = |client: &mut WireClient| {
         let all = client.run("ACL LOG 128");
-        let entries = all[1..].chunks(15).map(|entry| entry[..11].to_vec());
-        entries.filter(|entry| entry[6] != "$lua").collect::<Vec<_>>()
+        let entries =
+            all[1..].split(|line| line.starts_with('*')).skip(1).map(|entry| entry[..10].to_vec());
+        entries.filter(|entry| entry[5] != "$lua").collect::<Vec<_>>()
     };
     assert_eq!(listed(&mut ours), listed(&mut theirs));
     assert_eq!(ours.run("ACL GENPASS 8")[0].len(), 3);

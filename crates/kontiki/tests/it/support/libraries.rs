@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use kontiki_testkit::cluster::LocalCluster;
 use kontiki_testkit::process::Process;
+use kontiki_testkit::skip::skipped;
 use kontiki_testkit::wait;
 use tempfile::TempDir;
 
@@ -79,6 +80,22 @@ pub(crate) fn install_dir(name: &str) -> PathBuf {
     let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::create_dir_all(&home).expect("a directory");
     home
+}
+
+/// Installs the libraries of `tests/clients/apps`, and returns their directory. If that fails,
+/// reports the test as skipped.
+pub(crate) fn applications() -> Option<PathBuf> {
+    let home = install_dir("client-apps");
+    let install =
+        "import pathlib, run, sys; run.install(pathlib.Path(sys.argv[1]), run.programs())";
+    let mut python = Command::new("python3");
+    let installed =
+        run(python.args(["-c", install]).arg(&home).current_dir(scripts_dir().join("apps")));
+    if !installed.as_ref().is_some_and(|(success, _)| *success) {
+        skipped(&format!("the libraries cannot be installed: {installed:?}"));
+        return None;
+    }
+    Some(home)
 }
 
 pub(crate) fn redis_py(script: &str) -> Option<Command> {

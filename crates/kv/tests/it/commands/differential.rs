@@ -1,7 +1,8 @@
-//! Targeted differential tests against Redis 7.0, with byte-exact replies.
+//! Targeted differential tests against Redis, with byte-exact replies.
 
 use bytes::Bytes;
 use kontiki_kv::table;
+use kontiki_testkit::redis::Reference;
 
 use crate::support::pair::{Pair, Request};
 use crate::support::redis::{Frame, Protocol, Server, to_frame};
@@ -248,6 +249,39 @@ fn stream_trimming_matches_redis() {
     pair.compare_states(&[0]).unwrap();
 }
 
+/// Unlike the random templates, this fills many blocks, and mostly names entries that are pending.
+#[test]
+fn stream_removal_policies_match_redis() {
+    let Some(server) = Server::start_reference(Reference::Redis8) else { return };
+    let mut pair = Pair::new(&server, Protocol::Resp2);
+    let mut run =
+        |line: &str| pair.command(&line.split_whitespace().map(text).collect::<Request>());
+    let (mut random, mut last) = (Random(6), 0_u64);
+    run("XGROUP CREATE s g 0 MKSTREAM");
+    run("XGROUP CREATE s h 0");
+    for _ in 0..kontiki_testkit::form::scaled(30_000, 2000) {
+        let policy = random.pick(&["KEEPREF", "DELREF", "ACKED", "ACKED", "ACKED"]);
+        let group = random.pick(&["g", "h"]);
+        let (id, count) = ((last + 2).saturating_sub(random.below(60)), random.below(60));
+        let (operator, limit) = random.pick(&[("=", ""), ("~", ""), ("~", "LIMIT 9")]);
+        run(&match random.below(24) {
+            0 => format!("XTRIM s MAXLEN {operator} {count} {limit} {policy}"),
+            1 => format!("XTRIM s MINID {operator} {id} {limit} {policy}"),
+            2 => format!("XREADGROUP GROUP {group} c COUNT 9 STREAMS s >"),
+            3 | 4 => format!("XREADGROUP GROUP {group} c NOACK STREAMS s >"),
+            5 | 6 => format!("XDELEX s {policy} IDS 2 {id} {}", id + 1),
+            7..11 => format!("XACKDEL s {group} {policy} IDS 3 {id} {} {id}", id + 1),
+            11 => format!("XPENDING s {group}"),
+            12 => "XREAD STREAMS s +".to_owned(),
+            _ => {
+                last += 1;
+                format!("XADD s {last} f {}", "v".repeat(600))
+            }
+        });
+    }
+    run("XRANGE s - +");
+}
+
 /// The sparse encoding must turn dense at the same element as in Redis.
 #[test]
 fn hyperloglog_encoding_matches_redis() {
@@ -316,23 +350,41 @@ fn scan_matches_redis() {
     }
 }
 
+/// Returns the server whose `COMMAND INFO` an entry follows.
+fn reference_of(entry: &table::Entry) -> Reference {
+    match entry.name {
+        "delifeq" => Reference::Valkey,
+        "zrank" | "zrevrank" => Reference::Redis8,
+        _ if entry.since > "7.0.0" => Reference::Redis8,
+        _ => Reference::Redis7,
+    }
+}
+
 #[test]
 fn command_table_matches_redis() {
+    for reference in Reference::ALL {
+        let Some(server) = Server::start_reference(reference) else { continue };
+        for protocol in [Protocol::Resp2, Protocol::Resp3] {
+            let mut redis = server.connect(protocol);
+            let entries =
+                table::all().flat_map(|entry| std::iter::once(entry).chain(entry.subcommands));
+            // Only a Redis in Sentinel mode has SENTINEL.
+            let entries = entries.filter(|entry| entry.command() != "sentinel");
+            for entry in entries.filter(|entry| reference_of(entry) == reference) {
+                let request = [text("INFO"), text(entry.name)];
+                let ours = to_frame(&table::command(&request), protocol);
+                let theirs = redis.call(&[&[text("COMMAND")], &request[..]].concat());
+                assert_eq!(comparable(ours), comparable(theirs), "{}", entry.name);
+            }
+        }
+    }
+}
+
+#[test]
+fn command_subcommands_match_redis() {
     let Some(server) = Server::start() else { return };
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let mut redis = server.connect(protocol);
-        let entries =
-            table::all().flat_map(|entry| std::iter::once(entry).chain(entry.subcommands));
-        // These were added in Redis 7.2.
-        let later = ["client|setinfo", "cluster|myshardid"];
-        // Only a Redis in Sentinel mode has SENTINEL.
-        let entries = entries.filter(|entry| entry.command() != "sentinel");
-        for entry in entries.filter(|entry| !later.contains(&entry.name)) {
-            let request = [text("INFO"), text(entry.name)];
-            let ours = to_frame(&table::command(&request), protocol);
-            let theirs = redis.call(&[&[text("COMMAND")], &request[..]].concat());
-            assert_eq!(comparable(ours), comparable(theirs), "{}", entry.name);
-        }
         for line in [
             "COUNT x",
             "FOO",

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kontiki_kv::command::{Parsed, parse};
 use kontiki_kv::{EventFlags, KeyEvent};
+use kontiki_testkit::redis::Reference;
 use kontiki_types::{LogTime, Slot};
 
 use crate::support::group::{Group, Write};
 use crate::support::redis::{Client, Frame, Protocol, Server};
-use crate::support::requests::{FAMILIES, Random, request, text};
+use crate::support::requests::{FAMILIES, LATER_FAMILIES, Random, request, text, unmixed_request};
 
 /// The number of commands per family.
 const COMMANDS: usize = 1000;
@@ -42,6 +43,23 @@ fn notifications_match_redis() {
         examples.is_empty(),
         "notifications differ from Redis; see AccessMut::tell\n{examples}"
     );
+}
+
+#[test]
+fn later_commands_notify_like_their_servers() {
+    for (reference, family) in LATER_FAMILIES {
+        let Some(server) = Server::start_reference(*reference) else { continue };
+        let (mut pair, mut random) = (Pair::new(&server), Random(1));
+        (0..COMMANDS).for_each(|_| pair.compare(&unmixed_request(family, &mut random)));
+        // Later servers create the consumer even if it claims nothing.
+        pair.differences.remove(b"XCLAIM".as_slice());
+        // Redis emits MSETEX's `expire` before its `set`. We follow Valkey, which has SET's order.
+        pair.differences.remove(b"MSETEX".as_slice());
+        if *reference == Reference::Valkey {
+            pair.compare(&["MSETEX", "2", "a", "1", "b", "2", "EX", "1000"].map(text));
+        }
+        assert_eq!(pair.differences.into_values().collect::<String>(), "");
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Randomized differential tests against Redis 7.0.
+//! Randomized differential tests against Redis 7.0, and against later servers for their additions.
 //!
 //! A mismatch is shrunk to a few commands that reproduce it. Set `KONTIKI_ACCEPTANCE=full` to run a
 //! million commands.
@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::support::pair::{Difference, Pair, Request};
 use crate::support::redis::{Protocol, Server};
-use crate::support::requests::{FAMILIES, Family, Random, request};
+use crate::support::requests::{
+    FAMILIES, Family, LATER_FAMILIES, Random, request, unmixed_request,
+};
 
 /// A single request or a transaction.
 #[derive(Clone, Debug)]
@@ -27,6 +29,23 @@ fn random_commands_match_redis() {
             let mut random = Random(seed);
             let steps: Vec<Step> = (0..commands).map(|_| step(family, &mut random)).collect();
             compare(&server, protocol, steps);
+        }
+    }
+}
+
+#[test]
+fn later_commands_match_their_servers() {
+    let commands = kontiki_testkit::form::scaled(20_000, 1500);
+    for (reference, family) in LATER_FAMILIES {
+        let Some(server) = Server::start_reference(*reference) else { continue };
+        for (seed, protocol) in [(1, Protocol::Resp2), (2, Protocol::Resp3)] {
+            let mut random = Random(seed);
+            let steps = (0..commands).map(|_| Step::Single(unmixed_request(family, &mut random)));
+            compare(
+                &server,
+                protocol,
+                [Step::Select(seed as u8 - 1)].into_iter().chain(steps).collect(),
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Migration of large collections, page by page.
 
 use kontiki_kv::command::Parsed;
-use kontiki_kv::{QueryAnswer, Verdict};
+use kontiki_kv::{QueryAnswer, Reply, Verdict};
 
 use super::{Cluster, Group, Limits, slots_of};
 use crate::support::group::{Write, parsed, read};
@@ -62,4 +62,30 @@ fn large_collections_migrate_page_by_page() {
         }
         assert_eq!(first.rows_left(), 0);
     }
+}
+
+#[test]
+fn field_deadlines_migrate_and_are_indexed_again() {
+    let mut cluster = Cluster::new();
+    cluster.limits = Limits { chunk_bytes: 3_000, freeze_bytes: 500 };
+    let set = |key: &str, at: u64| format!("HSETEX {{k}}{key} PXAT {at} FIELDS 1 f{at} {at:0300}");
+    for at in 1..=100 {
+        cluster.groups[0].run(at, &set("large", if at > 10 { 1000 + at } else { at }));
+    }
+    cluster.groups[0].run(101, &set("small", 5));
+    cluster.groups[0].run(102, &set("small", 1050));
+    let id = cluster.plan(slots_of("{k}"), 1);
+    cluster.run_migration(id, |cluster, step| {
+        // Fields expire at the source while their rows are staged.
+        cluster.groups.iter_mut().for_each(|group| group.tick(step as u64));
+        cluster.groups[1].change_leader(step == 8);
+    });
+    let [source, target] = &mut cluster.groups;
+    for (now, fields, keys) in [(1000, 90, 2), (1050, 50, 1), (1100, 0, 0)] {
+        target.tick(now);
+        assert_eq!(target.query("HLEN {k}large"), QueryAnswer::Reply(Reply::Integer(fields)));
+        assert_eq!(target.query("DBSIZE"), QueryAnswer::Reply(Reply::Integer(keys)));
+    }
+    source.tick(1100);
+    assert_eq!((source.rows_left(), target.rows_left()), (0, 0));
 }

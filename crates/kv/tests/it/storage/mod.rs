@@ -3,7 +3,7 @@
 mod flush;
 mod key_views;
 mod page_reads;
-mod pages;
+pub mod pages;
 mod prefetch;
 mod size_estimate;
 mod snapshots;

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use kontiki_kv::{
     Access, Asked, Base, Machine, MemStore, MemView, PageRows, Proposal, QueryAnswer, Reply, Row,
-    Store, StoreError, Verdict, WriteSet,
+    Store, StoreError, Verdict, WriteSet, command,
 };
-use kontiki_types::{Index, LogId, LogTime, Term};
+use kontiki_types::{Index, LogId, LogTime, Slot, Term};
 
 use crate::speculation::{entry_on, write};
-use crate::support::group::{Group, bulk, read};
+use crate::support::group::{Group, Write, bulk, parsed, read};
 
 /// The number of elements per large collection, which yields over 900 pages.
 const ELEMENTS: usize = 30_000;
@@ -178,4 +178,23 @@ fn script_loads_pages_only_for_elements() {
     assert_eq!(cold.apply(&entry), Verdict::Done(Reply::Array(vec![Reply::Ok])));
     let last = cold.0.query(&read("LINDEX other -1"), LogTime(0)).unwrap();
     assert_eq!(last, QueryAnswer::Reply(bulk("element-number-029998")));
+}
+
+/// That includes the first deadline of a hash, and a backlog of expired fields.
+#[test]
+fn field_expiry_reads_few_pages() {
+    let mut group = Group::upgraded();
+    fill(&mut group, "HSET hash", |_, field| format!("{field} v"));
+    let pages_read = |group: &Group, request: &str| {
+        let mut cold = ColdReplica::from_group(group);
+        let exec = command::Write::Exec { watched: Vec::new(), commands: vec![parsed(request)] };
+        cold.apply(&Write::from_command(1, 1, Slot::of(b"hash"), &exec).at(10).proposal());
+        assert!((1..200).contains(&cold.pages()), "{request}");
+    };
+    pages_read(&group, "HPEXPIRE hash 5 FIELDS 1 element-number-000007");
+    let fields: Vec<_> = (0..10_000).map(|index| format!("element-number-{index:06}")).collect();
+    group.run(&format!("HPEXPIRE hash 10 FIELDS {} {}", fields.len(), fields.join(" ")));
+    for request in ["HLEN hash", "HRANDFIELD hash", "HSETEX hash EX 9 FIELDS 1 new v"] {
+        pages_read(&group, request);
+    }
 }

@@ -13,7 +13,7 @@ use crate::support::model::Model;
 use crate::support::random_log::Random;
 
 /// Returns a replica as after a restart, with all rows serialized.
-fn restarted(group: &Group) -> Group {
+pub fn restarted(group: &Group) -> Group {
     let mut store = MemStore::new();
     let rows = group.machine.store().rows();
     let mut rows: WriteSet =
@@ -23,7 +23,7 @@ fn restarted(group: &Group) -> Group {
 }
 
 /// Returns a replica restored from a snapshot.
-fn from_snapshot(group: &Group) -> Group {
+pub fn from_snapshot(group: &Group) -> Group {
     let mut import = Import::new(MemStore::new()).unwrap();
     group.machine.export().unwrap().for_each(|chunk| import.feed(&chunk.unwrap()).unwrap());
     Group::with_store(import.finish().unwrap().0)

@@ -26,6 +26,7 @@ impl Model {
 
     fn is_live(&self, record: &Record) -> bool {
         record.expires.is_none_or(|at| at > self.now)
+            && !record.value.field_expiry().are_all_expired(self.now)
     }
 
     fn is_in_selected_database(&self, key: &[u8]) -> bool {
@@ -101,9 +102,8 @@ impl AccessMut for Model {
 
     fn remove(&mut self, key: &[u8]) -> bool {
         self.version += 1;
-        let now = self.now;
         let removed = self.keys.remove(&Self::map_key(key));
-        removed.is_some_and(|record| record.expires.is_none_or(|at| at > now))
+        removed.is_some_and(|record| self.is_live(&record))
     }
 
     fn clear(&mut self) {

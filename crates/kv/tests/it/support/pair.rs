@@ -1,4 +1,4 @@
-//! A differential test harness, which sends the same requests to Redis 7.0 and to our commands.
+//! A differential test harness, which sends the same requests to a reference server and to ours.
 //!
 //! Replies that cannot be identical are compared loosely: times within a margin, key lists without
 //! order, and `SCAN` iterations as a whole. Commands that inspect Redis' memory (`OBJECT`,
@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use kontiki_kv::command::{Parsed, Read, Write, blocking, parse_in};
 use kontiki_kv::{Reply, table};
+use kontiki_testkit::redis::Reference;
 use kontiki_types::LogTime;
 
 use crate::support::model::Model;
@@ -24,6 +25,7 @@ pub struct Difference(pub String);
 
 /// A Redis client and our model state.
 pub struct Pair {
+    reference: Reference,
     protocol: Protocol,
     pub redis: Client,
     model: Model,
@@ -34,7 +36,7 @@ impl Pair {
     pub fn new(server: &Server, protocol: Protocol) -> Self {
         let mut redis = server.connect(protocol);
         redis.call(&["FLUSHALL"]);
-        Self { protocol, redis, model: Model::default(), database: 0 }
+        Self { reference: server.1, protocol, redis, model: Model::default(), database: 0 }
     }
 
     /// Selects a database on both sides.
@@ -50,6 +52,9 @@ impl Pair {
 
     /// Sends a request to both sides and compares the replies.
     pub fn compare(&mut self, request: &[Bytes]) -> Result<(), Difference> {
+        if self.is_too_new(request) {
+            return Ok(());
+        }
         // Redis expires keys lazily, and counts them until they are accessed.
         let expire_keys = [&[text("EXISTS")], &KEYS.map(text)[..]].concat();
         // Redis' `SORT` mistakes an earlier number overflow for its own. This command clears that
@@ -83,7 +88,7 @@ impl Pair {
                 "dbsize" | "lcs" | "sort" | "sort_ro" => false,
                 // The clock may advance before Redis generates the id.
                 "xadd" => !request.contains(&text("*")),
-                _ => true,
+                _ => !self.is_too_new(request),
             })
         };
         let valid: Vec<&Request> = requests.iter().filter(is_comparable).collect();
@@ -104,6 +109,16 @@ impl Pair {
         assert_eq!(ours.elements().len(), theirs.elements().len());
         let mut answers = valid.into_iter().zip(ours.elements().iter().zip(theirs.elements()));
         answers.try_for_each(|(request, (ours, theirs))| compare_replies(request, ours, theirs))
+    }
+
+    /// Returns whether a request has an option that the server predates.
+    fn is_too_new(&self, request: &[Bytes]) -> bool {
+        self.reference == Reference::Redis7
+            && table::resolve(request).is_ok_and(|entry| match entry.name {
+                "zrank" | "zrevrank" => request.len() > 3,
+                "xread" | "xreadgroup" => request.contains(&text("+")),
+                _ => false,
+            })
     }
 
     fn set_clock(&mut self, time: &Frame) {
@@ -179,6 +194,9 @@ impl Pair {
             "XINFO STREAM k FULL COUNT 0",
             "PEXPIRETIME k",
         ] {
+            // Later servers report more fields, and create consumers earlier.
+            let is_later_xinfo = line.starts_with("XINFO") && self.reference != Reference::Redis7;
+            let line = if is_later_xinfo { "XPENDING k g" } else { line };
             for key in KEYS {
                 let word = |word| text(if word == "k" { key } else { word });
                 self.compare(&line.split(' ').map(word).collect::<Request>())?;
@@ -225,6 +243,10 @@ fn is_equivalent(request: &[Bytes], ours: &Frame, theirs: &Frame) -> bool {
             both_ok && ours.elements().len() == theirs.elements().len()
         }
         ("XPENDING" | "XINFO", ..) => equal_except_times(ours, theirs),
+        // Later servers have reworded this error.
+        ("XREAD", ..) => [ours, theirs].iter().all(
+            |reply| matches!(reply, Frame::Line(b'-', line) if line.starts_with(b"ERR Unbalanced")),
+        ),
         ("KEYS", ..) => ours.clone().sorted() == theirs.clone().sorted(),
         ("SCAN" | "RANDOMKEY", ..) => both_ok,
         ("OBJECT" | "MEMORY", ..) => {
@@ -241,6 +263,13 @@ fn equal_except_times(ours: &Frame, theirs: &Frame) -> bool {
     let (Frame::Aggregate(own_kind, own), Frame::Aggregate(kind, parts)) = (ours, theirs) else {
         return ours == theirs;
     };
+    // Drop the fields of Redis 7.2 if the server predates them.
+    let mut own = own.clone();
+    for name in ["inactive", "active-time"].map(|name| Frame::Bulk(b'$', name.into())) {
+        if let Some(at) = own.iter().position(|it| *it == name).filter(|_| !parts.contains(&name)) {
+            own.drain(at..at + 2);
+        }
+    }
     let alike = |index: usize| {
         let name = index.checked_sub(1).map(|before| &parts[before]);
         let is_named = |name_of: &str| matches!(name, Some(Frame::Bulk(_, name)) if name == name_of.as_bytes());

@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_kv::command::import::IMPORT_TIME;
 use kontiki_kv::command::{Read, Write};
 use kontiki_kv::{
     Emitted, Entry, Execution, Footprint, LockSet, Plan, PlannedPart, Reply, SpeculationFailure,
@@ -116,6 +117,12 @@ struct Batch {
     setback: Option<Setback>,
     /// Whether the store was full when the execution began.
     was_full: bool,
+}
+
+impl Batch {
+    fn is_import(&self) -> bool {
+        self.requests.first().is_some_and(|request| request.is_import)
+    }
 }
 
 /// An executed batch's plan, and the progress of its commit.
@@ -352,11 +359,12 @@ impl Group {
             _ if batch.locks.0.is_empty() => Pace::Quick,
             _ => Pace::Urgent,
         };
+        let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
         node.effects.push(Effect::Rehearse {
             group: self.id,
             batch: batch.id.seq.0,
             term: self.term,
-            log_time: self.next_timestamp(node.now, node.wall, node.id, node.clocks),
+            log_time: if batch.is_import() { IMPORT_TIME } else { now },
             pace,
             left: SCRIPT_TIMEOUT,
             writes: batch.requests.iter().map(|request| request.write.proposal.clone()).collect(),
@@ -414,7 +422,13 @@ impl Group {
         }
         self.coordinator.queue.requeue(retried);
         match plan {
-            Some(plan) => self.begin_commit(batch, plan, side_effects, node),
+            Some(mut plan) => {
+                if batch.is_import() {
+                    // Log time keeps running during an import.
+                    plan.stamp = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+                }
+                self.begin_commit(batch, plan, side_effects, node);
+            }
             None => self.abort(batch, Setback::Conflict, node),
         }
     }
@@ -528,7 +542,8 @@ impl Group {
         // A native client retries under the same request id, and would get a logged error for good.
         let should_fail = |request: &Request, expiry| {
             let write = decode(&request.write.proposal).map(|(_, write)| write);
-            expiry == Expiry::TooOld || !matches!(write, Some(Write::Transaction { .. }))
+            let is_native = request.is_import || matches!(write, Some(Write::Transaction { .. }));
+            expiry == Expiry::TooOld || !is_native
         };
         for (request, expiry) in self.coordinator.queue.take_expired(node.now, limits, should_fail)
         {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use kontiki_kv::command::dump::LargeRestore;
 use kontiki_kv::command::run::WriteRun;
 use kontiki_kv::command::{Parsed, Write};
 use kontiki_kv::{Proposal, Reply, WriteRequest};
@@ -112,7 +113,7 @@ impl RequestIds {
     }
 
     fn check_size(&mut self) -> Result<(), Reply> {
-        if self.command.len() > self.entry_bytes_max {
+        if self.command.len() > self.entry_bytes_max && !LargeRestore::is_encoded(&self.command) {
             return Err(error(&format!(
                 "ERR the command needs {} bytes in the log, more than entry-bytes-max {}",
                 std::mem::take(&mut self.command).len(),

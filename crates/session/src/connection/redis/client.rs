@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::wrong_subcommand;
+use kontiki_types::ClusterVersion;
 
 use crate::cluster_view::ClientCommand;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
@@ -47,7 +48,7 @@ impl Connection {
                 None => invalid_name(),
             },
             ("setinfo", [attribute_name, value]) => {
-                self.set_info(&to_lowercase(attribute_name), value, host)
+                self.set_info(&to_text(attribute_name), value, host)
             }
             ("info", []) => {
                 self.publish_sizes(args, host);
@@ -67,7 +68,7 @@ impl Connection {
                 _ => error("ERR syntax error"),
             },
             ("no-touch", [switch]) => match to_lowercase(switch).as_str() {
-                "on" | "off" => Reply::Ok,
+                word @ ("on" | "off") => self.set_no_touch(word == "on", host),
                 _ => error("ERR syntax error"),
             },
             ("tracking", [switch, options @ ..]) => {
@@ -103,11 +104,11 @@ impl Connection {
         match command {
             ClientCommand::List { .. } => Reply::Verbatim(outcome.lists.concat().into()),
             // The old form, with only an address.
-            ClientCommand::Kill(_) if args.len() == 3 => match outcome.count {
+            ClientCommand::Kill { .. } if args.len() == 3 => match outcome.count {
                 0 => error("ERR No such client"),
                 _ => Reply::Ok,
             },
-            ClientCommand::Kill(_) | ClientCommand::Unblock { .. } => {
+            ClientCommand::Kill { .. } | ClientCommand::Unblock { .. } => {
                 Reply::Integer(outcome.count.cast_signed())
             }
             ClientCommand::Pause { .. } | ClientCommand::Unpause => Reply::Ok,
@@ -128,19 +129,29 @@ impl Connection {
         (description.argument_bytes, description.request_bytes) = (0, 0);
     }
 
+    fn set_no_touch(&mut self, is_on: bool, host: &dyn Host) -> Reply {
+        // Older nodes could not decode the connection's commands.
+        let laggard = host.routing_table().laggard.filter(|_| is_on);
+        if let Some(refusal) = laggard.and_then(|it| it.refusal(ClusterVersion::FOURTH)) {
+            return error(&refusal);
+        }
+        self.client.set_no_touch(is_on, host);
+        Reply::Ok
+    }
+
     fn set_info(&mut self, attribute_name: &str, value: &[u8], host: &dyn Host) -> Reply {
+        let description = self.client.description_mut();
+        let attribute = match attribute_name.to_ascii_lowercase().as_str() {
+            "lib-name" => &mut description.library_name,
+            "lib-ver" => &mut description.library_version,
+            _ => return error(&format!("ERR Unrecognized option '{attribute_name}'")),
+        };
         let Some(value) = parse_attribute(value) else {
             return error(&format!(
                 "ERR {attribute_name} cannot contain spaces, newlines or special characters."
             ));
         };
-        match attribute_name {
-            "lib-name" => {
-                self.client.description_mut().library_name = value;
-            }
-            "lib-ver" => self.client.description_mut().library_version = value,
-            _ => return error(&format!("ERR Unrecognized option '{attribute_name}'")),
-        }
+        *attribute = value;
         self.client.publish_description(host);
         Reply::Ok
     }
@@ -169,10 +180,11 @@ pub(super) fn parse_client_command(
 /// Parses `CLIENT KILL`, in its `addr:port` or its filter form.
 fn parse_kill(own_id: u64, rest: &[Bytes], host: &dyn Host) -> Result<ClientCommand, Reply> {
     let mut filter = KillFilter { skip: Some(own_id), ..KillFilter::default() };
+    let mut age_seconds = 0;
     if let [address] = rest {
         filter.address = Some(to_text(address));
         filter.skip = None;
-        return Ok(ClientCommand::Kill(filter));
+        return Ok(ClientCommand::Kill { filter, age_seconds });
     }
     for pair in rest.chunks(2) {
         let [option, value] = pair else { return Err(error("ERR syntax error")) };
@@ -181,6 +193,11 @@ fn parse_kill(own_id: u64, rest: &[Bytes], host: &dyn Host) -> Result<ClientComm
             "id" => match value.parse() {
                 Ok(id) if id > 0 => filter.id = Some(id),
                 _ => return Err(error("ERR client-id should be greater than 0")),
+            },
+            "maxage" => match parse_integer(value.as_bytes()) {
+                Some(age @ 1..) => age_seconds = age.unsigned_abs(),
+                Some(_) => return Err(error("ERR maxage should be greater than 0")),
+                None => return Err(error("ERR maxage is not an integer or out of range")),
             },
             "addr" => filter.address = Some(value),
             "laddr" => filter.local_address = Some(value),
@@ -202,7 +219,7 @@ fn parse_kill(own_id: u64, rest: &[Bytes], host: &dyn Host) -> Result<ClientComm
             _ => return Err(error("ERR syntax error")),
         }
     }
-    Ok(ClientCommand::Kill(filter))
+    Ok(ClientCommand::Kill { filter, age_seconds })
 }
 
 fn parse_list(rest: &[Bytes]) -> Result<ClientCommand, Reply> {

@@ -103,15 +103,9 @@ impl Connection {
                 let part = |number: u64| Reply::Bulk(number.to_string().into());
                 Reply::Array(vec![part(now.as_secs()), part(u64::from(now.subsec_micros()))])
             }
-            "wait" => match (parse_integer(&args[1]), parse_integer(&args[2])) {
-                (Some(_), Some(0..)) => {
-                    let replicas =
-                        i64::try_from(self.cluster.guaranteed_replicas(host)).unwrap_or(i64::MAX);
-                    return Step::Hold(HeldCommand::Wait(replicas));
-                }
-                (Some(_), Some(_)) => error("ERR timeout is negative"),
-                (None, _) => error("ERR value is not an integer or out of range"),
-                (_, None) => error("ERR timeout is not an integer or out of range"),
+            "wait" | "waitaof" => match wait(args, self.cluster.guaranteed_replicas(host)) {
+                Ok(reply) => return Step::Hold(HeldCommand::Wait(reply)),
+                Err(line) => error(line),
             },
             _ => error("ERR unknown command"),
         };
@@ -134,6 +128,27 @@ impl Connection {
         self.queue.reply_mode_mut().reset();
         self.client.reset(host);
         Step::Deferred(DeferredAction::Reset)
+    }
+}
+
+/// Returns the reply to `WAIT` or `WAITAOF`, given that one node and `replicas` others have synced
+/// each acknowledged write.
+fn wait(args: &[Bytes], replicas: usize) -> Result<Reply, &'static str> {
+    let first = parse_integer(&args[1]).ok_or("ERR value is not an integer or out of range")?;
+    let mut reply = Reply::Integer(i64::try_from(replicas).unwrap_or(i64::MAX));
+    if let [_, _, numreplicas, _] = args {
+        if !(0..=1).contains(&first) {
+            return Err("ERR value is out of range, value must between 0 and 1");
+        }
+        if parse_integer(numreplicas).is_none_or(|count| count < 0) {
+            return Err("ERR value is out of range, must be positive");
+        }
+        reply = Reply::Array(vec![Reply::Integer(1), reply]);
+    }
+    match args.last().and_then(|timeout| parse_integer(timeout)) {
+        Some(0..) => Ok(reply),
+        Some(_) => Err("ERR timeout is negative"),
+        None => Err("ERR timeout is not an integer or out of range"),
     }
 }
 

@@ -56,7 +56,8 @@ impl Connection {
                 let answer = |reply| Parsed::Read(Read::Answer(reply));
                 let command =
                     parse_command(self.client.database(), args, host).unwrap_or_else(answer);
-                let command = self.client.attach_rules(command);
+                let command =
+                    self.client.attach_rules(command).with_no_touch(self.client.is_no_touch());
                 match host.routing_table().adapt_to_cluster_version(command) {
                     Ok(command) => Some(command),
                     Err(refusal) => return self.reject(refusal),
@@ -156,11 +157,10 @@ impl Connection {
             return error("ERR MONITOR isn't allowed for DENY BLOCKING client");
         }
         match self.execute_local(name, args, host) {
-            Step::Reply(reply) => reply,
+            Step::Reply(reply) | Step::Hold(HeldCommand::Wait(reply)) => reply,
             Step::SlotMap(map) => {
                 slot_map::reply(map, &host.routing_table(), (host.node_id(), self.cluster.port()))
             }
-            Step::Hold(HeldCommand::Wait(replicas)) => Reply::Integer(replicas),
             Step::Deferred(DeferredAction::Publish(message)) => {
                 self.multi.defer_message(index, message);
                 Reply::Integer(0)

@@ -25,7 +25,8 @@ pub fn native_command(
 ) -> Result<Parsed, Reply> {
     let host = host.as_host();
     let entry = table::resolve(args)?;
-    if entry.is_local() || entry.group == Group::Scripting {
+    // An import loads the function libraries of its source.
+    if entry.is_local() || (entry.group == Group::Scripting && entry.name != "function|load") {
         return Err(error(
             "ERR only Redis clients can use this command; native clients are limited to commands on keys",
         ));

@@ -135,6 +135,7 @@ impl ScatterGather {
             Gather::Sum => Merge::Sum(0),
             Gather::Values => Merge::Values(vec![Reply::Nil; keys.len()]),
         };
+        let part = |keys| part(keys).with_no_touch(command.is_no_touch());
         Some(Self::split_keys(merge, matches!(command, Parsed::Write(_)), keys, part))
     }
 
@@ -165,7 +166,7 @@ impl ScatterGather {
         merge: Merge,
         is_write: bool,
         keys: Vec<Bytes>,
-        make_command: fn(Vec<Bytes>) -> Parsed,
+        make_command: impl Fn(Vec<Bytes>) -> Parsed,
     ) -> Self {
         let mut slots: BTreeMap<Slot, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
         for (index, key) in keys.into_iter().enumerate() {

@@ -108,6 +108,11 @@ impl SnapshotRead {
     ) -> Option<Self> {
         // Older releases do not support these reads.
         routing.adapt_to_cluster_version(Parsed::Read(Read::Unsettled {})).ok()?;
+        // A fetch of values counts as an access, unless a coordinator makes it.
+        let may_fetch = |it: &Parsed| matches!(it.spread(), Spread::One) && it.slot().is_none();
+        if commands.iter().any(|command| command.is_no_touch() && may_fetch(command)) {
+            return None;
+        }
         let (parts, is_by_slot) = (Vec::new(), false);
         let (attempts, tickets_used, sent, pending) = (0, 0, 0, 0);
         let new = Self {
@@ -178,7 +183,9 @@ impl SnapshotRead {
                     continue;
                 }
                 let read = match spread {
-                    Spread::BySlot { part, .. } if !is_whole => part(keys),
+                    Spread::BySlot { part, .. } if !is_whole => {
+                        part(keys).with_no_touch(command.is_no_touch())
+                    }
                     _ if !is_whole => Parsed::Read(Read::Values { keys }),
                     _ => command.clone(),
                 };

@@ -138,7 +138,20 @@ impl Stream {
         self.bytes += entry.body.len();
         self.entries.push(entry);
         self.last = id;
-        self.added += 1;
+        self.added = self.added.wrapping_add(1);
+    }
+
+    /// Removes the deleted ids from `id` on from the last block, so that the blocks stay ordered when
+    /// `id` is appended. There are such ids only if `XSETID` has lowered the last id.
+    pub fn release_ids_from(&mut self, id: Id) {
+        let (at, last_live) = (self.blocks.len().saturating_sub(1), self.last_entry_id());
+        match self.blocks.get(at) {
+            Some(block) if block.live == 0 && block.first >= id => drop(self.blocks.remove(at)),
+            Some(block) if block.last >= id => {
+                self.blocks.update(at, |block| block.last = last_live.unwrap_or(block.first));
+            }
+            _ => {}
+        }
     }
 
     /// Trims the stream, and returns the number of entries removed.
@@ -181,6 +194,45 @@ impl Stream {
         }
         self.remove(0..entries);
         entries
+    }
+
+    /// Trims like [`Stream::trim`], but removes an entry only if `release` returns true for it.
+    /// As in Redis, even an approximate trim may then remove part of a block.
+    /// `release` may modify the groups, but not the entries.
+    ///
+    /// # Errors
+    /// The first error of `release`. The stream is then partly trimmed.
+    pub fn trim_selectively<E>(
+        &mut self,
+        keep: Keep,
+        limit: Option<u64>,
+        mut release: impl FnMut(&mut Self, Id) -> Result<bool, E>,
+    ) -> Result<usize, E> {
+        let (len, deleted, blocks) = (self.len(), self.deleted, self.blocks.clone());
+        // Whether the entries up to `last` are due, if `left` entries would remain without them.
+        let is_due = |last: Id, left: usize| match keep {
+            Keep::Last { count } => left as u64 >= count,
+            Keep::From { id } => last < id,
+        };
+        for block in blocks.iter() {
+            let is_whole = is_due(block.last, self.len() - block.live);
+            let removed = (len - self.len() + block.live) as u64;
+            if limit.is_some_and(|limit| limit > 0 && removed > limit) {
+                break;
+            }
+            let ids: Vec<Id> = self.range(block.first, block.last).map(|entry| entry.id).collect();
+            for id in ids {
+                if is_due(id, self.len() - 1) && release(self, id)? {
+                    self.delete(id);
+                }
+            }
+            if !is_whole {
+                break;
+            }
+        }
+        // A trim does not count as a deletion.
+        self.deleted = deleted;
+        Ok(len - self.len())
     }
 
     /// Deletes an entry. Returns false if it does not exist.
@@ -267,7 +319,7 @@ impl Collection for Stream {
         for block in self.blocks.iter() {
             block.put(out);
             for entry in entries.by_ref().take(block.live) {
-                put_varint(out, entry.id.ms() - block.first.ms());
+                put_varint(out, entry.id.ms().wrapping_sub(block.first.ms()));
                 put_varint(out, entry.id.seq());
                 put_blob(out, &entry.body);
             }
@@ -367,7 +419,8 @@ impl Typed for Stream {
         let (last, deleted) = (Id::take(&mut cursor)?, Id::take(&mut cursor)?);
         let added = cursor.varint()?;
         let (mut blocks, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
-        // Ids at or below this one are out of order.
+        // Ids at or below this one are out of order. Deleted entries do not count, since `XSETID`
+        // makes their ids available again.
         let mut previous = Id::ZERO;
         for _ in 0..cursor.varint()? {
             let block = Block::take(&mut cursor, encoded)?;
@@ -380,7 +433,6 @@ impl Typed for Stream {
                 entries.push(entry);
             }
             check_order(previous <= block.last)?;
-            previous = block.last;
             blocks.push(block);
         }
         let groups = take_groups(&mut cursor, encoded)?;
@@ -448,8 +500,7 @@ fn check_order(is_ordered: bool) -> Result<(), BadBytes> {
 }
 
 fn take_entry(cursor: &mut Cursor<'_>, encoded: &Bytes, first: Id) -> Result<Entry, BadBytes> {
-    let ms = first.ms().checked_add(cursor.varint()?);
-    let ms = ms.ok_or_else(|| BadBytes::new("stream: id overflow"))?;
+    let ms = first.ms().wrapping_add(cursor.varint()?);
     let id = Id::new(ms, cursor.varint()?);
     let body = take_blob(cursor, encoded)?;
     // Slicing a small buffer is fine, but don't keep a large one alive.

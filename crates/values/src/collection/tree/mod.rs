@@ -111,6 +111,11 @@ impl<T> Default for Tree<T> {
 }
 
 impl<T> Tree<T> {
+    /// Creates an empty tree for a collection whose other trees have their pages at `location`.
+    pub(super) fn beside(location: Option<(Slot, PageLocation)>) -> Self {
+        Self { location, next_page: 1, ..Self::default() }
+    }
+
     fn from_root(root: Child<T>) -> Self {
         Self {
             root,

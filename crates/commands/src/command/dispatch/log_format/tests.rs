@@ -3,6 +3,10 @@ use kontiki_values::{FormLimits, Kind, Reply, Value, rdb};
 use proptest::prelude::*;
 
 use super::*;
+use crate::command::generic::dump::LargeRestore;
+use crate::command::import::{
+    ImportAction, ImportCheckpoint, ImportFence, ImportStep, RaiseImportEpoch,
+};
 use crate::command::run::{AwaitedKeys, ReadRun, StaleVersions, WriteRun};
 use crate::command::scripting::functions::{
     Function, Home, KeepLibraries, Library, libraries_of, with_libraries,
@@ -27,6 +31,17 @@ const REQUESTS: &[&str] = &[
     "SET k v XX PXAT 4000000000000",
     "SET k v KEEPTTL",
     "SETNX k v",
+    "SET k v IFDNE d GET PX 5",
+    "DELEX k IFEQ v",
+    "DELIFEQ k v",
+    "DIGEST k",
+    "MSETEX 2 a 1 b 2 NX EX 5",
+    "ZREVRANK k m WITHSCORE",
+    "HSCAN k 0 NOVALUES",
+    "XREAD STREAMS k +",
+    "XACKDEL k g ACKED IDS 2 1 2",
+    "XADD k DELREF MAXLEN 1 * f v",
+    "XTRIM k MINID 5 ACKED",
     "GETEX k PERSIST",
     "GETEX k PX 5",
     "GETEX k EX 0",
@@ -52,6 +67,12 @@ const REQUESTS: &[&str] = &[
     "HDEL k a b",
     "HGET k a",
     "HLEN k",
+    "HEXPIRE k 5 XX GT FIELDS 2 a b",
+    "HPERSIST k FIELDS 1 a",
+    "HPTTL k FIELDS 1 a",
+    "HGETDEL k FIELDS 1 a",
+    "HGETEX k PERSIST FIELDS 1 a",
+    "HSETEX k NX FNX PXAT 7 FIELDS 1 a v",
     "HMGET k a b",
     "HGETALL k",
     "HSET k a 1 b 2",
@@ -234,6 +255,7 @@ fn samples() -> Vec<Parsed> {
         KeepScript { text: key.clone(), is_loaded: true }.into(),
         Parsed::Read(text_of(&evalsha()).unwrap()),
         keep_libraries(&key),
+        LargeRestore { key: key.clone(), payload: key.clone(), ends: None, replaces: true }.into(),
         acl_command("ACL SETUSER ann on >secret ~k"),
         acl_command("ACL DELUSER ann bob"),
         acl_command("ACL LIST"),
@@ -370,8 +392,18 @@ fn coordinator_requests() -> Vec<Parsed> {
         Publish { is_for_shard: true, channel: key.clone(), payload: key.clone() }.into(),
         WriteRun::new(vec![parse_line("GET k"), parse_line("INCR k")]).into(),
         ReadRun { reads: vec![parse_line("GET k")], with_versions: true }.into(),
+        parse_line("GET k").with_no_touch(true),
+        parse_line("INCR k").with_no_touch(true),
         StaleVersions { keys: vec![key.clone()] }.into(),
         AwaitedKeys { keys: vec![key.clone()] }.into(),
+        Parsed::Write(ImportStep::request(
+            ImportAction::Apply,
+            Some((3, 300)),
+            ImportCheckpoint { data: key.clone(), ..ImportCheckpoint::default() },
+            vec![parse_line("INCR k")],
+        )),
+        ImportFence { epoch: 300 }.into(),
+        RaiseImportEpoch { epoch: 300 }.into(),
         WatchAbsent { keys: vec![key.clone()] }.into(),
         RecordAccess { keys: vec![key.clone()], scripts: vec![key.clone()] }.into(),
         Assign { key: key.clone(), value: None, events: vec![key] }.into(),

@@ -8,9 +8,10 @@ use kontiki_values::{Kind, Reply};
 
 use super::members_reply;
 use crate::command::Parsed;
-use crate::command::framework::args::Args;
+use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
+use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::framework::typed::{bulk, get_collection, look_up, write_back};
 use crate::command::numeric::text;
@@ -89,19 +90,20 @@ impl ReadCommand for ZMScore {
     }
 }
 
-const ZRANK: Entry = Entry::new("zrank", 3, Group::SortedSet, "2.0.0")
+const ZRANK: Entry = Entry::new("zrank", -3, Group::SortedSet, "2.0.0")
     .flags(&[Flag::Readonly, Flag::Fast])
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
-    .syntax("key member")
+    .syntax("key member [WITHSCORE]")
     .parses_to::<ZRank>(|args| parse_rank(args, false))
+    .also::<ZRankWithScore>()
     .doc("O(log(N))", "Returns a member's rank, from the lowest score.");
 
-const ZREVRANK: Entry = Entry::new("zrevrank", 3, Group::SortedSet, "2.0.0")
+const ZREVRANK: Entry = Entry::new("zrevrank", -3, Group::SortedSet, "2.0.0")
     .flags(&[Flag::Readonly, Flag::Fast])
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
-    .syntax("key member")
+    .syntax("key member [WITHSCORE]")
     .parses_to::<ZRank>(|args| parse_rank(args, true))
     .doc("O(log(N))", "Returns a member's rank, from the highest score.");
 
@@ -116,14 +118,45 @@ command! {
 }
 
 fn parse_rank(args: &Args<'_>, is_reversed: bool) -> Result<Parsed, Reply> {
-    Ok(ZRank { key: args.at(1), member: args.at(2), is_reversed }.into())
+    let (key, member) = (args.at(1), args.at(2));
+    match &args[3..] {
+        [] => Ok(ZRank { key, member, is_reversed }.into()),
+        [option] if is(option, "WITHSCORE") => {
+            Ok(ZRankWithScore { key, member, is_reversed }.into())
+        }
+        [_] => fail(error::SYNTAX),
+        _ => Err(error::wrong_arity(if is_reversed { "zrevrank" } else { "zrank" })),
+    }
+}
+
+fn rank_reply(set: &SortedSet, member: &Bytes, is_reversed: bool) -> Option<Reply> {
+    let rank = set.rank(member)?;
+    Some(length(if is_reversed { set.len() - 1 - rank } else { rank }))
 }
 
 impl ReadCommand for ZRank {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        let Some(rank) = set.rank(&self.member) else { return Ok(Reply::Nil) };
-        Ok(length(if self.is_reversed { set.len() - 1 - rank } else { rank }))
+        Ok(rank_reply(&set, &self.member, self.is_reversed).unwrap_or(Reply::Nil))
+    }
+
+    fn cost(&self) -> Cost {
+        Cost::Lookup
+    }
+}
+
+command! {
+    /// ZRANK and ZREVRANK with WITHSCORE.
+    read 121 since FOURTH: ZRankWithScore [key] { key: Bytes, member: Bytes, is_reversed: bool }
+}
+
+impl ReadCommand for ZRankWithScore {
+    fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
+        let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
+        let found = rank_reply(&set, &self.member, self.is_reversed).zip(set.score(&self.member));
+        Ok(found.map_or(Reply::NilArray, |(rank, score)| {
+            Reply::Array(vec![rank, Reply::Double(score)])
+        }))
     }
 
     fn cost(&self) -> Cost {

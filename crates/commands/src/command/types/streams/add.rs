@@ -1,19 +1,21 @@
 //! Stream writes: XADD, XTRIM, XDEL and XSETID.
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::stream::{Id, Keep, Stream};
 use kontiki_values::{Kind, Reply};
 
 use super::ids::{parse_id, parse_new_id};
+use super::references::RemovalPolicy;
 use crate::command::framework::args::{Args, fail, is, parse_integer};
-use crate::command::framework::declare::{WriteCommand, command};
+use crate::command::framework::declare::{Keys, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::framework::typed::{get_collection, write_back};
 use crate::command::{Parsed, Read};
-use crate::{AccessMut, EventClass};
+use crate::{AccessMut, EventClass, Meter};
 
 pub(super) const XADD: Entry = Entry::new("xadd", -5, Group::Stream, "5.0.0")
     .flags(&[Flag::Write, Flag::Denyoom, Flag::Fast])
@@ -21,11 +23,12 @@ pub(super) const XADD: Entry = Entry::new("xadd", -5, Group::Stream, "5.0.0")
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax(
-        "key [NOMKSTREAM] \
+        "key [NOMKSTREAM] [condition:KEEPREF|DELREF|ACKED] \
          [trim:(strategy:MAXLEN|MINID) [operator:=|~] threshold [LIMIT count]] \
          (id_or_auto:*|id) (field_value:field value)...",
     )
     .parses_to::<XAdd>(parse_add)
+    .also::<XAddWithPolicy>()
     .doc("O(1), and O(N) in the number of entries removed", "Appends an entry to a stream.");
 
 command! {
@@ -38,6 +41,19 @@ command! {
         trim: Option<Trim>,
         /// NOMKSTREAM: whether to do nothing if the stream does not exist.
         needs_stream: bool,
+    }
+}
+
+command! {
+    /// XADD that trims with DELREF or ACKED.
+    write 125 since FOURTH: XAddWithPolicy [add] { add: XAdd, policy: RemovalPolicy }
+}
+
+fields!(XAdd { key, id, pairs, trim, needs_stream });
+
+impl Keys for XAdd {
+    fn each<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
+        visit(&self.key);
     }
 }
 
@@ -72,6 +88,22 @@ pub struct Trim {
 
 fields!(Trim { keep, limit });
 
+impl Trim {
+    /// Trims a stream, and returns the number of entries removed.
+    fn apply(
+        self,
+        meter: Meter<'_>,
+        stream: &mut Stream,
+        policy: RemovalPolicy,
+    ) -> Result<usize, Reply> {
+        if policy == RemovalPolicy::KeepReferences {
+            return Ok(stream.trim(self.keep, self.limit));
+        }
+        stream
+            .trim_selectively(self.keep, self.limit, |stream, id| policy.release(meter, stream, id))
+    }
+}
+
 /// The default LIMIT of an approximate trim.
 const DEFAULT_TRIM_LIMIT: i64 = 10_000;
 
@@ -83,6 +115,7 @@ struct TrimOptions {
     keep: Option<Keep>,
     is_approximate: bool,
     limit: Option<i64>,
+    policy: Option<RemovalPolicy>,
     needs_stream: bool,
 }
 
@@ -109,6 +142,8 @@ impl TrimOptions {
                 self.limit = Some(limit);
             } else if self.is_add && is(option, "NOMKSTREAM") {
                 self.needs_stream = true;
+            } else if let (None, Some(policy)) = (self.policy, RemovalPolicy::from_name(option)) {
+                self.policy = Some(policy);
             } else {
                 break;
             }
@@ -171,11 +206,27 @@ fn parse_add(args: &Args<'_>) -> Result<Parsed, Reply> {
         return fail("ERR The ID specified in XADD must be greater than 0-0");
     }
     let pairs = words.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
-    Ok(XAdd { key: args.at(1), id, pairs, trim, needs_stream: options.needs_stream }.into())
+    let add = XAdd { key: args.at(1), id, pairs, trim, needs_stream: options.needs_stream };
+    Ok(match trim.and(options.policy).unwrap_or_default() {
+        RemovalPolicy::KeepReferences => add.into(),
+        policy => XAddWithPolicy { add, policy }.into(),
+    })
 }
 
 impl WriteCommand for XAdd {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        self.append(state, RemovalPolicy::KeepReferences)
+    }
+}
+
+impl WriteCommand for XAddWithPolicy {
+    fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        self.add.append(state, self.policy)
+    }
+}
+
+impl XAdd {
+    fn append(&self, state: &mut dyn AccessMut, policy: RemovalPolicy) -> Result<Reply, Reply> {
         let existing = get_collection::<Stream>(state, &self.key)?;
         if existing.is_none() && self.needs_stream {
             return Ok(Reply::Nil);
@@ -191,7 +242,7 @@ impl WriteCommand for XAdd {
             NewId::Within { ms } if ms == stream.last.ms() => next,
             NewId::Within { ms } => Id::new(ms, 0),
             // Ids must increase even if log time has not advanced, or the last id was explicit.
-            NewId::Auto => next.max(Id::new(state.now().millis(), 0)),
+            NewId::Auto => next.max(Id::new(state.clock().millis(), 0)),
         };
         let overflowed = matches!(self.id, NewId::Within { ms } if ms != id.ms());
         if id < next || overflowed {
@@ -199,8 +250,12 @@ impl WriteCommand for XAdd {
                 "ERR The ID specified in XADD is equal or smaller than the target stream top item",
             ));
         }
+        if state.level() >= ClusterVersion::FOURTH {
+            stream.release_ids_from(id);
+        }
         stream.append(id, &self.pairs);
-        let trimmed = self.trim.as_ref().map_or(0, |trim| stream.trim(trim.keep, trim.limit));
+        let trimmed =
+            self.trim.map_or(Ok(0), |trim| trim.apply(state.meter(), &mut stream, policy))?;
         write_back(state, &self.key, &stream, expires);
         state.tell(EventClass::Stream, "xadd", &self.key);
         if trimmed > 0 {
@@ -215,8 +270,12 @@ pub(super) const XTRIM: Entry = Entry::new("xtrim", -4, Group::Stream, "5.0.0")
     .categories(&[Category::Stream])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
-    .syntax("key (trim:(strategy:MAXLEN|MINID) [operator:=|~] threshold [LIMIT count])")
+    .syntax(
+        "key (trim:(strategy:MAXLEN|MINID) [operator:=|~] threshold [LIMIT count]) \
+         [condition:KEEPREF|DELREF|ACKED]",
+    )
     .parses_to::<XTrim>(parse_trim)
+    .also::<XTrimWithPolicy>()
     .doc("O(N) in the number of entries removed", "Trims the oldest entries from a stream.");
 
 command! {
@@ -224,23 +283,40 @@ command! {
     write 111 since SECOND: XTrim [key] { key: Bytes, trim: Trim }
 }
 
+command! {
+    /// XTRIM with DELREF or ACKED.
+    write 126 since FOURTH long: XTrimWithPolicy [key] { key: Bytes, trim: Trim, policy: RemovalPolicy }
+}
+
 fn parse_trim(args: &Args<'_>) -> Result<Parsed, Reply> {
     let mut options = TrimOptions::default();
     if options.parse(args)? < args.len() {
         return fail(error::SYNTAX);
     }
-    match options.trim()? {
-        Some(trim) => Ok(XTrim { key: args.at(1), trim }.into()),
-        None => fail("ERR syntax error, XTRIM must be called with a trimming strategy"),
+    match (options.trim()?, options.policy.unwrap_or_default()) {
+        (Some(trim), RemovalPolicy::KeepReferences) => Ok(XTrim { key: args.at(1), trim }.into()),
+        (Some(trim), policy) => Ok(XTrimWithPolicy { key: args.at(1), trim, policy }.into()),
+        (None, _) => fail("ERR syntax error, XTRIM must be called with a trimming strategy"),
     }
 }
 
 impl WriteCommand for XTrim {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        let policy = RemovalPolicy::KeepReferences;
+        XTrimWithPolicy { key: self.key.clone(), trim: self.trim, policy }.execute(state)
+    }
+
+    fn only_frees(&self, _: kontiki_types::LogTime) -> bool {
+        true
+    }
+}
+
+impl WriteCommand for XTrimWithPolicy {
+    fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let Some((mut stream, expires)) = get_collection::<Stream>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let removed = stream.trim(self.trim.keep, self.trim.limit);
+        let removed = self.trim.apply(state.meter(), &mut stream, self.policy)?;
         if removed > 0 {
             write_back(state, &self.key, &stream, expires);
             state.tell(EventClass::Stream, "xtrim", &self.key);

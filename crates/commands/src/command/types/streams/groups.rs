@@ -183,7 +183,7 @@ impl WriteCommand for XGroup {
             ));
         }
         let (mut stream, expires) = found.unwrap_or_default();
-        let now = state.now().millis();
+        let now = state.clock().millis();
         let group = stream.group(&self.group);
         let existing = || group.clone().ok_or_else(|| no_group(&self.key, &self.group));
         let (reply, event) = match &self.change {

@@ -93,6 +93,8 @@ pub enum After {
     Last,
     /// `>`: the group's last-delivered id.
     Given,
+    /// `+`: just before the last entry. Needs cluster version 4.
+    BeforeLastEntry,
     /// An invalid id. The error is deferred, because Redis checks the key first.
     Refused {
         /// The error.
@@ -105,6 +107,7 @@ tagged!(After, "stream position", {
     1 => Last {}
     2 => Given {}
     3 => Refused { error }
+    4 => BeforeLastEntry {}
 });
 
 impl After {
@@ -113,6 +116,9 @@ impl After {
         match self {
             Self::Id { id } => Ok(*id),
             Self::Last | Self::Given => Ok(stream.last),
+            Self::BeforeLastEntry => {
+                Ok(stream.last_entry_id().and_then(Id::previous).unwrap_or(Id::ZERO))
+            }
             Self::Refused { error } => Err(error.clone()),
         }
     }

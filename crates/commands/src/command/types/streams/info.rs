@@ -1,12 +1,14 @@
 //! XINFO: introspection of streams, consumer groups and consumers.
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_values::codec::tagged;
 use kontiki_values::collection::stream::{Consumer, Group as Consumers, Id, Pending, Stream};
 use kontiki_values::{Kind, Reply};
 
 use super::groups::no_group;
 use super::read::{entry_reply, limit};
+use crate::Access;
 use crate::command::framework::args::{Args, is, parse_integer};
 use crate::command::framework::declare::{ReadCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
@@ -14,7 +16,6 @@ use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::framework::typed::look_up;
 use crate::command::{Parsed, Read};
-use crate::{Access, Meter};
 
 pub(super) const XINFO: Entry = Entry::new("xinfo", -2, Group::Stream, "5.0.0")
     .subcommands(&[
@@ -42,7 +43,11 @@ pub(super) const XINFO: Entry = Entry::new("xinfo", -2, Group::Stream, "5.0.0")
                 let about = About::Consumers { group: args.at(3) };
                 Ok(XInfo { key: args.at(2), about }.into())
             })
-            .doc("O(N) in the number of consumers", "Lists the consumers in a consumer group."),
+            .doc("O(N) in the number of consumers", "Lists the consumers in a consumer group.")
+            .differs(
+                "`idle` equals `inactive`: as in Redis 7.0, a poll that finds no new entry neither \
+                 creates nor refreshes its consumer.",
+            ),
         Entry::new("xinfo|help", 2, Group::Stream, "5.0.0")
             .flags(&[Flag::Loading, Flag::Stale])
             .categories(&[Category::Stream])
@@ -111,7 +116,7 @@ impl ReadCommand for XInfo {
         let stream = stream.ok_or_else(|| error::fixed(error::NO_SUCH_KEY))?;
         match &self.about {
             About::Stream => Ok(map(summary_fields(&stream))),
-            About::All { count } => Ok(map(full_fields(state.meter(), &stream, limit(*count))?)),
+            About::All { count } => Ok(map(full_fields(state, &stream, limit(*count))?)),
             About::Groups => Ok(Reply::Array(
                 stream.groups().iter().map(|item| group_reply(&stream, item)).collect(),
             )),
@@ -119,11 +124,14 @@ impl ReadCommand for XInfo {
                 let consumers = stream.group(group).ok_or_else(|| no_group(&self.key, group))?;
                 let now = state.now().millis();
                 let consumer = |item: &Consumer| {
-                    map(vec![
+                    let idle = Reply::Integer(now.saturating_sub(item.seen).cast_signed());
+                    let mut fields = vec![
                         ("name", Reply::Bulk(item.name.clone())),
                         ("pending", length(item.pending.len())),
-                        ("idle", Reply::Integer(now.saturating_sub(item.seen).cast_signed())),
-                    ])
+                        ("idle", idle.clone()),
+                    ];
+                    fields.extend(reports_active_time(state).then_some(("inactive", idle)));
+                    map(fields)
                 };
                 Ok(Reply::Array(consumers.consumers().iter().map(consumer).collect()))
             }
@@ -133,6 +141,12 @@ impl ReadCommand for XInfo {
     fn counts_down(&self) -> bool {
         matches!(self.about, About::Consumers { .. })
     }
+}
+
+/// Returns whether replies have the fields of Redis 7.2. A transaction's reply is replicated state,
+/// so they depend on the cluster version.
+fn reports_active_time(state: &dyn Access) -> bool {
+    state.level() >= ClusterVersion::FOURTH
 }
 
 type InfoFields = Vec<(&'static str, Reply)>;
@@ -182,27 +196,32 @@ fn group_reply(stream: &Stream, group: &Consumers) -> Reply {
     ])
 }
 
-fn full_fields(meter: Meter<'_>, stream: &Stream, count: usize) -> Result<InfoFields, Reply> {
+fn full_fields(state: &dyn Access, stream: &Stream, count: usize) -> Result<InfoFields, Reply> {
+    let meter = state.meter();
     let entries = meter.collect(stream.range(Id::ZERO, Id::MAX).take(count).map(entry_reply))?;
-    let groups = meter
-        .collect(stream.groups().iter().map(|group| full_group_reply(stream, group, count)))?;
+    let groups = meter.collect(
+        stream.groups().iter().map(|group| full_group_reply(state, stream, group, count)),
+    )?;
     let mut fields = common_fields(stream);
     fields.extend([("entries", Reply::Array(entries)), ("groups", Reply::Array(groups))]);
     Ok(fields)
 }
 
-fn full_group_reply(stream: &Stream, group: &Consumers, count: usize) -> Reply {
+fn full_group_reply(state: &dyn Access, stream: &Stream, group: &Consumers, count: usize) -> Reply {
     let number = |number: Option<i64>| number.map_or(Reply::Nil, Reply::Integer);
     let pending =
         group.pending().iter().take(count).map(|item| pending_reply(item, true)).collect();
     let consumer = |item: &Consumer| {
         let owned = item.pending.iter().take(count).filter_map(|id| group.get(*id));
-        map(vec![
-            ("name", Reply::Bulk(item.name.clone())),
-            ("seen-time", Reply::Integer(item.seen.cast_signed())),
+        let seen = Reply::Integer(item.seen.cast_signed());
+        let mut fields =
+            vec![("name", Reply::Bulk(item.name.clone())), ("seen-time", seen.clone())];
+        fields.extend(reports_active_time(state).then_some(("active-time", seen)));
+        fields.extend([
             ("pel-count", length(item.pending.len())),
             ("pending", Reply::Array(owned.map(|item| self::pending_reply(item, false)).collect())),
-        ])
+        ]);
+        map(fields)
     };
     map(vec![
         ("name", Reply::Bulk(group.name.clone())),

@@ -1,16 +1,19 @@
 //! Stream commands.
 
 mod add;
+mod delete;
 mod groups;
 mod ids;
 mod info;
 mod pending;
 mod read;
 mod read_group;
+mod references;
 mod request;
 
-pub(crate) use add::XAdd;
+pub(crate) use add::{XAdd, XAddWithPolicy};
 pub(crate) use groups::XAck;
+pub(crate) use read::XRead;
 pub use read::combine_xreads;
 pub use read_group::XReadGroup;
 
@@ -20,6 +23,8 @@ pub(crate) const COMMANDS: &[&Entry] = &[
     &add::XADD,
     &add::XTRIM,
     &add::XDEL,
+    &delete::XDELEX,
+    &delete::XACKDEL,
     &add::XSETID,
     &read::XLEN,
     &read::XRANGE,

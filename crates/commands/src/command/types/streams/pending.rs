@@ -84,7 +84,7 @@ impl ReadCommand for XPending {
                 // With IDLE, the scan may skip over every pending entry.
                 let scanned = if filter.idle > 0 { group.pending().len() } else { 0 };
                 state.meter().scan(&self.key, scanned as u64 * ELEMENT_STEPS / 16)?;
-                filter.reply(state.meter(), &group, state.now().millis())?
+                filter.reply(state.meter(), &group, state.clock().millis())?
             }
         })
     }
@@ -280,7 +280,7 @@ impl WriteCommand for XClaim {
         let group = stream.group(&self.group);
         let mut group = group.ok_or_else(|| no_key_or_group(&self.key, &self.group, ""))?;
         group.last = group.last.max(self.last);
-        let now = state.now().millis();
+        let now = state.clock().millis();
         let mut claimed = Vec::new();
         for &id in &self.ids {
             // An entry that was deleted from the stream is dropped from the PEL.
@@ -368,7 +368,7 @@ impl WriteCommand for XAutoClaim {
         let (mut stream, expires) = get_collection::<Stream>(state, &self.key)?.unwrap_or_default();
         let group = stream.group(&self.group);
         let mut group = group.ok_or_else(|| no_key_or_group(&self.key, &self.group, ""))?;
-        let now = state.now().millis();
+        let now = state.clock().millis();
         let pending_list = group.pending().clone();
         let mut rest = pending_list.range(group.pending_index(self.first)..pending_list.len());
         let (mut claimed, mut deleted, mut attempts) = (Vec::new(), Vec::new(), 0);

@@ -161,11 +161,19 @@ command! {
     }
 }
 
+impl XRead {
+    /// Returns whether any position is `+`.
+    pub(crate) fn reads_last_entry(&self) -> bool {
+        self.streams.iter().any(|(_, after)| *after == After::BeforeLastEntry)
+    }
+}
+
 /// Returns one `XREAD` for the streams of several, or `None` if another command is among them.
 pub fn combine_xreads(commands: &[Parsed]) -> Option<Parsed> {
     let reads: Vec<&XRead> = commands.iter().map(Parsed::data).collect::<Option<_>>()?;
     let streams = reads.iter().flat_map(|read| read.streams.iter().cloned()).collect();
-    Some(XRead { streams, count: reads.first()?.count }.into())
+    let combined = Parsed::from(XRead { streams, count: reads.first()?.count });
+    Some(combined.with_no_touch(commands.iter().any(Parsed::is_no_touch)))
 }
 
 impl ReadCommand for XRead {
@@ -194,7 +202,11 @@ impl ReadCommand for XRead {
     fn awaited_from_now(&self, state: &dyn Access) -> Vec<Read> {
         let wait = |(key, after): &(Bytes, After)| {
             let stream = look_up::<Stream>(state, key).ok()?.unwrap_or_default();
-            let after = After::Id { id: after.id(&stream).ok()? };
+            let after = match after {
+                // If several entries arrive at once, the client still gets only the last.
+                After::BeforeLastEntry => After::BeforeLastEntry,
+                after => After::Id { id: after.id(&stream).ok()? },
+            };
             Some(Self { streams: vec![(key.clone(), after)], count: self.count }.into())
         };
         self.streams.iter().filter_map(wait).collect()

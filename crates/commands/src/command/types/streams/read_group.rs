@@ -70,7 +70,7 @@ command! {
 impl WriteCommand for XReadGroup {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         self.check(state)?;
-        let now = state.now().millis();
+        let now = state.clock().millis();
         let mut results = Vec::new();
         for (key, after) in &self.streams {
             let Some((mut stream, expires)) = get_collection::<Stream>(state, key)? else {

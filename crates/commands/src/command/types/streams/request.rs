@@ -107,6 +107,12 @@ fn parse_position(argument: &Bytes, has_group: bool) -> After {
              of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ \
              ID would just return an empty result set."
         }
+        (b"+", false) => return After::BeforeLastEntry,
+        (b"+", true) => {
+            "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history \
+             of this consumer by specifying a proper ID, or use the > ID to get new messages. The + \
+             ID would just return an empty result set."
+        }
         _ => return After::parse(argument),
     };
     After::Refused { error: error::fixed(message) }

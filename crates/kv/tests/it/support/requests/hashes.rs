@@ -41,3 +41,38 @@ const TEMPLATES: &[&str] = &[
     "RENAME k k",
     "DEL k",
 ];
+
+/// Field expiry, against Redis 8.8. Few names are used, so that commands meet. A relative deadline
+/// cannot be compared, so each is absolute, invalid, zero, or for a field that is never queried.
+pub const FIELD_EXPIRY: Family = Family {
+    name: "hash",
+    templates: &[
+        "HSET k f1 n +f_v",
+        "HSET k f2 v",
+        "HSETEX k ?FNX/FXX ?EXAT_m/PXAT_M/KEEPTTL/EX_0 FIELDS 2 f1 n f v",
+        "HSETEX k FIELDS 1 f2 v EXAT m ?FXX/KEEPTTL/FNX_FNX/PX",
+        "HSETEX k EX s FIELDS n relative v",
+        "HGETEX k ?EXAT_m/PXAT_M/PERSIST/PX_0 FIELDS 2 f f1 ?PERSIST/FIELDS",
+        "HGETEX k EX s FIELDS n relative",
+        "HGETDEL k FIELDS 2 f2 f",
+        "HEXPIREAT k m ?NX/XX/GT/LT FIELDS 3 f1 f2 f",
+        "HPEXPIREAT k M ?NX FIELDS 2 f1 f ?NX/XX/GT/LT",
+        "HEXPIRE k s ?NX/XX FIELDS n relative",
+        "HPEXPIRE k 0 ?NX/XX/GT/LT FIELDS 1 f1",
+        "HPERSIST k FIELDS 2 f1 f",
+        "HEXPIRETIME k FIELDS 3 f1 f2 f",
+        "HPEXPIRETIME k FIELDS 3 f1 f2 f",
+        "HTTL k FIELDS n absent",
+        "HPTTL k ?FOO FIELDS 1 absent",
+        "HINCRBY k f1 n",
+        "HINCRBYFLOAT k f1 1.5",
+        "HDEL k f1 +f",
+        "HGETALL k",
+        "HLEN k",
+        "SET c v",
+        "COPY k k ?REPLACE",
+        "RENAME k k",
+        "DEL k",
+    ],
+    ..FAMILY
+};

@@ -4,6 +4,7 @@ mod geo;
 mod hashes;
 mod hyperloglogs;
 mod keys;
+mod later;
 mod lists;
 mod sets;
 mod sorted_sets;
@@ -11,6 +12,8 @@ mod streams;
 mod strings;
 
 use bytes::Bytes;
+
+pub use later::LATER_FAMILIES;
 
 pub fn text(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
@@ -174,6 +177,11 @@ pub const FAMILIES: &[Family] = &[
 /// Generates a random request, usually well-formed.
 pub fn request(family: &Family, random: &mut Random) -> Vec<Bytes> {
     let family = if random.below(8) == 0 { &FAMILIES[0] } else { family };
+    unmixed_request(family, random)
+}
+
+/// Generates a request like [`request`], but only from the family's own templates.
+pub fn unmixed_request(family: &Family, random: &mut Random) -> Vec<Bytes> {
     let template = random.pick(family.templates);
     let mut request = Vec::new();
     for word in template.split(' ') {
@@ -205,6 +213,7 @@ fn fill(word: &str, random: &mut Random, request: &mut Vec<Bytes>) {
         ["u1", "u8", "i8", "u16", "i16", "u63", "u64", "i64", "i65", "i1", "u5", "x8", "i0", "u"];
     const OFFSETS: [&str; 10] = ["0", "1", "7", "8", "#0", "#1", "#3", "-1", "100", "#x"];
     match word {
+        "+" => request.push(text(word)),
         "k" => request.push(text(random.pick(&KEYS))),
         "f" => {
             // Occasionally use more names than fit in a small collection.

@@ -1,0 +1,202 @@
+//! The requests and effects of a live import (docs/internals/live-import.md).
+//!
+//! While a store follows a Redis server, only the importer may change keys. Its writes execute at
+//! [`IMPORT_TIME`], before every deadline, so no command needs to know about imports.
+
+use bytes::Bytes;
+use kontiki_types::LogTime;
+use kontiki_values::codec::{fields, tagged};
+use kontiki_values::{BadBytes, Reply};
+
+use super::framework::declare::{CommandEncoding, Declared, WriteCommand, command};
+use super::scripting::scripts::{self, ExecScripts};
+use super::txn::encoding::decode_reply;
+use super::{Parsed, Write};
+use crate::AccessMut;
+
+/// The timestamp of the importer's writes.
+pub const IMPORT_TIME: LogTime = LogTime(0);
+
+/// The system key that stores the [`ImportState`]. It exists only during an import.
+pub static IMPORT_KEY: Bytes = Bytes::from_static(b"\xffdb\xfe\xfd\x10import");
+
+/// The reply to other clients' writes during an import.
+pub const READ_ONLY: Reply = Reply::Error(Bytes::from_static(
+    b"READONLY You can't write against a read only replica. The store follows a Redis server until \
+      the cutover.",
+));
+
+/// The reply to a bulk write with an outdated [`ImportFence`].
+pub const FENCED: Reply = Reply::Error(Bytes::from_static(
+    b"FENCED the import has ended, or another importer has taken over",
+));
+
+pub(crate) const ENCODINGS: [CommandEncoding; 3] =
+    [ImportStep::ENCODING, ImportFence::ENCODING, RaiseImportEpoch::ENCODING];
+
+/// Returns whether a group with this import epoch follows a source. The epoch starts at 0 and only
+/// grows: to the next odd number for each importer, and to the next even one at the end.
+#[inline]
+pub fn is_following(epoch: u64) -> bool {
+    epoch % 2 == 1
+}
+
+/// The importer's position in its source. The store only displays it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ImportCheckpoint {
+    /// The source's name.
+    pub source: Bytes,
+    /// The name of the importer's current phase.
+    pub phase: Bytes,
+    /// The replication offset.
+    pub offset: u64,
+    /// The importer's private state.
+    pub data: Bytes,
+    /// The importer's wall clock.
+    pub updated_at: LogTime,
+}
+
+fields!(ImportCheckpoint { source, phase, offset, data, updated_at });
+
+/// The value of [`IMPORT_KEY`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImportState {
+    /// The import epoch of every group that serves slots.
+    pub epoch: u64,
+    /// The number of batches committed in this epoch.
+    pub revision: u64,
+    /// The checkpoint of the last batch.
+    pub checkpoint: ImportCheckpoint,
+}
+
+fields!(ImportState { epoch, revision, checkpoint });
+
+/// A transition of the [`ImportState`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ImportAction {
+    /// Starts or takes over an import, with a new epoch.
+    Begin,
+    /// Commits a batch of commands.
+    Apply,
+    /// Ends the import. Unconditional if no state is expected.
+    End,
+}
+
+tagged!(ImportAction, "import action", { 1 => Begin {} 2 => Apply {} 3 => End {} });
+
+/// The reply to an [`ImportStep`]. Only `Committed` has changed anything.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ImportOutcome {
+    /// The new state.
+    Committed(Option<ImportState>),
+    /// The actual state, which is not the expected one.
+    Conflict(Option<ImportState>),
+    /// The index of the command that failed, and its error.
+    Failed(u64, Bytes),
+    /// The error for the budget or memory limit that the batch exceeds.
+    TooLarge(Bytes),
+}
+
+tagged!(ImportOutcome, "import outcome", {
+    1 => Committed { 0: state }
+    2 => Conflict { 0: state }
+    3 => Failed { 0: index, 1: error }
+    4 => TooLarge { 0: error }
+});
+
+impl ImportOutcome {
+    /// Decodes the reply to an [`ImportStep`].
+    ///
+    /// # Errors
+    /// [`BadBytes`] for any other reply.
+    pub fn from_reply(reply: &Reply) -> Result<Self, BadBytes> {
+        decode_reply(reply)
+    }
+}
+
+command! {
+    /// A compare-and-set of the [`ImportState`], as the first command of its batch. Executed only by
+    /// a [`Speculation`](crate::Speculation).
+    write 246 since FOURTH: ImportStep [key] {
+        /// Always [`IMPORT_KEY`], whose owner thus coordinates.
+        key: Bytes,
+        action: ImportAction,
+        /// The expected epoch and revision.
+        expected: Option<(u64, u64)>,
+        checkpoint: ImportCheckpoint,
+    }
+}
+
+impl ImportStep {
+    /// Returns the write that commits a step together with `commands`.
+    pub fn request(
+        action: ImportAction,
+        expected: Option<(u64, u64)>,
+        checkpoint: ImportCheckpoint,
+        mut commands: Vec<Parsed>,
+    ) -> Write {
+        commands.insert(0, Self { key: IMPORT_KEY.clone(), action, expected, checkpoint }.into());
+        ExecScripts { watched: Vec::new(), commands }.into()
+    }
+
+    /// Undoes [`ImportStep::request`]. Returns `None` for any other write.
+    pub(crate) fn of(write: &Write) -> Option<(&Self, &[Parsed])> {
+        let (first, commands) = write.data::<ExecScripts>()?.commands.split_first()?;
+        Some((first.data()?, commands))
+    }
+}
+
+impl WriteCommand for ImportStep {
+    fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        scripts::not_speculated_error()
+    }
+}
+
+command! {
+    /// A precondition on the group's import epoch, which the state machine checks before it executes
+    /// anything. As the first command of a native transaction, it marks a bulk write of the importer.
+    write 247 since FOURTH: ImportFence [] { epoch: u64 }
+}
+
+impl ImportFence {
+    /// Returns the fence of a bulk write.
+    #[inline]
+    pub fn of(write: &Write) -> Option<&Self> {
+        let Write::Transaction { commands, .. } = write else { return None };
+        commands.first()?.data()
+    }
+}
+
+impl WriteCommand for ImportFence {
+    fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        Ok(Reply::Ok)
+    }
+
+    fn only_frees(&self, _: LogTime) -> bool {
+        true
+    }
+}
+
+command! {
+    /// The effect that beginning or ending an import has on every group.
+    write 248 since FOURTH: RaiseImportEpoch [] { epoch: u64 }
+}
+
+impl WriteCommand for RaiseImportEpoch {
+    fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        state.raise_import_epoch(self.epoch);
+        Ok(Reply::Ok)
+    }
+
+    /// Returns `true`, since nobody can free a full disk until the import is abandoned.
+    fn only_frees(&self, _: LogTime) -> bool {
+        true
+    }
+}
+
+/// Returns whether a write is the importer's, and so must execute alone at [`IMPORT_TIME`].
+pub fn is_import(write: &Write) -> bool {
+    ImportStep::of(write).is_some() || ImportFence::of(write).is_some()
+}

@@ -1,0 +1,95 @@
+//! The importer's progress, as it is stored in the cluster.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use kontiki_client::{Checkpoint, Client, ImportState};
+
+use super::connection::Info;
+use super::replication::Position;
+use super::source::Source;
+use crate::connect::client_error;
+
+/// Short, because a cutover polls while the writers are paused.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The store is read-only, but not yet known to be empty. Nothing may be erased.
+    Starting,
+    /// All data is the importer's, and incomplete.
+    Loading,
+    /// The data is the source's as of `position`, where the stream has `database` selected.
+    Following { position: Position, database: u64 },
+}
+
+impl Phase {
+    pub(super) fn encode(&self, source: &Source) -> Checkpoint {
+        let (phase, offset, data) = match self {
+            Self::Starting => ("starting", 0, String::new()),
+            Self::Loading => ("loading", 0, String::new()),
+            Self::Following { position: Position { id, offset }, database } => {
+                ("following", *offset, format!("{id} {database}"))
+            }
+        };
+        Checkpoint { source: source.to_string(), phase: phase.into(), offset, data: data.into() }
+    }
+
+    pub(super) fn decode(checkpoint: &Checkpoint) -> Result<Self> {
+        let data = String::from_utf8_lossy(&checkpoint.data);
+        let data = data.split_once(' ').map(|(id, database)| (id.to_owned(), database.parse()));
+        Ok(match (checkpoint.phase.as_str(), data) {
+            ("starting", None) => Self::Starting,
+            ("loading", None) => Self::Loading,
+            ("following", Some((id, Ok(database)))) => {
+                Self::Following { position: Position { id, offset: checkpoint.offset }, database }
+            }
+            _ => bail!("the import's checkpoint was written by another program or version"),
+        })
+    }
+
+    pub(super) fn position(&self) -> Option<&Position> {
+        match self {
+            Self::Following { position, .. } => Some(position),
+            Self::Starting | Self::Loading => None,
+        }
+    }
+}
+
+/// Waits until the store has committed the stream up to `goal`. Returns `None` if it is still
+/// behind at `deadline`.
+pub(super) async fn await_position(
+    client: &Client,
+    goal: &Position,
+    deadline: Instant,
+) -> Result<Option<ImportState>> {
+    loop {
+        let state = client.import_state().await.map_err(client_error)?;
+        let state = state.context("another command has ended the import")?;
+        let phase = Phase::decode(&state.checkpoint)?;
+        if phase.position().is_some_and(|at| at.id == goal.id && at.offset >= goal.offset) {
+            return Ok(Some(state));
+        }
+        if Instant::now() >= deadline {
+            return Ok(None);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Fails unless the store has loaded a snapshot of the server with this `INFO replication`.
+pub(super) fn ensure_following(state: &ImportState, info: &Info) -> Result<()> {
+    let source = &state.checkpoint.source;
+    match Phase::decode(&state.checkpoint)?.position() {
+        Some(position) if position.is_in_history(info) => Ok(()),
+        Some(_) => bail!(
+            "the store follows {source}, and this server has another replication history\nhint: \
+             check the URL; if the source has restarted, wait for `kontiki import --follow` to \
+             copy it again"
+        ),
+        None => bail!(
+            "the snapshot of {source} is not loaded yet\nhint: wait until `kontiki import \
+             --follow` prints \"following\""
+        ),
+    }
+}

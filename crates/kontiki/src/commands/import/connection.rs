@@ -1,0 +1,211 @@
+//! A RESP2 connection to a source server.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use bytes::{Buf, Bytes, BytesMut};
+use kontiki_resp::{Reply, ReplyParse, ReplyParser, encode_request};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::tls::SourceTls;
+
+/// The longest silence of a live server. It equals Redis's default `repl-timeout`.
+const IO_TIMEOUT: Duration = Duration::from_secs(60);
+const READ_BYTES: usize = 256 << 10;
+const LINE_BYTES_MAX: usize = 64 << 10;
+/// Prefixes of the error replies of a server that is temporarily unavailable.
+const TRANSIENT_ERRORS: [&str; 5] =
+    ["LOADING", "BUSY", "NOMASTERLINK", "MASTERDOWN", "ERR max number of clients"];
+
+/// A failure that reconnecting may cure.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct LinkDown(pub(super) String);
+
+trait Transport: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Transport for T {}
+
+pub(super) struct Connection {
+    stream: Box<dyn Transport>,
+    pub(super) address: String,
+    parser: ReplyParser,
+    /// Received bytes that have not been parsed.
+    pub(super) input: BytesMut,
+    /// When the current wait for input began. It outlives a cancelled read.
+    waiting_since: Option<Instant>,
+}
+
+impl Connection {
+    pub(super) async fn open(address: &str, tls: Option<&SourceTls>) -> Result<Self> {
+        let connect = async {
+            let stream = TcpStream::connect(address).await?;
+            stream.set_nodelay(true)?;
+            std::io::Result::<Box<dyn Transport>>::Ok(match tls {
+                Some(tls) => Box::new(tls.connect(stream).await?),
+                None => Box::new(stream),
+            })
+        };
+        let stream = timeout(IO_TIMEOUT, connect).await.unwrap_or_else(|late| Err(late.into()));
+        Ok(Self {
+            stream: stream.map_err(|error| link_down("cannot connect to", address, error))?,
+            address: address.to_owned(),
+            parser: ReplyParser::default(),
+            input: BytesMut::new(),
+            waiting_since: None,
+        })
+    }
+
+    /// Runs one command. Fails if the reply is an error.
+    pub(super) async fn run(&mut self, command: &[&str]) -> Result<Reply> {
+        Ok(self.call(&[words(command)]).await?.remove(0))
+    }
+
+    /// Runs one command, and returns its reply even if it is an error.
+    pub(super) async fn try_run(&mut self, command: &[&str]) -> Result<Reply> {
+        Ok(self.pipeline(&[words(command)]).await?.remove(0))
+    }
+
+    /// Sends commands and returns their replies. Fails if any reply is an error.
+    pub(super) async fn call(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
+        let replies = self.pipeline(commands).await?;
+        for (command, reply) in commands.iter().zip(&replies) {
+            if let Reply::Error(error) = reply {
+                return Err(self.rejection(&command[0], error));
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Converts an error reply to the command `name`.
+    pub(super) fn rejection(&self, name: &[u8], error: &[u8]) -> anyhow::Error {
+        let error = String::from_utf8_lossy(error);
+        // The reply to an unknown command echoes its arguments, which may include a password.
+        let error = error.split(", with args").next().unwrap_or_default();
+        let error = error.replace(char::is_control, " ");
+        let message = format!("{} rejected {}: \"{error}\"", self.address, name.escape_ascii());
+        match TRANSIENT_ERRORS.iter().any(|prefix| error.starts_with(prefix)) {
+            true => LinkDown(message).into(),
+            false => anyhow!(message),
+        }
+    }
+
+    async fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
+        self.send(commands).await?;
+        let mut replies = Vec::with_capacity(commands.len());
+        while replies.len() < commands.len() {
+            match self.parser.parse(&mut self.input) {
+                ReplyParse::Reply(reply) => replies.push(reply),
+                ReplyParse::Invalid(error) => {
+                    bail!("{} is not a Redis server: {error}", self.address)
+                }
+                ReplyParse::Incomplete => self.receive().await?,
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Sends commands without reading replies.
+    pub(super) async fn send(&mut self, commands: &[Vec<Bytes>]) -> Result<()> {
+        let mut out = BytesMut::new();
+        commands.iter().for_each(|command| encode_request(&mut out, command));
+        let write = async {
+            self.stream.write_all(&out).await?;
+            self.stream.flush().await
+        };
+        let written = timeout(IO_TIMEOUT, write).await.unwrap_or_else(|late| Err(late.into()));
+        written.map_err(|error| link_down("lost the connection to", &self.address, error))
+    }
+
+    /// Appends at least one byte to `input`. Cancel safe.
+    pub(super) async fn receive(&mut self) -> Result<()> {
+        if self.input.capacity() - self.input.len() < READ_BYTES / 16 {
+            self.input.reserve(READ_BYTES);
+        }
+        let deadline = *self.waiting_since.get_or_insert_with(Instant::now) + IO_TIMEOUT;
+        let read = timeout_at(deadline, self.stream.read_buf(&mut self.input)).await;
+        self.waiting_since = None;
+        match read.unwrap_or_else(|late| Err(late.into())) {
+            Ok(0) => Err(LinkDown(format!("{} closed the connection", self.address)).into()),
+            Ok(_) => Ok(()),
+            Err(error) => Err(link_down("no reply from", &self.address, error)),
+        }
+    }
+
+    /// Reads a line, skipping the empty ones that a primary sends while it prepares a snapshot.
+    pub(super) async fn line(&mut self) -> Result<String> {
+        loop {
+            match self.input.iter().position(|byte| *byte == b'\n') {
+                Some(0) => self.input.advance(1),
+                Some(end) => {
+                    let line = self.input.split_to(end + 1);
+                    return Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned());
+                }
+                None if self.input.len() > LINE_BYTES_MAX => {
+                    bail!("{} sent an overlong line", self.address)
+                }
+                None => self.receive().await?,
+            }
+        }
+    }
+
+    /// Returns a section of `INFO`.
+    pub(super) async fn info(&mut self, section: &str) -> Result<Info> {
+        Ok(Info::from(&self.run(&["INFO", section]).await?))
+    }
+
+    /// Returns whether the server is a Redis Cluster node. Tolerates a proxy that rejects `INFO`.
+    pub(super) async fn is_cluster_node(&mut self) -> Result<bool> {
+        let info = Info::from(&self.try_run(&["INFO", "server"]).await?);
+        Ok(info.get("redis_mode").or(info.get("server_mode")) == Some("cluster"))
+    }
+}
+
+fn link_down(problem: &str, address: &str, cause: impl Display) -> anyhow::Error {
+    let cause = cause.to_string();
+    let hints = [
+        ("UnknownIssuer", "\nhint: pass its CA with --source-tls-authority FILE"),
+        ("not valid for name", "\nhint: pass --source-tls-server-name NAME"),
+        ("CertificateRequired", "\nhint: pass --source-tls-certificate and --source-tls-key"),
+    ];
+    let hint = hints.iter().find(|(symptom, _)| cause.contains(symptom)).map_or("", |hint| hint.1);
+    LinkDown(format!("{problem} {address}: {cause}{hint}")).into()
+}
+
+/// A reply to `INFO`.
+pub(super) struct Info(String);
+
+impl From<&Reply> for Info {
+    fn from(reply: &Reply) -> Self {
+        Self(String::from_utf8_lossy(&bulk(reply).unwrap_or_default()).into_owned())
+    }
+}
+
+impl Info {
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.lines().filter_map(|line| line.split_once(':'))
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.fields().find(|field| field.0 == name).map(|field| field.1)
+    }
+
+    pub(super) fn number(&self, name: &str) -> Result<u64> {
+        let number = self.get(name).and_then(|text| text.parse().ok());
+        number.with_context(|| format!("the source's INFO lacks {name}"))
+    }
+}
+
+pub(super) fn words(words: &[&str]) -> Vec<Bytes> {
+    words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+}
+
+pub(super) fn bulk(reply: &Reply) -> Option<Bytes> {
+    match reply {
+        Reply::Bulk(bytes) | Reply::Verbatim { text: bytes, .. } => Some(bytes.clone()),
+        _ => None,
+    }
+}

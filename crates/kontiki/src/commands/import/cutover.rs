@@ -1,0 +1,189 @@
+//! `kontiki import --cutover` and `--abandon`: the two ways to end an import.
+//!
+//! 1. Pause the source's writers, and wait until the store has reached its offset.
+//! 2. Demote the source to a replica of no server. From then on it rejects writes, including the
+//!    paused ones, and its offset is final.
+//! 3. Wait for that offset, and open the store for writes.
+//! 4. End the pause.
+//!
+//! Safety rests on the demotion, not on the pause or on any clock: the two sides never accept
+//! writes at the same time. The pause comes first because it undoes itself if the cutover dies, and
+//! because a demoted source refuses an importer that has to reconnect. Each step is visible in the
+//! source or the store, so a repeated cutover resumes without a record of its own.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use kontiki_client::{Client, ImportError};
+
+use super::checkpoint::{await_position, ensure_following};
+use super::compare;
+use super::connection::{Connection, Info};
+use super::replication::Position;
+use super::source::Source;
+use crate::connect::client_error;
+use crate::progress::notice;
+
+/// The primary of a demoted source. Nothing can listen on port 0.
+const NO_PRIMARY: [&str; 2] = ["127.0.0.1", "0"];
+const IMPORTER_HINT: &str = "hint: check that `kontiki import --follow` is running, and its lag";
+
+pub(super) struct Cutover<'a> {
+    pub(super) client: &'a Client,
+    pub(super) source: &'a Source,
+    /// The largest lag at which the cutover waits for the importer.
+    pub(super) timeout: Duration,
+    pub(super) pause: Duration,
+    /// The spool directory of a comparison during the pause, if one is wanted.
+    pub(super) compare_in: Option<&'a Path>,
+}
+
+impl Cutover<'_> {
+    pub(super) async fn run(&self) -> Result<()> {
+        let source = self.source;
+        let mut redis = source.connect().await?;
+        let info = redis.info("replication").await?;
+        let Some(state) = self.client.import_state().await.map_err(client_error)? else {
+            ensure!(
+                is_demoted(&info),
+                "the store follows no source\nhint: start with `kontiki import --follow URL`"
+            );
+            redis.run(&["CLIENT", "UNPAUSE"]).await?;
+            println!("nothing to do: the store accepts writes, and {source} rejects them");
+            return Ok(());
+        };
+        ensure_following(&state, &info)?;
+
+        let mut paused_at = None;
+        if !is_demoted(&info) {
+            ensure!(
+                info.get("role") == Some("master"),
+                "{source} is a replica\nhint: pass the URL of its primary, which has the writers"
+            );
+            self.catch_up(&mut redis).await?;
+            let start = *paused_at.insert(Instant::now());
+            redis.run(&["CLIENT", "PAUSE", &self.pause.as_millis().to_string(), "WRITE"]).await?;
+            if let Err(error) = self.drain(start + self.pause).await {
+                // The pause also ends on its own.
+                let _ = redis.run(&["CLIENT", "UNPAUSE"]).await;
+                bail!("no cutover, {source} still takes the writes: {error:#}");
+            }
+        }
+        let switched = self.switch(&mut redis).await;
+        // Whichever role the source has now, its clients should not wait any longer.
+        if let Err(error) = redis.run(&["CLIENT", "UNPAUSE"]).await {
+            notice(format_args!("warning: the writers stay paused until --pause lapses: {error}"));
+            paused_at = None;
+        }
+        let offset = switched?;
+        println!(
+            "cut over at offset {offset}: the store accepts writes, and {source} rejects them"
+        );
+        if let Some(start) = paused_at {
+            println!("writes were paused for {} ms", start.elapsed().as_millis());
+        }
+        Ok(())
+    }
+
+    /// Waits for as long as the lag shrinks quickly, to keep it out of the pause.
+    async fn catch_up(&self, redis: &mut Connection) -> Result<()> {
+        let mut previous = Duration::MAX;
+        loop {
+            let start = Instant::now();
+            let goal = Position::latest(&redis.info("replication").await?)?;
+            ensure!(
+                await_position(self.client, &goal, start + self.timeout).await?.is_some(),
+                "the store did not catch up within --timeout; nothing was paused\n{IMPORTER_HINT}"
+            );
+            let lag = start.elapsed();
+            if lag >= previous / 4 * 3 {
+                return Ok(());
+            }
+            previous = lag;
+        }
+    }
+
+    /// Waits until the store equals the paused source.
+    async fn drain(&self, deadline: Instant) -> Result<()> {
+        let drain = async {
+            // A connection of its own, since the timeout may leave a reply unread.
+            let mut redis = self.source.connect().await?;
+            let goal = Position::latest(&redis.info("replication").await?)?;
+            let is_reached = await_position(self.client, &goal, deadline).await?.is_some();
+            if let Some(dir) = self.compare_in.filter(|_| is_reached) {
+                compare::run(self.client, self.source, dir, self.timeout).await?;
+            }
+            anyhow::Ok(is_reached)
+        };
+        let is_drained = tokio::time::timeout_at(deadline.into(), drain).await;
+        ensure!(
+            is_drained.unwrap_or(Ok(false))? && Instant::now() < deadline,
+            "the pause has lapsed\n{IMPORTER_HINT}, or raise --pause"
+        );
+        Ok(())
+    }
+
+    /// Demotes the source and opens the store. Returns the final offset.
+    async fn switch(&self, redis: &mut Connection) -> Result<u64> {
+        let source = self.source;
+        let interrupted = |error: anyhow::Error| {
+            anyhow!(
+                "the cutover is incomplete, and both sides may reject writes: {error:#}\nhint: run \
+                 this command again"
+            )
+        };
+        let demotion = redis.try_run(&["REPLICAOF", NO_PRIMARY[0], NO_PRIMARY[1]]).await;
+        if let kontiki_resp::Reply::Error(error) = demotion.map_err(interrupted)? {
+            bail!(
+                "no cutover: {}\nhint: permit REPLICAOF; or stop the writers, and run `kontiki \
+                 import` with --compare and then with --abandon",
+                redis.rejection(b"REPLICAOF", &error)
+            );
+        }
+        let info = redis.info("replication").await.map_err(interrupted)?;
+        let goal = Position::latest(&info)?;
+        let problem = if info.get("slave_read_only") != Some("1") {
+            "it would accept them even as a replica\nhint: set replica-read-only to yes".to_owned()
+        } else if self.open_at(&goal).await.map_err(interrupted)? {
+            return Ok(goal.offset);
+        } else {
+            format!("the store did not reach its final offset\n{IMPORTER_HINT}")
+        };
+        // The store is known to be read-only, so the source may take writes again.
+        redis.run(&["REPLICAOF", "NO", "ONE"]).await.map_err(interrupted)?;
+        bail!("no cutover, {source} still takes the writes: {problem}")
+    }
+
+    /// Opens the store once it has reached `goal`. Returns `false` if it stays behind.
+    async fn open_at(&self, goal: &Position) -> Result<bool> {
+        let deadline = Instant::now() + self.pause;
+        while let Some(state) = await_position(self.client, goal, deadline).await? {
+            match self.client.end_import(Some(&state)).await {
+                Ok(()) | Err(ImportError::Conflict(None)) => return Ok(true),
+                // An importer has restarted meanwhile.
+                Err(ImportError::Conflict(Some(_))) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn is_demoted(info: &Info) -> bool {
+    [info.get("master_host"), info.get("master_port")] == NO_PRIMARY.map(Some)
+}
+
+/// Opens the store for writes with whatever data it has.
+pub(super) async fn abandon(client: &Client) -> Result<()> {
+    let Some(state) = client.import_state().await.map_err(client_error)? else {
+        println!("nothing to do: the store follows no source");
+        return Ok(());
+    };
+    client.end_import(None).await?;
+    println!(
+        "abandoned the import from {} while {}: the store keeps its keys, and accepts writes",
+        state.checkpoint.source, state.checkpoint.phase
+    );
+    Ok(())
+}

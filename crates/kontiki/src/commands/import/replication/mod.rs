@@ -1,0 +1,17 @@
+//! The replica's side of Redis replication.
+//!
+//! A primary numbers the bytes of its command stream, and names that history with a replication id.
+//! A replica that presents a [`Position`] within the primary's backlog continues from there (a
+//! partial resynchronization). Any other gets a snapshot first (a full one).
+
+mod decoder;
+mod handshake;
+mod position;
+mod receiver;
+mod spool;
+
+pub(super) use decoder::{Command, Decoder, Transaction};
+pub(super) use handshake::{Link, PLAIN_IMPORT_HINT};
+pub(super) use position::Position;
+pub(super) use receiver::{Received, Receiver};
+pub(super) use spool::scratch_file;

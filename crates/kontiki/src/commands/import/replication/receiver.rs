@@ -1,0 +1,131 @@
+//! A background task that spools the stream, acknowledges offsets and reconnects.
+//!
+//! It reads independently of the consumer, because the source disconnects a replica whose output
+//! buffer overflows. After a disconnect it continues from the last byte received, so the source's
+//! backlog has to cover only the outage, and not the consumer's lag.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
+
+use super::handshake::Link;
+use super::position::Position;
+use super::spool::Spool;
+use crate::commands::import::connection::{Connection, words};
+use crate::commands::import::source::Source;
+use crate::progress::notice;
+
+/// The interval of repeated acknowledgements, which serve as heartbeats.
+const HEARTBEAT: Duration = Duration::from_millis(250);
+/// The most that one read returns, and thus the usual limit of a batch.
+const CHUNK_BYTES: u64 = 256 << 10;
+
+/// The consumer's handle. Dropping it closes the link.
+pub(crate) struct Receiver {
+    spool: Arc<Mutex<Spool>>,
+    received: watch::Receiver<Position>,
+    committed: watch::Sender<u64>,
+    task: JoinSet<Result<Link>>,
+}
+
+pub(crate) enum Received {
+    /// The next bytes of the stream, or none if it is idle.
+    Bytes(Vec<u8>),
+    /// The stream cannot be continued. This link starts with a snapshot.
+    Resync(Box<Link>),
+}
+
+impl Receiver {
+    /// Starts to receive from a link whose snapshot, if any, has been downloaded.
+    pub(crate) fn spawn(source: &Source, link: Link, spool_dir: &Path) -> Self {
+        let spool = Arc::new(Mutex::new(Spool::new(spool_dir)));
+        let (received_sender, received) = watch::channel(link.start);
+        // Offset 0 keeps the link alive without claiming that the snapshot is loaded.
+        let (committed, committed_receiver) = watch::channel(0);
+        let pump =
+            Pump { spool: spool.clone(), received: received_sender, committed: committed_receiver };
+        let mut task = JoinSet::new();
+        task.spawn(pump.run(source.clone(), link.connection));
+        Self { spool, received, committed, task }
+    }
+
+    /// Returns the end of the received bytes. Its id is valid for all earlier offsets too.
+    pub(crate) fn position(&self) -> Position {
+        self.received.borrow().clone()
+    }
+
+    /// Acknowledges `offset` to the source, whose `WAIT` relies on it: it must be committed.
+    pub(crate) fn acknowledge(&self, offset: u64) {
+        self.committed.send_replace(offset);
+    }
+
+    /// Returns the next bytes, waiting at most [`HEARTBEAT`] for them. Must not be called again
+    /// after an error or a resync.
+    pub(crate) async fn next(&mut self) -> Result<Received> {
+        if let Some(result) = self.task.try_join_next() {
+            return Ok(Received::Resync(Box::new(result??)));
+        }
+        self.received.mark_unchanged();
+        let bytes = self.spool.lock().await.pop(CHUNK_BYTES)?;
+        if !bytes.is_empty() {
+            return Ok(Received::Bytes(bytes));
+        }
+        // However the wait ends, the spool has whatever arrived.
+        let _ = tokio::time::timeout(HEARTBEAT, self.received.changed()).await;
+        self.spool.lock().await.pop(CHUNK_BYTES).map(Received::Bytes)
+    }
+}
+
+/// The task's side of a [`Receiver`].
+struct Pump {
+    spool: Arc<Mutex<Spool>>,
+    received: watch::Sender<Position>,
+    committed: watch::Receiver<u64>,
+}
+
+impl Pump {
+    /// Receives until the source demands a full resynchronization.
+    async fn run(mut self, source: Source, mut connection: Connection) -> Result<Link> {
+        loop {
+            let Err(error) = self.receive(connection).await;
+            let position = self.received.borrow().clone();
+            let link = Link::reopen(&source, Some(&position), error).await?;
+            if link.has_snapshot {
+                return Ok(link);
+            }
+            notice(format_args!("reconnected at offset {}", position.offset));
+            self.received.send_replace(link.start);
+            connection = link.connection;
+        }
+    }
+
+    async fn receive(&mut self, mut connection: Connection) -> Result<Infallible> {
+        let mut heartbeat = tokio::time::interval(HEARTBEAT);
+        loop {
+            let mut spool = self.spool.lock().await;
+            if !connection.input.is_empty() {
+                spool.push(&connection.input)?;
+                self.received.send_modify(|end| end.offset += connection.input.len() as u64);
+                connection.input.clear();
+            }
+            let has_room = !spool.is_full();
+            drop(spool);
+            tokio::select! {
+                result = connection.receive(), if has_room => {
+                    result?;
+                    continue;
+                }
+                // Every commit is acknowledged, which also answers `REPLCONF GETACK`.
+                Ok(()) = self.committed.changed() => {}
+                _ = heartbeat.tick() => {}
+            }
+            let offset = self.committed.borrow_and_update().to_string();
+            connection.send(&[words(&["REPLCONF", "ACK", &offset])]).await?;
+        }
+    }
+}

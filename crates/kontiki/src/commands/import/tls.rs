@@ -1,0 +1,60 @@
+//! The TLS client for `rediss://` sources.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+
+use crate::cli::SourceArgs;
+
+/// The trusted CAs, the client certificate, and the name that the server must prove.
+#[derive(Clone)]
+pub(super) struct SourceTls {
+    connector: TlsConnector,
+    name: ServerName<'static>,
+}
+
+impl SourceTls {
+    /// Loads the files that `args` name, for the server at `address` (`HOST:PORT`).
+    pub(super) fn load(address: &str, args: &SourceArgs) -> Result<Self> {
+        let authorities = match &args.source_tls_authority {
+            Some(path) => certificates(path)?,
+            None => rustls_native_certs::load_native_certs().certs,
+        };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities);
+        ensure!(!roots.is_empty(), "found no CA to trust\nhint: pass --source-tls-authority FILE");
+        let builder = ClientConfig::builder_with_provider(crypto::ring::default_provider().into())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots);
+        let config = match (&args.source_tls_certificate, &args.source_tls_key) {
+            (Some(chain), Some(path)) => {
+                let context = || format!("cannot use the private key in {}", path.display());
+                let key = PrivateKeyDer::from_pem_file(path).with_context(context)?;
+                builder.with_client_auth_cert(certificates(chain)?, key).with_context(context)?
+            }
+            _ => builder.with_no_client_auth(),
+        };
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let name = args.source_tls_server_name.as_deref().unwrap_or(host.trim_matches(['[', ']']));
+        let name = ServerName::try_from(name.to_owned()).context("invalid TLS server name")?;
+        Ok(Self { connector: Arc::new(config).into(), name })
+    }
+
+    pub(super) async fn connect(&self, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
+        self.connector.connect(self.name.clone(), stream).await
+    }
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let certificates = read.with_context(|| format!("cannot read {}", path.display()))?;
+    ensure!(!certificates.is_empty(), "{} has no PEM certificate", path.display());
+    Ok(certificates)
+}

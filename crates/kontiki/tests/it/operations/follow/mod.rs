@@ -1,0 +1,11 @@
+//! `kontiki import --follow` with its cutover and comparison, against real Redis and Valkey servers.
+
+mod compare;
+mod cutover;
+mod dataset;
+mod faults;
+mod fixture;
+mod guide;
+mod program;
+mod proxy;
+mod sources;

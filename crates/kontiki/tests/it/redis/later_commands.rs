@@ -1,0 +1,110 @@
+//! Commands that are newer than Redis 7.0, on real nodes: across groups, on connections, and before
+//! cluster version 4.
+
+use kontiki_testkit::redis::Reference;
+
+use crate::support::libraries::Store;
+use crate::support::Nodes;
+use crate::support::{Client, Redis, WireClient, until};
+
+/// A script that runs its arguments as a command.
+const CALL: &str = "return(redis.call(unpack(ARGV)))";
+
+/// Splits commands at semicolons, and expands `LUA` to a call of [`CALL`].
+fn commands(text: &str) -> impl Iterator<Item = String> {
+    text.split(';').map(|line| line.trim().replace("LUA", &format!("EVAL {CALL} 0")))
+}
+
+#[test]
+#[ignore = "slow"]
+fn three_groups_match_redis_8() {
+    let Some(redis) = Redis::start_reference(Reference::Redis8, &[]) else { return };
+    let store = Store::start(3);
+    let [mut ours, mut theirs] =
+        [&store.cluster.nodes[1].resp, &redis.address].map(|address| WireClient::new(address));
+    // The keys a, b and c belong to different groups.
+    let identical = "MSETEX 2 a 1 b 2 NX PXAT 4000000000000; MSETEX 2 c 3 a 4 NX; MGET a b c;
+        MSETEX 2 a 5 c 6 XX; LUA MSETEX 3 a 7 b 8 c 9 KEEPTTL; PEXPIRETIME b; PEXPIRETIME c;
+        MULTI; SET a 0 IFEQ 7 GET; DELEX b IFNE 8; DELEX c IFEQ 9; EXEC; MGET a b c;
+        MSETEX 2 a 1 b 1 PXAT 1; EXISTS a b; XREAD BLOCK 1 STREAMS a b + +;
+        XADD a 1 f v; XADD a 2 f v; XADD b 3 f v; XREAD BLOCK 0 STREAMS a b c + + +;
+        LUA XREAD BLOCK 0 STREAMS a $; XGROUP CREATE a g 0; XREADGROUP GROUP g c STREAMS a +;
+        XREADGROUP GROUP g c STREAMS a >; LUA XACKDEL a g ACKED IDS 2 1 7;
+        WAITAOF 2 0 0; WAITAOF 0 -1 0; WAITAOF 0 0 -1; CLIENT NO-TOUCH x; CLIENT KILL MAXAGE 0;
+        CLIENT KILL MAXAGE x; CLIENT KILL MAXAGE 100000; CLIENT SETINFO Other x; AUTH nobody x";
+    for line in commands(identical) {
+        assert_eq!(ours.run(&line), theirs.run(&line), "{line}");
+    }
+    for line in ["XINFO CONSUMERS a g", "ACL LOG"] {
+        let names = |reply: Vec<String>| Vec::from_iter(reply.into_iter().step_by(2));
+        assert_eq!(names(ours.run(line)), names(theirs.run(line)), "{line}");
+    }
+    assert!(ours.run("XINFO STREAM a FULL").contains(&"$active-time".to_owned()));
+    assert_eq!(ours.run("WAITAOF 1 1 0"), ["*2", ":1", ":1"]);
+    assert_eq!(ours.fields("INFO server")["redis_version"], "7.4.0");
+    assert_eq!(ours.run("EVAL return(server.REDIS_VERSION) 0"), ["$7.4.0"]);
+
+    let mut other = Client::new(&store.cluster.nodes[2].resp);
+    let kill = format!("CLIENT KILL ID {} MAXAGE 1", other.text(&["CLIENT", "ID"]));
+    until("the client to be old enough", || (ours.run(&kill) == [":1"]).then_some(()));
+    assert!(other.try_run(&["PING"]).is_err());
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_touch_covers_every_path() {
+    let mut nodes = Nodes::new();
+    nodes.start(1, 1, &["--groups", "3", "--maxmemory-policy", "allkeys-lru"]);
+    nodes.await_ready();
+    let mut client = WireClient::new(&nodes.resp(1));
+    let library = "#!lua name=a\nserver.register_function('f', function(keys)
+        return server.call('APPEND', keys[1], 'x') end)";
+    client.call(&["FUNCTION", "LOAD", library]);
+    let mut run = |text| {
+        for line in commands(text) {
+            let reply = client.run(&line);
+            assert!(!reply.iter().any(|part| part.starts_with('-')), "{line}: {reply:?}");
+        }
+    };
+    run("MSET a 1 b 2 c 3; RPUSH {a}l 1 2 3; RPUSH {b}l 1; XADD {c}x 1 f v; CLIENT NO-TOUCH ON");
+    let mut observer = nodes.client(1);
+    assert!(observer.text(&["CLIENT", "LIST"]).contains(" flags=T "));
+    let mut idle_times = || {
+        let keys = ["a", "b", "c", "{a}l", "{b}l", "{c}x"];
+        keys.map(|key| observer.text(&["OBJECT", "IDLETIME", key]).parse::<u64>().unwrap())
+    };
+    let are_idle = |times: [u64; 6]| times.iter().all(|seconds| *seconds >= 3);
+    until("idle keys", || are_idle(idle_times()).then_some(()));
+    for text in [
+        "GET a; SET a 4; MGET a b c; LCS a b; MSETEX 2 a 5 b 6 XX",
+        "MULTI; GET a; GET b; EXEC; MULTI; INCR a; GET c; EXEC",
+        "LUA MGET a b c; LUA MSET a 1 b 2; FCALL f 1 c",
+        "LRANGE {a}l 0 -1; BLPOP {a}l 0; BLMOVE {a}l {b}l LEFT LEFT 0",
+        "XREAD BLOCK 1 STREAMS {c}x $; XREAD BLOCK 1 STREAMS {c}x none + +",
+    ] {
+        run(text);
+        assert!(are_idle(idle_times()), "{text}: {:?}", idle_times());
+    }
+    run("TOUCH a; LUA TOUCH b; RESET; GET c");
+    let times = idle_times();
+    assert!(times[..3].iter().max() < times[3..].iter().min(), "{times:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn version_3_refuses_later_commands() {
+    let mut nodes = Nodes::new();
+    nodes.start(1, 1, &["--cluster-version-max", "3"]);
+    nodes.await_ready();
+    let mut client = WireClient::new(&nodes.resp(1));
+    for line in commands("XADD s KEEPREF 1 f v; XGROUP CREATE s g 0; XGROUP CREATECONSUMER s g c") {
+        client.run(&line);
+    }
+    let refused = "SET k v IFNE w; LUA MSETEX 1 k v; ZRANK k m WITHSCORE; XREAD STREAMS s +;
+        XREAD BLOCK 1 STREAMS s +; CLIENT NO-TOUCH ON";
+    for line in commands(refused) {
+        let reply = client.run(&line);
+        assert!(reply[0].contains("needs cluster version 4"), "{line}: {reply:?}");
+    }
+    assert_eq!(client.run("XINFO CONSUMERS s g")[..2], ["*1", "*6"]);
+}

@@ -1,0 +1,94 @@
+//! Request templates for commands and options that are newer than Redis 7.0.
+
+use kontiki_testkit::redis::Reference;
+
+use super::Family;
+
+/// Each family with the server that has its commands.
+pub const LATER_FAMILIES: &[(Reference, Family)] = &[
+    (Reference::Redis8, super::hashes::FIELD_EXPIRY),
+    (Reference::Redis8, CONDITIONS),
+    (Reference::Redis8, OPTIONS),
+    (Reference::Redis8, STREAMS),
+    (Reference::Valkey, VALKEY),
+];
+
+const CONDITIONS: Family = Family {
+    name: "string",
+    templates: &[
+        "SET k 1",
+        "SET k v ?NX/XX ?IFEQ_1/IFNE_1/IFEQ_v ?GET ?EX_s/KEEPTTL/PERSIST ?IFEQ_1/IFNE",
+        "SET k v IFEQ 1 ?GET ?EX_s/KEEPTTL",
+        "SET k v ?IFDEQ_65cd25028f98f158/IFDNE_65CD25028F98F158/IFDEQ_v",
+        "DIGEST k",
+        "DELEX k ?IFEQ_1/IFNE_1/IFEQ_v/FOO_v",
+        "DELEX k ?IFDEQ_65cd25028f98f158/IFDNE_65cd25028f98f158/IFDNE_v",
+        "MSETEX 2 k v k 1 ?NX/XX ?EX_s/PXAT_4000000000000/KEEPTTL",
+        "MSETEX 1 k v ?NX/XX/GET/IFEQ_1 ?EX_s/PERSIST ?XX/KEEPTTL",
+        "MSETEX n k v",
+        "RPUSH k v",
+        "GET k",
+        "TTL k",
+    ],
+    unordered: &[],
+    random: &[],
+};
+
+const OPTIONS: Family = Family {
+    name: "zset",
+    templates: &[
+        "ZADD k 1.5 f 2 f -inf f",
+        "ZRANK k f ?WITHSCORE/FOO",
+        "ZREVRANK k f WITHSCORE",
+        "HSET k f1 v",
+        "HSCAN k 0 ?NOVALUES ?MATCH_f*/MATCH_NOVALUES/COUNT_x NOVALUES",
+        "ZSCAN k 0 NOVALUES",
+        "DEL k",
+    ],
+    unordered: &[],
+    random: &[],
+};
+
+const STREAMS: Family = Family {
+    name: "stream",
+    templates: &[
+        "XADD k 9-* f v",
+        "XADD k 9-* f v",
+        "XADD k 9-* f v",
+        "XADD k ?KEEPREF/DELREF/ACKED/ACKED MAXLEN ?~ 30 ?ACKED 9-* f v",
+        "XTRIM k MAXLEN ?~ 20 ?KEEPREF/DELREF/ACKED/ACKED",
+        "XTRIM k ?KEEPREF/DELREF/ACKED/ACKED MINID ?~ i ?LIMIT_50",
+        "XGROUP CREATE k g 0 MKSTREAM",
+        "XGROUP CREATE k h $",
+        "XGROUP DESTROY k h",
+        "XCLAIM k g f 0 i i FORCE JUSTID",
+        "XGROUP SETID k g $",
+        "XDELEX k ?KEEPREF/DELREF/ACKED/ACKED IDS 2 i i ?DELREF",
+        "XDELEX k ?FOO/ACKED ?IDS n i",
+        "XACKDEL k g ?KEEPREF/DELREF/ACKED/ACKED IDS 3 i i i",
+        "XACKDEL k h IDS 1 i",
+        "XPENDING k g",
+        "XRANGE k - +",
+        "XREAD ?COUNT_2 STREAMS k k + +",
+        "SET a v",
+        "DEL a",
+    ],
+    unordered: &[],
+    random: &[],
+};
+
+const VALKEY: Family = Family {
+    name: "string",
+    templates: &[
+        "SET k 1",
+        "SET k v ?NX/XX IFEQ 1 ?GET ?EX_s/KEEPTTL",
+        "DELIFEQ k 1",
+        "DELIFEQ k v",
+        "RPUSH k v",
+        "DEL k",
+        "GET k",
+        "TTL k",
+    ],
+    unordered: &[],
+    random: &[],
+};

@@ -1,0 +1,68 @@
+//! Bulk loads: batches whose caller needs no results.
+//!
+//! An ordinary batch reads each key back for its version, and its completion record stores those
+//! replies. A load logs only the writes.
+
+use bytes::Bytes;
+use kontiki_client::LOAD_ALLOWANCE_BYTES;
+use kontiki_kv::command::keys::Del;
+use kontiki_kv::command::strings::Set;
+use kontiki_kv::command::{Deadline, Expiry, Parsed, Write};
+use kontiki_kv::{KeyRow, Reply};
+use kontiki_net::proto::{self, op};
+use kontiki_net::{Failure, FailureCode};
+
+/// Returns the commands of a load, or `None` if it has operations other than sets and deletes.
+pub(super) fn commands(ops: &[proto::Op]) -> Option<Vec<Parsed>> {
+    let command = |op: &proto::Op| match op.op.as_ref()? {
+        op::Op::Set(set) => Some(Parsed::Write(put_row(set))),
+        op::Op::Delete(delete) => Some(Del { keys: vec![delete.key.clone()] }.into()),
+        op::Op::Get(_) | op::Op::Append(_) => None,
+    };
+    ops.iter().map(command).collect()
+}
+
+/// Returns the write that stores a string, a collection, or a part of one.
+pub(super) fn put_row(proto::SetOp { key, value, expires_at_ms, kind }: &proto::SetOp) -> Write {
+    KeyRow::unpacked(key, u8::try_from(*kind).unwrap_or_default(), value, *expires_at_ms)
+        .unwrap_or_else(|| set(key.clone(), value.clone(), *expires_at_ms))
+}
+
+/// Builds a `SET` that expires at log time `expires_at_ms`, or never if that is 0.
+pub(super) fn set(key: Bytes, value: Bytes, expires_at_ms: u64) -> Write {
+    let expiry = match expires_at_ms {
+        0 => Expiry::Clear,
+        at => Expiry::Until(Deadline::At(i64::try_from(at).unwrap_or(i64::MAX))),
+    };
+    Set { expiry, ..Set::new(key, value) }.into()
+}
+
+/// Returns the bytes by which a write may exceed `entry-bytes-max`. Only a load ends with a row.
+pub(super) fn allowance(write: &Write) -> usize {
+    let Write::Transaction { commands, .. } = write else { return 0 };
+    match commands.last() {
+        Some(Parsed::Write(Write::PutForm { .. })) => LOAD_ALLOWANCE_BYTES,
+        _ => 0,
+    }
+}
+
+/// Checks the replies to a load at log time `now`.
+pub(super) fn check(ops: &[proto::Op], replies: &[Reply], now: u64) -> Result<(), Failure> {
+    for (nth, (op, reply)) in ops.iter().zip(replies).enumerate() {
+        match (&op.op, reply) {
+            // The later parts of an expired collection have nothing to be appended to.
+            (Some(op::Op::Set(set)), _) if (1..=now).contains(&set.expires_at_ms) => {}
+            (_, Reply::Error(line)) => return Err(partial_failure(nth, line)),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns the failure of one operation of a batch. As in `MULTI`, it does not undo the others, so
+/// "not applied" would be false.
+pub(super) fn partial_failure(nth: usize, line: &[u8]) -> Failure {
+    let line = String::from_utf8_lossy(line);
+    let message = format!("operation {nth} failed, and the others took effect: {line}");
+    Failure::unknown(FailureCode::Invalid, message)
+}

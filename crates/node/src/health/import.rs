@@ -1,0 +1,47 @@
+//! The part of the health verdict that concerns a live import. It is public, so it names no source.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kontiki_kv::command::import::is_following;
+use kontiki_net::proto::HealthResponse;
+use tokio::time::timeout;
+
+use super::backups::qualify;
+use crate::grpc::service::KvService;
+use crate::shared::Shared;
+
+const READ_ONLY: &str = "the store follows a Redis server and is read-only";
+
+const ADVICE: &str = "To accept writes, finish the import with `kontiki import --cutover URL`, or give \
+    it up with `kontiki import --abandon`.";
+
+/// The time after which the verdict does without the checkpoint.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Returns whether a verdict reports a live import.
+pub fn reports_import(health: &HealthResponse) -> bool {
+    health.summary.contains(READ_ONLY)
+}
+
+/// Adds a live import to a verdict.
+pub(super) async fn amend(node: &Arc<Shared>, health: &mut HealthResponse) {
+    let local = &node.local;
+    let seems_to_follow = is_following(local.published.import_epoch.load(Ordering::Relaxed));
+    // Every owner of slots knows the epoch, so most nodes need no read, which would wake a group.
+    let knows_epoch = local.routing_table().owners().into_iter().any(|id| local.has_replica(id));
+    if !seems_to_follow && (knows_epoch || health.failures_tolerated < 0) {
+        return;
+    }
+    let problem = match timeout(READ_TIMEOUT, KvService(Arc::clone(node)).import_state()).await {
+        Ok(Ok(Some(state))) => {
+            let checkpoint = state.checkpoint.unwrap_or_default();
+            format!("{READ_ONLY} ({}, offset {})", checkpoint.phase, checkpoint.offset)
+        }
+        Ok(Err(_)) | Err(_) if seems_to_follow => READ_ONLY.to_owned(),
+        _ => return,
+    };
+    qualify(health, "Importing", &problem);
+    health.advice.push(ADVICE.to_owned());
+}
