@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_resp::Reply;
 use kontiki_storage::disk::Crash;
-use kontiki_types::{ClusterVersion, LogTime, NodeId, Slot};
+use kontiki_types::{ClusterVersion, Instant, LogTime, NodeId, Slot};
 
 use super::backend::Backend;
 use super::history::{History, Operation};
@@ -84,6 +84,7 @@ impl<'a> Oracle<'a> {
         let history = History {
             keyspace: generator.keyspace.clone(),
             deadline: None,
+            expected_expiry: Instant::default(),
             predates_exact_watch: self.store.simulated().is_some_and(|it| !it.is_upgraded()),
             operations: Vec::new(),
             may_be_sharded: self.store.simulated().is_none_or(|it| it.configuration().is_some()),
@@ -214,8 +215,10 @@ impl Episode<'_, '_> {
 
     /// Gives some keys a deadline that passes during the rounds.
     fn set_deadline(&mut self) -> Checked {
-        let deadline =
-            LogTime(self.oracle.store.log_time().0 + self.generator.random.between(10, 80));
+        let delay_ms = self.generator.random.between(10, 80);
+        let deadline = LogTime(self.oracle.store.log_time().0 + delay_ms);
+        let now = self.history.operations.last().map_or_else(Instant::default, |it| it.invoked);
+        self.history.expected_expiry = now + Duration::from_millis(delay_ms);
         (self.generator.deadline, self.history.deadline) = (Some(deadline), Some(deadline));
         let commands = self.generator.set_deadlines();
         self.run_serially(0, commands)

@@ -86,6 +86,8 @@ impl fmt::Display for Outcome {
 pub(super) struct History {
     pub(super) keyspace: Keyspace,
     pub(super) deadline: Option<LogTime>,
+    /// When the deadline passes if no clock is skewed. It only guides the search.
+    pub(super) expected_expiry: Instant,
     /// Whether the store was below cluster version 4 at the start, so that `EXEC` may abort although
     /// no watched key was written.
     pub(super) predates_exact_watch: bool,

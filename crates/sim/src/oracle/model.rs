@@ -85,6 +85,11 @@ impl State {
         self.values == other.values && self.past_deadline == other.past_deadline
     }
 
+    /// Returns whether an operation has seen any of `keys` after the deadline.
+    pub(super) fn is_past_deadline(&self, keys: KeySet) -> bool {
+        self.past_deadline & keys != 0
+    }
+
     fn notify_watchers(&mut self, row: usize) {
         for (_, watch) in self.watches.values_mut().filter(|(key, _)| *key == row) {
             *watch = Watch::Modified;
@@ -117,7 +122,7 @@ impl<'a> Model<'a> {
         let mut state = state.clone();
         if is_late {
             self.expire(&mut state, operation.keys);
-        } else if state.past_deadline & operation.keys != 0 {
+        } else if state.is_past_deadline(operation.keys) {
             return None;
         }
         let outcome = match &operation.action {

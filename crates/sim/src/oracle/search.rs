@@ -31,7 +31,7 @@ pub(super) fn check(history: &History) -> Checked {
         order: Vec::new(),
         visited: BTreeSet::new(),
         longest: None,
-        unknowns_left: usize::MAX,
+        discrepancies_left: usize::MAX,
     };
     if search.extend(&State::default()) {
         return Ok(());
@@ -54,8 +54,8 @@ struct Search<'a> {
     /// The hashes of the (placed operations, state) pairs that have been explored.
     visited: BTreeSet<u64>,
     longest: Option<DeadEnd>,
-    /// The number of further operations with an unknown outcome that the order may have.
-    unknowns_left: usize,
+    /// The number of further unlikely choices that the order may have; see [`Search::deepen`].
+    discrepancies_left: usize,
 }
 
 /// A valid order that cannot be extended.
@@ -66,11 +66,12 @@ struct DeadEnd {
 }
 
 impl Search<'_> {
-    /// Searches again by iterative deepening on the number of unknown outcomes. After one that never
-    /// took effect, a depth-first search tries all permutations of the others.
+    /// Searches again with a rising limit on unlikely choices (limited discrepancy search): that an
+    /// unknown outcome took effect, or that keys expired early. Both fit almost anywhere, so a
+    /// depth-first search tries all their combinations before it revises an earlier choice.
     fn deepen(&mut self) -> bool {
-        for count in 0..self.history.operations.iter().filter(|it| it.is_optional()).count() {
-            (self.unknowns_left, self.visited) = (count, BTreeSet::new());
+        for count in 0..self.history.operations.len() {
+            (self.discrepancies_left, self.visited) = (count, BTreeSet::new());
             if self.extend(&State::default()) {
                 return true;
             }
@@ -109,12 +110,18 @@ impl Search<'_> {
         // Unknown outcomes fit anywhere, in any order, so they come after all other choices.
         let choices = [false, true]
             .into_iter()
-            .take(if self.unknowns_left > 0 { 2 } else { 1 })
             .flat_map(|is_optional| times.iter().map(move |&is_late| (is_optional, is_late)));
         for (is_optional, is_late) in choices {
             for &id in candidates.iter().filter(|&&id| operations[id].is_optional() == is_optional)
             {
                 let operation = &operations[id];
+                let is_early = is_late
+                    && operation.returned < self.history.expected_expiry
+                    && !state.is_past_deadline(operation.keys);
+                let discrepancies = usize::from(is_optional || is_early);
+                if discrepancies > self.discrepancies_left {
+                    continue;
+                }
                 let Some((outcome, next)) = self.model.step(state, id, is_late) else { continue };
                 let is_noop = next == *state;
                 if operation.is_optional() && is_noop {
@@ -124,7 +131,7 @@ impl Search<'_> {
                     mismatches.push((id, outcome));
                     continue;
                 }
-                if self.place(id, &next) {
+                if self.place(id, &next, discrepancies) {
                     return true;
                 }
                 // An observer that fits now constrains nothing, so deferring it cannot help.
@@ -139,13 +146,12 @@ impl Search<'_> {
         false
     }
 
-    fn place(&mut self, id: usize, next: &State) -> bool {
+    fn place(&mut self, id: usize, next: &State, discrepancies: usize) -> bool {
         self.is_placed[id] = true;
         self.order.push(id);
-        let unknowns = usize::from(self.history.operations[id].is_optional());
-        self.unknowns_left -= unknowns;
+        self.discrepancies_left -= discrepancies;
         let is_complete = self.extend(next);
-        self.unknowns_left += unknowns;
+        self.discrepancies_left += discrepancies;
         self.order.pop();
         self.is_placed[id] = false;
         is_complete
