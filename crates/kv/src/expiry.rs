@@ -10,8 +10,8 @@
 use std::collections::BTreeSet;
 
 use kontiki_commands::{AccessMut, EventClass};
-use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::Store;
 use kontiki_values::layout::{self, read_expiry_key};
 use kontiki_values::page_key::PageKey;
@@ -47,23 +47,30 @@ impl<S: Store> Batch<'_, S> {
         // already read.
         let (mut has_skipped, mut has_inserted) = (false, false);
         let now = self.tables.sweep_time().0;
+        // Whether a read sees a new tombstone depends on where the reads end, and thus on the dead
+        // rows, which differ between replicas. So the next entry sweeps its millisecond.
+        let stops_at_tombstone = self.cluster_version >= ClusterVersion::FOURTH;
         while *self.next_due <= now && remaining > 0 {
+            if stops_at_tombstone && has_inserted && *self.next_due == now {
+                break;
+            }
             let (from, to) = layout::expiry_range(self.tables.generation, *self.next_due, now);
             let from = resume_key.take().unwrap_or_else(|| self.expiry_cursor.resume(from));
             let merged = Merged { store: self.store, overlay: self.overlay };
             let batch_size = remaining;
             let rows = merged.range(&from, &to, batch_size)?;
             let is_last = rows.len() < batch_size;
-            let mut wrote_tombstones = false;
+            self.expiry_cursor.has_new_tombstone = false;
             // The hashes deleted at a field row, whose later rows may have been read already.
             let mut deleted = BTreeSet::new();
             for (row, value) in rows {
                 let due = read_expiry_key(&row)?;
                 *self.next_due = due.expires_at;
-                if remaining == 0 {
+                let may_pass_tombstone = has_inserted && due.expires_at == now;
+                if remaining == 0 || may_pass_tombstone && stops_at_tombstone {
                     return Ok(());
                 }
-                let may_pass_row = has_skipped || has_inserted && due.expires_at == now;
+                let may_pass_row = has_skipped || may_pass_tombstone;
                 let cursor = (!may_pass_row).then(|| row.clone());
                 let previous = std::mem::replace(&mut self.expiry_cursor.deleted, cursor);
                 let live = self.tables.slots.get(due.slot).incarnation;
@@ -99,9 +106,7 @@ impl<S: Store> Batch<'_, S> {
                     // The row went with its key.
                 } else if live == due.incarnation && is_field_row(&value) {
                     match self.reclaim_fields(&due.key, LogTime(now), remaining) {
-                        Reclaimed::Key { had_pages } => {
-                            wrote_tombstones |= had_pages;
-                            has_inserted |= had_pages;
+                        Reclaimed::Key => {
                             deleted.insert(due.key);
                             remaining -= 1;
                         }
@@ -117,8 +122,6 @@ impl<S: Store> Batch<'_, S> {
                     self.overlay.delete(row);
                 } else if live == due.incarnation {
                     let home = self.page_location(due.slot, &due.key);
-                    wrote_tombstones |= home.is_some();
-                    has_inserted |= wrote_tombstones;
                     self.remove_row(&due.key, Some(LogTime(due.expires_at)), home);
                     self.tell(EventClass::Expired, "expired", &due.key);
                     *self.expired_keys += 1;
@@ -131,10 +134,12 @@ impl<S: Store> Batch<'_, S> {
                         &due.key,
                     );
                 }
+                has_inserted |= self.expiry_cursor.has_new_tombstone;
             }
             if is_last {
                 // Tombstones written in this pass are due immediately.
-                *self.next_due = if wrote_tombstones { now } else { self.first_expiry_after(now)? };
+                let is_due = self.expiry_cursor.has_new_tombstone;
+                *self.next_due = if is_due { now } else { self.first_expiry_after(now)? };
             }
         }
         Ok(())

@@ -22,10 +22,7 @@ pub(crate) fn version_after(version: u64, expired: usize) -> u64 {
 /// The result of [`Batch::reclaim_fields`].
 pub(crate) enum Reclaimed {
     /// The key is gone.
-    Key {
-        /// Whether it has left a tombstone for its pages.
-        had_pages: bool,
-    },
+    Key,
     /// This many fields were deleted.
     Fields(usize),
 }
@@ -119,7 +116,7 @@ impl<S: Store> Batch<'_, S> {
             self.remove_key(key, &meta);
             self.tell_expired(key, &meta);
             *self.expired_keys += u64::from(!meta.ends_with_last_field());
-            return Reclaimed::Key { had_pages: meta.location.is_some() };
+            return Reclaimed::Key;
         }
         let Some(mut hash) = self.stored_hash(key) else { return Reclaimed::Fields(0) };
         let count = hash.reclaim(now, limit);

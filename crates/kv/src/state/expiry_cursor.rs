@@ -14,6 +14,8 @@ use kontiki_values::layout;
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryCursor {
     pub(crate) deleted: Option<Bytes>,
+    /// Whether a page tombstone was inserted since the sweep last read the index.
+    pub(crate) has_new_tombstone: bool,
 }
 
 impl ExpiryCursor {

@@ -400,3 +400,27 @@ fn offloaded_read_sees_a_snapshot() {
     assert_eq!(position, Reply::Integer(19_999));
     assert!(matches!(dump, Reply::Bulk(bytes) if bytes.len() > 200_000));
 }
+
+/// A migration leaves rows in the expiry index that only some replicas have.
+#[test]
+fn sweep_does_not_depend_on_rows_of_other_incarnations() {
+    let mut group = Group::upgraded();
+    group.run(&format!("RPUSH {{b}}list {}", vec!["x".repeat(100); 4000].join(" ")));
+    group.run("PEXPIREAT {b}list 10");
+    (0..20).for_each(|number| drop(group.run(&format!("SET {{a}}{number} v PXAT 10"))));
+
+    let sweep = |count: u8| {
+        let row = |number| kontiki_values::layout::expiry_key(0, 9, Slot::of(b"c"), 7, &[number]);
+        let foreign: Vec<Bytes> = (0..count).map(row).collect();
+        let mut store = restarted(&group).machine.store().clone();
+        let mut rows: WriteSet =
+            foreign.iter().map(|key| (key.clone(), Some(Row::from(Bytes::new())))).collect();
+        store.commit(&mut rows, group.machine.applied()).unwrap();
+        let mut replica = Group::with_store(store);
+        replica.write(Proposal { stamp: LogTime(10), ..Write::new(77, 1, "SET k v").proposal() });
+        (pages(&replica), replica.machine.store().rows().count() - foreign.len())
+    };
+    for count in 1..10 {
+        assert_eq!(sweep(count), sweep(0), "{count} rows");
+    }
+}
