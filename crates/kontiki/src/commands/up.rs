@@ -20,6 +20,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{LogArgs, UpArgs};
 use crate::commands::reload::Terminals;
+use crate::config::{Config, ConfigArgs};
 use crate::free_ports::FreePorts;
 use children::{Children, Event, LocalNode, NodeState};
 use topology::Topology;
@@ -106,7 +107,15 @@ fn format_directories(args: &UpArgs, topology: &Topology, nodes: &[LocalNode]) -
     if formatted.iter().all(|formatted| !formatted) {
         let initial_members: Vec<_> =
             nodes.iter().map(|node| (NodeId(node.id), node.dir.as_path())).collect();
-        kontiki_node::format_cluster(&initial_members, topology.replicas, topology.groups)?;
+        let config = Config::load(args.config.as_deref(), std::env::vars(), &ConfigArgs::default());
+        // The nodes report an invalid configuration, since only they have all its settings.
+        let version = config.unwrap_or_default().cluster_version_max;
+        kontiki_node::format_cluster_at(
+            version,
+            &initial_members,
+            topology.replicas,
+            topology.groups,
+        )?;
     } else if let Some(empty) = nodes.iter().zip(&formatted).find(|(_, formatted)| !**formatted) {
         let other = nodes.iter().find(|node| node.id != empty.0.id);
         warn_about_empty_dir(args, empty.0, other.map_or(0, |node| node.grpc));

@@ -3,9 +3,9 @@
 
 use kontiki_testkit::redis::Reference;
 
-use crate::support::libraries::Store;
 use crate::support::Nodes;
-use crate::support::{Client, Redis, WireClient, until};
+use crate::support::libraries::Store;
+use crate::support::{Client, Cluster, Redis, WireClient, temp_dir, until};
 
 /// A script that runs its arguments as a command.
 const CALL: &str = "return(redis.call(unpack(ARGV)))";
@@ -93,10 +93,9 @@ fn no_touch_covers_every_path() {
 #[test]
 #[ignore = "slow"]
 fn version_3_refuses_later_commands() {
-    let mut nodes = Nodes::new();
-    nodes.start(1, 1, &["--cluster-version-max", "3"]);
-    nodes.await_ready();
-    let mut client = WireClient::new(&nodes.resp(1));
+    let (_guard, dir) = temp_dir();
+    let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_CLUSTER_VERSION_MAX", "3")]);
+    let mut client = WireClient::new(&cluster.nodes[0].resp);
     for line in commands("XADD s KEEPREF 1 f v; XGROUP CREATE s g 0; XGROUP CREATECONSUMER s g c") {
         client.run(&line);
     }
