@@ -33,6 +33,8 @@ pub(super) mod codes {
     pub(in crate::rdb) const END: u8 = 0xff;
 }
 
+const MODULE_METADATA: &str = "the metadata of modules, such as search indexes";
+
 /// An item of an RDB file.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Item {
@@ -103,10 +105,27 @@ impl Format {
     /// # Errors
     /// Fails if the record is corrupt, or has an unknown type and thus an unknown length.
     pub fn record(self, bytes: &Bytes) -> Result<Option<(Record, Bytes)>, BadBytes> {
+        self.record_with_warning(bytes, |_| {})
+    }
+
+    /// Like [`Format::record`], and passes `on_drop` a description of any metadata that it drops.
+    ///
+    /// # Errors
+    /// As for [`Format::record`].
+    pub fn record_with_warning(
+        self,
+        bytes: &Bytes,
+        on_drop: impl FnOnce(&'static str),
+    ) -> Result<Option<(Record, Bytes)>, BadBytes> {
         let mut reader = Reader::new(bytes.clone()).with_valkey_dialect(self.is_valkey);
         reader.set_budget(BUDGET);
         match read(&mut reader) {
-            Ok(record) => Ok(Some((record, reader.rest()))),
+            Ok(record) => {
+                if let Some(metadata) = reader.dropped {
+                    on_drop(metadata);
+                }
+                Ok(Some((record, reader.rest())))
+            }
             Err(_) if reader.is_short() => Ok(None),
             Err(error) => Err(error),
         }
@@ -152,7 +171,10 @@ fn read(reader: &mut Reader) -> Result<Record, BadBytes> {
                     "RDB: saved during a slot migration; save the file again after the migration",
                 ));
             }
-            types::KEY_METADATA => skip_key_metadata(reader)?,
+            types::KEY_METADATA => {
+                reader.dropped = Some(MODULE_METADATA);
+                skip_key_metadata(reader)?;
+            }
             codes::AUX => {
                 reader.skip_string()?;
                 reader.skip_string()?;
@@ -164,6 +186,7 @@ fn read(reader: &mut Reader) -> Result<Record, BadBytes> {
                 // The module id, and a tagged number that selects when to load the data.
                 skip_numbers(reader, 3)?;
                 skip_module_data(reader)?;
+                reader.dropped = Some(MODULE_METADATA);
                 break Item::Note;
             }
             codes::LIBRARY => break Item::Library(reader.string()?),

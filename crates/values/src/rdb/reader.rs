@@ -21,6 +21,8 @@ pub struct Reader {
     is_short: bool,
     is_over_budget: bool,
     is_valkey: bool,
+    /// The kind of metadata that was last skipped.
+    pub(super) dropped: Option<&'static str>,
 }
 
 /// A length, or the id of a special string encoding.
@@ -39,6 +41,7 @@ impl Reader {
             is_short: false,
             is_over_budget: false,
             is_valkey: false,
+            dropped: None,
         }
     }
 

@@ -78,6 +78,7 @@ fn skip_producers(reader: &mut Reader) -> Result<(), BadBytes> {
     // The retention time and count for message ids.
     read_id(reader)?;
     for _ in 0..reader.length()? {
+        reader.dropped = Some("the deduplication state of XADD IDMP");
         reader.skip_string()?;
         for _ in 0..reader.length()? {
             reader.skip_string()?;

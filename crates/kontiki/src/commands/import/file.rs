@@ -1,5 +1,6 @@
 //! Import from an RDB file.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Seek};
 
@@ -9,6 +10,7 @@ use kontiki_kv::rdb::{self, Format, Item, Record, VERSION_BYTES};
 
 use super::{ImportSummary, RowBuffer};
 use crate::commands::bulk::BulkLoader;
+use crate::progress::notice;
 
 /// Minimum read size.
 const CHUNK: usize = 4 << 20;
@@ -38,7 +40,12 @@ pub(super) fn validate(input: RdbFile<'_>, summary: &mut ImportSummary) -> Resul
             }
             Record::Item(Item::Library(code)) => summary.libraries.push(code),
             Record::Item(Item::Database(number)) => database = number,
-            Record::Item(Item::End) => return dump.verify_trailer(),
+            Record::Item(Item::End) => {
+                for metadata in &dump.dropped {
+                    notice(format_args!("warning: not imported: {metadata}"));
+                }
+                return dump.verify_trailer();
+            }
             Record::Item(_) => {}
         }
     }
@@ -90,6 +97,8 @@ struct RdbReader {
     is_eof: bool,
     /// Running checksum of the parsed input.
     checksum: u64,
+    /// The kinds of metadata that were skipped.
+    dropped: BTreeSet<&'static str>,
 }
 
 impl RdbReader {
@@ -111,12 +120,22 @@ impl RdbReader {
             );
         };
         let checksum = rdb::checksum(0, &header);
-        Ok(Self { file, name, format, buffer: Bytes::new(), is_eof: false, checksum })
+        Ok(Self {
+            file,
+            name,
+            format,
+            buffer: Bytes::new(),
+            is_eof: false,
+            checksum,
+            dropped: BTreeSet::new(),
+        })
     }
 
     fn next(&mut self) -> Result<Record> {
         loop {
-            let parsed = self.format.record(&self.buffer);
+            let parsed = self.format.record_with_warning(&self.buffer, |metadata| {
+                self.dropped.insert(metadata);
+            });
             match parsed.with_context(|| format!("{} cannot be read", self.name))? {
                 Some((record, rest)) => {
                     self.consume(self.buffer.len() - rest.len());

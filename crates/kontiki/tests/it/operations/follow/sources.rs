@@ -45,9 +45,10 @@ fn refusals_leave_the_store_untouched() {
 fn stops_at_what_it_cannot_apply() {
     let Some(mut migration) = Migration::small(Reference::Redis8) else { return };
     let mut store = migration.store();
-    migration.write("SETRANGE huge 9000000 x");
-    migration.fails("--follow URL", "key \"huge\" of database 0");
-    migration.write("DEL huge; CONFIG SET repl-backlog-size 64mb");
+    migration.write("SETRANGE huge 9000000 x; XADD events IDMP producer 1 * f v");
+    let output = migration.fails("--follow URL", "key \"huge\" of database 0");
+    assert!(output.contains("state of XADD IDMP"), "{output}");
+    migration.write("DEL huge events; CONFIG SET repl-backlog-size 64mb");
     let oversized = format!("SET bad {}", "x".repeat(9 << 20));
     for (command, name) in [
         ("SETRANGE bad 9000000 x", "SETRANGE"),
