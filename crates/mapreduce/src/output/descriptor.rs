@@ -151,7 +151,7 @@ pub fn discard(output: &Path) {
 /// whether its own or upstream.
 ///
 /// # Errors
-/// Fails if its job has not finished, its descriptor is invalid, or an object store fails.
+/// Fails if its job has not finished, its descriptor is invalid, or a read fails.
 pub fn check_complete(output: &Path) -> io::Result<Option<String>> {
     let (files, dir, name) = (InputFiles::default(), output.join(""), output.display());
     let dir = dir.as_os_str().as_bytes();
@@ -183,11 +183,15 @@ pub fn check_complete(output: &Path) -> io::Result<Option<String>> {
             "{name} has outputs of items that have changed or are no longer listed\nhint: run \
              `mr each` again with --rerun-changed or --prune"
         ))),
-        // `Other` is a failure of an object store, after which the parts may still be readable.
-        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other) => {
-            Err(io::Error::other(format!("{name}: {error}")))
+        // A bucket's policy may grant access to the parts alone. The caller reports a wrong path.
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::PermissionDenied | io::ErrorKind::NotADirectory
+            ) =>
+        {
+            Ok(Some(format!("cannot check whether {name} is complete: {error}")))
         }
-        // A bucket's policy may grant access to the parts alone.
-        Err(error) => Ok(Some(format!("cannot check whether {name} is complete: {error}"))),
+        Err(error) => Err(io::Error::other(format!("{name}: {error}"))),
     }
 }
