@@ -188,8 +188,12 @@ impl LargeRestore {
 }
 
 impl WriteCommand for LargeRestore {
-    fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        Err(error::fixed("ERR only a group's leader can decode a large RESTORE"))
+    /// Serves programs that embed the state machine without a leader's speculation.
+    fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        Ok(match self.downgraded() {
+            Parsed::Write(restore) => restore.execute(state),
+            Parsed::Read(refusal) => refusal.execute(state),
+        })
     }
 }
 
