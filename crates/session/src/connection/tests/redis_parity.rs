@@ -22,12 +22,14 @@ const END: [&str; 3] = ["RESET", "RESET", "ECHO the-end"];
 
 const END_REPLY: &str = "$7\r\nthe-end\r\n";
 
-/// Removes the connection ids from `HELLO` replies.
+/// Removes the connection ids and server versions from `HELLO` replies.
 pub(super) fn without_ids(output: &str) -> String {
     let mut lines: Vec<&str> = output.split("\r\n").collect();
     for index in 1..lines.len() {
         if lines[index - 1] == "id" {
             lines[index] = "";
+        } else if lines[index - 1] == "version" {
+            lines[index..index + 2].fill("");
         }
     }
     lines.join("\r\n")

@@ -402,6 +402,13 @@ fn coordinator_requests() -> Vec<Parsed> {
             ImportCheckpoint { data: key.clone(), ..ImportCheckpoint::default() },
             vec![parse_line("INCR k")],
         )),
+        ImportStep {
+            key: key.clone(),
+            action: ImportAction::End,
+            expected: None,
+            checkpoint: ImportCheckpoint::default(),
+        }
+        .into(),
         ImportFence { epoch: 300 }.into(),
         RaiseImportEpoch { epoch: 300 }.into(),
         WatchAbsent { keys: vec![key.clone()] }.into(),
