@@ -105,5 +105,6 @@ fn version_3_refuses_later_commands() {
         let reply = client.run(&line);
         assert!(reply[0].contains("needs cluster version 4"), "{line}: {reply:?}");
     }
+    assert!(client.run("ACL SETUSER ann +hexpire")[0].contains("Unknown command"));
     assert_eq!(client.run("XINFO CONSUMERS s g")[..2], ["*1", "*6"]);
 }

@@ -238,6 +238,8 @@ impl Users {
         };
         let origin = if state.level() < ClusterVersion::THIRD {
             RuleOrigin::Version2
+        } else if state.level() < ClusterVersion::FOURTH {
+            RuleOrigin::Version3
         } else {
             RuleOrigin::Client
         };

@@ -25,6 +25,8 @@ pub(super) enum RuleOrigin {
     Client,
     /// ACL SETUSER below cluster version 3, which must have the same effect as on older replicas.
     Version2,
+    /// The same at cluster version 3, whose replicas lack the later commands.
+    Version3,
     /// The output of [`Selector::rules`]. Rules are loaded verbatim, in linear time.
     Stored,
 }
@@ -151,6 +153,11 @@ impl Selector {
         name: &[u8],
         origin: RuleOrigin,
     ) -> Result<(), &'static str> {
+        let is_before_version_4 = matches!(origin, RuleOrigin::Version2 | RuleOrigin::Version3);
+        let is_too_new = |name: &[u8]| is_before_version_4 && is_since_version_4(name);
+        if is_too_new(name) {
+            return Err(UNKNOWN);
+        }
         let target = match name.strip_prefix(b"@") {
             Some(name) => {
                 let has_name = |category: &Category| category.word().as_bytes()[1..] == *name;
@@ -172,6 +179,7 @@ impl Selector {
             is_known(entry.name.as_bytes())
                 && target.covers(entry, &[])
                 && self.allows(entry, &[]) != allows
+                && !is_too_new(entry.name.as_bytes())
         };
         // `-@connection` also revokes an earlier `+select|0`, although SELECT as a whole was not
         // allowed.
@@ -182,7 +190,7 @@ impl Selector {
             _ => false,
         };
         let revokes =
-            origin == RuleOrigin::Client && !allows && self.commands.iter().any(is_revoked);
+            origin != RuleOrigin::Version2 && !allows && self.commands.iter().any(is_revoked);
         if matches!(target, RuleTarget::FirstArgument(..)) || revokes || all_commands().any(changes)
         {
             self.commands.push(Rule { allows, target });
@@ -372,6 +380,13 @@ fn resolve_command(name: &[u8], allows: bool) -> Result<RuleTarget, &'static str
 fn is_since_version_3(name: &[u8]) -> bool {
     let command = name.split(|byte| *byte == b'|').next().unwrap_or_default();
     matches!(command, b"replconf" | b"sentinel" | b"sync")
+}
+
+/// Returns whether a rule names a command that replicas below cluster version 4 do not know.
+fn is_since_version_4(name: &[u8]) -> bool {
+    let command = name.split(|byte| *byte == b'|').next().unwrap_or_default();
+    name.starts_with(b"client|no-touch")
+        || table::lookup(command).is_some_and(|entry| entry.since >= "7.2")
 }
 
 fn all_commands() -> impl Iterator<Item = &'static Entry> {

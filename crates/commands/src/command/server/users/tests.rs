@@ -211,3 +211,20 @@ proptest! {
         prop_assert!(User::new(&user.name).with_rules(&decoded.words(), RuleOrigin::Client).is_ok());
     }
 }
+
+/// Replicas of all releases apply the same entry, and must store the same users.
+#[test]
+fn later_commands_do_not_affect_earlier_cluster_versions() {
+    for origin in [RuleOrigin::Version2, RuleOrigin::Version3] {
+        let apply = |rules| User::new(&"ann".into()).with_rules(&words(rules), origin);
+        for rule in ["-hgetdel", "+waitaof|", "+client|no-touch", "(+msetex)"] {
+            assert!(format!("{:?}", apply(rule)).contains("Unknown command"), "{rule}");
+        }
+        assert!(apply("+client|setinfo").is_ok());
+        // The category adds only commands that the older releases lack.
+        let rules = "+hdel +hexists +hget +hgetall +hincrby +hincrbyfloat +hkeys +hlen +hmget \
+                     +hmset +hrandfield +hscan +hset +hsetnx +hstrlen +hvals +@hash";
+        assert!(rules_text(&apply(rules).expect("rules")).ends_with("+hvals"));
+        assert!(rules_text(&user(rules)).ends_with("+@hash"));
+    }
+}
