@@ -60,17 +60,22 @@ impl std::fmt::Display for UnknownOutcome {
 impl std::error::Error for UnknownOutcome {}
 
 /// Formats an error and its causes, skipping causes that an earlier message already includes.
+/// Hints follow the last cause, the innermost first.
 fn error_chain(error: &anyhow::Error) -> String {
-    let mut text = String::new();
+    let (mut text, mut hints) = (String::new(), String::new());
     for cause in error.chain() {
         let cause = cause.to_string();
+        let (cause, hint) = cause.split_at(cause.find("\nhint: ").unwrap_or(cause.len()));
         if text.is_empty() {
-            text = cause;
-        } else if !text.contains(&cause) {
+            text.push_str(cause);
+        } else if !text.contains(cause) {
             text = format!("{text}: {cause}");
         }
+        if !hints.contains(hint) {
+            hints.insert_str(0, hint);
+        }
     }
-    text
+    text + &hints
 }
 
 /// Installs a panic hook that exits silently when stdout is a broken pipe, as with `| head`.
