@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use kontiki_client::Client;
 use kontiki_kv::rdb::{self, Item};
+use kontiki_types::LogTime;
 
 use super::checkpoint::{await_position, ensure_following};
 use super::connection::Connection;
@@ -58,8 +59,9 @@ pub(super) async fn run(
              --follow` is running, and its lag"
         );
     }
+    let start = LogTime(unix_ms() - CLOCK_SKEW_MS);
     scan_store(client, source.database, &mut join).await?;
-    scan_source(&mut redis, source.database, &mut join).await?;
+    scan_source(&mut redis, source.database, start, &mut join).await?;
     let horizon = unix_ms() + CLOCK_SKEW_MS;
     let mut has_library_changes = false;
     if let Some((receiver, start)) = writes {
@@ -89,7 +91,13 @@ async fn scan_store(client: &Client, only: Option<u64>, join: &mut Join) -> Resu
     contents::visit(client, add).await
 }
 
-async fn scan_source(redis: &mut Connection, only: Option<u64>, join: &mut Join) -> Result<()> {
+/// Omits the hash fields that had expired at `start`, which a paused or demoted source still dumps.
+async fn scan_source(
+    redis: &mut Connection,
+    only: Option<u64>,
+    start: LogTime,
+    join: &mut Join,
+) -> Result<()> {
     if only.is_none() {
         for code in scan::libraries(redis).await? {
             join.add(Side::Source, LIBRARIES, library_title(&code), Digest::opaque(&code))?;
@@ -100,7 +108,8 @@ async fn scan_source(redis: &mut Connection, only: Option<u64>, join: &mut Join)
         keys += 1;
         progress.update(format_args!("{keys} keys read from the source"));
         let digest = match rdb::value(&payload) {
-            Ok(value) => Digest::of(&value, expires_at)?,
+            Ok(value) if value.field_expiry().are_all_expired(start) => return Ok(()),
+            Ok(value) => Digest::of(&value.without_expired_fields(start), expires_at)?,
             // The store cannot have such a value, so this is reported as a difference.
             Err(_) => Digest::opaque(&payload),
         };

@@ -4,6 +4,7 @@ use kontiki_testkit::redis::Reference;
 
 use super::fixture::{LIBRARY, Migration, expect_exit, run_all};
 use super::program::Program;
+use crate::support::until;
 
 const GROUP: &str = "XADD K 1 f v; XGROUP CREATE K g 0; XREADGROUP GROUP g a STREAMS K >";
 
@@ -63,4 +64,23 @@ fn concurrent_writes_are_no_differences() {
         program.run(10);
     }
     expect_exit(&mut comparison, 0, " 0 different");
+}
+
+#[test]
+#[ignore = "slow"]
+fn expired_field_on_a_demoted_source_hides_no_difference() {
+    let Some(mut migration) = Migration::small(Reference::Redis8) else { return };
+    migration.write(
+        "MULTI; HSET h b 1; HSETEX h PX 1 FIELDS 1 a 1; HSETEX gone PX 1 FIELDS 1 a 1; \
+         REPLICAOF 127.0.0.1 0; EXEC",
+    );
+    run_all(&mut migration.store(), "HSET h b 1");
+    until("the end of the tolerated clock skew", || {
+        migration
+            .succeeds("--compare URL", "0 different")
+            .contains("1 equal, 0 different, 0 changed")
+            .then_some(())
+    });
+    run_all(&mut migration.store(), "HSET h b 2");
+    migration.fails("--compare URL", "values differ");
 }
