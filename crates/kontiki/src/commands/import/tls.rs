@@ -7,9 +7,15 @@ use anyhow::{Context, Result, ensure};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::client::WebPkiServerVerifier;
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::{
+    ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, crypto,
+};
 
 use crate::cli::SourceArgs;
 
@@ -27,12 +33,18 @@ impl SourceTls {
             Some(path) => certificates(path)?,
             None => rustls_native_certs::load_native_certs().certs,
         };
+        let pinned =
+            if args.source_tls_authority.is_some() { authorities.clone() } else { Vec::new() };
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(authorities);
         ensure!(!roots.is_empty(), "found no CA to trust\nhint: pass --source-tls-authority FILE");
-        let builder = ClientConfig::builder_with_provider(crypto::ring::default_provider().into())
+        let provider = Arc::new(crypto::ring::default_provider());
+        let chain =
+            WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build()?;
+        let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots);
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Verifier { pinned, chain }));
         let config = match (&args.source_tls_certificate, &args.source_tls_key) {
             (Some(chain), Some(path)) => {
                 let context = || format!("cannot use the private key in {}", path.display());
@@ -49,6 +61,52 @@ impl SourceTls {
 
     pub(super) async fn connect(&self, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
         self.connector.connect(self.name.clone(), stream).await
+    }
+}
+
+/// The usual verification, with certificate pinning. `openssl req -x509` marks a self-signed
+/// certificate as a CA, which WebPKI rejects as a server's certificate.
+#[derive(Debug)]
+struct Verifier {
+    pinned: Vec<CertificateDer<'static>>,
+    chain: Arc<WebPkiServerVerifier>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.pinned.contains(certificate) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        self.chain.verify_server_cert(certificate, intermediates, name, ocsp, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chain.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chain.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chain.supported_verify_schemes()
     }
 }
 
