@@ -37,6 +37,9 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between retries.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
+pub(crate) const MAXMEMORY_HINT: &str =
+    "hint: raise the store's `maxmemory`; the same data can count for more than in Redis";
+
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
 }
@@ -101,6 +104,14 @@ impl BulkLoader {
         action.extend(overwrite.replace.then_some("--replace"));
         action.extend(overwrite.mirror.then_some("--mirror"));
         let client = connect(connector, &action).await?;
+        // If the state is unknown, the store rejects the writes instead.
+        if let Ok(Some(import)) = client.import_state().await {
+            bail!(
+                "the store follows {} and is read-only\nhint: end that with `kontiki import \
+                 --cutover URL` or `kontiki import --abandon`",
+                import.checkpoint.source
+            );
+        }
         if !overwrite.replace && !overwrite.mirror {
             let existing = count_keys(&client).await?;
             if existing > 0 {
@@ -302,6 +313,10 @@ async fn write_batch(client: Client, batch: Vec<Op>) -> Result<u64> {
     loop {
         match try_write_batch(&client, &batch).await {
             Ok(()) => return Ok(keys),
+            // The client has already waited for evictions.
+            Err(error @ Error::MayRetry { .. }) if error.to_string().contains("'maxmemory'") => {
+                bail!("the store has reached its `maxmemory`\n{MAXMEMORY_HINT}")
+            }
             Err(Error::MayRetry { .. } | Error::Unknown { .. })
                 if start.elapsed() < RETRY_TIMEOUT =>
             {

@@ -37,7 +37,9 @@ pub(crate) fn advice(directive: &str) -> Option<String> {
         }
         "loglevel" => "set `log-level` to error, warn, info, debug or trace",
         "databases" => "omit it; there are 16 databases",
-        "replicaof" | "slaveof" | "masterauth" => "nodes replicate by `cluster-size` or `join`",
+        "replicaof" | "slaveof" | "masterauth" => {
+            "nodes replicate by `cluster-size` or `join`; to copy a Redis, run `kontiki import --follow`"
+        }
         "cluster-enabled" => "set `groups` to shard the store",
         "include" => "copy that file's settings into this one",
         _ => return equivalent(directive).map(|setting| format!("set `{setting}`")),
@@ -62,7 +64,7 @@ pub(super) fn diagnose(name: &str, text: &str) -> Option<ConfigError> {
             (None, None) => others.push(directive.as_str()),
         }
     }
-    if settings.is_empty() && notes.is_empty() {
+    if settings.is_empty() && notes.is_empty() && !name.ends_with(".conf") {
         return None;
     }
     if !others.is_empty() {

@@ -17,6 +17,12 @@ const READ_ONLY: &str = "the store follows a Redis server and is read-only";
 const ADVICE: &str = "To accept writes, finish the import with `kontiki import --cutover URL`, or give \
     it up with `kontiki import --abandon`.";
 
+const STALLED_ADVICE: &str =
+    "If `kontiki import --follow URL` is no longer running, run it again. It resumes the import.";
+
+/// The age from which a checkpoint is reported. By default, even an idle source advances it every 10 s.
+const STALLED_SECONDS: u64 = 15;
+
 /// The time after which the verdict does without the checkpoint.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -37,7 +43,13 @@ pub(super) async fn amend(node: &Arc<Shared>, health: &mut HealthResponse) {
     let problem = match timeout(READ_TIMEOUT, KvService(Arc::clone(node)).import_state()).await {
         Ok(Ok(Some(state))) => {
             let checkpoint = state.checkpoint.unwrap_or_default();
-            format!("{READ_ONLY} ({}, offset {})", checkpoint.phase, checkpoint.offset)
+            let mut progress = format!("{}, offset {}", checkpoint.phase, checkpoint.offset);
+            let age = local.log_time().0.saturating_sub(checkpoint.updated_at_ms) / 1000;
+            if age >= STALLED_SECONDS {
+                progress += &format!(", unchanged for {age} s");
+                health.advice.push(STALLED_ADVICE.to_owned());
+            }
+            format!("{READ_ONLY} ({progress})")
         }
         Ok(Err(_)) | Err(_) if seems_to_follow => READ_ONLY.to_owned(),
         _ => return,

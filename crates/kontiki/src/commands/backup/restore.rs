@@ -113,8 +113,7 @@ async fn restore_into_store(
     connector: &Connector,
     (source, totals): (&Source, Totals),
 ) -> Result<()> {
-    let partial_hint =
-        "the backup was only partly restored\nhint: restore again with --replace or --mirror";
+    let partial_hint = "the backup was only partly restored\nhint: fix the cause, and restore again with --replace or --mirror";
     let name = source.location.to_string();
     let mut loader =
         BulkLoader::open(connector, ["restore", &name], &args.overwrite, partial_hint).await?;

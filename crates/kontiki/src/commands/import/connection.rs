@@ -14,6 +14,10 @@ use super::tls::SourceTls;
 
 /// The longest silence of a live server. It equals Redis's default `repl-timeout`.
 const IO_TIMEOUT: Duration = Duration::from_secs(60);
+/// A plaintext port takes a TLS handshake for an incomplete command, and never replies.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const NO_HANDSHAKE: &str = "no reply to the TLS handshake";
+const PLAINTEXT_HINT: &str = "\nhint: if that port has no TLS, use redis://";
 const READ_BYTES: usize = 256 << 10;
 const LINE_BYTES_MAX: usize = 64 << 10;
 /// Prefixes of the error replies of a server that is temporarily unavailable.
@@ -45,7 +49,10 @@ impl Connection {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
             std::io::Result::<Box<dyn Transport>>::Ok(match tls {
-                Some(tls) => Box::new(tls.connect(stream).await?),
+                Some(tls) => {
+                    let handshake = timeout(HANDSHAKE_TIMEOUT, tls.connect(stream)).await;
+                    Box::new(handshake.map_err(|_| std::io::Error::other(NO_HANDSHAKE))??)
+                }
                 None => Box::new(stream),
             })
         };
@@ -167,6 +174,12 @@ impl Connection {
 fn link_down(problem: &str, address: &str, cause: impl Display) -> anyhow::Error {
     let cause = cause.to_string();
     let hints = [
+        (NO_HANDSHAKE, PLAINTEXT_HINT),
+        ("corrupt message", PLAINTEXT_HINT),
+        (
+            "CaUsedAsEndEntity",
+            "\nhint: pass its self-signed certificate with --source-tls-authority FILE",
+        ),
         ("UnknownIssuer", "\nhint: pass its CA with --source-tls-authority FILE"),
         ("not valid for name", "\nhint: pass --source-tls-server-name NAME"),
         ("CertificateRequired", "\nhint: pass --source-tls-certificate and --source-tls-key"),

@@ -33,6 +33,7 @@ use crate::progress::{ProgressLine, notice};
 const BATCH_TRANSACTIONS: usize = 2048;
 /// How often an idle importer checks whether the import has ended.
 const END_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const ROLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval of progress lines when stderr is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -60,12 +61,19 @@ pub(super) async fn run(client: &Client, source: &Source, spool_dir: &Path) -> R
         );
     }
     println!("the import has ended, and the store accepts writes");
+    // After a cutover, the source is a replica or already gone.
+    let role = async { source.connect().await?.info("replication").await };
+    if let Ok(Ok(info)) = tokio::time::timeout(ROLE_TIMEOUT, role).await
+        && info.get("role") == Some("master")
+    {
+        notice(format_args!("warning: there was no cutover, so {source} accepts writes too"));
+    }
     Ok(())
 }
 
 /// Starts or resumes an import. An unsuitable source or store leaves the store as it was.
 async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a>, Link)> {
-    let mut redis = source.connect().await?;
+    let mut redis = source.probe().await?;
     redis.run(&["PING"]).await?;
     ensure!(
         !redis.is_cluster_node().await?,

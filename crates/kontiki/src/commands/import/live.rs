@@ -16,7 +16,7 @@ pub(super) async fn copy(
     summary: &mut ImportSummary,
     loader: &mut BulkLoader,
 ) -> Result<()> {
-    let mut redis = source.connect().await?;
+    let mut redis = source.probe().await?;
     if is_mirror && redis.is_cluster_node().await? {
         bail!(
             "{} is a node of a cluster, so --mirror would delete the keys of its other \

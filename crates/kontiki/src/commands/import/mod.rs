@@ -103,7 +103,7 @@ async fn import_server(source: &Source, args: &ImportArgs) -> Result<()> {
 }
 
 async fn open_loader(name: &str, args: &ImportArgs) -> Result<BulkLoader> {
-    let hint = "the keys were only partly imported\nhint: import again with --mirror or --replace";
+    let hint = "the keys were only partly imported\nhint: fix the cause, and import again with --mirror or --replace";
     BulkLoader::open(&args.address.connector()?, ["import", name], &args.overwrite, hint).await
 }
 

@@ -73,6 +73,21 @@ impl Source {
         }
         Ok(redis)
     }
+
+    /// Connects for the first time, when a failure is more likely a wrong URL than an outage.
+    pub(super) async fn probe(&self) -> Result<Connection> {
+        let connect = async {
+            let mut redis = self.connect().await?;
+            redis.try_run(&["PING"]).await.map(|_| redis)
+        };
+        connect.await.map_err(|error| {
+            let is_dropped = ["reset", "closed"].iter().any(|it| error.to_string().contains(it));
+            match is_dropped && self.tls.is_none() {
+                true => anyhow::anyhow!("{error}\nhint: if that port requires TLS, use rediss://"),
+                false => error,
+            }
+        })
+    }
 }
 
 impl fmt::Display for Source {

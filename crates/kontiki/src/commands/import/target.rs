@@ -14,11 +14,17 @@ use kontiki_types::DATABASES;
 use super::checkpoint::Phase;
 use super::replication::Command;
 use super::source::Source;
+use crate::commands::bulk::MAXMEMORY_HINT;
 use crate::progress::notice;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A dead importer has at most one write in flight. Only a live one wins the race more often.
 const TAKEOVER_ATTEMPTS: usize = 3;
+
+const COMMAND_HINT: &str = "hint: Kontiki lacks this command or one of its options, or the value \
+    exceeds a limit; see docs/reference/commands.md and limits.md";
+const SIZE_HINT: &str = "hint: restart the nodes with a higher limit; `entry-bytes-max` bounds the \
+    size of a command or transaction";
 
 /// A batch that the store has rolled back.
 #[derive(Debug, thiserror::Error)]
@@ -106,15 +112,16 @@ impl<'a> Target<'a> {
             (Err(ImportError::Command { index, message }), _) if index < commands.len() => {
                 // The reply to an unknown command would echo its values.
                 let message = message.split(", with args").next().unwrap_or_default();
-                bail!(Rejected(format!("{}: {message}", commands[index])))
+                let hint = if message.starts_with("OOM") { MAXMEMORY_HINT } else { COMMAND_HINT };
+                bail!(Rejected(format!("{}: {message}\n{hint}", commands[index])))
             }
             (Err(ImportError::TooLarge(limit)), [only]) => {
-                bail!(Rejected(format!("{only}: {limit}")))
+                bail!(Rejected(format!("{only}: {limit}\n{SIZE_HINT}")))
             }
             (Err(ImportError::TooLarge(limit)), [first, ..]) => {
                 let size = |command: &&&Command| command.args.iter().map(Bytes::len).sum::<usize>();
                 let largest = commands.iter().max_by_key(size).unwrap_or(first);
-                bail!(Rejected(format!("the transaction with {largest}: {limit}")))
+                bail!(Rejected(format!("the transaction with {largest}: {limit}\n{SIZE_HINT}")))
             }
             (Err(error), _) => return Err(explain(error)),
         };

@@ -61,6 +61,7 @@ fn stops_at_what_it_cannot_apply() {
         expect_exit(&mut importer, 1, &expected);
         migration.fails("--follow URL", &expected);
         assert_read_only(&mut store);
+        migration.fails("URL --replace", "and is read-only");
         migration.succeeds("--abandon", "abandoned");
         assert_eq!(store.run("KEYS *"), ["*1", "$before"]);
         run_all(&mut store, "FLUSHALL");
@@ -130,6 +131,10 @@ fn connects_with_mutual_tls_and_never_shows_the_password() {
         migration.fails(&format!("rediss://other:hunter2@{address} {tls}"), "WRONGPASS"),
         migration.succeeds(&from_file, "1 keys imported"),
     ];
+    migration.fails(&format!("redis://{address} --replace"), "use rediss://");
+    migration.write(&format!("CONFIG SET tls-cert-file {dir}/ca tls-key-file {dir}/ca.key"));
+    migration
+        .fails(&format!("URL --replace --source-tls-authority {dir}/certificate"), "self-signed");
     assert_eq!(migration.store().run("GETDEL k"), ["$v"]);
 
     let mut importer = migration.spawn(&format!("--follow URL {tls}"));
