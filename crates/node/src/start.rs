@@ -359,6 +359,7 @@ impl Node {
             published: GroupMap::new(),
             scratch: Vec::new(),
             inline_until: None,
+            slow_batch_at: None,
             committed_at: std::time::Instant::now(),
             outputs: Outputs::default(),
             pending_inputs: Vec::new(),

@@ -12,6 +12,10 @@ use super::work::{DriverRequest, Work, command_bytes};
 use crate::error::StageError;
 use crate::stage::Task;
 
+/// The largest entry that is applied inline. It may still have a thousand elements, each on another
+/// page of a large collection.
+const INLINE_ENTRY_BYTES_MAX: usize = 8 << 10;
+
 /// The most work that runs inline at once. More would delay heartbeats and replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InlineLimits {
@@ -51,7 +55,12 @@ impl InlineLimits {
             match item {
                 Work::Apply { entries, .. } => {
                     total.entries += entries.len();
-                    total.bytes += entries.iter().map(command_bytes).sum::<usize>();
+                    for bytes in entries.iter().map(command_bytes) {
+                        if bytes > INLINE_ENTRY_BYTES_MAX {
+                            return false;
+                        }
+                        total.bytes += bytes;
+                    }
                 }
                 Work::Prefetch { reads, .. } if reads.iter().all(is_quick) => {
                     total.prefetches += reads.len();

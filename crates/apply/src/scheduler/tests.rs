@@ -144,3 +144,14 @@ fn work_runs_once_and_in_order_in_random_interleavings() {
         }
     }
 }
+
+#[test]
+fn entry_with_thousands_of_elements_is_not_applied_inline() {
+    for (bytes, is_inline) in [(2000, true), (20_000, false)] {
+        let mut scheduler = Scheduler::<Probe, Position>::new(InlineLimits::default());
+        let data = EntryData::Command(Bytes::from(vec![0; bytes]));
+        let entries = [Entry { id: LogId::new(Term(1), Index(1)), data }].into_iter().collect();
+        let slice = scheduler.submit(vec![Work::Apply { group: GroupId(1), entries }]);
+        assert_eq!(slice.is_some(), is_inline);
+    }
+}

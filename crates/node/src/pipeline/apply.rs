@@ -46,6 +46,10 @@ pub(crate) use thread::{ApplyHandle, SharedScheduler};
 
 /// The time after which inline reads go to the thread, since they may have to wait for the disk.
 const INLINE_READ_TIME_MAX: Duration = Duration::from_millis(4);
+/// The duration of a batch after which later ones go to the thread, and for how long. An entry's size
+/// only hints at its cost, and slow inline batches delay heartbeats.
+const SLOW_BATCH: Duration = Duration::from_millis(40);
+const SLOW_BATCH_BACKOFF: Duration = Duration::from_secs(1);
 /// The number of inline reads per check of that time.
 const READS_PER_CHECK: usize = 64;
 
@@ -73,6 +77,8 @@ pub(crate) struct ApplyStage<E: Engine> {
     pub(crate) scratch: Vec<(LogId, Option<Bytes>)>,
     /// The time limit for reads, while the event loop runs the stage inline.
     pub(crate) inline_until: Option<Instant>,
+    /// The end of the last [slow batch](SLOW_BATCH).
+    pub(crate) slow_batch_at: Option<Instant>,
     /// The last time that quiet groups were committed.
     pub(crate) committed_at: Instant,
     /// Outputs that are yet to be dispatched.
@@ -191,7 +197,8 @@ where
 
 impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
     fn applies_quickly(&self, group: GroupId, entries: &Entries<Bytes>) -> bool {
-        self.stage.applies_quickly(group, entries)
+        self.slow_batch_at.is_none_or(|at| at.elapsed() >= SLOW_BATCH_BACKOFF)
+            && self.stage.applies_quickly(group, entries)
     }
 
     fn is_slow(&self, group: GroupId, entry: &Entry<Bytes>) -> bool {
@@ -411,7 +418,11 @@ impl<E: Engine> ApplyStage<E> {
         let metrics = &self.node.local.metrics;
         metrics.entries_applied.inc_by(start.entries as u64);
         metrics.command_bytes_applied.inc_by(start.bytes as u64);
-        metrics.apply_seconds.observe(start.started_at.elapsed().as_secs_f64());
+        let duration = start.started_at.elapsed();
+        metrics.apply_seconds.observe(duration.as_secs_f64());
+        if duration >= SLOW_BATCH {
+            self.slow_batch_at = Some(start.started_at + duration);
+        }
         if group == DATA_GROUP {
             self.node.local.published.applied.store(machine.applied().index.0, Ordering::Relaxed);
         }
