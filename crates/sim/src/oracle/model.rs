@@ -85,6 +85,11 @@ impl State {
         self.values == other.values && self.past_deadline == other.past_deadline
     }
 
+    /// Returns whether the states differ at most in the keys seen after the deadline.
+    pub(super) fn differs_only_in_time(&self, other: &Self) -> bool {
+        self.values == other.values && self.watches == other.watches
+    }
+
     /// Returns whether an operation has seen any of `keys` after the deadline.
     pub(super) fn is_past_deadline(&self, keys: KeySet) -> bool {
         self.past_deadline & keys != 0

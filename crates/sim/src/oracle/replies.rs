@@ -95,7 +95,7 @@ pub(super) fn format(reply: &Reply) -> String {
         Reply::Integer(number) => number.to_string(),
         Reply::Simple(text) => text.escape_ascii().to_string(),
         Reply::Error(line) => format!("-{}", line.escape_ascii()),
-        Reply::Bulk(text) => format!("\"{}\"", text[..text.len().min(12)].escape_ascii()),
+        Reply::Bulk(text) => format!("\"{}\"", text[..text.len().min(40)].escape_ascii()),
         Reply::Array(items) => {
             let mut shown: Vec<_> = items.iter().take(ITEMS_MAX).map(format).collect();
             if items.len() > ITEMS_MAX {

@@ -11,9 +11,13 @@ use super::history::{Action, History, Operation, Outcome};
 use super::model::{Model, State};
 use super::program::{Command, Container};
 use crate::invariants::{Checked, Violation};
+use crate::random::Random;
 
 /// The limit on visited states. Episodes are short, so that a search ends far below it.
 const STATES_MAX: usize = 200_000;
+
+/// The number of states after which the search restarts.
+const STATES_PER_ATTEMPT: usize = 2000;
 
 /// Checks that the history is strictly serializable.
 ///
@@ -30,13 +34,15 @@ pub(super) fn check(history: &History) -> Checked {
         by_reply,
         order: Vec::new(),
         visited: BTreeSet::new(),
+        ranks: vec![0; history.operations.len()],
+        states_left: 0,
         longest: None,
         discrepancies_left: usize::MAX,
     };
-    if search.extend(&State::default()) {
+    if search.run() {
         return Ok(());
     }
-    let is_exhausted = search.visited.len() >= STATES_MAX;
+    let is_exhausted = search.states_left == 0;
     if is_exhausted && search.deepen() {
         return Ok(());
     }
@@ -51,8 +57,12 @@ struct Search<'a> {
     by_reply: Vec<usize>,
     is_placed: Vec<bool>,
     order: Vec<usize>,
-    /// The hashes of the (placed operations, state) pairs that have been explored.
+    /// The hashes of the (placed operations, state) pairs that cannot be completed.
     visited: BTreeSet<u64>,
+    /// The order in which this attempt tries the operations: that of their replies, with jitter.
+    ranks: Vec<u64>,
+    /// The number of states that this attempt may still visit.
+    states_left: usize,
     longest: Option<DeadEnd>,
     /// The number of further unlikely choices that the order may have; see [`Search::deepen`].
     discrepancies_left: usize,
@@ -66,16 +76,35 @@ struct DeadEnd {
 }
 
 impl Search<'_> {
+    /// Searches with randomized restarts, which keep the refuted states. A wrong early choice may show
+    /// only in the final reads, and backtracking would revise it last.
+    fn run(&mut self) -> bool {
+        for attempt in 0..(STATES_MAX / STATES_PER_ATTEMPT) as u64 {
+            let mut random = Random::new(attempt);
+            for (rank, &id) in (0..).zip(&self.by_reply) {
+                self.ranks[id] = rank + random.between(0, attempt % 16);
+            }
+            self.states_left = STATES_PER_ATTEMPT;
+            if self.extend(&State::default()) {
+                return true;
+            }
+            if self.states_left > 0 {
+                break;
+            }
+        }
+        false
+    }
+
     /// Searches again with a rising limit on unlikely choices (limited discrepancy search): that an
     /// unknown outcome took effect, or that keys expired early. Both fit almost anywhere, so a
     /// depth-first search tries all their combinations before it revises an earlier choice.
     fn deepen(&mut self) -> bool {
         for count in 0..self.history.operations.len() {
             (self.discrepancies_left, self.visited) = (count, BTreeSet::new());
-            if self.extend(&State::default()) {
+            if self.run() {
                 return true;
             }
-            if self.visited.len() >= STATES_MAX {
+            if self.states_left == 0 {
                 break;
             }
         }
@@ -85,28 +114,41 @@ impl Search<'_> {
     /// Returns whether the current order, which leads to `state`, can be completed.
     fn extend(&mut self, state: &State) -> bool {
         let operations = &self.history.operations;
-        let pending = self.by_reply.iter().copied().filter(|&id| !self.is_placed[id]);
+        let first_pending = self.by_reply.iter().find(|&&id| !self.is_placed[id]);
         // An operation can come next only if it was invoked before every pending one returned.
-        let horizon = pending.clone().next().map_or(Instant::MAX, |id| operations[id].returned);
+        let horizon = first_pending.map_or(Instant::MAX, |&id| operations[id].returned);
         if horizon == Instant::MAX {
             return true;
         }
         let mut hasher = DefaultHasher::new();
         (&self.is_placed, state).hash(&mut hasher);
-        if self.visited.len() >= STATES_MAX || !self.visited.insert(hasher.finish()) {
+        if self.states_left == 0 || self.visited.contains(&hasher.finish()) {
             return false;
         }
+        self.states_left -= 1;
+        let is_complete = self.try_choices(state, horizon);
+        if !is_complete && self.states_left > 0 {
+            self.visited.insert(hasher.finish());
+        }
+        is_complete
+    }
+
+    /// Tries each operation that was invoked by `horizon` as the next one.
+    fn try_choices(&mut self, state: &State, horizon: Instant) -> bool {
+        let operations = &self.history.operations;
+        let pending = self.by_reply.iter().copied().filter(|&id| !self.is_placed[id]);
         let is_enabled = |id: &usize| {
             let operation = &operations[*id];
             operation.invoked <= horizon
                 && operation.predecessors.iter().all(|&earlier| self.is_placed[earlier])
         };
         let mut candidates: Vec<_> = pending.filter(is_enabled).collect();
+        candidates.sort_by_key(|&id| self.ranks[id]);
         candidates.sort_by_key(|&id| !is_observer(&operations[id]));
         let times: &[bool] =
             if self.history.deadline.is_some() { &[false, true] } else { &[false] };
 
-        let mut mismatches = Vec::new();
+        let (mut mismatches, mut tried) = (Vec::new(), Vec::<(usize, State)>::new());
         // Unknown outcomes fit anywhere, in any order, so they come after all other choices.
         let choices = [false, true]
             .into_iter()
@@ -123,7 +165,7 @@ impl Search<'_> {
                     continue;
                 }
                 let Some((outcome, next)) = self.model.step(state, id, is_late) else { continue };
-                let is_noop = next == *state;
+                let is_noop = next.differs_only_in_time(state);
                 if operation.is_optional() && is_noop {
                     continue;
                 }
@@ -131,13 +173,21 @@ impl Search<'_> {
                     mismatches.push((id, outcome));
                     continue;
                 }
+                // If the deadline makes no difference here, passing it only constrains the rest.
+                if tried
+                    .iter()
+                    .any(|(other, before)| *other == id && before.differs_only_in_time(&next))
+                {
+                    continue;
+                }
                 if self.place(id, &next, discrepancies) {
                     return true;
                 }
                 // An observer that fits now constrains nothing, so deferring it cannot help.
-                if is_observer(operation) && next.has_same_data(state) {
+                if is_observer(operation) && next.has_same_data(state) || self.states_left == 0 {
                     return false;
                 }
+                tried.push((id, next));
             }
         }
         if self.longest.as_ref().is_none_or(|longest| longest.order.len() < self.order.len()) {
