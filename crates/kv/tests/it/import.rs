@@ -1,4 +1,4 @@
-//! One group during a live import. The simulator tests the transactions across groups.
+//! Live import in a single group. The simulator tests the cross-group transactions.
 
 use bytes::Bytes;
 use kontiki_kv::command::import::{

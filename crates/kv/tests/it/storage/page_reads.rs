@@ -180,7 +180,7 @@ fn script_loads_pages_only_for_elements() {
     assert_eq!(last, QueryAnswer::Reply(bulk("element-number-029998")));
 }
 
-/// That includes the first deadline of a hash, and a backlog of expired fields.
+/// Also covers the first deadline of a hash, and a backlog of expired fields.
 #[test]
 fn field_expiry_reads_few_pages() {
     let mut group = Group::upgraded();
