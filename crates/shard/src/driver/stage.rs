@@ -4,6 +4,7 @@
 use core::fmt;
 
 use super::Source;
+use super::target::has_closed;
 use crate::controller::{Move, Phase};
 use crate::owned_slots::{Cursor, ImportStage, OwnedSlots};
 
@@ -114,7 +115,7 @@ pub fn source_stage<D>(source: &Source<'_, D>) -> Option<Stage> {
 
 /// Returns the stage at the target, or `None` while the source is driving the migration.
 pub fn target_stage(owned_slots: &OwnedSlots, migration: &Move) -> Option<Stage> {
-    let is_closed = owned_slots.is_closed(migration.tag, &migration.slots);
+    let is_closed = has_closed(owned_slots, migration);
     match migration.phase {
         Phase::Planned => None,
         Phase::Committed if is_closed => Some(Stage::Activated),

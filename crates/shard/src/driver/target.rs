@@ -27,7 +27,7 @@ pub fn target_step(owned_slots: &OwnedSlots, migration: &Move) -> Step {
         }
         return Step::Wait;
     }
-    if owned_slots.is_closed(tag, &migration.slots) {
+    if has_closed(owned_slots, migration) {
         return match migration.target_closed {
             true => Step::Over,
             false => Step::Tell(Op::Closed { tag, side: Side::Target }),
@@ -41,6 +41,13 @@ pub fn target_step(owned_slots: &OwnedSlots, migration: &Move) -> Step {
         return propose(GroupOp::Discard { cites: proof, slots });
     }
     Step::AskController(tag.id)
+}
+
+/// Returns whether the target has finished a decided migration. The fence alone does not show that:
+/// cancelling a later migration of the same slots fences them too, but leaves this import staged.
+pub(super) fn has_closed(owned_slots: &OwnedSlots, migration: &Move) -> bool {
+    owned_slots.is_closed(migration.tag, &migration.slots)
+        && owned_slots.import(migration.tag.id).is_none()
 }
 
 /// Returns the `Activate` command for a committed migration, or `None` if it is not committed.

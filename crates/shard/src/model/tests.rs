@@ -86,6 +86,13 @@ fn abort_races_commit() {
     assert_safe("aborts", narrow, Bounds { aborts: 2, increments: 2, ..narrow });
 }
 
+/// The second migration may reach the target first, and fence the slots of an open import.
+#[test]
+fn consecutive_migrations_are_cancelled() {
+    let narrow = Bounds { moves: 2, aborts: 2, increments: 0, messages: 1, ..NO_FAULTS };
+    assert_safe("cancellations", narrow, Bounds { increments: 1, ..narrow });
+}
+
 #[test]
 fn stale_answers() {
     let narrow = Bounds { stale_answers: true, aborts: 1, messages: 1, increments: 1, ..NO_FAULTS };
