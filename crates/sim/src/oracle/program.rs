@@ -294,12 +294,7 @@ impl Generator {
     /// Draws commands until one needs only enabled features.
     fn command(&mut self, is_plain: bool) -> Command {
         loop {
-            let templates = match self.random.below(10) {
-                0..5 => self.family.templates,
-                5..8 => STRINGS,
-                _ => GENERIC,
-            };
-            let template = *self.random.pick(templates).expect("there are templates");
+            let template = self.template();
             if template.contains("$D") && self.deadline.is_none()
                 || template.contains("LEX") && self.is_upgrading
                 || template.contains("$W") && !self.has(Feature::SortPatterns)
@@ -323,6 +318,23 @@ impl Generator {
                 return command;
             }
         }
+    }
+
+    fn template(&mut self) -> &'static str {
+        // Only three templates have patterns, so a uniform draw would almost never race one.
+        if self.has(Feature::SortPatterns) && self.random.chance(300) {
+            let sorts: Vec<_> =
+                self.family.templates.iter().filter(|it| it.contains("$W")).collect();
+            if let Some(template) = self.random.pick(&sorts) {
+                return template;
+            }
+        }
+        let templates = match self.random.below(10) {
+            0..5 => self.family.templates,
+            5..8 => STRINGS,
+            _ => GENERIC,
+        };
+        self.random.pick(templates).expect("there are templates")
     }
 
     fn expand(&mut self, template: &str) -> Command {
