@@ -8,6 +8,7 @@
 //! Hash fields expire by the same rule and in the same sweep, where each counts as one key.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use kontiki_commands::{AccessMut, EventClass};
 use kontiki_types::injection::{InjectedBug, injected};
@@ -18,6 +19,7 @@ use kontiki_values::page_key::PageKey;
 
 use crate::MachineError;
 use crate::batch::{Batch, Reclaimed};
+use crate::state::delta_log::Tables;
 use crate::state::field_index::is_field_row;
 use crate::state::overlay::{Merged, Rows};
 
@@ -163,5 +165,30 @@ pub(crate) fn first_expiry(
     match rows.range(&from, &to, 1)?.as_slice() {
         [(row, _), ..] => Ok(read_expiry_key(row)?.expires_at),
         [] => Ok(u64::MAX),
+    }
+}
+
+/// Returns whether a live incarnation has an expiry within `times`. All replicas agree on that,
+/// although one that has installed a snapshot lacks the rows of dead incarnations.
+pub(crate) fn has_live_expiry(
+    rows: &impl Rows,
+    tables: &Tables,
+    times: RangeInclusive<u64>,
+) -> Result<bool, MachineError> {
+    const ROWS_PER_READ: usize = 64;
+    if times.is_empty() {
+        return Ok(false);
+    }
+    let (mut from, to) = layout::expiry_range(tables.generation, *times.start(), *times.end());
+    loop {
+        let chunk = rows.range(&from, &to, ROWS_PER_READ)?;
+        for (row, _) in &chunk {
+            let due = read_expiry_key(row)?;
+            if due.incarnation == tables.slots.get(due.slot).incarnation {
+                return Ok(true);
+            }
+        }
+        let Some((last, _)) = chunk.get(ROWS_PER_READ - 1) else { return Ok(false) };
+        from = layout::successor(last);
     }
 }

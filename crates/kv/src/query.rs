@@ -15,7 +15,7 @@ use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, KeyMeta, Kind, Row, Store, layout};
 
 use crate::batch::{Extent, keyspace_version, version, version_after};
-use crate::expiry::first_expiry;
+use crate::expiry::has_live_expiry;
 use crate::ownership::first_unserved;
 use crate::state::delta_log::Tables;
 use crate::state::lookup_stats::Lookups;
@@ -139,13 +139,12 @@ impl<S: Store> QueryView<'_, S> {
     /// then discarded.
     fn scanner(&self) -> Option<KeyScanner<'_, Merged<'_, S>>> {
         let rows = self.merged();
-        let now = self.expired_by.0;
-        // Look past keys that have expired by log time but are not deleted yet.
-        let next_due = match self.next_due <= now {
-            true => self.check(first_expiry(&rows, self.tables.generation, now + 1))?,
-            false => self.next_due,
-        };
-        if self.is_expired_by_clock_only(next_due) {
+        // `next_due` is only this replica's lower bound. The leader's may be later, so it is certain to
+        // propose a tick only for a key that exists.
+        let times = self.next_due.max(self.expired_by.0.saturating_add(1))..=self.clock.0;
+        if !injected(InjectedBug::ExpiryByLocalClock)
+            && self.check(has_live_expiry(&rows, self.tables, times))?
+        {
             self.needs_tick.set(true);
             return None;
         }

@@ -17,10 +17,10 @@ use kontiki_values::{Reply, Store, layout};
 
 use super::Machine;
 use crate::MachineError;
+use crate::expiry::{first_expiry, has_live_expiry};
 use crate::locks::prepared::Prepared;
 use crate::ownership::first_closed;
 use crate::state::expiry_cursor::ExpiryCursor;
-use crate::state::overlay::Rows as _;
 
 impl<S: Store> Machine<S> {
     /// Returns the transaction that has made all the changes which [`Machine::take_changed_keys`]
@@ -216,23 +216,11 @@ impl<S: Store> Machine<S> {
 
     /// Returns whether a key has expired after `time`, which must precede log time.
     fn has_expiry_since(&self, time: LogTime) -> Result<bool, MachineError> {
-        const ROWS_PER_READ: usize = 64;
-        let tables = &self.tables;
-        let (mut from, to) = layout::expiry_range(tables.generation, time.0 + 1, tables.log_time.0);
-        loop {
-            let rows = self.merged().range(&from, &to, ROWS_PER_READ)?;
-            for (row, _) in &rows {
-                // A replica that has installed a snapshot lacks the rows of dead incarnations.
-                let due = layout::read_expiry_key(row)?;
-                if due.incarnation == tables.slots.get(due.slot).incarnation
-                    || self.cluster_version < ClusterVersion::FOURTH
-                {
-                    return Ok(true);
-                }
-            }
-            let Some((last, _)) = rows.get(ROWS_PER_READ - 1) else { return Ok(false) };
-            from = layout::successor(last);
+        let (rows, tables) = (self.merged(), &self.tables);
+        if self.cluster_version < ClusterVersion::FOURTH {
+            return Ok(first_expiry(&rows, tables.generation, time.0 + 1)? <= tables.log_time.0);
         }
+        has_live_expiry(&rows, tables, time.0 + 1..=tables.log_time.0)
     }
 
     /// Returns the writes that a step executes, or `None` if they are certain to take long.

@@ -45,6 +45,23 @@ fn read_of_expired_key_waits_for_tick() {
     assert_eq!(group.machine.next_due(), None);
 }
 
+/// A leader that has restarted since does not know the former deadline, and proposes no tick for it.
+#[test]
+fn keyspace_reads_do_not_wait_for_a_removed_deadline() {
+    let slot = Slot::of(b"k");
+    let flush = command::Write::FlushSlots { slots: vec![(slot, slot)] };
+    let removals = ["DEL k", "PERSIST k", "EXPIRE k 100"].map(|it| Write::new(1, 2, it));
+    for removal in removals.into_iter().chain([Write::from_command(1, 2, slot, &flush)]) {
+        let mut group = Group::new();
+        group.write(Write::new(1, 1, "SET k v EX 1").at(1_000).proposal());
+        group.run("SET other v");
+        group.write(removal.at(1_000).proposal());
+        for request in ["DBSIZE", "KEYS *", "SCAN 0", "RANDOMKEY"] {
+            assert_ne!(group.query_at(request, 2_000), QueryAnswer::Due, "{request}");
+        }
+    }
+}
+
 /// A client that renews a lock at half its TTL polls the TTL, with no other writes.
 #[test]
 fn ttl_counts_down_while_idle() {
