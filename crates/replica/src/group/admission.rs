@@ -199,7 +199,7 @@ impl Group {
         if self.locks.is_idle() {
             return;
         }
-        for write in self.locks.wake(self.raft.last().index) {
+        for write in self.locks.wake(self.last_proposed()) {
             self.coordinator.reschedule();
             let is_held = self.has_blocked_clients(node)
                 && decode(&write.proposal).is_some_and(|(request, decoded)| {
@@ -210,7 +210,7 @@ impl Group {
             }
         }
         let time = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
-        let indexes = (self.applied.index, self.raft.last().index);
+        let indexes = (self.applied.index, self.last_proposed());
         for (id, Requester { node: to, coordinator }) in self.locks.take_grants(indexes, time) {
             let kind = LockMessageKind::Granted(time);
             let grant = LockMessage { coordinator, group: self.id, id, kind };

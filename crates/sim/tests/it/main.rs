@@ -3,6 +3,7 @@
 mod blocking;
 mod chaos;
 mod consistency_check;
+mod contention;
 mod import;
 mod labs;
 mod linearizability;

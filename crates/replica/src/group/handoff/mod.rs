@@ -228,7 +228,7 @@ impl Group {
     }
 
     /// Returns the index of the last proposal. The Raft log includes it only after the next flush.
-    fn last_proposed(&self) -> Index {
+    pub(super) fn last_proposed(&self) -> Index {
         self.handoffs.proposed.max(self.raft.last().index)
     }
 
