@@ -14,7 +14,7 @@ jobs:
       fail-fast: false
       matrix:
         # The CI workflow covers the minimum Rust version and macOS.
-        part: [library, mutations, seeds, upgrades, failover, simulation, mapreduce, moves, disks, operation, redis, instructions]
+        part: [library, mutations, seeds, chaos, upgrades, failover, simulation, mapreduce, moves, disks, operation, redis, instructions]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
