@@ -1,5 +1,7 @@
 //! Serialization of values in the plain RDB encodings.
 
+use kontiki_types::ClusterVersion;
+
 use super::writer::{put_length, put_string};
 use super::{field_expiry, stream, types};
 use crate::collection::Typed;
@@ -12,7 +14,7 @@ use crate::collection::stream::Stream;
 use crate::{BadBytes, Kind, Value};
 
 /// Encodes the type and body of a value.
-pub(super) fn encode_value(value: &Value) -> Result<Vec<u8>, BadBytes> {
+pub(super) fn encode_value(value: &Value, version: ClusterVersion) -> Result<Vec<u8>, BadBytes> {
     let mut out = Vec::new();
     match value.kind() {
         Kind::String => {
@@ -51,7 +53,7 @@ pub(super) fn encode_value(value: &Value) -> Result<Vec<u8>, BadBytes> {
         }
         Kind::Stream => {
             out.push(types::STREAM_2);
-            stream::put(&downcast::<Stream>(value)?, &mut out);
+            stream::put(&downcast::<Stream>(value)?, version, &mut out);
         }
     }
     Ok(out)

@@ -1,5 +1,7 @@
 //! Incremental encoding of an RDB file.
 
+use kontiki_types::ClusterVersion;
+
 use super::encode::encode_value;
 use super::file::codes;
 use super::writer::{put_length, put_string};
@@ -33,7 +35,7 @@ impl FileWriter {
         value: &Value,
         expires_at: Option<u64>,
     ) -> Result<(), BadBytes> {
-        let encoded = encode_value(value)?;
+        let encoded = encode_value(value, ClusterVersion::NEWEST)?;
         if self.database.replace(database) != Some(database) {
             self.output.push(codes::DATABASE);
             put_length(&mut self.output, database.into());

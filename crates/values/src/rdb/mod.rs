@@ -28,6 +28,7 @@ mod unsupported;
 mod writer;
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 
 use crate::collection::Typed;
 use crate::collection::hash::Hash;
@@ -118,7 +119,16 @@ pub fn checksum(crc: u64, bytes: &[u8]) -> u64 {
 /// # Errors
 /// Fails if the value is a collection whose stored bytes are corrupt.
 pub fn dump(value: &Value) -> Result<Bytes, BadBytes> {
-    let content = encode::encode_value(value)?;
+    dump_at(value, ClusterVersion::NEWEST)
+}
+
+/// Like [`dump`], with the encoding of a cluster version. A payload can be the result of a logged
+/// transaction, on which the replicas of all releases must agree.
+///
+/// # Errors
+/// Fails if the value is a collection whose stored bytes are corrupt.
+pub fn dump_at(value: &Value, cluster_version: ClusterVersion) -> Result<Bytes, BadBytes> {
+    let content = encode::encode_value(value, cluster_version)?;
     let version = if content[0] == types::HASH_TTL { field_expiry::VERSION } else { VERSION };
     Ok(seal_as(content, version))
 }

@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 
 use super::compact::{CompactEncoding, encode_backlen};
 use super::writer::{put_length, put_string};
@@ -207,10 +208,13 @@ fn read_time(reader: &mut Reader) -> Result<u64, BadBytes> {
 }
 
 /// Encodes a stream as [`types::STREAM_2`].
-pub(super) fn put(stream: &Stream, out: &mut Vec<u8>) {
-    put_length(out, stream.blocks() as u64);
+pub(super) fn put(stream: &Stream, version: ClusterVersion, out: &mut Vec<u8>) {
+    // A trim by id can leave a block without live entries, which Redis 8.8 refuses to load.
+    let is_written = |length: &usize| *length > 0 || version < ClusterVersion::FOURTH;
+    let lengths: Vec<usize> = stream.block_lengths().filter(is_written).collect();
+    put_length(out, lengths.len() as u64);
     let mut entries = stream.range(Id::ZERO, Id::MAX);
-    for length in stream.block_lengths() {
+    for length in lengths {
         let block: Vec<&Entry> = entries.by_ref().take(length).collect();
         let first = block.first().map_or(Id::ZERO, |entry| entry.id);
         put_length(out, 16);

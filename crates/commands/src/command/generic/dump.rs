@@ -53,7 +53,8 @@ impl ReadCommand for Dump {
         state.meter().hold(logical_bytes(&record.value))?;
         let expired = record.value.expired_fields(state.now());
         state.meter().scan_elements(&self.key, expired * STORE_PASSES, 0)?;
-        Ok(rdb::dump(&record.value.without_expired_fields(state.now())).map_or_else(
+        let value = record.value.without_expired_fields(state.now());
+        Ok(rdb::dump_at(&value, state.level()).map_or_else(
             |error| {
                 state.is_damaged(error);
                 Reply::Nil

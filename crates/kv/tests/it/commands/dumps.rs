@@ -7,7 +7,11 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use kontiki_kv::{Proposal, Reply, command};
+use kontiki_testkit::redis::Reference;
+use kontiki_types::{ClusterVersion, LogTime};
 
+use crate::support::group::{Group, parsed};
 use crate::support::pair::{Pair, Request};
 use crate::support::redis::{Client, Frame, Protocol, Server};
 use crate::support::requests::{FAMILIES, KEYS, Random, request, text};
@@ -185,6 +189,49 @@ fn dumps_round_trip_through_redis() {
                 pair.command(&view(line, "copy"));
             }
         }
+    }
+}
+
+/// Returns the payload of the stream `s` after the given requests, as a logged transaction sees it.
+fn stream_payload(version: ClusterVersion, requests: &[&str]) -> Bytes {
+    let mut group = Group::new();
+    group.apply(&[Proposal::upgrade(LogTime(0), version)]);
+    for request in ["XADD s 1 a b", "XADD s 2 a b", "XGROUP CREATE s g 0"].iter().chain(requests) {
+        group.run(request);
+    }
+    let exec = command::Write::Exec { watched: Vec::new(), commands: vec![parsed("DUMP s")] };
+    let Reply::Array(replies) = group.execute(&exec) else { panic!("{requests:?}") };
+    let [Reply::Bulk(payload)] = &replies[..] else { panic!("{replies:?}") };
+    payload.clone()
+}
+
+/// Newer servers validate a stream more strictly than Redis 7.0.
+#[test]
+fn all_servers_restore_trimmed_streams() {
+    const EDITS: [&str; 6] = [
+        "XADD s 3 c d",
+        "XDEL s 1",
+        "XDEL s 2",
+        "XTRIM s MINID 2",
+        "XTRIM s MAXLEN 0",
+        "XREADGROUP GROUP g c STREAMS s >",
+    ];
+    let servers: Vec<_> = Reference::ALL.into_iter().filter_map(Server::start_reference).collect();
+    let mut clients: Vec<_> = servers.iter().map(|it| it.connect(Protocol::Resp2)).collect();
+    for case in 0..EDITS.len().pow(3) {
+        let edits = [0, 1, 2].map(|digit| EDITS[case / EDITS.len().pow(digit) % EDITS.len()]);
+        let request = restore("copy", stream_payload(ClusterVersion::NEWEST, &edits));
+        for client in &mut clients {
+            assert_eq!(client.call(&request), Frame::Line(b'+', b"OK".to_vec()), "{edits:?}");
+        }
+    }
+}
+
+#[test]
+fn empty_stream_block_is_omitted_from_version_4() {
+    for (version, blocks) in [(ClusterVersion::THIRD, 1), (ClusterVersion::FOURTH, 0)] {
+        // The block count follows the type byte.
+        assert_eq!(stream_payload(version, &["XDEL s 2", "XTRIM s MINID 2"])[1], blocks);
     }
 }
 
