@@ -190,9 +190,9 @@ fn fuzz(cluster: &Cluster, watchdog: &Watchdog, seed: u64, count: u64) -> u64 {
             println!("request {sent} took {:?}: {}", start.elapsed(), abbreviate(&pipeline));
         }
         // The cluster is healthy, so a request that times out has either stalled it or can never
-        // finish.
+        // finish. The trailing space excludes INFO's `errorstat_CLUSTERDOWN:`.
         let timed_out =
-            |reply| ["UNKNOWN outcome", "CLUSTERDOWN"].iter().any(|code| contains(reply, code));
+            |reply| ["UNKNOWN outcome", "CLUSTERDOWN "].iter().any(|code| contains(reply, code));
         if is_full() && replies.iter().any(timed_out) {
             watchdog.report("the request timed out");
         }
