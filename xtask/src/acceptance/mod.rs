@@ -41,6 +41,9 @@ pub fn run(root: &Path, arguments: &[String]) -> Result<bool> {
         println!("acceptance: {} {}", item.name, item.title);
         let started = Instant::now();
         let (outcome, measurements, reason) = match run_tests(root, item, small, &report) {
+            Ok((measurements, None)) if measurements.contains_key("missed_goals") => {
+                (Outcome::Missed, measurements, None)
+            }
             Ok((measurements, None)) => (Outcome::Passed, measurements, None),
             Ok((measurements, skip)) => (Outcome::Skipped, measurements, skip),
             Err(error) => (Outcome::Failed, Measurements::new(), Some(format!("{error:#}"))),

@@ -13,6 +13,8 @@ use super::machine::{self, Machine};
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
     Passed,
+    /// The item's checks passed, but it missed a speed goal.
+    Missed,
     Failed,
     /// The item cannot run on this machine.
     Skipped,
@@ -41,6 +43,7 @@ impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let outcome = match self.outcome {
             Outcome::Passed => "passed",
+            Outcome::Missed => "missed a goal",
             Outcome::Failed => "FAILED",
             Outcome::Skipped => "skipped",
         };

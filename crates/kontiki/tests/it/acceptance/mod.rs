@@ -5,6 +5,7 @@
 mod dataset;
 mod disks;
 mod failover;
+mod goals;
 mod load;
 mod mapreduce;
 mod metrics;
@@ -81,6 +82,15 @@ impl Context {
     /// Selects `full` or `small` according to the test's form.
     fn scaled<T>(&self, full: T, small: T) -> T {
         if self.small { small } else { full }
+    }
+
+    /// Adds the goals that a full run has missed to its measurements. A small run shares its machine.
+    fn with_goals(
+        &self,
+        measurements: Measurements,
+        goals: &[goals::Goal],
+    ) -> Result<Measurements> {
+        goals::report(measurements, self.scaled(goals, &[]))
     }
 
     /// Starts three nodes on free ports, with their data in the scratch directory.

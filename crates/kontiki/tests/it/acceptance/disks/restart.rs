@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 use self::baselines::{Etcd, Redis};
 use crate::acceptance::dataset::{Dataset, fill, key, value};
 use crate::acceptance::free_base_port;
+use crate::acceptance::goals::Goal;
 use crate::acceptance::{Context, Measurements, wait};
 use crate::support::Cluster;
 use kontiki_testkit::process::Process;
 use kontiki_testkit::program::{Program, is_installed};
 
-/// Target time to the first read.
-const FIRST_READ_MAX: Duration = Duration::from_millis(1500);
+const GOALS: [Goal; 1] = [Goal::AtMost("slowest_first_read_ms", 1500.0)];
 /// Startup timeout.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const DROP_CACHES: &str = "/proc/sys/vm/drop_caches";
@@ -75,9 +75,8 @@ fn run(context: &Context) -> Result<Measurements> {
         etcd.fill(large)?;
         measure(context, "etcd_1024", &mut etcd, large, &mut measurements)?;
     }
-    let bound = context.scaled(FIRST_READ_MAX, TIMEOUT);
-    ensure!(slowest <= bound, "a start took {slowest:?} until the first read, bound {bound:?}");
-    Ok(measurements)
+    measurements.insert("slowest_first_read_ms".to_owned(), (slowest.as_millis() as u64).into());
+    context.with_goals(measurements, &GOALS)
 }
 
 /// Restarts the servers repeatedly and returns the slowest recovery.

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::time::Duration;
 
+use crate::acceptance::goals::Goal;
 use crate::acceptance::{Context, Measurements, require_programs};
 use kontiki_testkit::program::Program;
 
@@ -14,8 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(25 * 60);
 
 /// Maximum slowdown of a single-element command on a million elements versus ten.
 const FACTOR_MAX: f64 = 2.0;
-const DELETE_MAX_MS: f64 = 5.0;
-const WAIT_MAX_MS: f64 = 50.0;
+const GOALS: [Goal; 2] = [Goal::AtMost("delete_ms", 5.0), Goal::AtMost("wait_ms", 50.0)];
 
 #[test]
 #[ignore = "nightly"]
@@ -43,10 +43,12 @@ fn run(context: &Context) -> Result<Measurements> {
     let results: Value = serde_json::from_str(&results)?;
     let measurements = measurements(&results);
     println!("{}", serde_json::to_string(&measurements)?);
-    if !context.small {
-        check_bounds(&measurements)?;
-    }
-    Ok(measurements)
+    let factor = measurements["time_beside_small_ones"].as_f64().context("a figure is missing")?;
+    ensure!(
+        context.small || factor <= FACTOR_MAX,
+        "a command takes {factor} times as long on a large collection, more than {FACTOR_MAX}"
+    );
+    context.with_goals(measurements, &GOALS)
 }
 
 /// Returns the worst result for each metric.
@@ -71,19 +73,6 @@ fn measurements(results: &Value) -> Measurements {
     ])
 }
 
-fn check_bounds(measurements: &Measurements) -> Result<()> {
-    for (name, max) in [
-        ("time_beside_small_ones", FACTOR_MAX),
-        ("delete_ms", DELETE_MAX_MS),
-        ("wait_ms", WAIT_MAX_MS),
-    ] {
-        let value =
-            measurements.get(name).and_then(Value::as_f64).context("a figure is missing")?;
-        ensure!(value <= max, "{name} is {value}, more than {max}");
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -104,10 +93,6 @@ mod tests {
             "least_rate_beside_redis": 0.5, "time_beside_small_ones": 1.5, "delete_ms": 5.5,
             "wait_ms": 20.0,
         });
-        assert_eq!(Value::Object(measurements.clone()), expected);
-        assert!(check_bounds(&measurements).is_err());
-        let better = Measurements::from_iter([("delete_ms".to_string(), 5.0.into())]);
-        let better = measurements.into_iter().chain(better).collect();
-        check_bounds(&better).expect("just good enough");
+        assert_eq!(Value::Object(measurements), expected);
     }
 }

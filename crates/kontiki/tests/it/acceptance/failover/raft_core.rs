@@ -7,14 +7,19 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::acceptance::goals::Goal;
 use crate::acceptance::{Context, Measurements};
 use kontiki_testkit::program::Program;
 
 const TIMEOUT: Duration = Duration::from_secs(8 * 60);
 const PACKAGE: &str = "kontiki-raft-comparison";
 const OURS: &str = "kontiki-raft";
-/// Maximum time per entry, relative to the `raft` crate's best.
-const SHARE_MAX: f64 = 0.5;
+/// The time per entry, relative to the `raft` crate's best.
+const GOALS: [Goal; 3] = [
+    Goal::AtMost("share_of_raft_at_1", 0.5),
+    Goal::AtMost("share_of_raft_at_64", 0.5),
+    Goal::AtMost("share_of_raft_at_1024", 0.5),
+];
 /// In-flight entry counts, each with its allocation limit per entry.
 const DEPTHS: [(u64, f64); 3] = [(1, 4.0), (64, 1.1), (1024, 1.1)];
 
@@ -57,7 +62,7 @@ fn run(context: &Context) -> Result<Measurements> {
     if !context.small {
         save_results(context, &rows)?;
     }
-    check_results(&rows, context.small)
+    context.with_goals(check_results(&rows)?, &GOALS)
 }
 
 /// Saves the rows with the commit, date and machine that `cargo xtask acceptance` passes.
@@ -69,9 +74,8 @@ fn save_results(context: &Context, rows: &[Row]) -> Result<()> {
     Ok(std::fs::write(&path, serde_json::to_string_pretty(&document)? + "\n")?)
 }
 
-/// Checks the thresholds and returns the metrics. A small run shares its machine, so it skips the
-/// timing checks.
-fn check_results(rows: &[Row], small: bool) -> Result<Measurements> {
+/// Checks the allocations, and returns the metrics.
+fn check_results(rows: &[Row]) -> Result<Measurements> {
     let mut measurements = Measurements::new();
     for (depth, allocations_max) in DEPTHS {
         let at_depth = || rows.iter().filter(|row| row.depth == depth);
@@ -87,10 +91,6 @@ fn check_results(rows: &[Row], small: bool) -> Result<Measurements> {
         ensure!(
             allocations <= allocations_max,
             "depth {depth}: {allocations} allocations per entry, more than {allocations_max}"
-        );
-        ensure!(
-            small || ratio <= SHARE_MAX,
-            "depth {depth}: {ratio:.2} of the best time of the raft crate, more than {SHARE_MAX}"
         );
     }
     Ok(measurements)
@@ -121,14 +121,13 @@ mod tests {
 
     #[test]
     fn compares_with_fastest_baseline() {
-        check_results(&rows(100.0, 1.1), false).expect("exactly half");
-        assert!(check_results(&rows(101.0, 1.0), false).is_err());
-        check_results(&rows(101.0, 1.0), true).expect("times are not judged");
+        let measurements = check_results(&rows(100.0, 1.1)).expect("few allocations");
+        assert_eq!(measurements["share_of_raft_at_64"], 0.5);
     }
 
     #[test]
-    fn checks_allocations_in_small_run() {
-        assert!(check_results(&rows(50.0, 1.2), true).is_err());
-        assert!(check_results(&[], true).is_err());
+    fn checks_allocations() {
+        assert!(check_results(&rows(50.0, 1.2)).is_err());
+        assert!(check_results(&[]).is_err());
     }
 }

@@ -6,20 +6,19 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::time::Duration;
 
+use crate::acceptance::goals::Goal;
 use crate::acceptance::{Context, Measurements, require_programs};
 use kontiki_testkit::program::Program;
 
 const TIMEOUT: Duration = Duration::from_secs(25 * 60);
 
-/// Lower bounds on the comparisons, by name.
-const LOWER_BOUNDS: [(&str, f64); 4] = [
-    ("put-64-leader_vs_etcd", 5.0),
-    ("put-64-spread_vs_etcd", 5.0),
-    ("get-64-leader_vs_etcd", 5.0),
-    ("get-64-spread_vs_etcd", 5.0),
+const GOALS: [Goal; 5] = [
+    Goal::AtLeast("put-64-leader_vs_etcd", 5.0),
+    Goal::AtLeast("put-64-spread_vs_etcd", 5.0),
+    Goal::AtLeast("get-64-leader_vs_etcd", 5.0),
+    Goal::AtLeast("get-64-spread_vs_etcd", 5.0),
+    Goal::AtMost("put-1-leader_p50_share_of_etcd", 0.5),
 ];
-/// Upper bounds on the comparisons, by name.
-const UPPER_BOUNDS: [(&str, f64); 1] = [("put-1-leader_p50_share_of_etcd", 0.5)];
 
 #[test]
 #[ignore = "nightly"]
@@ -46,10 +45,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let results: Value = serde_json::from_str(&results)?;
     check_no_errors(&results)?;
     let comparisons = results["comparisons"].as_object().cloned().unwrap_or_default();
-    if !context.small {
-        check_bounds(&comparisons)?;
-    }
-    Ok(comparisons)
+    context.with_goals(comparisons, &GOALS)
 }
 
 fn check_no_errors(results: &Value) -> Result<()> {
@@ -63,46 +59,10 @@ fn check_no_errors(results: &Value) -> Result<()> {
     Ok(())
 }
 
-fn check_bounds(comparisons: &Measurements) -> Result<()> {
-    let value = |name: &str| {
-        let found = comparisons.get(name).and_then(Value::as_f64);
-        found.with_context(|| format!("the results do not compare {name}"))
-    };
-    for (name, min) in LOWER_BOUNDS {
-        let value = value(name)?;
-        ensure!(value >= min, "{name} is {value}, less than {min}");
-    }
-    for (name, max) in UPPER_BOUNDS {
-        let value = value(name)?;
-        ensure!(value <= max, "{name} is {value}, more than {max}");
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
-
-    fn comparisons(put: f64, get: f64, latency: f64) -> Measurements {
-        let value = json!({
-            "put-64-leader_vs_etcd": 5.0,
-            "put-64-spread_vs_etcd": put,
-            "get-64-leader_vs_etcd": get,
-            "get-64-spread_vs_etcd": 5.0,
-            "put-1-leader_p50_share_of_etcd": latency,
-        });
-        value.as_object().cloned().unwrap_or_default()
-    }
-
-    #[test]
-    fn checks_every_bound() {
-        check_bounds(&comparisons(5.0, 6.0, 0.5)).expect("just good enough");
-        assert!(check_bounds(&comparisons(4.9, 6.0, 0.5)).is_err());
-        assert!(check_bounds(&comparisons(5.0, 4.9, 0.5)).is_err());
-        assert!(check_bounds(&comparisons(5.0, 6.0, 0.51)).is_err());
-        assert!(check_bounds(&Measurements::new()).is_err());
-    }
 
     #[test]
     fn errors_fail_the_run() {

@@ -3,28 +3,28 @@
 //!
 //! A small run is only a smoke test: it is too short for meaningful measurements.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::acceptance::goals::Goal;
 use crate::acceptance::{Context, Measurements, require_programs};
 use crate::support::libraries::install_dir;
 use kontiki_testkit::program::Program;
 
 const TIMEOUT: Duration = Duration::from_secs(25 * 60);
 
-/// Upper bounds on the comparisons, by name.
-const UPPER_BOUNDS: [(&str, f64); 6] = [
-    ("wc_vs_yardstick", 1.5),
-    ("indexer_vs_yardstick", 1.5),
-    ("sort_vs_yardstick", 2.0),
-    ("grep_seconds", 0.5),
-    ("small_threads_seconds", 0.06),
-    ("small_seconds", 0.25),
+const GOALS: [Goal; 6] = [
+    Goal::AtMost("wc_vs_yardstick", 1.5),
+    Goal::AtMost("indexer_vs_yardstick", 1.5),
+    Goal::AtMost("sort_vs_yardstick", 2.0),
+    Goal::AtMost("grep_seconds", 0.5),
+    Goal::AtMost("small_threads_seconds", 0.06),
+    Goal::AtMost("small_seconds", 0.25),
 ];
-/// Lower bounds, checked only if the baseline was measured.
-const LOWER_BOUNDS: [(&str, f64); 1] = [("wc_faster_than_spark", 8.0)];
+/// Spark is only measured if it is installed.
+const SPARK: &str = "wc_faster_than_spark";
 
 #[test]
 #[ignore = "nightly"]
@@ -68,10 +68,9 @@ fn run(context: &Context) -> Result<Measurements> {
     let results = std::fs::read_to_string(&out).with_context(|| out.display().to_string())?;
     let results: Value = serde_json::from_str(&results)?;
     let comparisons = results["comparisons"].as_object().cloned().unwrap_or_default();
-    if !context.small {
-        check_bounds(&comparisons)?;
-    }
-    Ok(comparisons)
+    let spark = comparisons.contains_key(SPARK).then_some(Goal::AtLeast(SPARK, 8.0));
+    let all: Vec<Goal> = GOALS.into_iter().chain(spark).collect();
+    context.with_goals(comparisons, &all)
 }
 
 /// Generates a text corpus, for use when no books are configured.
@@ -82,38 +81,4 @@ fn generate_corpus(context: &Context) -> Result<PathBuf> {
         .args([&dir])
         .output_with_timeout(TIMEOUT)?;
     Ok(dir)
-}
-
-fn check_bounds(comparisons: &Measurements) -> Result<()> {
-    for (name, max) in UPPER_BOUNDS {
-        let value = comparisons.get(name).and_then(Value::as_f64);
-        let value = value.with_context(|| format!("the results do not compare {name}"))?;
-        ensure!(value <= max, "{name} is {value}, more than {max}");
-    }
-    for (name, min) in LOWER_BOUNDS {
-        // Spark is only measured if it is installed.
-        if let Some(value) = comparisons.get(name).and_then(Value::as_f64) {
-            ensure!(value >= min, "{name} is {value}, less than {min}");
-        }
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn checks_every_bound() {
-        let mut all: Measurements =
-            UPPER_BOUNDS.into_iter().map(|(name, max)| (name.to_owned(), max.into())).collect();
-        check_bounds(&all).expect("just good enough");
-        all.insert("wc_faster_than_spark".to_owned(), 7.9.into());
-        assert!(check_bounds(&all).is_err());
-        all.insert("wc_faster_than_spark".to_owned(), 8.0.into());
-        check_bounds(&all).expect("just good enough");
-        all.insert("grep_seconds".to_owned(), 0.51.into());
-        assert!(check_bounds(&all).is_err());
-        assert!(check_bounds(&Measurements::new()).is_err());
-    }
 }

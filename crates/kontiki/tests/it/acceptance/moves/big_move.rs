@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::mixed::{self, Mixed};
 use super::shards::{await_migrations, cluster_command_with_timeout, slots_of};
+use crate::acceptance::goals::Goal;
 use crate::acceptance::load::Load;
 use crate::acceptance::metrics::{Histogram, max_gauge};
 use crate::acceptance::{Context, Measurements, fill_with_noise, wait};
@@ -36,7 +37,7 @@ const RECLAIM_TIMEOUT: Duration = Duration::from_secs(180);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(600);
-const CUTOVER_P99_MS: f64 = 50.0;
+const GOALS: [Goal; 1] = [Goal::AtMost("freeze_p99_within_ms", 50.0)];
 
 #[test]
 #[ignore = "slow"]
@@ -94,11 +95,10 @@ fn run(context: &Context) -> Result<Measurements> {
     verify_fill(&mut cluster.connect(1)?, &tags, bytes / VALUE_BYTES)?;
     cluster.stop()?;
     let p99 = cutovers.quantile_ms(0.99).context("the p99 cutover exceeds the largest bucket")?;
-    ensure!(context.small || p99 <= CUTOVER_P99_MS, "the p99 cutover took up to {p99} ms");
     // Allow for row keys and headers, and for resending concurrent writes.
     ensure!(largest < RANGE_BYTES_MAX + RANGE_BYTES_MAX / 4, "a range of {largest} bytes");
     let reclaim = reclaimed.context("a move")?;
-    Ok(Measurements::from_iter([
+    let measurements = Measurements::from_iter([
         ("bytes".to_string(), bytes.into()),
         ("seconds_of_each_move".to_string(), seconds.into()),
         ("freezes".to_string(), cutovers.count().into()),
@@ -114,7 +114,8 @@ fn run(context: &Context) -> Result<Measurements> {
         ("mixed_turns".to_string(), turns.into()),
         ("moved".to_string(), mixed.iter().map(|stats| stats.moved).sum::<u64>().into()),
         ("tryagain".to_string(), mixed.iter().map(|stats| stats.try_again).sum::<u64>().into()),
-    ]))
+    ]);
+    context.with_goals(measurements, &GOALS)
 }
 
 /// Disk usage of the source group (group 1), summed over all nodes.

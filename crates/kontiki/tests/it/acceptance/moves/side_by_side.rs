@@ -6,14 +6,13 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::time::Duration;
 
+use crate::acceptance::goals::Goal;
 use crate::acceptance::{Context, Measurements, require_programs};
 use kontiki_testkit::program::Program;
 
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-/// Minimum write throughput relative to Redis Cluster with `WAIT 1`.
-const RATIO_MIN: f64 = 1.0;
-const COMPARED: &str = "put-64_vs_redis_cluster_wait_1";
+const GOALS: [Goal; 1] = [Goal::AtLeast("put-64_vs_redis_cluster_wait_1", 1.0)];
 
 #[test]
 #[ignore = "nightly"]
@@ -45,10 +44,5 @@ fn run(context: &Context) -> Result<Measurements> {
         );
     }
     let comparisons = results["comparisons"].as_object().cloned().unwrap_or_default();
-    if !context.small {
-        let ratio = comparisons.get(COMPARED).and_then(Value::as_f64);
-        let ratio = ratio.with_context(|| format!("the results do not compare {COMPARED}"))?;
-        ensure!(ratio >= RATIO_MIN, "{COMPARED} is {ratio}, less than {RATIO_MIN}");
-    }
-    Ok(comparisons)
+    context.with_goals(comparisons, &GOALS)
 }

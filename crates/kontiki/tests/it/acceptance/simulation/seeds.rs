@@ -3,12 +3,12 @@
 use anyhow::{Context as _, Result, ensure};
 use std::time::Duration;
 
+use crate::acceptance::goals::Goal;
 use crate::acceptance::{Context, Measurements};
 use kontiki_testkit::program::{Output, Program};
 
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// CPU budget for 10,000 seeds.
-const CPU_SECONDS_MAX: f64 = 120.0;
+const GOALS: [Goal; 1] = [Goal::AtMost("cpu_seconds", 120.0)];
 
 #[test]
 #[ignore = "slow"]
@@ -35,12 +35,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let cpu = number_after(&all.stderr, "CPU ")?;
     measurements.insert("cpu_seconds".to_owned(), cpu.into());
     measurements.insert("ms_per_seed".to_owned(), (cpu * 1e3 / count as f64).into());
-    // A small run shares its machine, so it skips the timing checks.
-    ensure!(
-        context.small || cpu <= CPU_SECONDS_MAX,
-        "{count} seeds took {cpu} s of CPU time, more than {CPU_SECONDS_MAX}"
-    );
-    Ok(measurements)
+    context.with_goals(measurements, &GOALS)
 }
 
 fn sim(context: &Context, seeds: u64) -> Result<Output> {

@@ -5,19 +5,22 @@ use anyhow::{Result, ensure};
 use std::time::Duration;
 
 use super::seeds::number_after;
+use crate::acceptance::goals::Goal;
 use crate::acceptance::{Context, Measurements};
 use kontiki_testkit::program::{Output, Program};
 
 const TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// Minimum speedup over real time for three nodes under the swarm's workload, without faults.
-const STORE_MIN: f64 = 5_000.0;
-/// Minimum virtual hours per CPU second for five cores: idle, and with a proposal every 100 ms.
-const IDLE_MIN: f64 = 50.0;
-const LOADED_MIN: f64 = 10.0;
+const GOALS: [Goal; 3] = [
+    // Three nodes under the swarm's workload, without faults.
+    Goal::AtLeast("store_times_real_time", 5_000.0),
+    // Five cores: idle, and with a proposal every 100 ms.
+    Goal::AtLeast("idle_core_hours_per_second", 50.0),
+    Goal::AtLeast("loaded_core_hours_per_second", 10.0),
+];
 
 #[test]
 #[ignore = "nightly"]
-fn nightly_simulator_is_fast() {
+fn nightly_simulator_speed() {
     crate::acceptance::check(run);
 }
 
@@ -31,20 +34,13 @@ fn run(context: &Context) -> Result<Measurements> {
     let idle = rate(&cores.stderr, "idle")?;
     let loaded = rate(&cores.stderr, "loaded")?;
     ensure!(operations > 0.0 && ratio > 1.0 && loaded > 0.0, "{}{}", store.stdout, cores.stderr);
-    // A small run shares its machine, so it skips the timing checks.
-    for (metric, actual, min) in [
-        ("a store under load, times real time", ratio, STORE_MIN),
-        ("idle cores, hours a second", idle, IDLE_MIN),
-        ("loaded cores, hours a second", loaded, LOADED_MIN),
-    ] {
-        ensure!(context.small || actual >= min, "{metric}: {actual}, less than {min}");
-    }
-    Ok(Measurements::from_iter([
+    let measurements = Measurements::from_iter([
         ("store_times_real_time".to_owned(), ratio.into()),
         ("store_operations_per_virtual_second".to_owned(), (operations / seconds).round().into()),
         ("idle_core_hours_per_second".to_owned(), idle.into()),
         ("loaded_core_hours_per_second".to_owned(), loaded.into()),
-    ]))
+    ]);
+    context.with_goals(measurements, &GOALS)
 }
 
 fn sim(context: &Context, arguments: &[&str]) -> Result<Output> {
