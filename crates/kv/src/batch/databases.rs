@@ -12,7 +12,7 @@ use super::{Batch, dirty_keys};
 use crate::MachineError;
 use crate::state::database_keys::DatabaseKeys;
 use crate::state::overlay::{Merged, for_each_row};
-use crate::state::scan::LiveRows;
+use crate::state::scan::DatabaseRows;
 
 impl<S: Store> Batch<'_, S> {
     /// Adjusts the key count and expiring-key count of the database of `key`. Database 0 has no
@@ -91,17 +91,14 @@ impl<S: Store> Batch<'_, S> {
         if self.meter.scan_elements(&PAGE_MARK, key_count, 0).is_err() {
             return;
         }
-        let is_selected = |slot: Slot, key: &[u8]| {
-            split_key(key).0 == selected
-                && only.is_none_or(|only| only.binary_search(&slot).is_ok())
-        };
-        let mut live = LiveRows::from(ScanPosition::START, &self.tables.slots).without_pages();
+        let is_selected = |slot: Slot| only.is_none_or(|only| only.binary_search(&slot).is_ok());
+        let mut live = DatabaseRows::from(ScanPosition::START, selected, &self.tables.slots);
         let mut keys = Vec::new();
         loop {
             let merged = Merged { store: self.store, overlay: self.overlay };
             let chunk = self.check(live.chunk(&merged, &self.tables.slots, usize::MAX));
             let Some(chunk) = chunk.flatten() else { break };
-            let matching = chunk.into_iter().filter(|row| is_selected(row.slot, &row.key));
+            let matching = chunk.into_iter().filter(|row| is_selected(row.slot));
             keys.extend(matching.map(|row| row.key));
         }
         for key in keys {

@@ -1,9 +1,11 @@
 //! Key counts of the databases other than 0.
 //!
-//! Each slot has a counter row for every such database in which it has keys, so `DBSIZE` and
-//! `FLUSHDB` need not scan all keys. A store that only uses database 0 has no counter rows. The
+//! Each slot has a counter row for every such database in which it has keys, so commands on
+//! a database need not scan the others. A store that only uses database 0 has no counter rows. The
 //! counters are derived from the keys, so snapshots and migrations omit them and the importer
 //! rebuilds them.
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use kontiki_types::Slot;
@@ -13,6 +15,9 @@ use crate::MachineError;
 use crate::state::database_keys::{DatabaseKeys, EachDatabase};
 use crate::state::overlay::{Rows, for_each_row};
 use crate::state::slots::Slots;
+
+/// Counter rows per range read of [`next_slot_with_keys`].
+const COUNTERS_PER_READ: usize = 32;
 
 /// Returns whether any counter row exists.
 pub(crate) fn has_counters(rows: &impl Rows) -> Result<bool, MachineError> {
@@ -44,4 +49,42 @@ pub(crate) fn count(
         Ok(())
     })?;
     Ok(totals)
+}
+
+/// Returns the first slot at or after `first` that has keys of `database`, including expired ones.
+pub(crate) fn next_slot_with_keys(
+    rows: &impl Rows,
+    slots: &Slots,
+    database: u8,
+    first: Slot,
+) -> Result<Option<Slot>, MachineError> {
+    let (_, end) = layout::all_database_keys();
+    let mut unread = slots.has_databases.then(|| layout::database_keys(first, 0, 0).to_vec());
+    let mut counters = VecDeque::new();
+    // A merge join of the slot table and the counters, which are both in slot order.
+    for (slot, state) in slots.used_from(first).filter(|(_, state)| state.keys > 0) {
+        let (mut own, mut counted) = (0, 0);
+        loop {
+            if let Some(from) = unread.take_if(|_| counters.is_empty()) {
+                counters = rows.range(&from, &end, COUNTERS_PER_READ)?.into();
+                let last = counters.back().filter(|_| counters.len() == COUNTERS_PER_READ);
+                unread = last.map(|(row_key, _)| layout::successor(row_key));
+            }
+            let Some((row_key, row)) = counters.front() else { break };
+            let (counter_slot, incarnation, number) = layout::read_database_keys(row_key)?;
+            if counter_slot > slot {
+                break;
+            }
+            if (counter_slot, incarnation) == (slot, state.incarnation) {
+                let keys = DatabaseKeys::decode(&row.to_bytes())?.keys;
+                counted += keys;
+                own += if number == database { keys } else { 0 };
+            }
+            counters.pop_front();
+        }
+        if own > 0 || database == 0 && state.keys > counted {
+            return Ok(Some(slot));
+        }
+    }
+    Ok(None)
 }

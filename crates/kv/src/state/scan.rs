@@ -149,6 +149,46 @@ impl LiveRows {
     }
 }
 
+/// A chunked iterator over the keys of one database, including expired ones.
+///
+/// The rows of all databases are interleaved. It seeks over the slots that have only those of others,
+/// so that a small database is quick to scan beside a large one.
+pub(crate) struct DatabaseRows {
+    rows: LiveRows,
+    database: u8,
+    /// The last slot that the counters have shown to have keys of the database.
+    occupied: Option<Slot>,
+    /// The number of rows of other databases so far, by which reads are extended.
+    skipped: usize,
+}
+
+impl DatabaseRows {
+    pub(crate) fn from(from: ScanPosition, database: u8, slots: &Slots) -> Self {
+        let rows = LiveRows::from(from, slots).without_pages();
+        Self { rows, database, occupied: None, skipped: 0 }
+    }
+
+    /// Returns about `wanted` rows, or `None` at the end. A chunk may be empty before the end.
+    pub(crate) fn chunk(
+        &mut self,
+        rows: &impl Rows,
+        slots: &Slots,
+        wanted: usize,
+    ) -> Result<Option<Vec<LiveRow>>, MachineError> {
+        let limit = wanted.saturating_add(self.skipped);
+        let Some(mut chunk) = self.rows.chunk(rows, slots, limit)? else { return Ok(None) };
+        let (read, last) = (chunk.len(), chunk.last().map(|row| row.slot));
+        chunk.retain(|row| split_key(&row.key).0 == self.database);
+        self.skipped += read - chunk.len();
+        if let Some(last) = last.filter(|_| chunk.is_empty() && last != self.occupied) {
+            self.occupied = databases::next_slot_with_keys(rows, slots, self.database, last)?;
+            let start = self.occupied.map(|it| layout::data_of(it, slots.get(it).incarnation).0);
+            self.rows.cursor = self.rows.cursor.take().zip(start).map(|(at, start)| at.max(start));
+        }
+        Ok(Some(chunk))
+    }
+}
+
 /// A scanner over the keys of one database that are live at `now`.
 pub(crate) struct KeyScanner<'a, R> {
     pub(crate) rows: R,
@@ -169,12 +209,12 @@ impl<R: Rows> KeyScanner<'_, R> {
         limit: usize,
     ) -> Result<Vec<Bytes>, MachineError> {
         let mut keys = Vec::new();
-        let mut live_rows = LiveRows::from(from, self.slots).without_pages();
+        let mut live_rows = DatabaseRows::from(from, self.database, self.slots);
         while keys.len() < limit {
             let remaining = limit - keys.len();
             let Some(chunk) = live_rows.chunk(&self.rows, self.slots, remaining)? else { break };
             for LiveRow { key, row, .. } in chunk {
-                if split_key(&key).0 == self.database && !row.meta()?.is_expired(self.now) {
+                if keys.len() < limit && !row.meta()?.is_expired(self.now) {
                     keys.push(key);
                 }
             }
