@@ -1,22 +1,15 @@
 //! The state that commands see during a speculative execution: the overlay on top of all groups.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, LogTime, Slot, split_key};
+use kontiki_types::{ClusterVersion, LogTime, Slot};
 use kontiki_values::{BadBytes, PatchedString, Value};
 
 use super::{Emitted, Speculation, SpeculationFailure};
-use crate::budget::SLOT_TABLE_STEPS;
 use crate::command::ScanPosition;
 use crate::command::txn::fetch::{Fetch, Fetched};
 use crate::{Access, AccessMut, EventClass, Lookup, Meter, Record, Used};
 
 impl Speculation<'_> {
-    fn selected_database(&self) -> u8 {
-        self.database.get().unwrap_or(0)
-    }
-
     /// Looks up a key, and assembles a patched string.
     fn get_whole(&self, key: &[u8], lookup: Lookup) -> Option<Record> {
         let record = self.get_partial(key, lookup)?;
@@ -27,61 +20,21 @@ impl Speculation<'_> {
         Some(Record { value: record.value.contiguous(), ..record })
     }
 
-    /// Writes a key to the overlay.
+    /// Charges a record, and writes it to the overlay.
     fn put_record(&mut self, key: &[u8], record: Record) {
         self.meter().write(key, &record.value);
         if let Some(expiry) = self.next_expiry(&record) {
             self.earliest_expiry = Some(self.earliest_expiry.map_or(expiry, |at| at.min(expiry)));
         }
-        self.changes.set(key, Some(record));
+        self.change(key, Some(record));
     }
 
-    /// Returns whether the batch has flushed the selected database.
-    fn is_flushed(&self) -> bool {
-        let database = self.selected_database();
-        self.changes.has_flushed(database) || self.batch.changes.has_flushed(database)
+    /// Writes a key to the overlay, or deletes it there.
+    #[inline]
+    fn change(&mut self, key: &[u8], record: Option<Record>) {
+        self.keyspace.note_change(key);
+        self.changes.set(key, record);
     }
-
-    /// Returns the keys of the selected database that the batch has modified.
-    fn changed_keys(&self) -> BTreeSet<&Bytes> {
-        let keys = self.changes.keys().chain(self.batch.changes.keys());
-        keys.filter(|key| split_key(key).0 == self.selected_database()).collect()
-    }
-
-    /// Returns the first `limit` stored keys at or after `from` of all groups, in scan order.
-    fn stored_keys(&self, from: ScanPosition, limit: usize) -> Vec<Bytes> {
-        let (shares, mut keys) = (self.read_keyspace(), Vec::new());
-        let database = self.selected_database();
-        for (group, slots) in shares.iter().filter(|_| !self.is_flushed()) {
-            // Skip the rows of a slot that has migrated away but is not deleted yet.
-            let is_served = |key: &Bytes| {
-                let slot = Slot::of(key);
-                let range = slots.get(slots.partition_point(|(_, last)| *last < slot));
-                !self.may_span || range.is_some_and(|(first, _)| *first <= slot)
-            };
-            let mut fetched = limit;
-            loop {
-                let fetch = Fetch::Scan { database, from, limit: fetched as u64 };
-                let Some(Fetched::Strings(mut found)) = self.fetch(*group, &fetch) else { break };
-                let is_complete = found.len() < fetched;
-                found.retain(is_served);
-                if is_complete || found.len() >= limit {
-                    keys.extend(found);
-                    break;
-                }
-                fetched = fetched.saturating_mul(2);
-            }
-        }
-        if shares.len() > 1 {
-            keys.sort_by_cached_key(scan_order);
-        }
-        keys.truncate(limit);
-        keys
-    }
-}
-
-fn scan_order(key: &Bytes) -> (ScanPosition, Bytes) {
-    (ScanPosition::of(key), key.clone())
 }
 
 impl Access for Speculation<'_> {
@@ -145,21 +98,7 @@ impl Access for Speculation<'_> {
     }
 
     fn scan(&self, from: ScanPosition, limit: usize) -> Vec<Bytes> {
-        let changed = self.changed_keys().into_iter().filter(|key| ScanPosition::of(key) >= from);
-        let mut keys: Vec<Bytes> = changed.cloned().collect();
-        // Over-fetch, so that enough keys remain after dropping those deleted in the overlay.
-        let fetch_limit = limit.saturating_add(keys.len());
-        let stored = self.stored_keys(from, fetch_limit);
-        if let Some(last) = stored.last().filter(|_| stored.len() == fetch_limit) {
-            keys.retain(|key| scan_order(key) <= scan_order(last));
-        }
-        keys.extend(stored);
-        let is_live = |record: Option<Record>| record.is_some_and(|record| self.is_live(&record));
-        keys.retain(|key| self.pending_change(key).is_none_or(is_live));
-        keys.sort_by_cached_key(scan_order);
-        keys.dedup();
-        keys.truncate(limit);
-        keys
+        self.scan_keys(from, limit)
     }
 
     fn is_damaged(&self, error: BadBytes) {
@@ -171,16 +110,7 @@ impl Access for Speculation<'_> {
     }
 
     fn len(&self) -> u64 {
-        let is_flushed = self.is_flushed();
-        let count = |(group, _)| match self.fetch(group, &Fetch::Count(self.selected_database())) {
-            Some(Fetched::Count(count)) => count,
-            _ => 0,
-        };
-        let stored: u64 = self.read_keyspace().into_iter().filter(|_| !is_flushed).map(count).sum();
-        let changed = self.changed_keys();
-        let live = changed.iter().filter(|key| self.current_record(key).is_some()).count();
-        let replaced = changed.iter().filter(|key| !is_flushed && self.base_record(key).is_some());
-        (stored + live as u64).saturating_sub(replaced.count() as u64)
+        self.count_keys()
     }
 
     fn random_key(&self, choice: u64) -> Option<Bytes> {
@@ -263,7 +193,7 @@ impl AccessMut for Speculation<'_> {
         self.trace_access(key);
         let is_live = self.current_record(key).is_some();
         if is_live {
-            self.changes.set(key, None);
+            self.change(key, None);
         }
         is_live
     }
@@ -287,10 +217,9 @@ impl AccessMut for Speculation<'_> {
     }
 
     fn clear(&mut self) {
-        // The meter retains the error, which aborts the write.
-        drop(self.meter().work(SLOT_TABLE_STEPS));
         self.read_keyspace();
         self.changes.flush(self.database.get());
+        self.keyspace.invalidate_changes();
     }
 
     fn keep_script(&mut self, text: &Bytes, _: bool) {

@@ -24,6 +24,10 @@ use crate::command::txn::writes::{Assign, SwapSlots};
 use crate::command::{SlotRanges, Write};
 use crate::effects::SCRATCH_BYTES;
 
+/// The steps of a flush or swap. Replicas replay it without a budget, and each walks its slot table and
+/// its key counters, so a request may have only about 128 of them.
+const KEYSPACE_WRITE_STEPS: u64 = 1 << 21;
+
 /// The accesses of the running command.
 #[derive(Debug, Default)]
 pub(super) struct CommandTrace {
@@ -91,7 +95,11 @@ impl Speculation<'_> {
         }
         let bytes = encoded_len(write);
         self.command_bytes += bytes;
-        if self.may_span && write.covers_keyspace() {
+        let covers_keyspace = write.covers_keyspace();
+        if covers_keyspace && let Err(error) = self.usage.meter().work(KEYSPACE_WRITE_STEPS) {
+            return error;
+        }
+        if self.may_span && covers_keyspace {
             self.assigns.clear();
             for (group, slots) in self.read_keyspace() {
                 self.push_effect(group, for_slots(write, slots));

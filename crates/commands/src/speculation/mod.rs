@@ -22,6 +22,7 @@ mod access;
 mod effects;
 mod import;
 mod interpreter;
+mod keyspace;
 mod overlay;
 mod pages;
 mod plan;
@@ -53,6 +54,7 @@ use crate::command::{LARGE, Parsed, Write};
 use crate::legacy_v2::Decision;
 use crate::{Access, Body, Proposal, Record, Run, ScriptEffects, WriteRequest};
 use effects::{CommandTrace, PendingAssign};
+use keyspace::Keyspace;
 use overlay::{Overlay, ReadSet};
 use plan::Batch;
 pub use plan::{Plan, PlannedPart};
@@ -292,6 +294,7 @@ pub struct Speculation<'a> {
     misses: Cell<u64>,
     /// The writes that have succeeded so far.
     batch: Batch,
+    keyspace: Keyspace,
     /// The current write's read set. Its changes, effects and messages follow.
     reads: RefCell<ReadSet>,
     changes: Overlay,
@@ -348,6 +351,7 @@ impl<'a> Speculation<'a> {
             hits: Cell::new(0),
             misses: Cell::new(0),
             batch: Batch::default(),
+            keyspace: Keyspace::default(),
             reads: RefCell::default(),
             changes: Overlay::default(),
             effects: Vec::new(),
@@ -544,6 +548,7 @@ impl<'a> Speculation<'a> {
         (self.needs_memory, self.command_bytes, self.slot) = (false, 0, slot);
         (self.aborted, self.missing, self.assigns, self.accesses) = Default::default();
         self.charges.begin_write();
+        self.keyspace.invalidate_changes();
         self.update_working_set();
         self.may_span = self.source.may_span && decision.is_none();
         self.participant_keys = match decision.map(Decision::records).transpose() {

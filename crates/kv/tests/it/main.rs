@@ -8,6 +8,7 @@ mod eviction;
 mod exactly_once;
 mod field_expiry;
 mod import;
+mod keyspace;
 mod large_strings;
 mod legacy_v2;
 mod long_writes;
