@@ -8,7 +8,7 @@ use kontiki_kv::command::functions::libraries_of;
 use kontiki_kv::command::keyspace::SwapDb;
 use kontiki_kv::command::scripts::{self, ExecScripts};
 use kontiki_kv::command::{Parsed, Read, Spread, Write};
-use kontiki_types::{NodeId, Slot};
+use kontiki_types::{ClusterVersion, NodeId, Slot};
 
 use super::coordinated::CoordinatedTxn;
 use super::scatter_gather::ScatterGather;
@@ -106,7 +106,13 @@ impl Planner<'_> {
         let slot = slots.first().copied().filter(|_| !spans);
         let txn = |write| CoordinatedTxn::from_write(write, routing);
         let plan = if let Some(to) = self.single_group((!spans).then(|| slot.unwrap_or_default())) {
-            let write = scripts::exec(watched, commands);
+            // Only the leader caches whole-keyspace reads, and can limit them by their actual work.
+            // Before version 4, the effects of its execution would have to fit in one entry.
+            let write =
+                match has_dynamic_keys && routing.cluster_version() >= ClusterVersion::FOURTH {
+                    true => ExecScripts { watched, commands }.into(),
+                    false => scripts::exec(watched, commands),
+                };
             // The sources of scripts may have to come from other groups.
             match routing.is_sharded() && scripts::needs_leader(&write) {
                 true => self.coordinate(txn(write)),

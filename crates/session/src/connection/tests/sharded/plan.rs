@@ -1,5 +1,6 @@
 //! The planner's choice for each kind of request, cluster version and setting.
 
+use kontiki_kv::command::scripts::needs_leader;
 use kontiki_kv::command::{Parsed, parse};
 
 use super::*;
@@ -66,4 +67,24 @@ fn strategy_follows_request_version_and_setting() {
         assert_eq!(found, expected, "{request}");
         assert_eq!(strategy(request, &RoutingTable::default(), true), "single", "{request}");
     }
+}
+
+/// An apply-time budget cannot depend on the rows that a scan steps over, since replicas differ there.
+#[test]
+fn leader_executes_whole_keyspace_transactions_of_one_group() {
+    let is_speculative = |request: &'static str, routing: &RoutingTable| {
+        let args: Vec<Bytes> = request.split(' ').map(Bytes::from).collect();
+        let planner = Planner { routing, may_span: true, node: None, entry_bytes: 256 };
+        match planner.exec(Vec::new(), vec![parse(&args, 0).unwrap()]).0 {
+            Plan::SingleGroup(Parsed::Write(write), _) => needs_leader(&write),
+            plan => panic!("{plan:?}"),
+        }
+    };
+    let laggard = Laggard { level: ClusterVersion::THIRD, node: NodeId(2), is_silent: false };
+    let version_3 = RoutingTable { laggard: Some(laggard), ..RoutingTable::default() };
+    for request in ["DBSIZE", "KEYS *", "SCAN 0", "RANDOMKEY", "FLUSHDB", "SWAPDB 0 1"] {
+        assert!(is_speculative(request, &RoutingTable::default()), "{request}");
+        assert!(!is_speculative(request, &version_3), "{request}");
+    }
+    assert!(!is_speculative("INCR a", &RoutingTable::default()));
 }
