@@ -234,6 +234,11 @@ impl Coordinator {
 impl Group {
     /// Starts the batches that are ready to run.
     pub(super) fn begin_batches(&mut self, node: &mut Node<'_>) {
+        // Replicas validate an execution's reads, but not the cluster version that it has assumed. A
+        // restarted node can be elected before it has replayed an upgrade.
+        if self.cluster_version < ClusterVersion::NEWEST && self.applied.term < self.term {
+            return;
+        }
         if !std::mem::take(&mut self.coordinator.may_start) || !self.is_leader() {
             return;
         }
