@@ -218,6 +218,9 @@ impl AccessMut for Speculation<'_> {
 
     fn clear(&mut self) {
         self.read_keyspace();
+        if self.splits_keyspace_writes() {
+            self.trace.flushed = self.changes.keys_since_flush(self.database.get());
+        }
         self.changes.flush(self.database.get());
         self.keyspace.invalidate_changes();
     }

@@ -5,13 +5,16 @@
 //!
 //! Such an effect may assign a whole value. If the same write assigns the key again, and no effect
 //! in between depends on it, the first value is never logged.
+//!
+//! Replicas replay effects without a budget, and a flush or swap walks the slot table and the key
+//! counters. A write that repeats them is therefore split too, so that its cost follows its keys.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_types::GroupId;
 use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{ClusterVersion, GroupId};
 use kontiki_values::codec::Field;
 use kontiki_values::{Kind, Reply, Value};
 
@@ -24,9 +27,14 @@ use crate::command::txn::writes::{Assign, SwapSlots};
 use crate::command::{SlotRanges, Write};
 use crate::effects::SCRATCH_BYTES;
 
-/// The steps of a flush or swap. Replicas replay it without a budget, and each walks its slot table and
-/// its key counters, so a request may have only about 128 of them.
-const KEYSPACE_WRITE_STEPS: u64 = 1 << 21;
+/// The number of flushes and swaps of a write that are logged as commands.
+const KEYSPACE_EFFECTS_MAX: usize = 128;
+
+/// The steps to log and replay the assignment of a key that a flush or swap has modified.
+const ASSIGN_STEPS: u64 = 4 << 10;
+
+/// The steps to pass over a key in the overlay.
+const OVERLAY_KEY_STEPS: u64 = 16;
 
 /// The accesses of the running command.
 #[derive(Debug, Default)]
@@ -39,12 +47,14 @@ pub(super) struct CommandTrace {
     pub(super) events: Vec<(&'static str, Bytes)>,
     /// The accessed keys that have a [`PendingAssign`].
     assigned: RefCell<BTreeSet<Bytes>>,
+    /// The keys that a flush has deleted, if the overlay held them all.
+    pub(super) flushed: Option<Vec<Bytes>>,
 }
 
 impl CommandTrace {
     /// Resets the trace for the next command, and keeps its buffer.
     fn clear(&mut self) {
-        (self.group, self.spans_groups) = Default::default();
+        (self.group, self.spans_groups, self.flushed) = Default::default();
         self.events.clear();
         while self.assigned.get_mut().pop_first().is_some() {}
     }
@@ -61,9 +71,13 @@ pub(super) struct PendingAssign {
 
 /// Returns whether a write is FLUSHALL or SWAPDB, which one group cannot execute for the others.
 pub(super) fn needs_all_groups(write: &Write) -> bool {
+    write.data::<Flush>().is_some() || is_swap(write)
+}
+
+fn is_swap(write: &Write) -> bool {
     match write {
         Write::InDatabase { write, .. } => write.data::<SwapDb>().is_some(),
-        _ => write.data::<Flush>().is_some() || write.data::<SwapDb>().is_some(),
+        _ => write.data::<SwapDb>().is_some(),
     }
 }
 
@@ -96,11 +110,14 @@ impl Speculation<'_> {
         let bytes = encoded_len(write);
         self.command_bytes += bytes;
         let covers_keyspace = write.covers_keyspace();
-        if covers_keyspace && let Err(error) = self.usage.meter().work(KEYSPACE_WRITE_STEPS) {
-            return error;
+        if covers_keyspace {
+            if self.split_keyspace_write(write, before) {
+                return reply;
+            }
+            self.keyspace_effects += 1;
+            self.assigns.clear();
         }
         if self.may_span && covers_keyspace {
-            self.assigns.clear();
             for (group, slots) in self.read_keyspace() {
                 self.push_effect(group, for_slots(write, slots));
             }
@@ -145,6 +162,36 @@ impl Speculation<'_> {
                 self.push_assign(key, events.remove(key).unwrap_or_default());
             }
         }
+    }
+
+    /// Returns whether flushes and swaps are now logged as assignments.
+    pub(super) fn splits_keyspace_writes(&self) -> bool {
+        self.keyspace_effects >= KEYSPACE_EFFECTS_MAX
+            && self.source.level >= ClusterVersion::THIRD
+            && self.participant_keys.is_empty()
+    }
+
+    /// Records a flush or swap as one effect for each key that it has modified since modification
+    /// `before`. Returns `false` if it must be logged as a command.
+    fn split_keyspace_write(&mut self, write: &Write, before: u64) -> bool {
+        if !self.splits_keyspace_writes() {
+            return false;
+        }
+        let keys = match self.trace.flushed.take() {
+            Some(keys) => keys,
+            None if is_swap(write) => {
+                let keys = self.changes.keys();
+                keys.filter(|key| self.changes.has_changed_since(key, before)).cloned().collect()
+            }
+            None => return false,
+        };
+        let steps =
+            self.changes.len() as u64 * OVERLAY_KEY_STEPS + keys.len() as u64 * ASSIGN_STEPS;
+        // An exceeded budget aborts the write.
+        if self.usage.meter().work(steps).is_ok() {
+            keys.iter().for_each(|key| self.push_assign(key, Vec::new()));
+        }
+        true
     }
 
     /// Records an effect, unless it stops the write.

@@ -303,6 +303,8 @@ pub struct Speculation<'a> {
     accesses: Accesses,
     /// The current write's assignments on which no later effect depends, by key.
     assigns: BTreeMap<Bytes, PendingAssign>,
+    /// The number of the current write's commands on the whole keyspace that are logged as such.
+    keyspace_effects: usize,
     charges: Charges,
     /// The encoded size of the current write's commands that have modified the overlay.
     command_bytes: usize,
@@ -358,6 +360,7 @@ impl<'a> Speculation<'a> {
             messages: Vec::new(),
             accesses: Accesses::default(),
             assigns: BTreeMap::new(),
+            keyspace_effects: 0,
             charges: Charges::default(),
             command_bytes: 0,
             trace: CommandTrace::default(),
@@ -547,6 +550,7 @@ impl<'a> Speculation<'a> {
         self.usage = Rc::new(Usage::new(Budget::STANDARD, scope));
         (self.needs_memory, self.command_bytes, self.slot) = (false, 0, slot);
         (self.aborted, self.missing, self.assigns, self.accesses) = Default::default();
+        self.keyspace_effects = 0;
         self.charges.begin_write();
         self.keyspace.invalidate_changes();
         self.update_working_set();

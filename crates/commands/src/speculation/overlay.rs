@@ -135,15 +135,22 @@ impl Overlay {
     /// Deletes the keys of one database, or of all. System keys survive.
     pub(super) fn flush(&mut self, database: Option<u8>) {
         self.count += 1;
-        self.flush_databases(database.map_or(u32::MAX, |database| 1 << database.min(DATABASES)));
+        self.flush_databases(bitmap(database));
     }
 
     fn flush_databases(&mut self, databases: u32) {
-        let databases = databases & ((1 << DATABASES) - 1);
         if databases != 0 {
             self.flushed |= databases;
-            self.changes.retain(|key, _| databases & 1 << split_key(key).0.min(DATABASES) == 0);
+            self.changes.retain(|key, _| !is_in(databases, key));
         }
+    }
+
+    /// Returns all keys of one database, or of all, if this layer has flushed them before.
+    pub(super) fn keys_since_flush(&self, database: Option<u8>) -> Option<Vec<Bytes>> {
+        let databases = bitmap(database);
+        let existing = self.changes.iter().filter(|(_, (_, record))| record.is_some());
+        let keys = existing.map(|(key, _)| key).filter(|key| is_in(databases, key));
+        (self.flushed & databases == databases).then(|| keys.cloned().collect())
     }
 
     /// Returns a script in this layer: `Some(None)` if flushed, `None` if unchanged.
@@ -158,6 +165,10 @@ impl Overlay {
     }
 
     pub(super) fn flush_scripts(&mut self) {
+        // A repetition is no modification, and so is not logged.
+        if self.are_scripts_flushed && self.scripts.is_empty() {
+            return;
+        }
         self.count += 1;
         self.scripts.clear();
         self.are_scripts_flushed = true;
@@ -183,4 +194,13 @@ impl Overlay {
         }
         self.scripts.extend(newer.scripts);
     }
+}
+
+/// Returns the bitmap of one database, or of all. It never includes the system database.
+fn bitmap(database: Option<u8>) -> u32 {
+    database.map_or(u32::MAX, |database| 1 << database.min(DATABASES)) & ((1 << DATABASES) - 1)
+}
+
+fn is_in(databases: u32, key: &[u8]) -> bool {
+    databases & bitmap(Some(split_key(key).0)) != 0
 }

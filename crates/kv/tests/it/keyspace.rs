@@ -119,6 +119,14 @@ impl Model {
         names.into_iter().map(|name| (position(name), Reply::Bulk(name.clone().into()))).collect()
     }
 
+    fn assert_matches(&self, replica: &Replica, round: impl std::fmt::Display) {
+        for database in 0..3 {
+            let keys = self.scan(database, ScanPosition::START).into_iter().map(|(_, key)| key);
+            let expected = Reply::Array(keys.collect());
+            assert_eq!(replica.query(database, "KEYS *"), expected, "round {round}");
+        }
+    }
+
     /// Executes a random command, and returns it with its reply.
     fn step(&mut self, random: &mut Random) -> (Parsed, Reply) {
         let database = random.below(3) as u8;
@@ -170,11 +178,7 @@ fn batches_of_transactions_match_a_model() {
         let (commands, replies): (Vec<_>, Vec<_>) = (0..3).map(transaction).unzip();
         let expected: Vec<Reply> = replies.into_iter().map(Reply::Array).collect();
         assert_eq!(replica.run(commands), expected, "round {round}");
-        for database in 0..3 {
-            let keys = model.scan(database, ScanPosition::START).into_iter().map(|(_, key)| key);
-            let expected = Reply::Array(keys.collect());
-            assert_eq!(replica.query(database, "KEYS *"), expected, "round {round}");
-        }
+        model.assert_matches(&replica, round);
     }
 }
 
@@ -229,16 +233,62 @@ fn deleting_while_scanning_is_linear() {
     assert_eq!(replica.query(0, "DBSIZE"), Reply::Integer(0));
 }
 
+/// Beyond the first 128, they are logged key by key.
+#[test]
+fn repeated_flushes_and_swaps_match_a_model() {
+    let (mut random, mut model) = (Random(9), Model::default());
+    let mut replica = Replica::after(Vec::new());
+    for round in 0..kontiki_testkit::form::scaled(300, 20) {
+        let mut steps = vec![(command(5, "FLUSHDB"), Reply::Ok); 126];
+        for _ in 0..random.below(200) {
+            let (one, other) = (random.below(3) as usize, random.below(3) as usize);
+            steps.push(match random.below(60) {
+                0 => {
+                    model = Model::default();
+                    (command(0, "FLUSHALL"), Reply::Ok)
+                }
+                1..4 => {
+                    model.0[one].clear();
+                    (command(one as u8, "FLUSHDB"), Reply::Ok)
+                }
+                4..10 => {
+                    model.0.swap(one, other);
+                    (command(one as u8, &format!("SWAPDB {one} {other}")), Reply::Ok)
+                }
+                _ => model.step(&mut random),
+            });
+        }
+        let (commands, replies): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
+        assert_eq!(replica.run(vec![commands]), [Reply::Array(replies)], "round {round}");
+        model.assert_matches(&replica, round);
+    }
+}
+
+#[test]
+fn swaps_logged_by_key_keep_values_and_deadlines() {
+    let setup = ["RPUSH list a", "SET string x PXAT 9000000000000"];
+    let mut replica = Replica::after(setup.map(|request| command(0, request)).to_vec());
+    let step = |nth: usize| [command(nth as u8 % 2, "RPUSH list b"), command(0, "SWAPDB 0 1")];
+    replica.run(vec![(0..201).flat_map(step).chain([command(0, "SWAPDB 1 2")]).collect()]);
+    assert_eq!(replica.query(2, "LLEN list"), Reply::Integer(202));
+    assert_eq!(replica.query(2, "GET string"), Reply::Bulk("x".into()));
+    assert_eq!(replica.query(2, "PEXPIRETIME string"), Reply::Integer(9_000_000_000_000));
+}
+
 /// Replicas replay these without a budget.
 #[test]
-fn repeated_flushes_and_swaps_are_limited() {
-    for request in ["FLUSHDB", "FLUSHALL", "SWAPDB 0 1"] {
-        let mut replica = Replica::after(sets(0, "", 1));
-        let [reply] = &replica.run(vec![vec![command(0, request); 200]])[..] else { panic!() };
-        assert!(format!("{reply:?}").contains("command-work-max"), "{request}: {reply:?}");
-        assert_eq!(replica.query(0, "DBSIZE"), Reply::Integer(1));
-        let replies = replica.run(vec![vec![command(0, request); 101]]);
-        assert_eq!(replies, [Reply::Array(vec![Reply::Ok; 101])], "{request}");
-        assert_eq!(replica.query(0, "DBSIZE"), Reply::Integer(0));
+fn repeated_flushes_and_swaps_cost_only_their_keys() {
+    for request in ["FLUSHDB", "FLUSHALL", "SWAPDB 0 1", "SCRIPT FLUSH"] {
+        let scanned = |times: usize| {
+            let mut replica = Replica::after([sets(0, "", 1), sets(2, "", 3)].concat());
+            let replies = replica.run(vec![vec![command(0, request); times]]);
+            assert_eq!(replies, [Reply::Array(vec![Reply::Ok; times])], "{request}");
+            replica.scanned()
+        };
+        assert_eq!(scanned(5000), scanned(200), "{request}");
     }
+    let mut replica = Replica::after(sets(0, "", 100));
+    let [reply] = &replica.run(vec![vec![command(0, "SWAPDB 0 1"); 1001]])[..] else { panic!() };
+    assert!(format!("{reply:?}").contains("command-work-max"), "{reply:?}");
+    assert_eq!(replica.query(0, "DBSIZE"), Reply::Integer(100));
 }
