@@ -65,7 +65,7 @@ fn check_transaction(transaction: &Transaction, lists: &[List]) -> Result<Vec<u3
         if positions.next().is_some() {
             return violation("A write takes effect once", access.list);
         }
-        if transaction.status == Status::Refused {
+        if matches!(transaction.status, Status::Refused { .. }) {
             return violation("A refused write has no effect", access.list);
         }
         let previous = lengths.iter().rfind(|(list, _)| *list == access.list);
@@ -82,7 +82,7 @@ fn check_transaction(transaction: &Transaction, lists: &[List]) -> Result<Vec<u3
 fn add_real_time(transactions: &[Transaction], edges: &mut Edges) {
     let acknowledgement = |transaction: &Transaction| match transaction.status {
         Status::Committed { returned } => Some((returned, transaction.id)),
-        Status::Unknown | Status::Refused => None,
+        Status::Unknown | Status::Refused { .. } => None,
     };
     let mut acknowledgements: Vec<_> = transactions.iter().filter_map(acknowledgement).collect();
     acknowledgements.sort_unstable();

@@ -116,8 +116,8 @@ impl ListAppend {
         let transaction = &mut self.transactions[id as usize];
         let reply = match outcome {
             Outcome::Unknown => return Ok(()),
-            Outcome::Refused { reason, .. } => {
-                transaction.status = Status::Refused;
+            Outcome::Refused { reason, at } => {
+                transaction.status = Status::Refused { returned: at };
                 return match reason.starts_with(b"CLUSTERDOWN") || reason.starts_with(b"TRYAGAIN") {
                     true => Ok(()),
                     false => Err(self.unexpected(id, &Reply::Error(reason))),

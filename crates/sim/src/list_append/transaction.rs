@@ -29,7 +29,7 @@ pub(super) struct Transaction {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Status {
     Unknown,
-    Refused,
+    Refused { returned: u64 },
     Committed { returned: u64 },
 }
 
@@ -107,7 +107,7 @@ impl fmt::Display for Transaction {
         write!(f, "T{}{kind}, sent at {} µs, ", self.id, self.invoked / 1000)?;
         match self.status {
             Status::Unknown => write!(f, "outcome unknown")?,
-            Status::Refused => write!(f, "refused")?,
+            Status::Refused { returned } => write!(f, "refused at {} µs", returned / 1000)?,
             Status::Committed { returned } => write!(f, "acknowledged at {} µs", returned / 1000)?,
         }
         for (element, &Access { list, is_append, seen }) in self.steps() {
