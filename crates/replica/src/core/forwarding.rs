@@ -35,10 +35,16 @@ impl Core {
         }
     }
 
-    /// Sends a forwarded request to the next candidate node.
+    /// Sends a forwarded request to the next candidate node, or to the local replica if that can
+    /// serve it by now. It may be the only one left.
     fn forward_next(&mut self, number: u64) {
         let Some(request) = self.forwarder.get(number) else { return };
-        let to = self.next_node(request.group(), request.tries());
+        let group = request.group();
+        if self.replicas.serves(group) && !self.prefers_leader(group, request.routed()) {
+            let request = self.forwarder.remove(number);
+            return request.into_iter().for_each(|request| self.route(request.into_routed()));
+        }
+        let to = self.next_node(group, request.tries());
         let to = to.filter(|node| self.fence.admits(*node, &self.nodes));
         let id = Asker { life: self.nodes.boot_id(), number };
         self.forwarder.send(id, to, self.now, &self.config, &mut self.frames);

@@ -152,7 +152,7 @@ impl Core {
 
     /// Returns whether a read should go to the group's leader, even though the local replica could
     /// serve it.
-    fn prefers_leader(&self, group: GroupId, routed: &Routed) -> bool {
+    pub(super) fn prefers_leader(&self, group: GroupId, routed: &Routed) -> bool {
         let Ask::Read(read) = &routed.request else { return false };
         // The caller chose this node deliberately.
         if routed.caller.is_internal() || matches!(routed.to, Target::Replica(_)) {
@@ -284,6 +284,14 @@ impl Core {
         if routed.caller.is_internal() {
             match self.internal.remove(routed.caller.ticket) {
                 None => return,
+                // The gateway takes `NotHere` as proof that the write is in no log. Only this node
+                // knows better, so it forwards the write itself.
+                Some(peer @ InternalCaller::Peer(..))
+                    if routed.attempts > 0
+                        && matches!(reason, ReturnReason::ReplicaUnavailable) =>
+                {
+                    self.internal.insert(routed.caller.ticket, peer);
+                }
                 Some(InternalCaller::Peer(node, asker)) => {
                     let answer = match reason {
                         ReturnReason::Closed(slot, gate) => ForwardedAnswer::Closed { slot, gate },

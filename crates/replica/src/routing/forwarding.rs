@@ -3,8 +3,9 @@
 //! A request is forwarded, with its request id, to the group's leader if known, or else to each of
 //! the group's nodes in turn. It is resent if no answer arrives in time. The receiver serves it
 //! like a local request, except that it returns a request that had no effect, so only the gateway
-//! makes routing decisions. Each forwarded request has a number that is scoped to the gateway's
-//! boot, so late answers from before a restart are ignored.
+//! chooses the group. A receiver that loses its replica forwards the writes that may be in a log.
+//! Each forwarded request has a number that is scoped to the gateway's boot, so late answers from
+//! before a restart are ignored.
 //!
 //! # Disk-bound reads
 //! Any replica can serve a read, but then all nodes cache the same rows. When the data far exceeds
@@ -73,6 +74,10 @@ impl InFlight {
     /// Returns whether no node other than `node` can have put the request into a log.
     pub(crate) fn was_sent_only_to(&self, node: NodeId) -> bool {
         self.routed.attempts <= 1 && self.sent_to == Some(node)
+    }
+
+    pub(crate) fn routed(&self) -> &Routed {
+        &self.routed
     }
 
     pub(crate) fn into_routed(self) -> Routed {

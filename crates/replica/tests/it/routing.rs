@@ -12,7 +12,7 @@ use kontiki_kv::command::{Deadline, Read};
 use kontiki_replica::ownership::{CONTROLLER, decode_command_reply, encode_command};
 use kontiki_replica::{Answer, Ask, Failure, Target};
 use kontiki_shard::{Call, Op, Reply as Decision, SlotSet, Told};
-use kontiki_types::{GroupId, NodeId, Slot};
+use kontiki_types::{GroupId, NodeId, ReplicaId, Slot};
 
 use crate::configurations::configuration;
 use crate::world::{World, client, get, session, set};
@@ -268,6 +268,45 @@ fn timeout_is_unknown_only_for_sent_writes() {
     let answer = world.answer(4, read);
     assert!(matches!(answer, Answer::Failed(Failure::Unavailable)), "{answer:?}");
     assert_eq!(world.core(4).routed_requests(), 0);
+}
+
+/// Has node 4 forward a write to the leader, which logs it and is closed before applying it.
+fn close_leader_during_write(replicas: &[u64]) -> (World, u64) {
+    let mut world = World::new(4, &[(1, replicas)]);
+    world.wait_for_leaders(&[1]);
+    world.run(1000);
+    let leader = world.leader(1).expect("a leader");
+    world.stall_apply(leader);
+    let add = IncrBy { key: "k".into(), by: 1 }.into();
+    let write = session(client(4), 1, None, "k", &add, &world);
+    let ticket = world.request(4, slot_target("k"), Ask::Write(write));
+    world.run(10);
+    world.core(leader).close(GroupId(1), ReplicaId(1));
+    (world, ticket)
+}
+
+#[test]
+fn write_logged_by_a_closed_replica_is_not_refused() {
+    let (mut world, ticket) = close_leader_during_write(&[1]);
+    let answer = world.answer(4, ticket);
+    assert!(matches!(answer, Answer::Failed(Failure::Unknown)), "{answer:?}");
+
+    let (mut world, ticket) = close_leader_during_write(&[1, 2, 3]);
+    assert_eq!(reply(world.answer(4, ticket)), Reply::Integer(1));
+    let ticket = world.request(4, slot_target("k"), get("k"));
+    assert_eq!(reply(world.answer(4, ticket)), bulk("1"));
+}
+
+#[test]
+fn forwarded_requests_return_to_a_new_local_replica() {
+    let mut world = World::new(2, &[]);
+    let write = set(client(1), 1, "k", "v", &world);
+    let write = world.request(1, slot_target("k"), Ask::Write(write));
+    let read = world.request(1, slot_target("other"), get("other"));
+    world.run(100);
+    world.open_alone(1, 1);
+    assert_eq!(reply(world.answer(1, write)), Reply::Ok);
+    assert_eq!(reply(world.answer(1, read)), Reply::Nil);
 }
 
 #[test]

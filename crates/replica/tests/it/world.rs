@@ -212,11 +212,24 @@ impl World {
 
     /// Opens an empty replica that no leader knows about.
     pub fn open_empty(&mut self, node: u64, group: u32) {
+        self.open(node, group, None);
+    }
+
+    /// Opens the only replica of a new group.
+    pub fn open_alone(&mut self, node: u64, group: u32) {
+        let membership = Arc::new(Membership::new(vec![member(NodeId(node))], Vec::new()));
+        let machine = Machine::open(MemStore::new()).expect("a sound store");
+        self.node(node).machines.insert(GroupId(group), machine);
+        let base = Base { id: LogId::ZERO, membership, membership_id: LogId::ZERO };
+        self.open(node, group, Some(base));
+    }
+
+    fn open(&mut self, node: u64, group: u32, base: Option<Base>) {
         let (id, group) = (NodeId(node), GroupId(group));
         let opened = Opened {
             group,
             raft: Config::new(member(id)),
-            recovered: Recovered::default(),
+            recovered: Recovered { base, ..Recovered::default() },
             applied: LogId::ZERO,
             level: ClusterVersion::FIRST,
             log_time: LogTime(0),
