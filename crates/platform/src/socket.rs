@@ -1,6 +1,6 @@
 //! Loopback addresses, and the processes that own local TCP sockets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 
@@ -25,10 +25,9 @@ pub fn listening_on(ports: &BTreeSet<u16>) -> Vec<u32> {
     if ports.is_empty() { Vec::new() } else { os::listening_on(ports) }
 }
 
-/// Returns the process among `pids` that has opened the IPv4 connection with this local port. The
-/// process at the other end must not be among them.
-pub fn connected_from(port: u16, pids: &[u32]) -> Option<u32> {
-    if pids.is_empty() { None } else { os::connected_from(port, pids) }
+/// Returns the IPv4 connections of these processes, by local and remote port, each with its owner.
+pub fn connection_owners(pids: &[u32]) -> BTreeMap<(u16, u16), u32> {
+    if pids.is_empty() { BTreeMap::new() } else { os::connection_owners(pids) }
 }
 
 #[cfg(test)]
@@ -47,9 +46,9 @@ mod tests {
         assert_eq!(listening_on(&BTreeSet::new()), [0; 0]);
 
         let stream = TcpStream::connect(address).unwrap();
-        let port = stream.local_addr().unwrap().port();
+        let ports = (stream.local_addr().unwrap().port(), address.port());
         let parent = std::os::unix::process::parent_id();
-        assert_eq!(connected_from(port, &[parent, pid]), Some(pid));
-        assert_eq!(connected_from(port, &[parent]), None);
+        assert_eq!(connection_owners(&[parent, pid]).get(&ports), Some(&pid));
+        assert_eq!(connection_owners(&[parent]).get(&ports), None);
     }
 }

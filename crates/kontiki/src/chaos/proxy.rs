@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -43,13 +44,21 @@ pub(super) struct Links {
     links: Arc<BTreeMap<(Source, u64), watch::Sender<LinkState>>>,
     /// PIDs by node id.
     pids: Arc<Mutex<BTreeMap<u64, u32>>>,
+    last_scan: Arc<tokio::sync::Mutex<SocketScan>>,
+}
+
+/// The PIDs that owned the nodes' connections at one time, by local and remote port.
+#[derive(Default)]
+struct SocketScan {
+    started: Option<Instant>,
+    owners: BTreeMap<(u16, u16), u32>,
 }
 
 impl Links {
     pub(super) fn new(nodes: u64) -> Self {
         let pairs = (CLIENTS..=nodes).flat_map(|from| (1..=nodes).map(move |to| (from, to)));
         let links = pairs.map(|pair| (pair, watch::Sender::new(LinkState::Open))).collect();
-        Self { links: Arc::new(links), pids: Arc::default() }
+        Self { links: Arc::new(links), pids: Arc::default(), last_scan: Arc::default() }
     }
 
     fn pids(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
@@ -92,7 +101,9 @@ impl Links {
                     let source = match callers {
                         Callers::Clients => CLIENTS,
                         // Operators use the same port.
-                        Callers::Nodes => links.source(from).await.unwrap_or(CLIENTS),
+                        Callers::Nodes => {
+                            links.source((from.port(), listen.port())).await.unwrap_or(CLIENTS)
+                        }
                     };
                     if let Some(link) = links.links.get(&(source, node)) {
                         // Broken connections are expected here.
@@ -104,14 +115,21 @@ impl Links {
         Ok(())
     }
 
-    /// Returns the node that owns the socket with this local address. The lookup reads the
-    /// machine's whole socket table, which on a runtime thread would stall all links.
-    async fn source(&self, address: SocketAddr) -> Option<Source> {
-        let nodes = self.pids().clone();
-        let pids: Vec<u32> = nodes.values().copied().collect();
-        let look_up = move || kontiki_platform::socket::connected_from(address.port(), &pids);
-        let owner = tokio::task::spawn_blocking(look_up).await.ok()??;
-        nodes.into_iter().find(|&(_, pid)| pid == owner).map(|(node, _)| node)
+    /// Returns the node that owns the connection with this local and remote port.
+    ///
+    /// A scan reads the machine's whole socket table, so concurrent callers share one. With a scan
+    /// each, they would all time out on a busy machine, and their retries would keep it busy.
+    async fn source(&self, ports: (u16, u16)) -> Option<Source> {
+        let accepted = Some(Instant::now());
+        let mut scan = self.last_scan.lock().await;
+        if scan.started <= accepted {
+            let started = Some(Instant::now());
+            let pids: Vec<u32> = self.pids().values().copied().collect();
+            let read = move || kontiki_platform::socket::connection_owners(&pids);
+            *scan = SocketScan { started, owners: tokio::task::spawn_blocking(read).await.ok()? };
+        }
+        let owner = scan.owners.get(&ports)?;
+        self.pids().iter().find(|(_, pid)| *pid == owner).map(|(node, _)| *node)
     }
 }
 

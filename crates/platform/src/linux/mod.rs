@@ -16,7 +16,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 pub(crate) use cgroup::container_memory_limit;
 pub(crate) use procfs::{boot_id, machine_bytes, peak_resident_bytes, resident_bytes, usage};
-pub(crate) use sockets::{connected_from, listening_on};
+pub(crate) use sockets::{connection_owners, listening_on};
 
 #[inline]
 pub(crate) fn since_boot() -> Duration {

@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use rustix::process::{Signal, getpid, kill_process};
 
 use crate::usage::Usage;
-pub(crate) use sockets::{connected_from, listening_on};
+pub(crate) use sockets::{connection_owners, listening_on};
 
 /// The descriptor limit that setrlimit(2) documents as acceptable, from `sys/syslimits.h`.
 const OPEN_MAX: u64 = 10_240;

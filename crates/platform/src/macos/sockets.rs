@@ -1,24 +1,34 @@
 //! The owners of TCP sockets, from `lsof`, which is part of macOS.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::process::Command;
 
 pub(crate) fn listening_on(ports: &BTreeSet<u16>) -> Vec<u32> {
-    lsof(&[&format!("-iTCP:{}", join(ports)), "-sTCP:LISTEN"])
+    // `-t` prints only process ids.
+    let output = lsof(&["-t", &format!("-iTCP:{}", join(ports)), "-sTCP:LISTEN"]);
+    output.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-pub(crate) fn connected_from(port: u16, pids: &[u32]) -> Option<u32> {
-    // `-a` intersects the selections. The port matches either end of a connection.
-    lsof(&["-a", "-p", &join(pids), &format!("-i4TCP:{port}")]).first().copied()
+pub(crate) fn connection_owners(pids: &[u32]) -> BTreeMap<(u16, u16), u32> {
+    // `-a` intersects the selections. `-Fn` prints `pPID`, then `nLOCAL->REMOTE` for each socket.
+    let output = lsof(&["-Fn", "-a", "-p", &join(pids), "-i4TCP"]);
+    let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
+    let mut owner = None;
+    let connection = |line: &str| {
+        if let Some(pid) = line.strip_prefix('p') {
+            owner = pid.parse::<u32>().ok();
+        }
+        let (local, remote) = line.strip_prefix('n')?.split_once("->")?;
+        Some(((port(local)?, port(remote)?), owner?))
+    };
+    output.lines().filter_map(connection).collect()
 }
 
-/// Returns the processes that have a selected file open.
-fn lsof(selection: &[&str]) -> Vec<u32> {
-    // Print only process ids, and resolve neither hosts nor ports.
-    let output = Command::new("/usr/sbin/lsof").args(["-t", "-n", "-P"]).args(selection).output();
-    let stdout = output.map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&stdout).lines().filter_map(|line| line.parse().ok()).collect()
+/// Runs `lsof` without resolving hosts and ports.
+fn lsof(arguments: &[&str]) -> String {
+    let output = Command::new("/usr/sbin/lsof").args(["-n", "-P"]).args(arguments).output();
+    String::from_utf8_lossy(&output.map(|output| output.stdout).unwrap_or_default()).into_owned()
 }
 
 fn join(items: impl IntoIterator<Item = impl Display>) -> String {
