@@ -100,6 +100,11 @@ impl Client {
         Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max }), None))
     }
 
+    /// Returns the store's `entry-bytes-max`, as last reported by a node.
+    pub fn entry_bytes_max(&self) -> u64 {
+        self.0.entry_bytes_max.load(Ordering::Relaxed)
+    }
+
     /// Returns a key's value and version, or `None` if it does not exist. Linearizable.
     ///
     /// # Errors

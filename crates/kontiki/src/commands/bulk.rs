@@ -5,18 +5,21 @@
 //! one log entry there.
 
 mod key_difference;
+mod large_string;
 mod slot_owners;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use kontiki_client::{AnyRow, Client, Compare, Error, Op, OpResult, Options, Reason, Row, Version};
+use kontiki_kv::command::MAX_VALUE_BYTES;
 use kontiki_types::{SYSTEM_DATABASE, Slot, split_key};
 use tokio::task::JoinSet;
 
 use crate::cli::OverwriteArgs;
 use crate::connect::{Connector, client_error};
 use key_difference::{KeyDifference, Side};
+pub(crate) use large_string::LargeString;
 use slot_owners::SlotOwners;
 
 /// Target size of a batch's keys and values.
@@ -25,9 +28,13 @@ const BATCH_BYTES: usize = 512 << 10;
 const BATCH_KEYS: usize = 1024;
 /// The most groups for which the loader buffers a batch each. With more, batches get smaller.
 const BUFFERED_BATCHES_MAX: usize = 16;
-/// Longer strings are written in two parts, because a maximum-size string does not fit in one log
-/// entry.
-const STRING_BYTES: usize = kontiki_kv::command::MAX_VALUE_BYTES / 2;
+/// Longer strings are written in two parts, because one of [`MAX_VALUE_BYTES`] does not fit in a log
+/// entry by default.
+const STRING_BYTES: usize = MAX_VALUE_BYTES / 2;
+/// Upper bound on the size of a write, excluding its key and value.
+pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 256;
+/// Longer keys are truncated in messages.
+const KEY_BYTES_SHOWN: usize = 1024;
 /// Page size for reading a view.
 pub(crate) const PAGE_BYTES: u32 = 1 << 20;
 /// Maximum number of batches in flight.
@@ -71,6 +78,12 @@ pub(crate) async fn count_keys(client: &Client) -> Result<u64> {
         let _ = view.node.close_view(view.opened.view).await;
     }
     Ok(views.groups.iter().map(|view| view.opened.keys).sum())
+}
+
+pub(crate) fn describe_key(database: u64, key: &[u8]) -> String {
+    let prefix = key.get(..KEY_BYTES_SHOWN).unwrap_or(key);
+    let ellipsis = if prefix.len() < key.len() { "..." } else { "" };
+    format!("key \"{}\"{ellipsis} of database {database}", prefix.escape_ascii())
 }
 
 /// A bulk loader, which writes batches of rows concurrently.
@@ -147,6 +160,9 @@ impl BulkLoader {
     /// Submits rows for writing. Returns the number of keys acknowledged so far.
     pub(crate) async fn add(&mut self, rows: Vec<AnyRow>) -> Result<u64> {
         for row in rows {
+            if let Some(string) = LargeString::of_row(&row) {
+                string.ensure_fits(&self.client)?;
+            }
             let key = &row.row.key;
             self.has_user_keys |= split_key(key).0 != SYSTEM_DATABASE;
             if let Some(keys) = &mut self.source_keys {
@@ -332,7 +348,7 @@ async fn try_write_batch(client: &Client, batch: &[Op]) -> Result<(), Error> {
     let mut first = batch.first().cloned();
     let (key, value) = match &mut first {
         Some(Op::Set { key, value } | Op::SetUntil { key, value, .. })
-            if value.len() > STRING_BYTES =>
+            if (STRING_BYTES + 1..=MAX_VALUE_BYTES).contains(&value.len()) =>
         {
             (key.clone(), value.split_off(STRING_BYTES))
         }

@@ -59,7 +59,7 @@ fn choose(name: &Path) -> Result<String> {
 }
 
 fn verify(location: &Location) -> Result<String> {
-    let (header, _) = Source::new(location.clone(), true)?.verify()?;
+    let header = Source::new(location.clone(), true)?.verify()?.header;
     Ok(backup_id(location, &header))
 }
 

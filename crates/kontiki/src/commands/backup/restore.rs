@@ -15,7 +15,7 @@ use super::file::{Header, Reader, SPLIT_WARNING, Totals};
 use super::location::{Location, sync_parent, with_suffix};
 use crate::calendar::format_utc;
 use crate::cli::{RestoreArgs, print_stderr};
-use crate::commands::bulk::{BulkLoader, runtime, show_progress};
+use crate::commands::bulk::{BulkLoader, LargeString, runtime, show_progress};
 use crate::connect::{Connector, NODE_VARIABLES};
 
 /// The variables of a node's environment that would make the temporary cluster act as that node's.
@@ -29,8 +29,8 @@ const MANAGEMENT_VARIABLES: [&str; 5] = [
 
 pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
     let source = Source::new(Location::parse(&args.file)?, args.check)?;
-    let (header, totals) = source.verify()?;
-    let Totals { keys, bytes } = totals;
+    let verified = source.verify()?;
+    let Verified { header, totals: Totals { keys, bytes }, .. } = &verified;
     let taken_at = format_utc(header.taken_at_ms);
     if header.may_split {
         print_stderr(format_args!("warning: the backup {SPLIT_WARNING}"));
@@ -46,11 +46,11 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
         return Ok(());
     }
     match &args.dir {
-        Some(dir) => restore_into_dir(args, dir, (&source, totals))?,
+        Some(dir) => restore_into_dir(args, dir, (&source, &verified))?,
         None => runtime()?.block_on(restore_into_store(
             args,
             &args.address.connector()?,
-            (&source, totals),
+            (&source, &verified),
         ))?,
     }
     println!("{keys} keys, {bytes} bytes restored");
@@ -65,6 +65,13 @@ pub(super) struct Source {
     location: Location,
     /// The contents, if the location is a pipe.
     spool: Option<File>,
+}
+
+/// What a complete pass over a backup has found.
+pub(super) struct Verified {
+    pub(super) header: Header,
+    totals: Totals,
+    largest_string: Option<LargeString>,
 }
 
 impl Source {
@@ -85,11 +92,13 @@ impl Source {
         Ok(Self { location, spool: Some(spool) })
     }
 
-    /// Verifies the whole file, and returns its header and totals.
-    pub(super) fn verify(&self) -> Result<(Header, Totals)> {
-        let (mut reader, header) = self.open()?;
-        while reader.next_rows().with_context(|| self.unusable())?.is_some() {}
-        Ok((header, reader.totals()))
+    pub(super) fn verify(&self) -> Result<Verified> {
+        let ((mut reader, header), mut largest_string) = (self.open()?, None);
+        while let Some(rows) = reader.next_rows().with_context(|| self.unusable())? {
+            let strings = rows.iter().filter_map(LargeString::of_row);
+            largest_string = strings.chain(largest_string).max_by_key(LargeString::entry_bytes);
+        }
+        Ok(Verified { header, totals: reader.totals(), largest_string })
     }
 
     pub(super) fn open(&self) -> Result<(Reader<impl Read>, Header)> {
@@ -111,16 +120,19 @@ impl Source {
 async fn restore_into_store(
     args: &RestoreArgs,
     connector: &Connector,
-    (source, totals): (&Source, Totals),
+    (source, verified): (&Source, &Verified),
 ) -> Result<()> {
     let partial_hint = "the backup was only partly restored\nhint: fix the cause, and restore again with --replace or --mirror";
     let name = source.location.to_string();
     let mut loader =
         BulkLoader::open(connector, ["restore", &name], &args.overwrite, partial_hint).await?;
+    if let Some(string) = &verified.largest_string {
+        string.ensure_fits(loader.client())?;
+    }
     let (mut reader, _) = source.open()?;
     while let Some(rows) = reader.next_rows()? {
         let written = loader.add(rows).await?;
-        show_progress(&format!("{written} of {} keys", totals.keys));
+        show_progress(&format!("{written} of {} keys", verified.totals.keys));
     }
     loader.finish(None).await?;
     Ok(())
@@ -128,7 +140,7 @@ async fn restore_into_store(
 
 /// Restores into a new local cluster. Its directory is renamed to `dir` only once the restore is
 /// complete.
-fn restore_into_dir(args: &RestoreArgs, dir: &Path, backup: (&Source, Totals)) -> Result<()> {
+fn restore_into_dir(args: &RestoreArgs, dir: &Path, backup: (&Source, &Verified)) -> Result<()> {
     let staging = with_suffix(dir, "restoring");
     for path in [dir, &staging] {
         if path.exists() {

@@ -54,8 +54,8 @@ pub(super) fn validate(input: RdbFile<'_>, summary: &mut ImportSummary) -> Resul
 /// Imports the keys of a file that `read` has validated.
 pub(super) async fn copy(input: RdbFile<'_>, keys: u64, loader: &mut BulkLoader) -> Result<()> {
     let mut dump = RdbReader::open(input)?;
-    let (mut summary, mut buffer, mut database) =
-        (ImportSummary { is_quiet: true, ..ImportSummary::default() }, RowBuffer::default(), 0);
+    let mut summary = ImportSummary { is_quiet: true, ..ImportSummary::new(loader.client()) };
+    let (mut buffer, mut database) = (RowBuffer::default(), 0);
     let progress_suffix = format!("of {keys} keys");
     loop {
         let Record::Item(item) = dump.next()? else { continue };

@@ -171,7 +171,7 @@ impl Follower<'_> {
     /// Replaces the store's data with the snapshot taken at `position`.
     async fn load(&mut self, snapshot: &File, position: Position) -> Result<()> {
         let snapshot = file::RdbFile { file: snapshot, name: "the source's snapshot" };
-        let mut summary = ImportSummary::default();
+        let mut summary = ImportSummary::new(&self.target.bulk_client());
         file::validate(snapshot, &mut summary)?;
         // Later commands on a missing key would have wrong results, so none may be left out.
         ensure!(

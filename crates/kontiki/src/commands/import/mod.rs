@@ -29,7 +29,9 @@ use kontiki_kv::{KeyRow, Reply, Value, check_client_key};
 use kontiki_types::{DATABASES, LogTime, key_in};
 
 use crate::cli::{ImportArgs, SwitchArgs};
-use crate::commands::bulk::{BulkLoader, connect, runtime, show_progress};
+use crate::commands::bulk::{
+    BulkLoader, ENTRY_OVERHEAD_BYTES, LargeString, connect, describe_key, runtime, show_progress,
+};
 use crate::connect::client_error;
 use cutover::Cutover;
 use file::RdbFile;
@@ -38,10 +40,6 @@ use source::Source;
 /// Buffered rows are flushed when they reach this count or this size.
 const FLUSH_ROWS: usize = 512;
 const FLUSH_BYTES: usize = 4 << 20;
-/// Upper bound on the size of a write, excluding its key and value.
-const ENTRY_OVERHEAD_BYTES: usize = 256;
-/// Longer keys are truncated in messages.
-const KEY_BYTES_SHOWN: usize = 1024;
 
 pub(crate) fn run(args: &ImportArgs) -> Result<()> {
     let from = args.from.as_deref().unwrap_or_default();
@@ -84,20 +82,22 @@ async fn switch(source: &Source, args: &ImportArgs) -> Result<()> {
 
 async fn import_file(name: &str, args: &ImportArgs) -> Result<()> {
     let file = &File::open(name).with_context(|| format!("cannot open {name}"))?;
-    let mut summary = ImportSummary::default();
-    file::validate(RdbFile { file, name }, &mut summary)?;
     if args.check {
+        let mut summary = ImportSummary::default();
+        file::validate(RdbFile { file, name }, &mut summary)?;
         return summary.report(&format!("sound: {} keys", summary.keys), args.allow_partial);
     }
     let mut loader = open_loader(name, args).await?;
+    let mut summary = ImportSummary::new(loader.client());
+    file::validate(RdbFile { file, name }, &mut summary)?;
     file::copy(RdbFile { file, name }, summary.keys, &mut loader).await?;
     finish(loader, None, summary, args).await
 }
 
 async fn import_server(source: &Source, args: &ImportArgs) -> Result<()> {
     ensure!(!args.check, "--check requires a file, not a URL");
-    let mut summary = ImportSummary::default();
     let mut loader = open_loader(&source.to_string(), args).await?;
+    let mut summary = ImportSummary::new(loader.client());
     live::copy(source, args.overwrite.mirror, &mut summary, &mut loader).await?;
     finish(loader, source.database, summary, args).await
 }
@@ -120,12 +120,6 @@ async fn finish(
     summary.report(&format!("{keys} keys imported"), args.allow_partial)
 }
 
-fn describe_key(database: u64, key: &[u8]) -> String {
-    let prefix = key.get(..KEY_BYTES_SHOWN).unwrap_or(key);
-    let ellipsis = if prefix.len() < key.len() { "..." } else { "" };
-    format!("key \"{}\"{ellipsis} of database {database}", prefix.escape_ascii())
-}
-
 /// Returns the first line of a function library, which has its name.
 fn library_title(code: &[u8]) -> &[u8] {
     code.split(|byte| *byte == b'\n').next().unwrap_or_default()
@@ -142,9 +136,15 @@ struct ImportSummary {
     skipped: u64,
     /// Whether an earlier pass has listed the skipped items.
     is_quiet: bool,
+    /// The store's limit, or 0 if there is no store.
+    entry_bytes_max: u64,
 }
 
 impl ImportSummary {
+    fn new(client: &Client) -> Self {
+        Self { entry_bytes_max: client.entry_bytes_max(), ..Self::default() }
+    }
+
     /// Converts a key to rows. If it cannot be imported, records the reason and returns no rows.
     fn convert_key(
         &mut self,
@@ -163,7 +163,13 @@ impl ImportSummary {
             self.skip_key(database, key, line.trim_start_matches("ERR "));
             return Vec::new();
         }
-        if let Some(reason) = KeyRow::size_limit_error(key, value) {
+        let refusal = match value {
+            Value::String(bytes) => {
+                LargeString::new(&stored_key, bytes).and_then(|it| it.refusal(self.entry_bytes_max))
+            }
+            _ => KeyRow::size_limit_error(key, value),
+        };
+        if let Some(reason) = refusal {
             self.skip_key(database, key, &reason);
             return Vec::new();
         }

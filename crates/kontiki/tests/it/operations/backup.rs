@@ -241,6 +241,37 @@ fn restore_replaces_or_mirrors_keys_and_users() {
 
 #[test]
 #[ignore = "slow"]
+fn string_beyond_8_mib_needs_the_same_entry_limit() {
+    let (_root, dir) = temp_dir();
+    let start = |name: &str, limit: &str| {
+        let dir = dir.join(name);
+        fs::create_dir(&dir).expect("a directory");
+        Cluster::with_settings(1, &dir, 1, &[("KONTIKI_ENTRY_BYTES_MAX", limit)])
+    };
+    let (raised, default) = (start("raised", "10MiB"), start("default", "8MiB"));
+    let (mut client, value) = (raised.client(0), "0123456789".repeat(900_000));
+    client.text(&["SET", "large", &value, "PXAT", "9000000000000"]);
+    client.text(&["SET", "small", "1"]);
+    let refusal =
+        "\"large\" of database 0: a string of 9000000 bytes needs an entry-bytes-max of 9MiB";
+    for (save, load, kept) in [("backup", "restore", "0"), ("export", "import", "1")] {
+        let file = dir.join(save);
+        expect_success(&run(&[save, "--addr", &raised.nodes[0].grpc], &[&file]));
+        client.text(&["FLUSHALL"]);
+        expect_success(&run(&[load, "--addr", &raised.nodes[0].grpc], &[&file]));
+        assert!(client.text(&["GET", "large"]) == value, "{load}");
+        assert_eq!(client.text(&["PEXPIRETIME", "large"]), "9000000000000");
+
+        let Output { status, stdout, stderr } =
+            run(&[load, "--addr", &default.nodes[0].grpc], &[&file]);
+        let printed = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
+        assert!(!status.success() && printed.contains(refusal), "{printed}");
+        assert_eq!(default.client(0).text(&["DBSIZE"]), kept);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn restores_stream_with_oversized_pending_list() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use kontiki_kv::table;
 use kontiki_resp::{RequestLimits, RequestParse, RequestParser, parse_integer};
 
-use crate::commands::import::describe_key;
+use crate::commands::bulk::describe_key;
 
 /// The limit on a buffered command or `MULTI` block. No log entry is that large.
 const TRANSACTION_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 64 << 20 };
