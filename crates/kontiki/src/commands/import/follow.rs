@@ -23,7 +23,7 @@ use super::replication::{
     scratch_file,
 };
 use super::source::Source;
-use super::target::{Rejected, Target};
+use super::target::{RESUME_HINT, Rejected, TakenOver, Target};
 use super::{ImportSummary, contents, file};
 use crate::commands::bulk::{BulkLoader, count_keys};
 use crate::connect::client_error;
@@ -55,10 +55,8 @@ pub(super) async fn run(client: &Client, source: &Source, spool_dir: &Path) -> R
     if let Some(error) = failure
         && !has_ended().await
     {
-        bail!(
-            "{error:#}\nhint: the store stays read-only; run this command again to resume, or \
-             `kontiki import --abandon` to give up"
-        );
+        let is_explained = error.is::<Rejected>() || error.is::<TakenOver>();
+        return Err(if is_explained { error } else { anyhow!("{error:#}\n{RESUME_HINT}") });
     }
     println!("the import has ended, and the store accepts writes");
     // After a cutover, the source is a replica or already gone.
@@ -86,7 +84,7 @@ async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a
         None => {
             ensure_empty(client).await?;
             notice(format_args!("requesting a snapshot from {source}"));
-            link = Some(Link::open(source, None).await?);
+            link = Some(Link::open(source, None).await.map_err(explain_demotion)?);
         }
         // After a failover, the same history continues at another address.
         Some(state) if state.checkpoint.source != source.to_string() => {
@@ -115,6 +113,17 @@ async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a
         None => Link::open(source, target.phase()?.position()).await?,
     };
     Ok((target, link))
+}
+
+/// Adds a hint for a source that an earlier cutover, such as a rehearsal, has demoted.
+fn explain_demotion(error: anyhow::Error) -> anyhow::Error {
+    match error.to_string().contains("NOMASTERLINK") {
+        true => anyhow!(
+            "{error}\nhint: the source is a replica without a primary; if a cutover has made it \
+             one, run REPLICAOF NO ONE there"
+        ),
+        false => error,
+    }
 }
 
 async fn ensure_empty(client: &Client) -> Result<()> {
@@ -176,7 +185,7 @@ impl Follower<'_> {
         // Later commands on a missing key would have wrong results, so none may be left out.
         ensure!(
             summary.skipped == 0,
-            "cannot import the {} keys listed on stdout",
+            "cannot import the {} keys listed on stdout\nhint: fix or delete them on the source",
             summary.skipped
         );
         notice(format_args!("loading {} keys", summary.keys));

@@ -21,12 +21,22 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A dead importer has at most one write in flight. Only a live one wins the race more often.
 const TAKEOVER_ATTEMPTS: usize = 3;
 
+pub(super) const RESUME_HINT: &str = "hint: the store stays read-only; run this command again to \
+    resume, or `kontiki import --abandon` to give up";
 const COMMAND_HINT: &str = "hint: Kontiki lacks this command or one of its options, or the value \
     exceeds a limit; see docs/reference/commands.md and limits.md";
+const START_OVER_HINT: &str = "hint: the store stays read-only, and a rerun stops here again. Once \
+    the source's clients avoid the command, run `kontiki import --abandon`, empty the store, and \
+    start over";
 const SIZE_HINT: &str = "hint: restart the nodes with a higher limit; `entry-bytes-max` bounds the \
     size of a command or transaction";
 
-/// A batch that the store has rolled back.
+/// Another importer has fenced this one.
+#[derive(Debug, thiserror::Error)]
+#[error("another importer has taken over")]
+pub(super) struct TakenOver;
+
+/// A batch that the store has rolled back. The message says how to go on.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot apply {0}")]
 pub(super) struct Rejected(String);
@@ -96,7 +106,9 @@ impl<'a> Target<'a> {
             Ok(database @ ..DATABASES) => {
                 Ok(ImportCommand { database, args: command.args.clone() })
             }
-            _ => Err(Rejected(format!("{command}: there are {DATABASES} databases"))),
+            _ => Err(Rejected(format!(
+                "{command}: there are {DATABASES} databases\n{START_OVER_HINT}"
+            ))),
         };
         let batch = commands.iter().map(convert).collect::<Result<Vec<_>, _>>()?;
         let checkpoint = phase.encode(self.source);
@@ -112,16 +124,21 @@ impl<'a> Target<'a> {
             (Err(ImportError::Command { index, message }), _) if index < commands.len() => {
                 // The reply to an unknown command would echo its values.
                 let message = message.split(", with args").next().unwrap_or_default();
-                let hint = if message.starts_with("OOM") { MAXMEMORY_HINT } else { COMMAND_HINT };
-                bail!(Rejected(format!("{}: {message}\n{hint}", commands[index])))
+                let hints = match message.starts_with("OOM") {
+                    true => [MAXMEMORY_HINT, RESUME_HINT],
+                    false => [COMMAND_HINT, START_OVER_HINT],
+                };
+                bail!(Rejected(format!("{}: {message}\n{}", commands[index], hints.join("\n"))))
             }
             (Err(ImportError::TooLarge(limit)), [only]) => {
-                bail!(Rejected(format!("{only}: {limit}\n{SIZE_HINT}")))
+                bail!(Rejected(format!("{only}: {limit}\n{SIZE_HINT}\n{RESUME_HINT}")))
             }
             (Err(ImportError::TooLarge(limit)), [first, ..]) => {
                 let size = |command: &&&Command| command.args.iter().map(Bytes::len).sum::<usize>();
                 let largest = commands.iter().max_by_key(size).unwrap_or(first);
-                bail!(Rejected(format!("the transaction with {largest}: {limit}\n{SIZE_HINT}")))
+                bail!(Rejected(format!(
+                    "the transaction with {largest}: {limit}\n{SIZE_HINT}\n{RESUME_HINT}"
+                )))
             }
             (Err(error), _) => return Err(explain(error)),
         };
@@ -158,7 +175,7 @@ async fn retry<T, F: Future<Output = Result<T, ImportError>>>(
 
 fn explain(error: ImportError) -> anyhow::Error {
     match error {
-        ImportError::Conflict(Some(_)) => anyhow!("another importer has taken over"),
+        ImportError::Conflict(Some(_)) => TakenOver.into(),
         ImportError::Conflict(None) => anyhow!("another command has ended the import"),
         other => other.into(),
     }

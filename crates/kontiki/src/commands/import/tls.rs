@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -49,7 +49,14 @@ impl SourceTls {
             (Some(chain), Some(path)) => {
                 let context = || format!("cannot use the private key in {}", path.display());
                 let key = PrivateKeyDer::from_pem_file(path).with_context(context)?;
-                builder.with_client_auth_cert(certificates(chain)?, key).with_context(context)?
+                match builder.with_client_auth_cert(certificates(chain)?, key) {
+                    Err(Error::InvalidCertificate(_)) => bail!(
+                        "cannot use the certificate in {}\nhint: it must be X.509 version 3, which \
+                         `openssl x509 -req` may write only with -extfile",
+                        chain.display()
+                    ),
+                    result => result.with_context(context)?,
+                }
             }
             _ => builder.with_no_client_auth(),
         };

@@ -89,10 +89,14 @@ impl Link {
 }
 
 fn explain_refusal(error: anyhow::Error) -> anyhow::Error {
-    match error.is::<LinkDown>() {
-        true => error,
-        false => anyhow!("the source forbids replication: {error}\n{PLAIN_IMPORT_HINT}"),
+    if error.is::<LinkDown>() {
+        return error;
     }
+    let grant = match error.to_string().contains("NOPERM") {
+        true => "hint: grant the user `+psync +replconf`, if you can\n",
+        false => "",
+    };
+    anyhow!("the source forbids replication: {error}\n{grant}{PLAIN_IMPORT_HINT}")
 }
 
 /// Returns where the stream starts, and whether a snapshot precedes it.

@@ -23,7 +23,11 @@ fn refusals_leave_the_store_untouched() {
     migration.fails(&format!("--follow {}/1", migration.url), "all databases");
     migration.fails("--cutover URL", "follows no source");
     migration.write("ACL SETUSER default -psync");
-    migration.fails("--follow URL", "plain import");
+    let output = migration.fails("--follow URL", "plain import");
+    assert!(output.contains("+psync +replconf"), "{output}");
+    migration.write("ACL SETUSER default +psync; REPLICAOF 127.0.0.1 0");
+    migration.fails("--follow URL", "REPLICAOF NO ONE");
+    migration.write("REPLICAOF NO ONE");
     let bus = ports::free_address().expect("a port").port().to_string();
     let flags = ["--cluster-enabled", "yes", "--cluster-port", &bus];
     let node = Redis::start_reference(Reference::Redis7, &flags).expect("a server");
@@ -31,7 +35,7 @@ fn refusals_leave_the_store_untouched() {
     assert!(output.contains("plain import"), "{output}");
 
     // A key arrives after the first check, while the source delays its snapshot.
-    migration.write("ACL SETUSER default +psync; CONFIG SET repl-diskless-sync-delay 1000");
+    migration.write("CONFIG SET repl-diskless-sync-delay 1000");
     let mut importer = migration.spawn("--follow URL");
     await_output(&mut importer, "requesting a snapshot");
     run_all(&mut store, "SET mine 1");
@@ -59,7 +63,8 @@ fn stops_at_what_it_cannot_apply() {
         migration.write(&format!("SET before 1; MULTI; INCR half; {command}; EXEC; SET after 1"));
         let expected = format!("{name} on key \"bad\" of database 0");
         expect_exit(&mut importer, 1, &expected);
-        migration.fails("--follow URL", &expected);
+        let output = migration.fails("--follow URL", &expected);
+        assert_eq!(output.contains("again to resume"), name == "SET", "{output}");
         assert_read_only(&mut store);
         migration.fails("URL --replace", "and is read-only");
         migration.succeeds("--abandon", "abandoned");
