@@ -11,8 +11,12 @@ use crate::config::redis_advice;
 
 /// Replaces the suggestion for an unknown argument, if Redis has that argument.
 pub(crate) fn improve(mut error: clap::Error, arguments: &[OsString]) -> clap::Error {
-    if error.kind() == ErrorKind::UnknownArgument
-        && let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidArg)
+    let context = match error.kind() {
+        ErrorKind::UnknownArgument => ContextKind::InvalidArg,
+        ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
+        _ => return error,
+    };
+    if let Some(ContextValue::String(unknown)) = error.get(context)
         && let Some(hint) = hint(arguments, unknown)
     {
         error.remove(ContextKind::SuggestedArg);
@@ -34,6 +38,9 @@ fn hint(arguments: &[OsString], unknown: &str) -> Option<String> {
         ("up", "--port" | "-p") => {
             "with `--base-port 6378`, the nodes listen on 6379 and up; `kontiki node --port 6379` \
              starts a single node"
+        }
+        ("kontiki", _) if unknown.ends_with(".conf") || unknown.ends_with(".toml") => {
+            "start a node with `kontiki node --config FILE`"
         }
         ("node", _) if unknown.starts_with('-') => {
             return redis_advice(unknown.strip_prefix("--")?);

@@ -54,12 +54,26 @@ impl Args for ConfigArgs {
     }
 }
 
+/// Replaces each Markdown link to the manual with its text and its path in the repository.
+fn without_links(mut markdown: &str) -> String {
+    let mut plain = String::new();
+    while let Some((before, after)) = markdown.split_once("](../")
+        && let (Some((before, text)), Some((path, after))) =
+            (before.rsplit_once('['), after.split_once(')'))
+    {
+        plain += &format!("{before}{text} (docs/{path})");
+        markdown = after;
+    }
+    plain + markdown
+}
+
 fn argument(key: &'static Key, section: &'static str) -> Arg {
     let defaults = Config::default();
     let default = (key.show)(&defaults).filter(|_| key.placeholder.is_some());
+    let description = without_links(&key.description());
     let help = match default {
-        Some(default) => format!("{} [default: {}]", key.description(), default.trim_matches('"')),
-        None => key.description(),
+        Some(default) => format!("{description} [default: {}]", default.trim_matches('"')),
+        None => description,
     };
     let aliases = RENAMED_SETTINGS.iter().filter(|(_, new)| *new == key.name).map(|(old, _)| *old);
     let argument =

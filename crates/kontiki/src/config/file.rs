@@ -5,7 +5,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::keys::{Config, keys};
 use super::value::Value;
-use super::{ConfigError, redis_conf};
+use super::{ConfigError, parse_size, redis_conf};
 use crate::compat::RENAMED_SETTINGS;
 
 /// Applies a file's settings to `config`. Errors are prefixed with `name` and the line number.
@@ -13,8 +13,13 @@ pub(super) fn apply(config: &mut Config, name: &str, text: &str) -> Result<(), C
     let location = |offset: usize| format!("{name}:{}", line_number(text, offset));
     let table = DeTable::parse(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
-        redis_conf::diagnose(name, text)
-            .unwrap_or_else(|| ConfigError::new(location(offset), error.message().to_owned()))
+        redis_conf::diagnose(name, text).unwrap_or_else(|| {
+            let error = ConfigError::new(location(offset), error.message().to_owned());
+            match text.lines().nth(line_number(text, offset) - 1).and_then(with_quotes) {
+                Some(line) => error.hint(format!("write `{line}`")),
+                None => error,
+            }
+        })
     })?;
     let mut entries: Vec<_> = table.get_ref().iter().collect();
     // Sort by position, so that the first error in the file is the one reported.
@@ -31,6 +36,13 @@ pub(super) fn apply(config: &mut Config, name: &str, text: &str) -> Result<(), C
             .map_err(|problem| ConfigError::new(location, format!("{key_name}: {problem}")))?;
     }
     Ok(())
+}
+
+/// Returns a line with its value quoted, if that is a size. Other values may be secrets.
+fn with_quotes(line: &str) -> Option<String> {
+    let (key, value) = line.split('#').next()?.split_once('=')?;
+    let (key, value) = (key.trim(), value.trim());
+    parse_size(value).is_ok().then(|| format!("{key} = \"{value}\""))
 }
 
 fn to_value(value: &Spanned<DeValue<'_>>) -> Value {

@@ -249,7 +249,8 @@ sections! {
         /// node that restarts with a different value.
         notify_keyspace_events: EventFlags = EventFlags::NONE, "\"Ex\"";
         /// Maximum size of one reply, and of a connection's unread replies
-        /// ([details](limits.md#clients-that-write-first)). A small `memory` lowers it.
+        /// ([details](../reference/limits.md#clients-that-write-first)). A small `memory` lowers
+        /// it.
         output_bytes_max: Size = mib(128), "\"128MiB\"";
         /// Maximum number of pending commands per connection, besides one batch in flight. At the
         /// limit, the node stops reading from the connection.

@@ -79,7 +79,12 @@ fn redis_arguments_get_their_replacement() {
     let file = "# Redis\nport 6380\nMaxMemory 2gb\nrequirepass swordfish\nsave \"\"\nhz 10\n";
     fs::write(dir.join("redis.conf"), file).expect("a file");
     fs::write(dir.join("bind.toml"), "bind = \"127.0.0.1\"").expect("a file");
+    fs::write(dir.join("bare.toml"), "maxmemory = 2gb").expect("a file");
+    let help = command(&dir, "node --help").output().expect("a run").stdout;
+    assert!(!String::from_utf8_lossy(&help).contains("]("), "the help has a Markdown link");
     for (line, expected) in [
+        ("redis.conf", "kontiki node --config FILE"),
+        ("config --check --config bare.toml", "maxmemory = \"2gb\""),
         ("--port 6379", "kontiki node --port"),
         ("up --port 6379", "--base-port 6378"),
         ("cluster status -p 6379", "--addr HOST:PORT"),
