@@ -44,17 +44,18 @@ impl StoreCluster {
             running.lost.iter().map(|replica| replica.group).collect()
         });
         for group in groups {
-            let peers = self.running().into_iter();
-            let peer = peers.filter(|&peer| peer != to).find(|&peer| self.has_replica(group, peer));
-            let Some(peer) = peer else { continue };
-            match self.fetch(to, peer, group) {
-                Some(meta) => {
+            let mut peers = self.running();
+            peers.retain(|&peer| peer != to && self.has_replica(group, peer));
+            // One peer is not enough: it may be a former member that will never catch up.
+            for peer in peers {
+                if let Some(meta) = self.fetch(to, peer, group) {
                     self.log_trace(|| {
                         format!("g{group} n{to} fetched the state at {} from n{peer}", meta.id)
                     });
                     self.with_node(to, |node| node.adopt(group, meta));
+                    break;
                 }
-                None => self.with_node(peer, |node| node.build_snapshot(group)),
+                self.with_node(peer, |node| node.build_snapshot(group));
             }
         }
     }
