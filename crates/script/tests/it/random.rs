@@ -208,6 +208,10 @@ fn script(random: &mut Random) -> String {
     let arg_count = kinds.len().min(1 + random.below(kinds.len() + 1));
     let args: Vec<String> =
         kinds.chars().take(arg_count).map(|kind| argument(kind, random)).collect();
+    // Both positions wrap to the smallest integer, and Lua shifts 2³¹ elements from there.
+    if name == "table.insert" && args.len() == 3 && ["2^31", "-2^31"].contains(&args[1].as_str()) {
+        return script(random);
+    }
     let args = args.iter().map(|arg| format!(", {arg}")).collect::<String>();
     format!("return all(pcall({name}{args}))")
 }
