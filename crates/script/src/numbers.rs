@@ -35,6 +35,15 @@ pub(crate) fn to_integer(number: f64) -> i64 {
     if is_in_range { number as i64 } else { i64::MIN }
 }
 
+/// Casts to an unsigned integer like C on x86-64: negative values wrap, and those from 2⁶⁴ become 0.
+pub(crate) fn to_unsigned(number: f64) -> u64 {
+    const HALF: f64 = 9_223_372_036_854_775_808.0;
+    match number >= HALF {
+        true => to_integer(number - HALF).cast_unsigned() ^ (1 << 63),
+        false => to_integer(number).cast_unsigned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

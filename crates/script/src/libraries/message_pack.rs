@@ -268,8 +268,14 @@ impl Reader<'_> {
     fn map(&mut self, length: usize) -> Result<Value> {
         let table = self.lua.create_table()?;
         for _ in 0..length {
-            let key = self.value()?;
-            table.raw_set(key, self.value()?)?;
+            // Lua's own errors for these keys would carry a traceback.
+            match (self.value()?, self.value()?) {
+                (Value::Nil, _) => return Err(fail(self.lua, "table index is nil")),
+                (Value::Number(key), _) if key.is_nan() => {
+                    return Err(fail(self.lua, "table index is NaN"));
+                }
+                (key, value) => table.raw_set(key, value)?,
+            }
         }
         Ok(Value::Table(table))
     }

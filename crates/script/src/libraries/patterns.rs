@@ -77,7 +77,7 @@ fn until_zero(pattern: &[u8]) -> &[u8] {
 
 fn search(lua: &Lua, args: &MultiValue, is_find: bool, watchdog: &Watchdog) -> Result<MultiValue> {
     let (text, whole_pattern) = (string_arg(lua, args, 0)?, string_arg(lua, args, 1)?);
-    let start = if has_arg(args, 2) { number_arg(lua, args, 2)? as i64 } else { 1 };
+    let start = if has_arg(args, 2) { to_integer(number_arg(lua, args, 2)?) } else { 1 };
     let start = if start < 0 { start + text.len() as i64 + 1 } else { start };
     let start = usize::try_from(start.saturating_sub(1)).unwrap_or(0).min(text.len());
     let is_plain = !matches!(args.get(3), None | Some(Value::Nil | Value::Boolean(false)));

@@ -7,7 +7,7 @@ use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 use super::{has_arg, metered, number_arg, push_result, string_arg, wrong_type};
 use crate::failure::{bad_argument, fail};
 use crate::memory::Buffer;
-use crate::numbers::to_integer;
+use crate::numbers::{to_integer, to_unsigned};
 use crate::watchdog::Watchdog;
 
 /// Maximum integer size in bytes.
@@ -170,8 +170,9 @@ fn pack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<LuaString> {
         out.pad(padding)?;
         match item {
             Item::Integer { bytes, .. } => {
-                let number = to_integer(argument(lua, &args, index)?);
-                put(&mut out, &sign_extend(number, bytes), format.is_little)?;
+                let mut encoded = to_unsigned(argument(lua, &args, index)?).to_le_bytes().to_vec();
+                encoded.resize(bytes, 0);
+                put(&mut out, &encoded, format.is_little)?;
             }
             Item::Float => {
                 let number = argument(lua, &args, index)? as f32;
@@ -211,13 +212,6 @@ fn argument(lua: &Lua, args: &MultiValue, index: usize) -> Result<f64> {
 fn require_arg(lua: &Lua, args: &MultiValue, index: usize, expected: &str) -> Result<()> {
     let is_missing = args.get(index).is_none();
     if is_missing { Err(wrong_type(lua, index + 1, expected, Some(&Value::Nil))) } else { Ok(()) }
-}
-
-/// Returns an integer's little-endian bytes, sign-extended or truncated to `bytes`.
-fn sign_extend(number: i64, bytes: usize) -> Vec<u8> {
-    let mut encoded = number.to_le_bytes().to_vec();
-    encoded.resize(bytes, if number < 0 { 0xff } else { 0 });
-    encoded
 }
 
 /// Appends little-endian bytes in the requested byte order.
@@ -264,7 +258,7 @@ fn unpack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue
             }
             Item::Fixed(0) => {
                 let length = match values.pop() {
-                    Some(Value::Number(length)) => to_integer(length) as usize,
+                    Some(Value::Number(length)) => to_unsigned(length) as usize,
                     _ => return Err(fail(lua, "format 'c0' needs a previous size")),
                 };
                 let text = rest.get(..length).ok_or_else(too_short)?;

@@ -163,6 +163,12 @@ fn handles_extreme_arguments() {
         ("return select('#', unpack({}, -2^31, -2^31 + 1))", "Integer(2)"),
         ("return bit.tohex(65535, -2^31)", "0000FFFF"),
         ("return struct.pack('c99999999999', 'x')", "integral size overflow"),
+        ("return tostring(struct.unpack('L', struct.pack('L', 1e19)) == 1e19)", "true"),
+        (
+            "return struct.pack('i10', -2):byte(9) .. struct.unpack('i10', struct.pack('i10', -2))",
+            "0-2",
+        ),
+        ("return #select(2, pcall(cmsgpack.unpack, '\\129\\192\\1'))", "Integer(18)"),
         ("return struct.unpack('bc0', '\\255')", "data string too short"),
         ("return cmsgpack.unpack('\\219\\255\\255\\255\\255')", "Missing bytes in input"),
         ("return cmsgpack.unpack('\\221\\255\\255\\255\\255')", "Missing bytes in input"),
