@@ -270,7 +270,7 @@ fn timeout_is_unknown_only_for_sent_writes() {
     assert_eq!(world.core(4).routed_requests(), 0);
 }
 
-/// Has node 4 forward a write to the leader, which logs it and is closed before applying it.
+/// Sends a write through node 4, and closes the leader between logging and applying it.
 fn close_leader_during_write(replicas: &[u64]) -> (World, u64) {
     let mut world = World::new(4, &[(1, replicas)]);
     world.wait_for_leaders(&[1]);

@@ -67,7 +67,7 @@ pub(super) struct Source {
     spool: Option<File>,
 }
 
-/// What a complete pass over a backup has found.
+/// The result of verifying a backup.
 pub(super) struct Verified {
     pub(super) header: Header,
     totals: Totals,

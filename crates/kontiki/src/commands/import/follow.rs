@@ -115,7 +115,7 @@ async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a
     Ok((target, link))
 }
 
-/// Adds a hint for a source that an earlier cutover, such as a rehearsal, has demoted.
+/// Adds a hint for a source that an earlier cutover has demoted.
 fn explain_demotion(error: anyhow::Error) -> anyhow::Error {
     match error.to_string().contains("NOMASTERLINK") {
         true => anyhow!(
