@@ -170,8 +170,14 @@ impl ShardedStore {
         let is_finished = |cluster: &mut crate::store_cluster::StoreCluster| {
             cluster.moves().is_some_and(|moves| moves.is_empty())
         };
-        if self.service.cluster.run_until(end, is_finished)? {
-            return Ok(());
+        while self.service.cluster.now() < end
+            && self.service.cluster.run_until(end, is_finished)?
+        {
+            // A follower may apply and acknowledge a plan before the leader has applied it, so
+            // only a linearizable read can confirm the leader's state.
+            if matches!(self.query(&Query::Moves)?, Answer::Moves { moves } if moves.is_empty()) {
+                return Ok(());
+            }
         }
         fails(format!("{:?} are still migrating after {time:?}", self.service.cluster.moves()))
     }
