@@ -77,7 +77,7 @@ pub(super) fn unread_files(context: &Context) -> Result<Value> {
             Ok((!snapshot.exists()).then_some(()))
         })?;
     }
-    let tables = find_files(&directory.join("state"), is_table)?;
+    let tables = await_stable_tables(&cluster, node)?;
     let table = tables.into_iter().next().context("the state has a table")?;
     flip_byte(&table, 300)?;
     let log = context.scratch.join("up-1.err");
@@ -92,6 +92,21 @@ pub(super) fn unread_files(context: &Context) -> Result<Value> {
     Ok(
         json!({ "the node says": output, "a snapshot, too": snapshot.is_some(), "then": "mended: all there" }),
     )
+}
+
+/// Returns the node's SSTables once they have not changed for a whole scrub pass. Until then, a
+/// compaction may read a corrupt table before the scrubber does.
+fn await_stable_tables(cluster: &Cluster, node: usize) -> Result<Vec<PathBuf>> {
+    let state = cluster.directory(node).join("state");
+    let passes = || anyhow::Ok(Scrape::fetch(cluster, node)?.get("scrubs_total"));
+    let (mut tables, mut since) = (Vec::new(), 0.0);
+    wait::until("compaction to finish", super::TIMEOUT, || {
+        let (current, now) = (find_files(&state, is_table)?, passes()?);
+        if current != tables {
+            (tables, since) = (current, now);
+        }
+        Ok((now >= since + 2.0).then(|| tables.clone()))
+    })
 }
 
 /// Corrupts a closed log segment on a running node, which must log the corruption and the remedy.

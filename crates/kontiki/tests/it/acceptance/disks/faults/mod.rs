@@ -8,6 +8,7 @@ mod read_only;
 use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_testkit::resp::{Client, Reply};
 use serde_json::{Map, Value, json};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -176,13 +177,14 @@ fn short_path(path: &Path) -> PathBuf {
     names[names.len().saturating_sub(2)..].iter().collect()
 }
 
-/// Corrupts the byte at `at` thousandths of the file's length.
-fn flip_byte(file: &Path, at: u64) -> Result<()> {
-    let mut bytes = std::fs::read(file)?;
-    let offset = usize::try_from(bytes.len() as u64 * at / 1000)?;
-    let byte = bytes.get_mut(offset).with_context(|| format!("{} is empty", file.display()))?;
-    *byte ^= 0x20;
-    Ok(std::fs::write(file, bytes)?)
+/// Corrupts the byte at `at` thousandths of the file's length. Writes in place, so that a running
+/// node never sees a truncated file.
+fn flip_byte(path: &Path, at: u64) -> Result<()> {
+    let file = std::fs::File::options().read(true).write(true).open(path)?;
+    let offset = file.metadata()?.len() * at / 1000;
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset).with_context(|| path.display().to_string())?;
+    Ok(file.write_all_at(&[byte[0] ^ 0x20], offset)?)
 }
 
 /// Restarts a node that must fail, and returns its error and hint. It may listen briefly first.
@@ -192,8 +194,10 @@ fn expect_start_failure(context: &Context, cluster: &mut Cluster, node: usize) -
         cluster.await_exit(node).context("the node started although it should have failed")?;
     }
     let output = std::fs::read_to_string(context.scratch.join(format!("node-{id}.err")))?;
-    let from = output.rfind("error: ").with_context(|| format!("no error in the log: {output}"))?;
-    let output = output.get(from + "error: ".len()..).unwrap_or_default();
+    // A hint may contain "error: " too, but not at the start of a line.
+    let log = format!("\n{output}");
+    let (_, output) =
+        log.rsplit_once("\nerror: ").with_context(|| format!("no error in the log: {output}"))?;
     ensure!(output.contains("hint:"), "the error has no remedy: {output}");
     Ok(strip_paths(output, context))
 }
