@@ -214,6 +214,8 @@ pub(super) fn snapshot(context: &Context) -> Result<Value> {
     }
     await_log_compaction(&cluster, cluster.leader((lagging + 1) % 3, 1), follower_index)?;
     cluster.restart(lagging)?;
+    // A lagging node forwards reads, so only its log shows that it has installed a snapshot.
+    await_log_compaction(&cluster, lagging, follower_index)?;
     await_keys(&cluster, lagging, 2 * ROUNDS)?;
     let donor = [(lagging + 1) % 3, (lagging + 2) % 3].into_iter().find_map(|node| {
         let directory = cluster.directory(node);
@@ -243,6 +245,7 @@ pub(super) fn snapshot(context: &Context) -> Result<Value> {
     }
     await_log_compaction(&cluster, cluster.leader(donor, 1), follower_index)?;
     cluster.restart(lagging)?;
+    await_log_compaction(&cluster, lagging, follower_index)?;
     await_keys(&cluster, lagging, 3 * ROUNDS)?;
     ensure!(cluster.leader(donor, 1) == donor, "the snapshot came from another node");
     let found = find_files(&directory.join("snapshots"), |path| name(path).starts_with("snap-"))?;
