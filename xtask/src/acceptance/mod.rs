@@ -83,8 +83,9 @@ fn run_tests(
     });
     let (mut measurements, mut skip) = (Measurements::new(), None);
     for &(package, filter) in item.tests {
-        // Process tests spend their time in the binary, and other tests in their own.
-        let build: &[&str] = if package == "kontiki" { &["--test", "it"] } else { &["--release"] };
+        // Process tests spend their time in the binary, and other tests in their own. Selecting a
+        // test target would leave out the examples, which process tests run.
+        let build: &[&str] = if package == "kontiki" { &[] } else { &["--release"] };
         let finished = Program::new("cargo")
             .args(["test", "--locked", "-p", package])
             .args(build)

@@ -11,7 +11,6 @@ use crate::support::libraries::{ioredis, redis_py};
 use kontiki_testkit::process::Process;
 use kontiki_testkit::program::Program;
 
-const BUILD_TIMEOUT: Duration = Duration::from_secs(600);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -39,19 +38,10 @@ pub fn stock(context: &Context, ports: &[String]) -> Result<Vec<LoadGenerator>> 
     programs.map(|(name, program)| LoadGenerator::start(context, name, program)).collect()
 }
 
-/// Starts the native client's load generator.
+/// Starts the native client's load generator, an example that `cargo test` builds.
 pub fn native(context: &Context, addresses: &[String]) -> Result<LoadGenerator> {
-    let mut dir = Path::new(env!("CARGO_BIN_EXE_kontiki")).with_file_name("examples");
-    // A full run asserts on the generator's latency, so it needs an optimised one.
-    if !context.small {
-        Program::new("cargo")
-            .args(["build", "--release", "--quiet", "--locked", "-p", "kontiki"])
-            .args(["--example", "load"])
-            .current_dir(&context.root)
-            .output_with_timeout(BUILD_TIMEOUT)?;
-        dir = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("release").join("examples");
-    }
-    LoadGenerator::start(context, "native", Program::new(dir.join("load")).args(addresses))
+    let example = Path::new(env!("CARGO_BIN_EXE_kontiki")).with_file_name("examples").join("load");
+    LoadGenerator::start(context, "native", Program::new(example).args(addresses))
 }
 
 /// A running load generator.
