@@ -21,30 +21,102 @@ pub(crate) fn parse_f64(text: &[u8]) -> Option<f64> {
 
 /// Formats a double like C's `%.17g`, which gives every value a distinct text.
 pub fn format_f64(number: f64) -> String {
-    const DIGITS: i32 = 17;
-    if number.is_infinite() {
-        return if number > 0.0 { "inf" } else { "-inf" }.to_owned();
+    let sign = if number.is_sign_negative() { "-" } else { "" };
+    match number.abs() {
+        0.0 => [sign, "0"].concat(),
+        f64::INFINITY => [sign, "inf"].concat(),
+        magnitude @ 1e-4..1e17 => fixed_notation(sign, magnitude),
+        _ if number.is_nan() => "nan".to_owned(),
+        _ => scientific_notation(number),
     }
-    if number.is_nan() {
-        return "nan".to_owned();
+}
+
+/// Formats a magnitude in `1e-4..1e17` with up to 17 significant digits, rounding half to even.
+///
+/// A reply can have a million scores, and is encoded on the event loop. `format!` with a precision
+/// is too slow for that: for round numbers, it falls back to arbitrary-precision arithmetic.
+fn fixed_notation(sign: &str, magnitude: f64) -> String {
+    const SIGNIFICAND_BITS: u64 = 52;
+    const EXPONENT_BIAS: u64 = 1023;
+    /// Extra fractional bits, so that even the largest magnitude has one.
+    const GUARD_BITS: u64 = 5;
+    /// The smallest integer with 17 digits.
+    const FULL_PRECISION: u128 = 10_u128.pow(16);
+
+    // The magnitude is exactly `scaled / 2^shift / 10^decimals`, and `scaled` stays below 2^128.
+    let bits = magnitude.to_bits();
+    let significand = (bits & ((1 << SIGNIFICAND_BITS) - 1)) | (1 << SIGNIFICAND_BITS);
+    let shift = EXPONENT_BIAS + SIGNIFICAND_BITS + GUARD_BITS - (bits >> SIGNIFICAND_BITS);
+    let (mut scaled, mut decimals) = (u128::from(significand << GUARD_BITS), 0);
+    let (fraction_mask, half) = ((1 << shift) - 1, 1 << (shift - 1));
+    while scaled & fraction_mask != 0 && scaled >> shift < FULL_PRECISION {
+        scaled *= 10;
+        decimals += 1;
     }
-    let scientific = format!("{:.16e}", number);
-    let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+
+    let (mut digits, fraction) = ((scaled >> shift) as u64, scaled & fraction_mask);
+    digits += u64::from(fraction > half || (fraction == half && digits % 2 == 1));
+    while decimals > 0 && digits % 10 == 0 {
+        digits /= 10;
+        decimals -= 1;
+    }
+    let mut text = format!("{sign}{digits:0width$}", width = decimals + 1);
+    if decimals > 0 {
+        text.insert(text.len() - decimals, '.');
+    }
+    text
+}
+
+fn scientific_notation(number: f64) -> String {
+    let text = format!("{number:.16e}");
+    let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let exponent: i32 = exponent.parse().unwrap_or_default();
-    let trimmed = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
-    };
-    if (-4..DIGITS).contains(&exponent) {
-        return trimmed(&format!("{number:.*}", (DIGITS - 1 - exponent) as usize));
-    }
-    let sign = if exponent < 0 { '-' } else { '+' };
-    format!("{}e{sign}{:02}", trimmed(digits), exponent.abs())
+    format!("{}e{exponent:+03}", digits.trim_end_matches('0').trim_end_matches('.'))
 }
 
 #[cfg(test)]
 mod tests {
+    use kontiki_values::checksum::hash64;
+
     use super::*;
+
+    /// `%.17g` as the C standard defines it. Earlier releases used this, and scripts store its
+    /// results, so any difference would make replicas diverge.
+    fn reference(number: f64) -> String {
+        let scientific = format!("{number:.16e}");
+        let (digits, exponent) = scientific.split_once('e').unwrap();
+        let exponent: i32 = exponent.parse().unwrap();
+        let trimmed = |text: &str| match text.contains('.') {
+            true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
+            false => text.to_owned(),
+        };
+        if (-4..17).contains(&exponent) {
+            return trimmed(&format!("{number:.*}", (16 - exponent) as usize));
+        }
+        let sign = if exponent < 0 { '-' } else { '+' };
+        format!("{}e{sign}{:02}", trimmed(digits), exponent.abs())
+    }
+
+    #[test]
+    fn doubles_match_the_reference() {
+        let check = |number: f64| {
+            for number in [number, -number] {
+                assert_eq!(format_f64(number), reference(number), "{:#x}", number.to_bits());
+            }
+        };
+        for exponent in -323..=308 {
+            let power: f64 = format!("1e{exponent}").parse().unwrap();
+            [power.next_down(), power, power.next_up()].into_iter().for_each(check);
+        }
+        for case in 0..10_000_u64 {
+            let random = |seed| hash64(seed, &case.to_be_bytes());
+            // Short significands have short decimal expansions, some of which end in a tie.
+            let significand = (random(1) >> (11 + random(2) % 53)) as f64;
+            check(significand * 2_f64.powi((random(3) % 90) as i32 - 70));
+            check((random(4) >> 11) as f64 / 4.0);
+            check(f64::from_bits(random(5) % f64::INFINITY.to_bits()));
+        }
+    }
 
     #[test]
     fn doubles_match_c() {
@@ -59,6 +131,8 @@ mod tests {
             (0.000_001, "9.9999999999999995e-07"),
             (0.000_1, "0.0001"),
             (1e-300, "1e-300"),
+            (1e15 + 0.25, "1000000000000000.2"),
+            (1e15 + 0.75, "1000000000000000.8"),
             (0.1 + 0.2, "0.30000000000000004"),
             (f64::INFINITY, "inf"),
             (f64::NEG_INFINITY, "-inf"),
