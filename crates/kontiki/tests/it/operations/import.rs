@@ -30,14 +30,10 @@ const FILL: &str = "
     redis.call('SET', 'other', 'database')
     return redis.status_reply('filled')";
 
-const TYPES: [(&str, &[&str]); 6] = [
-    ("string", &["GET", "KEY"]),
-    ("list", &["LRANGE", "KEY", "0", "-1"]),
-    ("set", &["SMEMBERS", "KEY"]),
-    ("hash", &["HGETALL", "KEY"]),
-    ("zset", &["ZRANGE", "KEY", "0", "-1", "WITHSCORES"]),
-    ("stream", &["XRANGE", "KEY", "-", "+"]),
-];
+/// Stream entries per `XRANGE`. A reply with the whole large stream would exceed `command-bytes-max`.
+const PAGE_ENTRIES: usize = 100_000;
+/// Commands per pipeline.
+const BATCH_COMMANDS: usize = 256;
 
 fn import(from: &str, cluster: &Cluster, flags: &[&str]) -> Output {
     let mut command = Command::new(kontiki());
@@ -51,13 +47,31 @@ fn expect_imported(output: &Output) -> String {
     decode(&output.stdout)
 }
 
-/// Returns a command's reply in a server-independent order.
-fn normalized_reply(client: &mut WireClient, command: &[&str], kind: &str) -> Vec<String> {
-    let mut reply = client.call(command);
-    if kind == "set" {
+/// Returns the commands that read all that `FILL` has stored under the number `at`.
+fn reads(at: usize, large: usize) -> Vec<String> {
+    let mut reads = vec![
+        format!("GET string:{at}"),
+        format!("LRANGE list:{at} 0 -1"),
+        format!("SMEMBERS set:{at}"),
+        format!("HGETALL hash:{at}"),
+        format!("PEXPIRETIME hash:{at}"),
+        format!("ZRANGE zset:{at} 0 -1 WITHSCORES"),
+        format!("XPENDING stream:{at} g"),
+        format!("XLEN stream:{at}"),
+    ];
+    let pages = (0..if at == 1 { large } else { 1 }).step_by(PAGE_ENTRIES);
+    reads.extend(
+        pages.map(|skip| format!("XRANGE stream:{at} {} + COUNT {PAGE_ENTRIES}", skip + 1)),
+    );
+    reads
+}
+
+/// Puts a command's reply into a server-independent order.
+fn normalize(command: &str, mut reply: Vec<String>) -> Vec<String> {
+    if command.starts_with("SMEMBERS") {
         reply.sort();
     }
-    if kind == "hash" {
+    if command.starts_with("HGETALL") {
         let pairs = reply.split_off(1);
         let mut pairs: Vec<_> = pairs.chunks(2).map(<[String]>::to_vec).collect();
         pairs.sort();
@@ -66,25 +80,16 @@ fn normalized_reply(client: &mut WireClient, command: &[&str], kind: &str) -> Ve
     reply
 }
 
-fn compare(redis: &Redis, cluster: &Cluster, count: usize) {
+fn compare(redis: &Redis, cluster: &Cluster, count: usize, large: usize) {
     let mut clients = [WireClient::new(&redis.address), WireClient::new(&cluster.nodes[1].resp)];
-    for at in 1..=count {
-        for (kind, command) in TYPES {
-            let key = format!("{kind}:{at}");
-            let command: Vec<_> =
-                command.iter().map(|word| if *word == "KEY" { &key } else { *word }).collect();
-            let [theirs, ours] =
-                clients.each_mut().map(|client| normalized_reply(client, &command, kind));
-            assert!(theirs.len() > 1 || kind == "string", "{key} is empty");
-            assert_eq!(ours, theirs, "{key}");
+    let (large_reads, small_reads): (_, Vec<_>) =
+        (reads(1, large), (2..=count).flat_map(|at| reads(at, large)).collect());
+    for batch in large_reads.chunks(1).chain(small_reads.chunks(BATCH_COMMANDS)) {
+        let [theirs, ours] = clients.each_mut().map(|client| client.pipeline(batch));
+        for ((command, theirs), ours) in batch.iter().zip(theirs).zip(ours) {
+            assert!(!["*0", "$-1", ":0", ":-2"].contains(&&*theirs[0]), "{command} is empty");
+            assert_eq!(normalize(command, ours), normalize(command, theirs), "{command}");
         }
-        let (stream, hash) = (format!("stream:{at}"), format!("hash:{at}"));
-        let pending = ["XPENDING", &stream, "g"];
-        let [theirs, ours] = clients.each_mut().map(|client| client.call(&pending));
-        assert_eq!(ours, theirs, "{stream}");
-        let [theirs, ours] =
-            clients.each_mut().map(|client| client.call(&["TTL", &hash]) != [":-1"]);
-        assert_eq!(ours, theirs, "the expiry of {hash}");
     }
     clients.iter_mut().for_each(|client| assert_eq!(client.call(&["SELECT", "5"]), ["+OK"]));
     let [theirs, ours] = clients.each_mut().map(|client| client.call(&["GET", "other"]));
@@ -118,14 +123,14 @@ fn imports_from_rdb_file_and_live_server() {
     let keys = format!("{} keys imported, 0 left out", 6 * count + 1);
     let output = expect_imported(&import(&dump.display().to_string(), &cluster, &[]));
     assert!(output.contains(&keys), "{output}");
-    compare(&redis, &cluster, count);
+    compare(&redis, &cluster, count, large);
     let url = format!("redis://{}", redis.address);
     let rejected = import(&url, &cluster, &[]);
     assert!(String::from_utf8_lossy(&rejected.stderr).contains("--replace"));
     assert_eq!(WireClient::new(&cluster.nodes[0].resp).call(&["FLUSHALL"]), ["+OK"]);
     let output = expect_imported(&import(&url, &cluster, &[]));
     assert!(output.contains(&keys), "{output}");
-    compare(&redis, &cluster, count);
+    compare(&redis, &cluster, count, large);
 }
 
 fn one_node(dir: &Path) -> Cluster {

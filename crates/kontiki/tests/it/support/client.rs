@@ -111,6 +111,14 @@ impl WireClient {
         self.receive()
     }
 
+    /// Sends all commands before it reads their replies.
+    pub(crate) fn pipeline(&mut self, lines: &[String]) -> Vec<Vec<String>> {
+        for line in lines {
+            self.0.send(&line.split(' ').collect::<Vec<_>>()).expect("send the command");
+        }
+        lines.iter().map(|_| self.receive()).collect()
+    }
+
     /// Reads the next reply or push message.
     pub(crate) fn receive(&mut self) -> Vec<String> {
         let mut lines = Vec::new();
