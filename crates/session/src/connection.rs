@@ -159,9 +159,33 @@ pub(crate) struct QueueItem {
     effects: Option<Box<SideEffects>>,
 }
 
+impl QueueItem {
+    /// Returns whether no later command may be accepted until this one is answered.
+    #[inline]
+    fn stalls_connection(&self) -> bool {
+        // Local replies may be large, so a connection holds those of only one `EXEC`.
+        self.state.stalls_connection()
+            || self.effects.as_ref().is_some_and(|effects| !effects.local_replies.is_empty())
+    }
+
+    /// Replaces the placeholders in the reply of a successful `EXEC` by its local replies.
+    #[inline]
+    fn insert_local_replies(&mut self) {
+        if let Some(effects) = &mut self.effects
+            && let CommandState::Ready(Reply::Array(replies)) = &mut self.state
+        {
+            for (index, reply) in effects.local_replies.drain(..) {
+                replies[index] = reply;
+            }
+        }
+    }
+}
+
 /// The effects that wait for a command's answer. Only `EXEC`, flushes and tracked reads have any.
 #[derive(Debug, Default)]
 pub(crate) struct SideEffects {
+    /// The replies of local commands that are not in the log entry, with their positions.
+    local_replies: Vec<(usize, Reply)>,
     messages: Vec<ExecMessage>,
     /// Whether the messages are in the log entry, so that only their receivers remain to be counted.
     are_messages_logged: bool,
@@ -343,7 +367,8 @@ impl Connection {
     ///
     /// It returns `false` while a command is held back or blocked, the pipeline is full, the
     /// connection is closing, or an unanswered command affects later ones: a `WATCH`, a request for
-    /// the ACL users, or an `EXEC` that contains `CLIENT REPLY` or `SELECT`.
+    /// the ACL users, or an `EXEC` that contains `CLIENT REPLY` or `SELECT`, or has large local
+    /// replies.
     pub fn accepts(&self) -> bool {
         !self.client.is_closing()
             && !self.client.has_pending_select()

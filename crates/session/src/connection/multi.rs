@@ -176,6 +176,11 @@ impl MultiState {
         });
     }
 
+    /// Keeps the reply of the local command at position `index` until its `EXEC` is answered.
+    pub(crate) fn keep_reply(&mut self, index: usize, reply: Reply) {
+        self.effects.get_or_insert_default().local_replies.push((index, reply));
+    }
+
     pub(crate) fn has_messages(&self) -> bool {
         self.effects.as_ref().is_some_and(|effects| !effects.messages.is_empty())
     }

@@ -330,6 +330,7 @@ impl Connection {
         self.multi.release_memory();
         let mut has_reported = false;
         while let Some(front) = self.queue.front_mut() {
+            front.insert_local_replies();
             if let Some(host) = host {
                 let barrier = &mut self.subscription_barrier;
                 front.run_deferred(&self.client, &self.cluster, barrier, host);

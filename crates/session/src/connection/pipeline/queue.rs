@@ -62,7 +62,7 @@ impl ReplyQueue {
     #[inline]
     pub(crate) fn can_accept(&self, pipeline_max: usize) -> bool {
         self.held.is_none()
-            && !self.back().is_some_and(|item| item.state.stalls_connection())
+            && !self.back().is_some_and(QueueItem::stalls_connection)
             && !self.reply_mode.has_pending_switches()
             && self.weight < pipeline_max as u64
             && (self.items.len() + 1).saturating_mul(self.reply_bytes_estimate)

@@ -14,6 +14,10 @@ use crate::connection::{Connection, HeldCommand, Step, error};
 use crate::host::Host;
 use crate::types::Failure;
 
+/// The most bytes of local replies that an `EXEC` carries through the log. Every replica decodes
+/// them, which takes seconds for a million small elements, so the connection keeps the rest.
+const EMBEDDED_REPLY_BYTES_MAX: usize = 16 << 10;
+
 impl Connection {
     /// Handles a command inside `MULTI`.
     pub(crate) fn interpret_in_multi(
@@ -108,7 +112,7 @@ impl Connection {
             return Step::Reply(refusal);
         }
         let mut bytes = 0;
-        // Execute the local commands now, and embed their replies in the entry.
+        // Execute the local commands now.
         for LocalCommand { index, name, args } in transaction.locals {
             if verdict.denies(index) {
                 continue;
@@ -127,12 +131,14 @@ impl Connection {
             if bytes > self.limits.entry_bytes {
                 self.multi.unwatch();
                 return Step::Reply(error(&format!(
-                    "ERR the replies of the transaction need more than entry-bytes-max {} bytes in the \
-                     log; no key was written",
+                    "ERR the replies of the transaction need more than entry-bytes-max {} bytes; \
+                     no key was written",
                     self.limits.entry_bytes
                 )));
             }
-            if let Some(command) = commands.get_mut(index) {
+            if bytes > EMBEDDED_REPLY_BYTES_MAX {
+                self.multi.keep_reply(index, reply);
+            } else if let Some(command) = commands.get_mut(index) {
                 *command = Parsed::Read(Read::Answer(reply));
             }
         }

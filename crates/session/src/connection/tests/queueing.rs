@@ -70,6 +70,39 @@ fn transactions_share_the_budget() {
 }
 
 #[test]
+fn large_local_replies_bypass_the_log() {
+    let text = "v".repeat(20_000);
+    let echo = format!("ECHO {text}");
+    let expected = format!("*3\r\n$20000\r\n{text}\r\n:1\r\n+PONG\r\n");
+    let succeeded = Reply::Array(vec![Reply::Ok, Reply::Integer(1), Reply::Ok]);
+    let failed = Reply::Error("ERR failed".into());
+    for (answer, expected) in [(succeeded, &expected[..]), (failed, "-ERR failed\r\n")] {
+        let mut client = Client::new();
+        for command in ["MULTI", &echo, "INCR k", "PING", "EXEC"] {
+            client.send(command);
+        }
+        client.output();
+        let ticket = client.requests[0].ticket;
+        assert!(client.writes()[0].command.len() < 100);
+        assert!(!client.send("PING"), "a connection holds the replies of one EXEC");
+        client.answer(ticket, answer);
+        assert_eq!(client.output(), expected);
+        assert!(client.send("PING"));
+    }
+}
+
+#[test]
+fn transaction_of_local_commands_returns_large_replies() {
+    let (mut client, text) = (Client::new(), "v".repeat(20_000));
+    for command in ["MULTI", &format!("ECHO {text}"), "PUBLISH channel message"] {
+        client.send(command);
+    }
+    client.output();
+    client.send("EXEC");
+    assert_eq!(client.output(), format!("*2\r\n$20000\r\n{text}\r\n:0\r\n"));
+}
+
+#[test]
 fn watched_keys_are_bounded() {
     let budget = QueueBudget::new(20 << 20);
     let mut client = limited_client(1 << 20, &budget);
