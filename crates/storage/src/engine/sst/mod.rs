@@ -2,6 +2,7 @@
 
 pub(crate) mod compaction;
 pub(crate) mod latency_sampler;
+mod lookup_cache;
 pub(crate) mod orphans;
 pub(crate) mod paced_io;
 pub(crate) mod reader;

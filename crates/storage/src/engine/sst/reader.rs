@@ -9,9 +9,10 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
-use lsm_tree::{AbstractTree, AnyTree, KvPair, SeqNo, Slice, TableId, Tree};
+use lsm_tree::{AbstractTree, AnyTree, InternalValue, KvPair, SeqNo, Slice, TableId, Tree};
 
-use super::row_index::{AbbreviatedKeys, IndexedTable, RowIndexes};
+use super::lookup_cache::{Location, VersionId};
+use super::row_index::{AbbreviatedKeys, FirstBlock, IndexedTable, RowIndexes};
 use super::space_sample::SpaceSample;
 use crate::engine::corruption::RetryDeadline;
 
@@ -21,6 +22,7 @@ type Range = dyn Fn(&[u8], &[u8], SeqNo) -> Pairs + Send + Sync;
 /// An immutable version of a tree, which keeps its tables alive. A read returns only rows with
 /// sequence numbers below the requested `seqno`.
 pub(crate) struct Reader {
+    version: VersionId,
     row_indexes: Arc<RowIndexes>,
     /// The sorted runs, newest first.
     runs: Vec<Run>,
@@ -87,6 +89,7 @@ impl Reader {
             Box::new(pairs.map(|pair| pair.map(|pair| (pair.key.user_key, pair.value))))
         };
         Self {
+            version: row_indexes.lookups.next_version(),
             row_indexes: Arc::clone(row_indexes),
             upper_runs: runs.len() - bottom,
             runs,
@@ -119,24 +122,59 @@ impl Reader {
     /// # Errors
     /// Fails if a table is corrupt or unreadable.
     pub(crate) fn get(&self, key: &[u8], seqno: SeqNo) -> lsm_tree::Result<Option<Slice>> {
+        let item = self.find(key, seqno)?;
+        if item.is_none() {
+            // Bloom filters answer most lookups of absent keys. Count those as fast reads, or the few
+            // false positives would make the workload look disk-bound.
+            self.row_indexes.sampler.record(Duration::ZERO);
+        }
+        Ok(item.filter(|item| !item.is_tombstone()).map(|item| item.value))
+    }
+
+    /// Returns the newest value or tombstone for `key`.
+    fn find(&self, key: &[u8], seqno: SeqNo) -> lsm_tree::Result<Option<InternalValue>> {
         let hash = Filter::get_hash(key);
+        match self.row_indexes.lookups.take(self.version, key, hash) {
+            Some(Location::Absent) => return Ok(None),
+            Some(Location::Block(table, block)) => {
+                if let Some(table) = table.upgrade()
+                    && let Some(item) = table.get_from(&self.row_indexes, block, key, seqno)?
+                {
+                    return Ok(Some(item));
+                }
+            }
+            None => {}
+        }
         for table in self.candidate_tables(key) {
             // Newer tables come first, so the first match wins.
             if let Some(item) = table.get(&self.row_indexes, key, seqno, hash)? {
-                return Ok((!item.is_tombstone()).then_some(item.value));
+                return Ok(Some(item));
             }
         }
-        // Bloom filters answer most lookups of absent keys. Count those as fast reads, or the few
-        // false positives would make the workload look disk-bound.
-        self.row_indexes.sampler.record(Duration::ZERO);
         Ok(None)
     }
 
-    /// Starts readahead of the block that may contain `key`. Returns whether there is such a block,
-    /// which is always `false` without row indexes.
-    pub(crate) fn prefetch(&self, key: &[u8]) -> bool {
-        let hash = Filter::get_hash(key);
-        self.candidate_tables(key).any(|table| table.prefetch(&self.row_indexes, key, hash))
+    /// Starts readahead of the first block that may contain `key`. Returns whether there is such a
+    /// block, which is always `false` without row indexes.
+    pub(crate) fn prefetch(&self, key: Vec<u8>) -> bool {
+        let hash = Filter::get_hash(&key);
+        let (mut location, mut is_conclusive) = (Location::Absent, true);
+        for table in self.candidate_tables(&key) {
+            match table.first_block(&key, hash) {
+                FirstBlock::Absent => {}
+                FirstBlock::Unknown => is_conclusive = false,
+                FirstBlock::At(block) => {
+                    table.readahead(&self.row_indexes, block);
+                    location = Location::Block(Arc::downgrade(table), block);
+                    break;
+                }
+            }
+        }
+        let has_block = matches!(location, Location::Block(..));
+        if is_conclusive {
+            self.row_indexes.lookups.insert(self.version, key, hash, location);
+        }
+        has_block
     }
 
     /// Returns the tables that may contain `key`, newest first.

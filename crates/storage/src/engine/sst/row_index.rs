@@ -11,7 +11,7 @@
 use std::fs::File;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::Instant;
 
 use lsm_tree::table::block::decoder::ParsedItem;
@@ -21,6 +21,7 @@ use lsm_tree::table::{BlockHandle, BlockOffset, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, DescriptorTable, GlobalTableId, InternalValue, SeqNo, Table};
 
 use super::latency_sampler::LatencySampler;
+use super::lookup_cache::LookupCache;
 
 /// Maximum number of keys with the same abbreviation. Above it, a lookup falls back to comparing
 /// full keys.
@@ -45,6 +46,16 @@ enum BlockLookup {
     Candidates(Range<usize>),
     /// The abbreviated keys are ambiguous.
     Ambiguous,
+}
+
+/// The start of a table's search for a key.
+pub(super) enum FirstBlock {
+    /// The table does not contain the key.
+    Absent,
+    /// The first block that may contain the key.
+    At(BlockHandle),
+    /// Only the table's own index can tell.
+    Unknown,
 }
 
 struct RowIndex {
@@ -78,6 +89,8 @@ pub(crate) struct RowIndexes {
     clock: Mutex<Clock>,
     /// The latency sampler for row reads.
     pub(crate) sampler: LatencySampler,
+    /// The lookups of prefetched rows.
+    pub(super) lookups: LookupCache,
 }
 
 #[derive(Default)]
@@ -117,43 +130,64 @@ impl IndexedTable {
         seqno: SeqNo,
         hash: u64,
     ) -> lsm_tree::Result<Option<InternalValue>> {
-        // Write only on a change, to avoid cache line contention between readers.
-        if !self.referenced.load(Ordering::Relaxed) {
-            self.referenced.store(true, Ordering::Relaxed);
-        }
-        let row_index = self.row_index.read().unwrap_or_else(PoisonError::into_inner);
+        let row_index = self.use_row_index();
         let Some(row_index) = &*row_index else { return self.table.get(key, seqno, hash) };
         let blocks = match row_index.lookup(key, hash)? {
             BlockLookup::Absent => return Ok(None),
             BlockLookup::Candidates(blocks) => blocks,
             BlockLookup::Ambiguous => return self.table.get(key, seqno, hash),
         };
-        let file = self.file(&row_indexes.descriptors)?;
-        let seqno = seqno.saturating_sub(self.table.global_seqno());
-        let compression = self.table.metadata.data_block_compression;
-        for handle in row_index.blocks.handles(blocks) {
-            let start = Instant::now();
-            let block = DataBlock::new(read_block(&file, handle, BlockType::Data, compression)?);
-            row_indexes.sampler.record(start.elapsed());
-            if let Some(item) = block.point_read(key, seqno) {
+        for block in row_index.blocks.handles(blocks) {
+            if let Some(item) = self.get_from(row_indexes, block, key, seqno)? {
                 return Ok(Some(item));
             }
         }
         Ok(None)
     }
 
-    /// Starts readahead of the blocks that may contain `key`. Returns whether there are any.
-    pub(crate) fn prefetch(&self, row_indexes: &RowIndexes, key: &[u8], hash: u64) -> bool {
-        let row_index = self.row_index.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(Ok(BlockLookup::Candidates(blocks))) =
-            row_index.as_ref().map(|row_index| row_index.lookup(key, hash))
-        else {
-            return false;
-        };
-        if let (Some(row_index), Ok(file)) = (&*row_index, self.file(&row_indexes.descriptors)) {
-            row_index.blocks.handles(blocks).for_each(|handle| readahead(&file, handle));
+    /// Like [`IndexedTable::get`], but searches only `block`.
+    pub(super) fn get_from(
+        &self,
+        row_indexes: &RowIndexes,
+        block: BlockHandle,
+        key: &[u8],
+        seqno: SeqNo,
+    ) -> lsm_tree::Result<Option<InternalValue>> {
+        let file = self.file(&row_indexes.descriptors)?;
+        let compression = self.table.metadata.data_block_compression;
+        let start = Instant::now();
+        let block = DataBlock::new(read_block(&file, block, BlockType::Data, compression)?);
+        row_indexes.sampler.record(start.elapsed());
+        Ok(block.point_read(key, seqno.saturating_sub(self.table.global_seqno())))
+    }
+
+    /// Returns the block that [`IndexedTable::get`] would read first, without any I/O.
+    pub(super) fn first_block(&self, key: &[u8], hash: u64) -> FirstBlock {
+        let row_index = self.use_row_index();
+        let Some(row_index) = &*row_index else { return FirstBlock::Unknown };
+        match row_index.lookup(key, hash) {
+            Ok(BlockLookup::Absent) => FirstBlock::Absent,
+            Ok(BlockLookup::Candidates(blocks)) => {
+                row_index.blocks.handles(blocks).next().map_or(FirstBlock::Absent, FirstBlock::At)
+            }
+            Ok(BlockLookup::Ambiguous) | Err(_) => FirstBlock::Unknown,
         }
-        true
+    }
+
+    /// Starts asynchronous readahead of a block into the page cache.
+    pub(super) fn readahead(&self, row_indexes: &RowIndexes, block: BlockHandle) {
+        if let Ok(file) = self.file(&row_indexes.descriptors) {
+            kontiki_platform::file::readahead(&file, *block.offset(), block.size().into());
+        }
+    }
+
+    /// Returns the row index, and sets the reference bit.
+    fn use_row_index(&self) -> RwLockReadGuard<'_, Option<RowIndex>> {
+        // Write only on a change, to avoid cache line contention between readers.
+        if !self.referenced.load(Ordering::Relaxed) {
+            self.referenced.store(true, Ordering::Relaxed);
+        }
+        self.row_index.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the first data block for which `is_before` is false, by a binary search of the table's
@@ -328,11 +362,6 @@ fn abbreviate(key: &[u8]) -> u128 {
     u128::from_be_bytes(bytes)
 }
 
-/// Starts asynchronous readahead of a block into the page cache.
-fn readahead(file: &File, handle: BlockHandle) {
-    kontiki_platform::file::readahead(file, *handle.offset(), handle.size().into());
-}
-
 fn read_block(
     file: &File,
     handle: BlockHandle,
@@ -350,7 +379,7 @@ impl RowIndexes {
     /// Creates a budget of `limit` bytes for all row indexes.
     pub(crate) fn new(limit: u64, descriptors: Arc<DescriptorTable>) -> Self {
         let (used, clock, sampler) = (Arc::default(), Mutex::default(), LatencySampler::default());
-        Self { limit, used_bytes: used, descriptors, clock, sampler }
+        Self { limit, used_bytes: used, descriptors, clock, sampler, lookups: LookupCache::new() }
     }
 
     /// Returns the total size of the row indexes.

@@ -260,7 +260,7 @@ impl Tree {
 
     /// Starts readahead of the block that may contain `key`. Returns whether there is such a block.
     pub(crate) fn prefetch(&self, key: &[u8]) -> bool {
-        self.reader().is_some_and(|reader| reader.prefetch(&row_key(key)))
+        self.reader().is_some_and(|reader| reader.prefetch(row_key(key)))
     }
 
     /// Reads the rows in `from..to` from a version of the tables.

@@ -24,6 +24,11 @@ fn check(get: impl Fn(&[u8]) -> Option<Bytes>, model: &Model) {
     }
 }
 
+fn prefetch_and_get(store: &impl Store, key: &[u8]) -> Option<Bytes> {
+    store.prefetch(key);
+    unwrap_value(store.get(key))
+}
+
 /// Checks lookups against the model. `expected` validates the numbers of row indexes and tables.
 fn check_lookups(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
     let dir = tempfile::tempdir().unwrap();
@@ -55,14 +60,26 @@ fn check_lookups(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
         let (row_indexes, tables) = (row_indexes(&engine), engine.table_files().len());
         assert!(expected(row_indexes, tables), "{row_indexes} row indexes for {tables} tables");
         check(|key| unwrap_value(store.get(key)), model);
-        commit(store, 11, &[delete("00001"), put("00004", "later")]);
-        model.extend([delete("00001"), put("00004", "later")]);
+        check(|key| prefetch_and_get(store, key), model);
+        // The flush and the compactions below outdate these lookups.
+        ["00001", "00004", "02302"].iter().for_each(|key| store.prefetch(key.as_bytes()));
+        let changes = [delete("00001"), put("00004", "later"), put("02302", "new")];
+        commit(store, 11, &changes);
+        model.extend(changes);
         store.persister().persist().unwrap();
+        // The newest table has no row index yet.
+        check(|key| unwrap_value(store.get(key)), model);
+        check(|key| prefetch_and_get(store, key), model);
         while store.persister().compact(Effort::Reads).unwrap() != Compacted::Held {}
         check(|key| unwrap_value(store.get(key)), model);
     }
-    for (view, model) in views {
+    for ((view, model), (store, _)) in views.into_iter().zip(&groups) {
         check(|key| unwrap_value(view.get(key)), &model);
+        let after_prefetch = |key: &[u8]| {
+            store.prefetch(key);
+            unwrap_value(view.get(key))
+        };
+        check(after_prefetch, &model);
     }
     let models: Vec<_> = groups.into_iter().map(|(_, model)| model).collect();
     drop(engine);
