@@ -71,8 +71,8 @@ pub struct FjallConfig {
     pub overlay_bytes: usize,
     /// The total size in bytes of the groups' key tables, which cache rows. Default 64 MiB.
     pub cache_bytes: usize,
-    /// Bytes for the block cache and the in-memory row indexes, half for each, shared by all
-    /// groups. Default 32 MiB.
+    /// Bytes for the block cache and the in-memory row indexes, shared by all groups.
+    /// Default 32 MiB.
     pub block_cache_bytes: u64,
 }
 

@@ -74,14 +74,20 @@ pub(crate) struct Tables {
 const FIRST_SEQNO: SeqNo = 1;
 
 impl Trees {
-    /// Creates the shared resources. `block_cache_bytes` is split evenly between the block cache
-    /// and the row indexes, and at most `open_files` tables stay open.
+    /// Creates the shared resources. At most `open_files` tables stay open.
+    ///
+    /// The row indexes may use three quarters of `block_cache_bytes`. Point reads bypass the block
+    /// cache through them, and the block cache keeps the blocks of deleted tables, so it gets only
+    /// the rest.
     pub(crate) fn new(block_cache_bytes: u64, open_files: usize) -> Self {
         let descriptors = Arc::new(DescriptorTable::new(open_files));
-        let half = block_cache_bytes / 2;
+        let quarter = block_cache_bytes / 4;
         Self {
-            cache: Arc::new(BlockCache::with_capacity_bytes(block_cache_bytes - half)),
-            row_indexes: Arc::new(RowIndexes::new(half, Arc::clone(&descriptors))),
+            cache: Arc::new(BlockCache::with_capacity_bytes(quarter)),
+            row_indexes: Arc::new(RowIndexes::new(
+                block_cache_bytes - quarter,
+                Arc::clone(&descriptors),
+            )),
             descriptors,
             is_disk_full: AtomicBool::new(false),
             pause: Arc::new(IoPause::new()),

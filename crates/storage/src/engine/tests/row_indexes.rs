@@ -92,7 +92,7 @@ fn check_lookups(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
         check(|key| unwrap_value(store.get(key)), &model);
     }
     let used = engine.meter().trees.row_indexes.bytes();
-    assert!(used <= block_cache_bytes / 2, "{used}");
+    assert!(used <= block_cache_bytes / 4 * 3, "{used}");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn lookups_with_all_row_indexes() {
 
 #[test]
 fn lookups_with_some_row_indexes() {
-    check_lookups(20 << 10, |row_indexes, tables| row_indexes > 0 && row_indexes < tables);
+    check_lookups(14 << 10, |row_indexes, tables| row_indexes > 0 && row_indexes < tables);
 }
 
 #[test]
