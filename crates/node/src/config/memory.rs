@@ -124,6 +124,8 @@ impl Governor {
             self.percent = percent;
             self.engine.set_memory_scale(percent);
         }
+        let counts = self.engine.counts();
+        self.loan.record_reads((counts.hits, counts.misses), self.engine.waits_for_disk());
         let cached = self.engine.cached_bytes() as u64;
         let share = self.engine.limits().cache_bytes as u64;
         let limit = self.loan.limit((resident, self.memory), (cached, share));

@@ -2,6 +2,9 @@
 //!
 //! Evicting some rows frees no whole pages, so the allocator can reuse their memory only for other
 //! rows. The loan is therefore recalled by emptying the tables.
+//!
+//! Memory that the process does not use serves as page cache. So the loan is also recalled while the
+//! tables thrash: reads wait for the disk, and the tables answer few of them.
 
 /// The least memory that is never lent. It absorbs a burst of large requests until the next sample.
 const RESERVE_BYTES_MIN: u64 = 96 << 20;
@@ -9,15 +12,36 @@ const RESERVE_BYTES_MIN: u64 = 96 << 20;
 /// The samples after a recall in which nothing is lent, so that other components can grow first.
 const COOLDOWN_SAMPLES: u32 = 60;
 
+/// The tables thrash if they answer fewer than one in this many reads. The page cache holds rows more
+/// densely, but most of a page is rows that nobody has asked for, so it wins only without locality.
+const HIT_DIVISOR: u64 = 8;
+
+/// The consecutive samples with thrashing that recall the loan. A short sweep over cold keys must not
+/// cost the hot ones.
+const THRASHING_SAMPLES: u32 = 10;
+
 #[derive(Debug, Default)]
 pub(super) struct Loan {
     /// The largest size of the tables since they were last empty.
     peak: u64,
     is_recalled: bool,
     cooldown: u32,
+    /// The total hits and misses at the last sample.
+    reads: (u64, u64),
+    /// The latest consecutive samples with thrashing.
+    thrashing_samples: u32,
 }
 
 impl Loan {
+    /// Records the total hits and misses of row reads, and whether misses wait for the disk.
+    pub(super) fn record_reads(&mut self, (hits, misses): (u64, u64), is_disk_bound: bool) {
+        let before = std::mem::replace(&mut self.reads, (hits, misses));
+        let (hits, misses) = (hits.saturating_sub(before.0), misses.saturating_sub(before.1));
+        let is_thrashing = is_disk_bound && hits * HIT_DIVISOR < hits + misses;
+        self.thrashing_samples =
+            if is_thrashing { self.thrashing_samples.saturating_add(1) } else { 0 };
+    }
+
     /// Returns the limit for the key tables, or `None` for their share. It takes the size and limit
     /// of the process, and the size and share of the tables.
     pub(super) fn limit(
@@ -29,13 +53,15 @@ impl Loan {
         self.peak = self.peak.max(cached);
         // Groups exceed their common limit slightly, while one returns memory to another.
         let has_borrowed = self.peak > share + share / 4;
-        self.is_recalled |= has_borrowed && resident + reserve / 3 > memory;
+        let is_thrashing = self.thrashing_samples >= THRASHING_SAMPLES;
+        self.is_recalled |= has_borrowed && (is_thrashing || resident + reserve / 3 > memory);
         if self.is_recalled {
             let is_recalled = cached > share / 64;
-            *self = Self { peak: 0, is_recalled, cooldown: COOLDOWN_SAMPLES };
+            *self = Self { peak: 0, is_recalled, cooldown: COOLDOWN_SAMPLES, ..*self };
             return is_recalled.then_some(0);
         }
-        self.cooldown = self.cooldown.saturating_sub(1);
+        self.cooldown =
+            if is_thrashing { COOLDOWN_SAMPLES } else { self.cooldown.saturating_sub(1) };
         // Lend half, since the other components may grow as well before the next sample. A resident
         // size of 0 is unknown.
         let free = memory.saturating_sub(resident + reserve) / 2;
@@ -66,6 +92,33 @@ mod tests {
         assert_eq!(limit(&mut loan, 512, 300, 30), Some(0));
         assert!((0..COOLDOWN_SAMPLES).all(|_| limit(&mut loan, 512, 200, 0).is_none()));
         assert_eq!(limit(&mut loan, 512, 200, 64), Some(172));
+    }
+
+    /// Samples a node of 512 MiB after 100 more reads.
+    fn after_reads(loan: &mut Loan, hits: u64, is_disk_bound: bool, cached: u64) -> Option<u64> {
+        loan.record_reads((loan.reads.0 + hits, loan.reads.1 + 100 - hits), is_disk_bound);
+        limit(loan, 512, 216 + cached, cached)
+    }
+
+    #[test]
+    fn thrashing_recalls_loan_until_it_ends() {
+        let mut loan = Loan::default();
+        assert!((1..THRASHING_SAMPLES).all(|_| after_reads(&mut loan, 4, true, 200) == Some(200)));
+        assert_eq!(after_reads(&mut loan, 4, true, 200), Some(0));
+        assert!((0..200).all(|_| after_reads(&mut loan, 4, true, 0).is_none()));
+        assert!((1..COOLDOWN_SAMPLES).all(|_| after_reads(&mut loan, 90, true, 64).is_none()));
+        assert_eq!(after_reads(&mut loan, 90, true, 64), Some(132));
+    }
+
+    #[test]
+    fn loan_survives_hits_cached_pages_and_short_sweeps() {
+        let mut loan = Loan::default();
+        for sample in 0..100 {
+            let hits = if sample % THRASHING_SAMPLES == 0 { 90 } else { 0 };
+            assert_eq!(after_reads(&mut loan, hits, true, 200), Some(200));
+        }
+        assert!((0..100).all(|_| after_reads(&mut loan, 20, true, 200) == Some(200)));
+        assert!((0..100).all(|_| after_reads(&mut loan, 0, false, 200) == Some(200)));
     }
 
     #[test]
