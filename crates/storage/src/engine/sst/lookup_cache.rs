@@ -5,11 +5,7 @@
 //! here. The cache is direct-mapped, and a read that finds no entry repeats the search.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
-
-use lsm_tree::table::BlockHandle;
-
-use super::row_index::IndexedTable;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The number of slots: several times the rows that a node prefetches at once.
 const SLOTS: usize = 1024;
@@ -20,28 +16,19 @@ const KEY_BYTES_MAX: usize = 512;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct VersionId(u64);
 
-/// The result of a lookup in one version of a tree.
-pub(super) enum Location {
-    /// No table contains the key.
-    Absent,
-    /// The first block that may contain the key. The reference is weak, so that an unused entry does
-    /// not keep an obsolete table on disk.
-    Block(Weak<IndexedTable>, BlockHandle),
-}
-
-struct Entry {
+struct Entry<L> {
     version: VersionId,
     key: Vec<u8>,
-    location: Location,
+    location: L,
 }
 
-/// The cache, which all trees of an engine share.
-pub(super) struct LookupCache {
-    slots: Box<[Mutex<Option<Entry>>]>,
+/// The cache, which all trees of an engine share. `L` is the location of a row.
+pub(super) struct LookupCache<L> {
+    slots: Box<[Mutex<Option<Entry<L>>>]>,
     versions: AtomicU64,
 }
 
-impl LookupCache {
+impl<L> LookupCache<L> {
     pub(super) fn new() -> Self {
         let slots = std::iter::repeat_with(Mutex::default).take(SLOTS).collect();
         Self { slots, versions: AtomicU64::new(0) }
@@ -52,19 +39,19 @@ impl LookupCache {
     }
 
     /// Records the location of `key`, whose Bloom filter hash is `hash`.
-    pub(super) fn insert(&self, version: VersionId, key: Vec<u8>, hash: u64, location: Location) {
+    pub(super) fn insert(&self, version: VersionId, key: Vec<u8>, hash: u64, location: L) {
         if key.len() <= KEY_BYTES_MAX {
             *self.slot(hash) = Some(Entry { version, key, location });
         }
     }
 
     /// Removes and returns the location of `key`, if it was recorded for this version.
-    pub(super) fn take(&self, version: VersionId, key: &[u8], hash: u64) -> Option<Location> {
+    pub(super) fn take(&self, version: VersionId, key: &[u8], hash: u64) -> Option<L> {
         let entry = self.slot(hash).take_if(|entry| entry.version == version && entry.key == key);
         entry.map(|entry| entry.location)
     }
 
-    fn slot(&self, hash: u64) -> MutexGuard<'_, Option<Entry>> {
+    fn slot(&self, hash: u64) -> MutexGuard<'_, Option<Entry<L>>> {
         self.slots[hash as usize % SLOTS].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -77,7 +64,7 @@ mod tests {
     fn entry_needs_same_version_and_key() {
         let cache = LookupCache::new();
         let (old, new) = (cache.next_version(), cache.next_version());
-        cache.insert(old, b"a".to_vec(), 7, Location::Absent);
+        cache.insert(old, b"a".to_vec(), 7, ());
         assert!(cache.take(new, b"a", 7).is_none());
         assert!(cache.take(old, b"b", 7).is_none());
         assert!(cache.take(old, b"a", 7).is_some());

@@ -11,8 +11,8 @@ use std::time::Duration;
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{AbstractTree, AnyTree, InternalValue, KvPair, SeqNo, Slice, TableId, Tree};
 
-use super::lookup_cache::{Location, VersionId};
-use super::row_index::{AbbreviatedKeys, FirstBlock, IndexedTable, RowIndexes};
+use super::lookup_cache::VersionId;
+use super::row_index::{AbbreviatedKeys, FirstBlock, IndexedTable, Location, RowIndexes};
 use super::space_sample::SpaceSample;
 use crate::engine::corruption::RetryDeadline;
 

@@ -48,6 +48,15 @@ enum BlockLookup {
     Ambiguous,
 }
 
+/// The result of a lookup in one version of a tree.
+pub(super) enum Location {
+    /// No table contains the key.
+    Absent,
+    /// The first block that may contain the key. The reference is weak, so that an unused entry does
+    /// not keep an obsolete table on disk.
+    Block(Weak<IndexedTable>, BlockHandle),
+}
+
 /// The start of a table's search for a key.
 pub(super) enum FirstBlock {
     /// The table does not contain the key.
@@ -90,7 +99,7 @@ pub(crate) struct RowIndexes {
     /// The latency sampler for row reads.
     pub(crate) sampler: LatencySampler,
     /// The lookups of prefetched rows.
-    pub(super) lookups: LookupCache,
+    pub(super) lookups: LookupCache<Location>,
 }
 
 #[derive(Default)]
