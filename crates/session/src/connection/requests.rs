@@ -15,7 +15,7 @@ use super::txn::coordinated::TICKETS_PER_TXN;
 use super::txn::script_retry::{Script, without_retry};
 use super::{CommandState, Connection, HeldCommand, QueueItem, into_reply};
 use crate::host::{Clock, Host, Telemetry};
-use crate::types::{Answer, Ask, Request, SessionWrite, Target};
+use crate::types::{Answer, Ask, FIRST_GROUP, Request, SessionWrite, Target};
 
 impl Connection {
     /// Submits the held-back command, if the commands in flight allow it.
@@ -44,9 +44,17 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> (CommandState, (u64, u64)) {
-        self.runs.set_last_target(match held {
+        self.runs.set_last_target(match &held {
             HeldCommand::Data(_, OrderScope::Wide, Target::Slot(_)) => None,
-            HeldCommand::Data(.., to) | HeldCommand::Exec(_, to) => Some(to),
+            // A node that has just started may not know that the store is sharded. The request then
+            // follows its slot to another group.
+            HeldCommand::Data(_, OrderScope::One(slot), Target::Group(FIRST_GROUP)) => {
+                Some(Target::Slot(*slot))
+            }
+            HeldCommand::Exec(write, to @ Target::Group(FIRST_GROUP)) => {
+                Some(write.slot().map_or(*to, Target::Slot))
+            }
+            HeldCommand::Data(.., to) | HeldCommand::Exec(_, to) => Some(*to),
             _ => None,
         });
         let (state, to, ask) = match held {

@@ -119,6 +119,22 @@ fn timeout_fails_the_waiting_commands_of_its_group() {
 }
 
 #[test]
+fn timeout_follows_a_slot_that_turns_out_to_be_in_another_group() {
+    for (first, skipped) in [("INCR a", 0), ("MULTI; INCR a; EXEC", 2)] {
+        let mut client = client_of(FakeHost::default(), first);
+        let ticket = client.expect("one a")[0];
+        client.pipeline("INCR a; INCR b");
+        client.host.routing_table = host().routing_table;
+        client.host.now = client.host.now + Duration::from_secs(5);
+        client.fail(ticket, Failure::Unknown);
+        client.serve("one b", [Reply::Integer(1)]);
+        let output = client.output();
+        let codes = output.lines().skip(skipped).filter_map(|line| line.split(' ').next());
+        assert_eq!(codes.collect::<Vec<_>>(), ["-UNKNOWN", "-CLUSTERDOWN", ":1"], "{first}");
+    }
+}
+
+#[test]
 fn reads_end_at_a_changed_key_and_finally_take_locks() {
     let mut client = client_of(host(), "STRLEN a; STRLEN b; STRLEN a; EXISTS b a; STRLEN b");
     client.serve("versions aaa, versions bbb", [numbers(&[1; 3]), numbers(&[1; 3])]);
