@@ -117,8 +117,10 @@ impl Governor {
         Self { memory, engine, percent: 100, loan: Loan::default() }
     }
 
-    /// Resizes the caches given the resident size. Call this about once a second.
-    pub(crate) fn adjust(&mut self, resident: u64) {
+    /// Resizes the caches given the resident size. Call this about once a second. Returns whether all
+    /// groups must be flushed, to complete the recall of a loan.
+    #[must_use]
+    pub(crate) fn adjust(&mut self, resident: u64) -> bool {
         let percent = next_percent(self.percent, resident, self.memory);
         if percent != self.percent {
             self.percent = percent;
@@ -131,6 +133,7 @@ impl Governor {
         let limit = self.loan.limit((resident, self.memory), (cached, share));
         let limit = limit.unwrap_or(share * u64::from(percent) / 100);
         self.engine.set_cache_limit(usize::try_from(limit).unwrap_or(usize::MAX));
+        self.loan.take_flush_request()
     }
 }
 

@@ -1,7 +1,8 @@
 //! The free memory that the key tables may use beyond their share.
 //!
 //! Evicting some rows frees no whole pages, so the allocator can reuse their memory only for other
-//! rows. The loan is therefore recalled by emptying the tables.
+//! rows. The loan is therefore recalled by emptying the tables. A flush must follow, because the
+//! unflushed rows are scattered over the same pages, and a single row keeps its page resident.
 //!
 //! Memory that the process does not use serves as page cache. So the loan is also recalled while the
 //! tables thrash: reads wait for the disk, and the tables answer few of them.
@@ -22,9 +23,10 @@ const THRASHING_SAMPLES: u32 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Loan {
-    /// The largest size of the tables since they were last empty.
+    /// The largest size of the tables since they were last empty. During a recall, their last size.
     peak: u64,
     is_recalled: bool,
+    needs_flush: bool,
     cooldown: u32,
     /// The total hits and misses at the last sample.
     reads: (u64, u64),
@@ -56,9 +58,11 @@ impl Loan {
         let is_thrashing = self.thrashing_samples >= THRASHING_SAMPLES;
         self.is_recalled |= has_borrowed && (is_thrashing || resident + reserve / 3 > memory);
         if self.is_recalled {
-            let is_recalled = cached > share / 64;
-            *self = Self { peak: 0, is_recalled, cooldown: COOLDOWN_SAMPLES, ..*self };
-            return is_recalled.then_some(0);
+            // The last few rows can pin most pages, so they get one more sample to be evicted.
+            self.is_recalled = cached > 0 && self.peak > share / 64;
+            self.needs_flush = !self.is_recalled;
+            (self.peak, self.cooldown) = (cached, COOLDOWN_SAMPLES);
+            return self.is_recalled.then_some(0);
         }
         self.cooldown =
             if is_thrashing { COOLDOWN_SAMPLES } else { self.cooldown.saturating_sub(1) };
@@ -67,6 +71,11 @@ impl Loan {
         let free = memory.saturating_sub(resident + reserve) / 2;
         let lends = self.cooldown == 0 && resident > 0 && (has_borrowed || free > 0);
         Some(self.peak.max(cached + free)).filter(|limit| lends && *limit > share)
+    }
+
+    /// Returns `true` once per recall, when the tables have been emptied.
+    pub(super) fn take_flush_request(&mut self) -> bool {
+        std::mem::take(&mut self.needs_flush)
     }
 }
 
@@ -92,6 +101,18 @@ mod tests {
         assert_eq!(limit(&mut loan, 512, 300, 30), Some(0));
         assert!((0..COOLDOWN_SAMPLES).all(|_| limit(&mut loan, 512, 200, 0).is_none()));
         assert_eq!(limit(&mut loan, 512, 200, 64), Some(172));
+    }
+
+    #[test]
+    fn recall_evicts_last_rows_and_then_flushes() {
+        // A busy group may keep a few rows, which must not prolong the recall.
+        for remainder in [0, 1] {
+            let mut loan = Loan::default();
+            let mut sample = |it| (limit(&mut loan, 512, 490, it), loan.take_flush_request());
+            assert_eq!([300, 30, 1].map(&mut sample), [(Some(0), false); 3]);
+            assert_eq!(sample(remainder), (None, true));
+            assert_eq!(sample(64), (None, false));
+        }
     }
 
     /// Samples a node of 512 MiB after 100 more reads.

@@ -670,8 +670,10 @@ impl EventLoop {
             for group in self.core.enforce_log_retention() {
                 self.apply.request(StageRequest::PersistEngine { group });
             }
-            if let Some(governor) = &mut self.governor {
-                governor.adjust(resident_bytes());
+            if self.governor.as_mut().is_some_and(|governor| governor.adjust(resident_bytes())) {
+                for status in self.core.statuses() {
+                    self.apply.request(StageRequest::PersistEngine { group: status.group });
+                }
             }
             if !self.node.local.stopping.load(Ordering::Relaxed) {
                 let ahead = self.core.clock_ahead();

@@ -35,7 +35,7 @@ pub(crate) enum FlushReason {
     Deleted,
     /// Commits need memory.
     Memory,
-    /// The log needs to be truncated.
+    /// The log needs to be truncated, or the recall of a memory loan needs all rows flushed.
     Log,
 }
 

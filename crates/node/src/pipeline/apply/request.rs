@@ -14,7 +14,7 @@ pub(crate) type Work = scheduler::Work<StageRequest>;
 
 /// A request that only a real node makes.
 pub(crate) enum StageRequest {
-    /// Flushes the group's state, so that the log can be compacted.
+    /// Flushes the group's state, so that the log can be compacted or memory is freed.
     PersistEngine {
         group: GroupId,
     },
