@@ -14,6 +14,12 @@ pub fn readahead(file: &File, offset: u64, length: u64) {
     os::readahead(file, offset, length);
 }
 
+/// Returns whether reading the byte at `offset` would wait for the disk, without waiting. Returns
+/// `false` if the system cannot tell, as on macOS.
+pub fn would_block(file: &File, offset: u64) -> bool {
+    os::would_block(file, offset)
+}
+
 /// Starts the writeback of a range, so that a later sync has less to do. This is a hint, which
 /// macOS ignores.
 pub fn start_writeback(file: &File, offset: u64, length: u64) {
@@ -54,6 +60,13 @@ mod tests {
         let mut content = [0; 7];
         file.read_exact_at(&mut content, 0).unwrap();
         assert_eq!(&content, b"content");
+    }
+
+    #[test]
+    fn cached_byte_does_not_block() {
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(b"content", 0).unwrap();
+        assert!(!would_block(&file, 3));
     }
 
     #[test]

@@ -5,12 +5,12 @@ mod procfs;
 mod sockets;
 
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSliceMut};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_getfl, fcntl_setfl};
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -26,6 +26,11 @@ pub(crate) fn since_boot() -> Duration {
 
 pub(crate) fn readahead(file: &File, offset: u64, length: u64) {
     let _ = fadvise(file, offset, NonZeroU64::new(length), Advice::WillNeed);
+}
+
+pub(crate) fn would_block(file: &File, offset: u64) -> bool {
+    let read = preadv2(file, &mut [IoSliceMut::new(&mut [0])], offset, ReadWriteFlags::NOWAIT);
+    read == Err(Errno::AGAIN)
 }
 
 pub(crate) fn start_writeback(file: &File, offset: u64, length: u64) {

@@ -34,6 +34,11 @@ pub(crate) fn readahead(file: &File, offset: u64, length: u64) {
     let _ = fcntl_rdadvise(file, offset, length);
 }
 
+/// Returns `false`, since macOS has no non-blocking read of a regular file.
+pub(crate) fn would_block(_file: &File, _offset: u64) -> bool {
+    false
+}
+
 /// Does nothing. The closest call is `fsync`, which blocks, and might consume a write error that
 /// the later sync must report.
 pub(crate) fn start_writeback(_file: &File, _offset: u64, _length: u64) {}

@@ -88,7 +88,7 @@ impl EngineMeter {
 
     /// Returns whether many recent reads missed the page cache, which makes
     /// [`Store::prefetch`](kontiki_values::Store::prefetch) worthwhile for reads known in advance. A
-    /// positive result expires after a fixed number of calls.
+    /// positive result expires after a fixed number of calls, unless prefetches keep missing.
     pub fn waits_for_disk(&self) -> bool {
         self.trees.row_indexes.sampler.is_disk_bound()
     }

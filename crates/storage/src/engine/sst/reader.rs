@@ -171,6 +171,9 @@ impl Reader {
             }
         }
         let has_block = matches!(location, Location::Block(..));
+        if !has_block {
+            self.row_indexes.sampler.record_prefetch(|| false);
+        }
         if is_conclusive {
             self.row_indexes.lookups.insert(self.version, key, hash, location);
         }

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::Instant;
 
+use kontiki_platform::file::{readahead, would_block};
 use lsm_tree::table::block::decoder::ParsedItem;
 use lsm_tree::table::block::{Block, BlockType};
 use lsm_tree::table::filter::block::FilterBlock;
@@ -186,7 +187,9 @@ impl IndexedTable {
     /// Starts asynchronous readahead of a block into the page cache.
     pub(super) fn readahead(&self, row_indexes: &RowIndexes, block: BlockHandle) {
         if let Ok(file) = self.file(&row_indexes.descriptors) {
-            kontiki_platform::file::readahead(&file, *block.offset(), block.size().into());
+            readahead(&file, *block.offset(), block.size().into());
+            // Probe second, or a miss could start the kernel's own, larger readahead.
+            row_indexes.sampler.record_prefetch(|| would_block(&file, *block.offset()));
         }
     }
 
