@@ -1,7 +1,7 @@
 //! A data set much larger than memory.
 //!
 //! The data must load, random reads must reach half the throughput of a small data set, and each
-//! node must stay within its memory setting. A second run puts each node in a memory cgroup, which
+//! node must stay within its memory setting. A second test puts each node in a memory cgroup, which
 //! also limits the page cache.
 //!
 //! The threshold applies to unpipelined clients, as in the other benchmarks; pipelined throughput
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::acceptance::metrics::Scrape;
-use crate::acceptance::{Context, Measurements, wait};
+use crate::acceptance::{Context, Measurements, Skip, wait};
 use crate::support::Cluster;
 use kontiki_testkit::program::Program;
 
@@ -42,32 +42,37 @@ const COMPACTION_IDLE_TIME: Duration = Duration::from_secs(15);
 #[test]
 #[ignore = "slow"]
 fn data_larger_than_memory_is_served() {
-    crate::acceptance::check(run);
+    crate::acceptance::check(|context| run(context, "with all of the page cache", None));
 }
 
-fn run(context: &Context) -> Result<Measurements> {
+#[test]
+#[ignore = "slow"]
+fn data_larger_than_cgroup_limit_is_served() {
+    crate::acceptance::check(|context| {
+        let limit = (memory_setting(context) as f64 * CGROUP_FACTOR) as u64;
+        let cgroups = Cgroups::new(limit)
+            .map_err(|error| Skip(format!("cannot create memory cgroups: {error:#}")))?;
+        run(context, &format!("in a cgroup of {} MiB a node", limit >> 20), Some(&cgroups))
+    });
+}
+
+fn memory_setting(context: &Context) -> u64 {
+    context.scaled(512, 128) << 20
+}
+
+fn run(context: &Context, name: &str, cgroups: Option<&Cgroups>) -> Result<Measurements> {
     let keys = match std::env::var(KEYS_VARIABLE) {
         Ok(keys) => keys.parse().with_context(|| format!("{KEYS_VARIABLE}={keys}"))?,
         Err(_) => context.scaled(20_000_000, 60_000),
     };
-    let memory: u64 = context.scaled(512, 128) << 20;
+    let memory = memory_setting(context);
     let mut measurements = Measurements::new();
     measurements.insert("keys".to_string(), keys.into());
     measurements.insert("payload_bytes".to_string(), (keys * VALUE_BYTES).into());
     measurements.insert("memory_setting_bytes".to_string(), memory.into());
-    let unconfined = measure(context, keys, memory, None)?;
-    std::fs::remove_dir_all(context.scratch.join("data"))?;
-    let limit = (memory as f64 * CGROUP_FACTOR) as u64;
-    let confined = match Cgroups::new(limit) {
-        Ok(cgroups) => measure(context, keys, memory, Some(&cgroups))?,
-        Err(error) => json!(format!("not possible here: {error:#}")),
-    };
-    println!("in cgroups: {confined}");
-    for part in [&unconfined, &confined] {
-        check_results(context, part, memory)?;
-    }
-    measurements.insert("with all of the page cache".to_string(), unconfined);
-    measurements.insert(format!("in a cgroup of {} MiB a node", limit >> 20), confined);
+    let results = measure(context, keys, memory, cgroups)?;
+    check_results(context, &results, memory)?;
+    measurements.insert(name.to_string(), results);
     Ok(measurements)
 }
 
@@ -81,11 +86,10 @@ fn check_results(context: &Context, part: &Value, memory: u64) -> Result<()> {
         peak >> 20,
         memory >> 20
     );
-    let share = part["share"].as_f64();
+    let share = part["share"].as_f64().context("a share")?;
     ensure!(
-        context.small || share.is_none_or(|share| share >= RATE_MIN),
-        "random reads have {:.2} of the rate with few keys",
-        share.unwrap_or_default()
+        context.small || share >= RATE_MIN,
+        "random reads have {share:.2} of the rate with few keys"
     );
     Ok(())
 }
