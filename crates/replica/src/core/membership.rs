@@ -162,7 +162,8 @@ impl Core {
     /// Runs the periodic work, at every info interval.
     pub(super) fn gossip_membership(&mut self) {
         if self.fence.token().is_none() {
-            return;
+            // A driver that changes the voters itself leaves removed replicas behind too.
+            return self.query_removals();
         }
         self.broadcast_member_summary();
         for peer in self.nodes.peer_ids().collect::<Vec<_>>() {
@@ -259,7 +260,7 @@ impl Core {
         });
         for (leader, query) in suspects.collect::<Vec<_>>() {
             // A stale copy keeps all its replicas.
-            if self.fence.has_checked(leader, &self.nodes) {
+            if self.fence.token().is_none() || self.fence.has_checked(leader, &self.nodes) {
                 self.send_membership(leader, &query);
             }
         }

@@ -50,3 +50,20 @@ fn voter_that_the_majority_needs_is_not_removed() {
     assert_eq!(cluster.leader(), Some(leader));
     assert_eq!(cluster.membership(leader).unwrap().voters.len(), 3);
 }
+
+/// The leader gives up notifying a removed replica, which would then hold its node's requests for ever.
+#[test]
+fn replica_removed_while_down_deletes_itself() {
+    let mut cluster = StoreCluster::new(StoreConfig::default(), 1);
+    cluster.run(Duration::from_secs(2)).unwrap();
+    let leader = cluster.leader().unwrap();
+    let removed = cluster.node_ids().into_iter().find(|id| *id != leader).unwrap();
+    cluster.crash(removed, Crash::KeepAll);
+    let ticket = cluster.change(leader, ChangeKind::Remove(removed));
+    cluster.run(Duration::from_secs(30)).unwrap();
+    assert!(matches!(cluster.changed(ticket), Some(Ok(()))));
+    cluster.start(removed).unwrap();
+    assert!(cluster.status(removed).is_some());
+    cluster.run(Duration::from_secs(5)).unwrap();
+    assert!(cluster.status(removed).is_none());
+}
