@@ -38,6 +38,8 @@ const TIMEOUT: Duration = Duration::from_secs(80 * 60);
 /// Idle time after which compaction counts as finished. Nodes wait ten seconds before their final
 /// compactions.
 const COMPACTION_IDLE_TIME: Duration = Duration::from_secs(15);
+/// Maximum CPU time that an idle cluster uses between two polls, which are a second apart.
+const IDLE_CPU_SECONDS_MAX: f64 = 0.2;
 
 #[test]
 #[ignore = "slow"]
@@ -206,15 +208,19 @@ impl<'a> Bench<'a> {
 /// Waits for compaction to finish on all nodes, and returns its duration in seconds.
 fn await_compaction(cluster: &Cluster) -> Result<f64> {
     let start = Instant::now();
-    let (mut compactions, mut last) = (0.0, start);
+    let (mut before, mut last) = ((0.0, 0.0), start);
     wait::until("compaction to finish", TIMEOUT, || {
-        let mut now = 0.0;
+        let (mut compactions, mut cpu_seconds) = (0.0, 0.0);
         for node in 0..cluster.nodes.len() {
-            now += Scrape::fetch(cluster, node)?.get("state_compactions_total");
+            let scrape = Scrape::fetch(cluster, node)?;
+            compactions += scrape.get("state_compactions_total");
+            cpu_seconds += scrape.get("process_cpu_seconds_total");
         }
-        if now != compactions {
-            (compactions, last) = (now, Instant::now());
+        // A compaction is counted only when it ends, and may take longer than the idle time.
+        if compactions != before.0 || cpu_seconds - before.1 > IDLE_CPU_SECONDS_MAX {
+            last = Instant::now();
         }
+        before = (compactions, cpu_seconds);
         wait::sleep(Duration::from_secs(1));
         Ok((last.elapsed() >= COMPACTION_IDLE_TIME).then_some(()))
     })?;
