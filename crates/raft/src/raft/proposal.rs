@@ -17,7 +17,7 @@ impl<P: Payload> Raft<P> {
     /// # Errors
     /// Returns the payload in [`Refused`] if the proposal was rejected. It will never take effect.
     pub fn propose(&mut self, now: Instant, payload: P) -> Result<LogId, Refused<P>> {
-        self.propose_if(now, payload, StorageSpace::Enough)
+        self.propose_if(now, payload, StorageSpace::Enough, Entry::cost)
     }
 
     /// Like [`Raft::propose`], for a command that frees space. It may use the reserve on a full
@@ -26,7 +26,17 @@ impl<P: Payload> Raft<P> {
     /// # Errors
     /// See [`Raft::propose`].
     pub fn propose_freeing(&mut self, now: Instant, payload: P) -> Result<LogId, Refused<P>> {
-        self.propose_if(now, payload, StorageSpace::Reserved)
+        self.propose_if(now, payload, StorageSpace::Reserved, Entry::cost)
+    }
+
+    /// Like [`Raft::propose`], for a command that cannot be split. It is never
+    /// [`Reason::TooLarge`]: it may exceed `max_uncommitted_bytes`, and later proposals then get
+    /// [`Reason::Full`] until it commits.
+    ///
+    /// # Errors
+    /// See [`Raft::propose`].
+    pub fn propose_oversized(&mut self, now: Instant, payload: P) -> Result<LogId, Refused<P>> {
+        self.propose_if(now, payload, StorageSpace::Enough, |_| 0)
     }
 
     fn propose_if(
@@ -34,12 +44,13 @@ impl<P: Payload> Raft<P> {
         now: Instant,
         payload: P,
         space_min: StorageSpace,
+        room_needed: impl FnOnce(&Entry<P>) -> usize,
     ) -> Result<LogId, Refused<P>> {
         let entry_data = EntryData::Command(payload);
         let id = LogId::new(self.term(), self.next_index());
         let entry = Entry { id, data: entry_data };
         let cost = entry.cost() as u64;
-        match self.check_proposal(cost, space_min) {
+        match self.check_proposal(room_needed(&entry) as u64, space_min) {
             Ok(()) => {
                 self.changed = true;
                 self.unquiesce(now);
@@ -76,9 +87,10 @@ impl<P: Payload> Raft<P> {
     /// Returns whether a payload of `bytes` could be proposed now without [`Reason::Full`]. A
     /// caller that is waiting for room can check this before copying the payload.
     pub fn has_room_for(&self, bytes: usize) -> bool {
-        let uncommitted = self.uncommitted_cost();
-        let is_within = |max: usize| uncommitted.saturating_add(bytes as u64) <= max as u64;
-        (uncommitted == 0 || is_within(self.config.max_uncommitted_bytes))
+        let max = self.config.max_uncommitted_bytes;
+        // No wait would make room for an oversized payload.
+        let needed = if bytes > max { 0 } else { bytes };
+        self.uncommitted_cost().saturating_add(needed as u64) <= max as u64
             && self.unapplied_cost() <= self.config.max_unapplied_bytes as u64
     }
 

@@ -395,6 +395,25 @@ fn uncommitted_bytes_are_bounded() {
     cluster.propose(1, "fits again");
 }
 
+#[test]
+fn oversized_proposals_commit_one_at_a_time() {
+    let mut cluster =
+        Cluster::with(&[1, 2, 3], &[1, 2, 3], |config| config.max_uncommitted_bytes = 300);
+    cluster.elect(1);
+    let now = cluster.now;
+    for _ in 0..2 {
+        let raft = cluster.raft(1);
+        raft.propose(now, vec![0]).unwrap();
+        assert!(raft.has_room_for(1000));
+        raft.propose_oversized(now, vec![0; 1000]).unwrap();
+        assert!(!raft.has_room_for(1000));
+        assert_eq!(raft.propose_oversized(now, vec![0; 1000]).unwrap_err().reason, Reason::Full);
+        assert_eq!(raft.propose(now, vec![0]).unwrap_err().reason, Reason::Full);
+        cluster.drain(0);
+        cluster.deliver_all();
+    }
+}
+
 /// A follower that applies slowly signals backpressure, and the leader pauses until it has room.
 #[test]
 fn follower_bounds_unapplied_bytes() {

@@ -337,6 +337,12 @@ impl Group {
             {
                 self.raft.propose_freeing(node.now, payload)
             }
+            // A migration must copy every row, even one that was written under higher limits.
+            Err(Refused { payload, reason: Reason::TooLarge })
+                if Proposal::is_for_ownership(&payload) =>
+            {
+                self.raft.propose_oversized(node.now, payload)
+            }
             proposed => proposed,
         };
         proposed.inspect(|id| self.handoffs.proposed = id.index).map_err(|refused| refused.reason)
