@@ -220,7 +220,7 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
         log_cache_bytes: config.log_cache.0,
         ..RaftLimits::default()
     };
-    // A frame or a call must fit one maximum-size entry plus its envelope.
+    // A call must fit one maximum-size entry plus its envelope.
     let message_bytes_max = bytes(config.entry_bytes_max).saturating_add(1 << 20).max(9 << 20);
     settings.grpc_limits = Limits {
         message_bytes_max,
@@ -231,7 +231,9 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
         ..Limits::default()
     };
     settings.peer_transport = PeerConfig {
-        frame_bytes_max: message_bytes_max,
+        // The log and the state may hold strings from before `entry-bytes-max` was lowered, or from
+        // a node with a higher one. Redis' longest string has 512 MiB.
+        frame_bytes_max: message_bytes_max.max(520 << 20),
         queue_frames_max: config.peer_queue_frames_max,
         queue_bytes_max: bytes(config.peer_queue_bytes_max),
         ..PeerConfig::default()

@@ -77,7 +77,7 @@ pub struct PeerConfig {
     pub frame_bytes_max: usize,
     /// The maximum number of queued frames per peer. Default 16384.
     pub queue_frames_max: usize,
-    /// The maximum number of queued bytes per peer. Default 32 MiB.
+    /// The maximum number of queued bytes per peer, besides one larger frame. Default 32 MiB.
     pub queue_bytes_max: usize,
     /// The maximum reconnect backoff. Default 50 ms, so that a restarted node is reached quickly.
     pub backoff_max: Duration,

@@ -73,10 +73,12 @@ impl Queue {
 
     pub(super) fn push(&self, frame: Bytes) -> Result<(), Dropped> {
         let mut state = lock(&self.state);
+        // Otherwise, every retransmission of a frame that exceeds the whole queue would be dropped.
+        let needed = if frame.len() > self.bytes_max { 0 } else { frame.len() };
         let dropped = if frame.len() > self.frame_bytes_max {
             Some(Dropped::TooLarge)
         } else if state.frames.len() >= self.frames_max
-            || state.bytes.saturating_add(frame.len()) > self.bytes_max
+            || state.bytes.saturating_add(needed) > self.bytes_max
         {
             Some(Dropped::Full)
         } else {

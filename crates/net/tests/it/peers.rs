@@ -76,6 +76,17 @@ async fn full_queue_drops_and_counts_frames() {
 }
 
 #[tokio::test]
+async fn queue_admits_one_oversized_frame() {
+    let config = PeerConfig { queue_bytes_max: 100, ..PeerConfig::default() };
+    let node = Node::with(1, Setup { config, ..Setup::default() });
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = unresponsive.local_addr().expect("bound").to_string();
+    node.transport.set_peer(NodeId(2), Incarnation(2), &address);
+    let send = |bytes| node.transport.send(NodeId(2), Bytes::from(vec![0; bytes]));
+    assert_eq!([90, 101, 101].map(send), [Ok(()), Ok(()), Err(Dropped::Full)]);
+}
+
+#[tokio::test]
 async fn reconnects_to_restarted_peer() {
     let (mut first, second) = pair().await;
     let address = second.address.clone();
