@@ -17,8 +17,8 @@ use kontiki_types::Slot;
 use crate::error::Error;
 use crate::options::Options;
 
-/// Maximum response size, in bytes.
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// Maximum response size, in bytes. It fits Redis' longest string, of 512 MiB.
+const RESPONSE_BYTES_MAX: usize = 520 << 20;
 
 /// A call triggers a background refresh of routes older than this.
 const ROUTES_AGE_MAX: Duration = Duration::from_secs(1);

@@ -27,8 +27,8 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Resource limits and timeouts of the gRPC server.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// The maximum message size in bytes, in either direction. Default 9 MiB: an 8 MiB entry plus
-    /// its envelope.
+    /// The maximum message size in bytes. Default 9 MiB: an 8 MiB entry plus its envelope.
+    /// Key/value responses are exempt, because a value may have been written under a higher limit.
     pub message_bytes_max: usize,
     /// The maximum number of open connections, including those of peers. Default 4096. At the
     /// limit, a new connection evicts one that has not authenticated, or is closed immediately.
@@ -126,8 +126,7 @@ pub async fn serve_node(
 
 fn store_routes(kv: impl Kv, admin: impl Admin, peers: &PeerTransport, limits: &Limits) -> Routes {
     let bytes_max = limits.message_bytes_max;
-    let kv =
-        KvServer::new(kv).max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
+    let kv = KvServer::new(kv).max_decoding_message_size(bytes_max);
     let admin = AdminServer::new(admin)
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(bytes_max);

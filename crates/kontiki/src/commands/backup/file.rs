@@ -21,7 +21,8 @@ const MAGIC: &[u8; 7] = b"KTKBKUP";
 const VERSION: u8 = 1;
 
 /// Maximum size of a frame body, which holds one page of a view or a single larger key-value pair.
-const BODY_MAX: u32 = 64 << 20;
+/// It fits an incompressible string of 512 MiB, the longest that Redis allows.
+const BODY_MAX: u32 = 520 << 20;
 
 const HEADER: u8 = 1;
 const ROWS: u8 = 2;

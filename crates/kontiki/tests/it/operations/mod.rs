@@ -20,6 +20,7 @@ mod hosts;
 mod idle;
 mod import;
 mod import_state;
+mod large_strings;
 mod membership;
 mod monitoring;
 mod name_lookups;
