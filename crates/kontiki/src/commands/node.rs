@@ -171,6 +171,18 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
              `kontiki up` or each with its --id; for a new single node, pass another --dir"
         );
     }
+    let is_formatted = |dir: &Path| kontiki_node::is_formatted(dir).unwrap_or(false);
+    if config.is_single_node()
+        && !is_formatted(&dir)
+        && let Some(inner) =
+            (1..=9).map(|id| dir.join(format!("node-{id}"))).find(|inner| is_formatted(inner))
+    {
+        let (dir, inner) = (dir.display(), inner.display());
+        bail!(
+            "{dir} is not a node's directory, but {inner} is\nhint: for a single node, pass --dir \
+             {inner}; for a local cluster, run `kontiki up --dir {dir}`"
+        );
+    }
     let mut settings = Settings::new(NodeId(id), dir, 7000);
     settings.allocator = Some("mimalloc");
     apply_addresses(config, &mut settings)?;

@@ -31,6 +31,11 @@ impl Topology {
     pub(super) fn resolve(args: &UpArgs) -> Result<Self> {
         match ExistingStore::detect(&args.dir)? {
             Some(existing) => existing.topology(args),
+            None if is_formatted(&args.dir).unwrap_or(false) => bail!(
+                "{dir} is the directory of one node, not of a local cluster\nhint: run `kontiki \
+                 node --dir {dir}`, or choose another --dir",
+                dir = args.dir.display()
+            ),
             None => new_topology(args),
         }
     }

@@ -41,6 +41,10 @@ fn one_command_starts_a_durable_node() {
         node
     };
     start("1").kill();
+    // Neither command starts an empty store beside the data.
+    let hint = "--dir kontiki-data/node-1";
+    assert_refused(&dir, "node --listen 127.0.0.1:0 --dir kontiki-data", hint);
+    assert_refused(&dir, "up --base-port 0 --dir kontiki-data/node-1", &format!("node {hint}"));
     let _node = start("2");
     let limit = Client::new(&resp).text(&["CONFIG", "GET", "maxmemory"]);
     assert_eq!(limit, "maxmemory\n2147483648");
