@@ -90,5 +90,7 @@ pub(crate) fn from_proto(node: &proto::NodeInfo) -> NodeInfo {
 
 /// Returns a single node's response to a node that wants to join it.
 pub(crate) fn single_node_refusal() -> Status {
-    Status::failed_precondition("it is a single node: restart it with --id 1 to admit others")
+    Status::failed_precondition(
+        "it is a single node: restart it with --id 1 and the cluster's settings to admit others",
+    )
 }
