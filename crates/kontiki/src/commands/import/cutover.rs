@@ -170,7 +170,8 @@ impl Cutover<'_> {
     }
 }
 
-fn is_demoted(info: &Info) -> bool {
+/// Returns whether a cutover has made the source read-only.
+pub(super) fn is_demoted(info: &Info) -> bool {
     [info.get("master_host"), info.get("master_port")] == NO_PRIMARY.map(Some)
 }
 

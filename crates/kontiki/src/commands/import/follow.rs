@@ -18,6 +18,7 @@ use kontiki_kv::rdb::Item;
 
 use super::checkpoint::Phase;
 use super::connection::words;
+use super::cutover::is_demoted;
 use super::replication::{
     Command, Decoder, Link, PLAIN_IMPORT_HINT, Position, Received, Receiver, Transaction,
     scratch_file,
@@ -82,9 +83,15 @@ async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a
     let mut link = None;
     match &state {
         None => {
+            // This comes first, because emptying the store would lose the writes since the cutover.
+            ensure!(
+                !redis.info("replication").await.is_ok_and(|info| is_demoted(&info)),
+                "{source} has already been cut over, and lacks all later writes\nhint: there is \
+                 nothing to follow, unless you move back to it with REPLICAOF NO ONE"
+            );
             ensure_empty(client).await?;
             notice(format_args!("requesting a snapshot from {source}"));
-            link = Some(Link::open(source, None).await.map_err(explain_demotion)?);
+            link = Some(Link::open(source, None).await?);
         }
         // After a failover, the same history continues at another address.
         Some(state) if state.checkpoint.source != source.to_string() => {
@@ -113,17 +120,6 @@ async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a
         None => Link::open(source, target.phase()?.position()).await?,
     };
     Ok((target, link))
-}
-
-/// Adds a hint for a source that an earlier cutover has demoted.
-fn explain_demotion(error: anyhow::Error) -> anyhow::Error {
-    match error.to_string().contains("NOMASTERLINK") {
-        true => anyhow!(
-            "{error}\nhint: the source is a replica without a primary; if a cutover has made it \
-             one, run REPLICAOF NO ONE there"
-        ),
-        false => error,
-    }
 }
 
 async fn ensure_empty(client: &Client) -> Result<()> {

@@ -35,6 +35,7 @@ fn killed_cutover_resumes_and_paused_clients_get_errors() {
         assert_eq!(migration.store().run("INCR n"), [":2"]);
         expect_exit(&mut importer, 0, "ended");
         migration.succeeds("--cutover URL", "nothing to do");
+        migration.fails("--follow URL", "has already been cut over");
     }
 }
 
