@@ -80,7 +80,7 @@ pub(crate) enum Command {
     Backup(BackupArgs),
     /// Restore a backup into a running store or a new data directory.
     Restore(RestoreArgs),
-    /// Write all keys of a running store to an RDB file, which Redis and Valkey can load.
+    /// Write all keys of a running store to an RDB file, for Redis or, without field TTLs, Valkey.
     Export(ExportArgs),
     /// Import keys from a Redis server or an RDB file into a running store, or follow a server until
     /// a cutover.
