@@ -168,7 +168,7 @@ fn checksum(number: u64, kind: u8, body: &[u8]) -> u32 {
 pub(super) enum BackupError {
     #[error("read failed: {0}")]
     Io(#[from] io::Error),
-    #[error("not a Kontiki backup: wrong magic number")]
+    #[error("not a Kontiki backup: wrong magic number (for an RDB file, use `kontiki import`)")]
     BadMagic,
     #[error("unsupported format version {0}: this release reads version {VERSION}")]
     Version(u8),
