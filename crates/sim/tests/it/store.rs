@@ -469,8 +469,9 @@ fn orphaned_replica_is_replaced() {
         cluster.network().partition(&[vec![first], vec![fourth], others.clone()]);
         cluster.run(SECOND)?;
         assert!(others.contains(&leader(&mut cluster)), "the first leader still leads");
+        // The node stays cut off until it is added again, or it would remove the orphan itself.
         cluster.network().heal();
-        cluster.run(SECOND)?;
+        assert_eq!(cluster.status(fourth).map(|status| status.raft.me), Some(orphan));
         change(&mut cluster, add);
         let member = cluster.status(fourth).expect("it was added").raft.me;
         assert_ne!(member, orphan);
