@@ -32,8 +32,8 @@ fn survives_random_worker_kills() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn survives_killing_workers_in_turn() {
+#[ignore = "nightly"]
+fn nightly_survives_killing_workers_in_turn() {
     let mut cluster = MrCluster::start(2, LEASE);
     let slow_job = SlowJob::new(cluster.root.path());
     let mut run = slow_job.run(&cluster, "out");

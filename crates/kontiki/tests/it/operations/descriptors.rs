@@ -79,7 +79,7 @@ fn survives_with_256_descriptors() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn survives_with_1024_descriptors() {
+#[ignore = "nightly"]
+fn nightly_survives_with_1024_descriptors() {
     check_descriptor_exhaustion(1024, scaled(300, 12), 1100, scaled(10_000, 200));
 }

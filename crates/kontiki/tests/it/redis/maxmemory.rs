@@ -50,8 +50,8 @@ fn check_lru_keeps_hot_keys(groups: u32) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn lru_keeps_hot_keys_in_one_group() {
+#[ignore = "nightly"]
+fn nightly_lru_keeps_hot_keys_in_one_group() {
     check_lru_keeps_hot_keys(1);
 }
 

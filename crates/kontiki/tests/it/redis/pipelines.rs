@@ -49,8 +49,8 @@ fn check_pipelines(groups: u32, count: u32) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn pipelines_match_redis_in_one_group() {
+#[ignore = "nightly"]
+fn nightly_pipelines_match_redis_in_one_group() {
     check_pipelines(1, if is_full() { 5000 } else { 150 });
 }
 

@@ -21,8 +21,8 @@ const KEY_BYTES: f64 = 16.0;
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 #[test]
-#[ignore = "slow"]
-fn metrics_agree_with_the_benchmark() {
+#[ignore = "nightly"]
+fn nightly_metrics_agree_with_the_benchmark() {
     crate::acceptance::check(run);
 }
 

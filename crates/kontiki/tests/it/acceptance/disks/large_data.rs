@@ -48,8 +48,8 @@ fn data_larger_than_memory_is_served() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn data_larger_than_cgroup_limit_is_served() {
+#[ignore = "nightly"]
+fn nightly_data_larger_than_cgroup_limit_is_served() {
     crate::acceptance::check(|context| {
         let limit = (memory_setting(context) as f64 * CGROUP_FACTOR) as u64;
         let cgroups = Cgroups::new(limit)

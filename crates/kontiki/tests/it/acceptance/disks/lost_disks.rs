@@ -16,8 +16,8 @@ const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 #[test]
-#[ignore = "slow"]
-fn lost_disks_lose_no_data() {
+#[ignore = "nightly"]
+fn nightly_lost_disks_lose_no_data() {
     crate::acceptance::check(run);
 }
 

@@ -10,8 +10,8 @@ use kontiki_testkit::program::Program;
 const RUN_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[test]
-#[ignore = "slow"]
-fn word_count_matches_shell_pipeline() {
+#[ignore = "nightly"]
+fn nightly_word_count_matches_shell_pipeline() {
     crate::acceptance::check(run);
 }
 

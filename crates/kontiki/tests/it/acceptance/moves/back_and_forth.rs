@@ -13,8 +13,8 @@ use crate::acceptance::{Context, Measurements, wait};
 const STEADY_PERIOD: Duration = Duration::from_secs(1);
 
 #[test]
-#[ignore = "slow"]
-fn repeated_migrations_lose_nothing() {
+#[ignore = "nightly"]
+fn nightly_repeated_migrations_lose_nothing() {
     crate::acceptance::check(run);
 }
 

@@ -134,8 +134,8 @@ fn check_idle_counters(cluster: &Cluster, measurements: &mut Measurements) -> Re
 }
 
 #[test]
-#[ignore = "slow"]
-fn many_groups_share_the_load() {
+#[ignore = "nightly"]
+fn nightly_many_groups_share_the_load() {
     crate::acceptance::check(busy);
 }
 

@@ -29,8 +29,8 @@ const TOTALS: [&str; 7] = [
 const BATCH_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 #[test]
-#[ignore = "slow"]
-fn sharded_seeds_pass() {
+#[ignore = "nightly"]
+fn nightly_sharded_seeds_pass() {
     crate::acceptance::check(run);
 }
 

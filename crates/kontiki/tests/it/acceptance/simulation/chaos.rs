@@ -17,8 +17,8 @@ fn three_groups_pass() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn one_group_passes() {
+#[ignore = "nightly"]
+fn nightly_one_group_passes() {
     crate::acceptance::check(|context| run(context, "1", context.scaled(150, 25)));
 }
 

@@ -10,8 +10,8 @@ const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const SCENARIOS_MIN: usize = 60;
 
 #[test]
-#[ignore = "slow"]
-fn every_scenario_passes() {
+#[ignore = "nightly"]
+fn nightly_every_scenario_passes() {
     crate::acceptance::check(run);
 }
 
