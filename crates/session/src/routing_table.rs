@@ -74,7 +74,7 @@ pub struct RoutingTable {
     pub groups: BTreeMap<GroupId, GroupPlacement>,
     /// All nodes, each with whether it is alive.
     pub nodes: BTreeMap<NodeId, (NodeInfo, bool)>,
-    /// The node that blocks the newest cluster version, or `None` if all commands are available.
+    /// The node that blocks the newest cluster version, if any.
     pub laggard: Option<Laggard>,
     /// The cached slot map replies.
     pub encoded: Encoded,
@@ -132,7 +132,8 @@ impl RoutingTable {
     /// # Errors
     /// Returns the error reply if the command needs a higher version.
     pub fn adapt_to_cluster_version(&self, command: Parsed) -> Result<Parsed, Reply> {
-        let Some(laggard) = self.laggard.filter(|_| !injected(InjectedBug::LevelIgnored)) else {
+        let laggard = self.laggard.filter(|it| it.level < ClusterVersion::ALL_COMMANDS);
+        let Some(laggard) = laggard.filter(|_| !injected(InjectedBug::LevelIgnored)) else {
             return Ok(command);
         };
         let command = command.downgrade_to(laggard.level);
@@ -154,7 +155,7 @@ impl RoutingTable {
     }
 
     /// Returns the cluster version that all nodes support.
-    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+    pub fn cluster_version(&self) -> ClusterVersion {
         self.laggard.map_or(ClusterVersion::NEWEST, |laggard| laggard.level)
     }
 

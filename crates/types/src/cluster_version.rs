@@ -24,8 +24,15 @@ impl ClusterVersion {
     /// Version 4: a replicated roster of the nodes, and the detection of stale data directories.
     pub const FOURTH: Self = Self(4);
 
+    /// Version 5: renewable snapshot barriers.
+    pub const FIFTH: Self = Self(5);
+
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self::FOURTH;
+    pub const NEWEST: Self = Self::FIFTH;
+
+    /// The last version that added a client command or changed a command's result. From this
+    /// version on, the request path skips its version checks.
+    pub const ALL_COMMANDS: Self = Self::FOURTH;
 
     /// Returns the version with this number, if this release supports it.
     pub const fn known(number: u8) -> Option<Self> {

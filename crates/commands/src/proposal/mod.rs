@@ -320,6 +320,12 @@ impl Proposal {
             && encoded.get(COMMAND..).is_some_and(TxnStep::is_encoded_decision)
     }
 
+    /// Returns whether an encoded proposal is a client's write, which needs at most
+    /// [`ClusterVersion::ALL_COMMANDS`]. Transaction steps and migration chunks may need more.
+    pub fn is_client_write(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(Write::is_client_write)
+    }
+
     /// Returns whether an encoded proposal is a [`Write::Txn`].
     pub fn is_txn_step(encoded: &[u8]) -> bool {
         encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(Write::is_txn_step)

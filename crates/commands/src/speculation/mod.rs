@@ -712,7 +712,7 @@ impl<'a> Speculation<'a> {
         // The write becomes an effect, which every replica must be able to decode. Scripts
         // themselves need version 2.
         let version = self.source.level.max(ClusterVersion::SECOND);
-        if version < ClusterVersion::NEWEST && write.min_cluster_version() > version {
+        if version < ClusterVersion::ALL_COMMANDS && write.min_cluster_version() > version {
             if let Some(restore) = write.data::<LargeRestore>() {
                 return self.call(&restore.downgraded());
             }

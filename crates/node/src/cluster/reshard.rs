@@ -18,7 +18,7 @@ use kontiki_shard::{
     Answer, Call, Configuration, GroupRef, Move, Observed, Op, Phase, Query, Refusal, Reply,
     SlotSet, Then, Told, Why,
 };
-use kontiki_types::{Epoch, GroupId, NodeId, Seq, Slot};
+use kontiki_types::{ClusterVersion, Epoch, GroupId, NodeId, Seq, Slot};
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -362,7 +362,8 @@ pub(crate) async fn set_replica(
 async fn remove_node(node: &ControlPlane, id: NodeId) -> Result<proto::ReshapeResponse, Status> {
     let routing = node.local.routing_table();
     let is_listed = planner(&node.local).await?.roster().state(id).is_some();
-    if is_listed || routing.laggard.is_none() && routing.nodes.contains_key(&id) {
+    let has_roster = routing.cluster_version() >= ClusterVersion::FOURTH;
+    if is_listed || has_roster && routing.nodes.contains_key(&id) {
         decommission(&node.local, id).await?;
         let groups = routing.data_groups().filter(|(_, group)| group.nodes.contains(&id));
         return Ok(reshape_response(

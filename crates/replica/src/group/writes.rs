@@ -352,6 +352,8 @@ impl Group {
     /// unsupported commands, so a write fails this check only just before the group is upgraded.
     fn has_version_for(&self, proposal: &Bytes) -> bool {
         self.cluster_version == ClusterVersion::NEWEST
+            || self.cluster_version >= ClusterVersion::ALL_COMMANDS
+                && Proposal::is_client_write(proposal)
             || injected(InjectedBug::LevelIgnored)
             || required_version(proposal).is_some_and(|needed| needed <= self.cluster_version)
     }

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use kontiki_kv::table::{self, Entry};
+use kontiki_types::ClusterVersion;
 
 use super::{Connection, Step};
 use crate::host::Host;
@@ -41,7 +42,8 @@ impl Connection {
             return false;
         }
         let routing = host.routing_table();
-        routing.laggard.is_none() && !self.cluster.may_redirect(&routing, host)
+        routing.cluster_version() >= ClusterVersion::ALL_COMMANDS
+            && !self.cluster.may_redirect(&routing, host)
     }
 
     /// Adds a plain command to the backlog. Returns the next step instead if the command fails, or

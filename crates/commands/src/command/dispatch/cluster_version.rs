@@ -238,6 +238,31 @@ mod tests {
         assert_eq!(parse_line("XTRIM k MAXLEN 1 KEEPREF"), parse_line("XTRIM k MAXLEN 1"));
     }
 
+    /// The request path does not check versions above `ALL_COMMANDS`.
+    #[test]
+    fn no_command_is_newer_than_all_commands() {
+        for (_, entry) in crate::command::table::CommandId::all() {
+            for encoding in [entry.encoding, entry.other_encoding].into_iter().flatten() {
+                assert!(encoding.since <= ClusterVersion::ALL_COMMANDS, "{}", entry.name);
+            }
+        }
+    }
+
+    #[test]
+    fn only_client_writes_skip_the_version_check() {
+        let is_client_write = |write: Write| {
+            let mut encoded = Vec::new();
+            write.encode(&mut encoded);
+            Write::is_client_write(&encoded)
+        };
+        for line in ["SET k v", "HEXPIRE k 1 FIELDS 1 f", "FLUSHDB"] {
+            let Parsed::Write(write) = parse_line(line) else { panic!("{line} is a write") };
+            assert!(is_client_write(write), "{line}");
+        }
+        assert!(is_client_write(Write::Exec { watched: Vec::new(), commands: Vec::new() }));
+        assert!(!is_client_write(Write::Steward { call: Bytes::new() }));
+    }
+
     #[test]
     fn large_restore_is_a_plain_one_before_version_4() {
         let value = kontiki_values::Value::String(vec![7; 1 << 20].into());

@@ -1,6 +1,7 @@
 //! The log encoding of commands, and the tags of the system commands.
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{DecodeError, Field, Reader, VERSION, decode, tagged};
 
 use crate::command::table::tags;
@@ -12,11 +13,22 @@ const OWNERSHIP_TAG: u8 = 24;
 /// The tag of a transaction step.
 const TXN_TAG: u8 = 231;
 
+/// The tags of the system commands that carry clients' writes.
+const CLIENT_TAGS: [u8; 6] = [20, 21, 22, 23, 26, 150];
+
 impl Write {
     /// Appends the encoded command to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(VERSION);
         self.put(out);
+    }
+
+    /// Returns whether `encoded` is a client's write, by its tag alone.
+    pub(crate) fn is_client_write(encoded: &[u8]) -> bool {
+        encoded.get(1).is_some_and(|tag| {
+            tags::write_cluster_version(*tag) <= ClusterVersion::ALL_COMMANDS
+                || CLIENT_TAGS.contains(tag)
+        })
     }
 
     /// Returns whether `encoded` is a [`Write::Txn`].

@@ -236,7 +236,7 @@ impl Group {
     pub(super) fn begin_batches(&mut self, node: &mut Node<'_>) {
         // Replicas validate an execution's reads, but not the cluster version that it has assumed. A
         // restarted node can be elected before it has replayed an upgrade.
-        if self.cluster_version < ClusterVersion::NEWEST && self.applied.term < self.term {
+        if self.cluster_version < ClusterVersion::ALL_COMMANDS && self.applied.term < self.term {
             return;
         }
         if !std::mem::take(&mut self.coordinator.may_start) || !self.is_leader() {
