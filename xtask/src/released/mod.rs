@@ -16,16 +16,27 @@ struct Release {
     /// The name of its binary in `released/`.
     binary: &'static str,
     /// The version assigned to its packages, so that builds sharing a target directory do not
-    /// collide.
-    version: &'static str,
+    /// collide. Only needed before 0.4.0, when all releases had the version 0.1.0.
+    version: Option<&'static str>,
     /// Patches the unpacked sources to reuse the current compiled dependencies.
     adapt: fn(&Path) -> Result<()>,
 }
 
-const RELEASES: [Release; 3] = [
-    Release { commit: "ea28346", binary: "kontiki", version: "0.0.0", adapt: adapt_ea28346 },
-    Release { commit: "3559ac7", binary: "kontiki-3559ac7", version: "0.0.1", adapt: |_| Ok(()) },
-    Release { commit: "97f334e2", binary: "kontiki-97f334e2", version: "0.0.2", adapt: |_| Ok(()) },
+const RELEASES: [Release; 4] = [
+    Release { commit: "ea28346", binary: "kontiki", version: Some("0.0.0"), adapt: adapt_ea28346 },
+    Release {
+        commit: "3559ac7",
+        binary: "kontiki-3559ac7",
+        version: Some("0.0.1"),
+        adapt: |_| Ok(()),
+    },
+    Release {
+        commit: "97f334e2",
+        binary: "kontiki-97f334e2",
+        version: Some("0.0.2"),
+        adapt: |_| Ok(()),
+    },
+    Release { commit: "611dd214", binary: "kontiki-611dd214", version: None, adapt: |_| Ok(()) },
 ];
 
 /// Runs `cargo xtask released`: builds each missing release into `released/` in the target
@@ -88,13 +99,17 @@ fn source(root: &Path, target: &Path, release: &Release) -> Result<PathBuf> {
     let Release { commit, version, .. } = *release;
     let source = unpack(root, target, commit)?;
     (release.adapt)(&source)?;
-    edit(&source.join("Cargo.lock"), |text| set_own_version(text, version))?;
+    if let Some(version) = version {
+        for file in ["Cargo.toml", "Cargo.lock"] {
+            edit(&source.join(file), |text| set_own_version(text, version))?;
+        }
+    }
 
     let current: Table = fs::read_to_string(root.join("Cargo.toml"))?.parse()?;
     let profile = current.get("profile").and_then(|profiles| profiles.get("dev"));
     let profile = profile.context("Cargo.toml has no dev profile")?.clone();
     let path = source.join("Cargo.toml");
-    let mut manifest: Table = set_own_version(&fs::read_to_string(&path)?, version).parse()?;
+    let mut manifest: Table = fs::read_to_string(&path)?.parse()?;
     manifest.insert("profile".to_owned(), Table::from_iter([("dev".to_owned(), profile)]).into());
     fs::write(path, manifest.to_string())?;
     Ok(source)

@@ -61,6 +61,7 @@ pub(super) fn check(root: &Path, target: &Path, scope: Scope) -> Result<bool> {
                 .env("CARGO", "")
                 .env("CARGO_PKG_NAME", "")
                 .env("CARGO_MANIFEST_DIR", "")
+                .env("CARGO_TARGET_TMPDIR", "")
                 .current_dir(&source)
                 .succeeds()?;
             println!("{commit}/{file}: {}", if compiles { "compiles" } else { "DOES NOT COMPILE" });

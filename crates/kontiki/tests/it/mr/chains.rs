@@ -355,8 +355,8 @@ fn warns_about_overlapping_inputs() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn reads_outputs_of_the_last_release() {
+#[ignore = "nightly"]
+fn nightly_reads_outputs_of_an_older_release() {
     let Some(release) = Release::Third.program() else { return };
     let with_release = |script: &str| format!("K='{}'; {script}", release.display());
     with_random_input(1, |dir, reduces| {

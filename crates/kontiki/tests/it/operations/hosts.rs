@@ -283,8 +283,8 @@ fn documented_tls_deployment_works() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn mutual_tls_without_a_secret_survives_an_upgrade() {
+#[ignore = "nightly"]
+fn nightly_mutual_tls_without_a_secret_survives_an_upgrade_from_version_3() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
     }

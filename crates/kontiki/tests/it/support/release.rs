@@ -13,6 +13,8 @@ pub(crate) enum Release {
     Second,
     /// Commit 97f334e2, with cluster version 3.
     Third,
+    /// Commit 611dd214, with cluster version 4.
+    Fourth,
 }
 
 impl Release {
@@ -23,6 +25,7 @@ impl Release {
             Self::First => ("KONTIKI_RELEASED", "kontiki"),
             Self::Second => ("KONTIKI_RELEASED_3559AC7", "kontiki-3559ac7"),
             Self::Third => ("KONTIKI_RELEASED_97F334E2", "kontiki-97f334e2"),
+            Self::Fourth => ("KONTIKI_RELEASED_611DD214", "kontiki-611dd214"),
         };
         let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(name);
         let program = std::env::var_os(variable).map_or_else(built, PathBuf::from);
