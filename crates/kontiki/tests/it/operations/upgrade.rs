@@ -2,7 +2,8 @@
 //!
 //! Clients of running nodes see no errors, every write is applied exactly once, and no data is
 //! lost. Commands that the old release does not support are rejected until the last node has been
-//! upgraded.
+//! upgraded. The upgrade from 0.4.0 is first held back by `cluster-version-max`, and includes a
+//! downgrade and backups.
 //!
 //! `cargo xtask released` builds the releases. Without them, the tests are reported as skipped,
 //! unless `CI` is `true`.
@@ -22,7 +23,7 @@ use kontiki_testkit::procfs::{self, Launch};
 use kontiki_testkit::resp;
 use kontiki_types::ClusterVersion;
 
-use crate::support::{Client, Cluster, Release, kontiki, scaled, temp_dir, until};
+use crate::support::{Client, Cluster, Release, kontiki, run, scaled, temp_dir, until};
 
 /// Keeps other writes away from a cross-group transaction while 97f334e2 may coordinate it. That
 /// release can lose half of a transaction if its group applies another entry right behind it.
@@ -150,6 +151,10 @@ impl Writer {
 const ACCOUNTS: [&str; 6] = ["acct:0", "acct:1", "acct:2", "acct:3", "acct:4", "acct:5"];
 const TRANSFER: &str = "redis.call('DECRBY', KEYS[1], 7) return redis.call('INCRBY', KEYS[2], 7)";
 
+fn total(balances: &str) -> i64 {
+    balances.lines().filter_map(|it| it.parse::<i64>().ok()).sum()
+}
+
 /// Transfers between the accounts through one node until stopped, and checks their total after each
 /// transfer. Requests may fail: the old protocol times out under contention. Returns the number of
 /// totals that were checked.
@@ -168,8 +173,7 @@ fn transfer(node: &Node, first: usize, stop: &AtomicBool, exclusion: &Exclusion)
         drop(guard);
         match balances {
             Some(Ok(Some(balances))) => {
-                let total: i64 = balances.lines().filter_map(|it| it.parse::<i64>().ok()).sum();
-                assert_eq!(total, 0, "{balances}");
+                assert_eq!(total(&balances), 0, "{balances}");
                 checked += 1;
             }
             Some(_) => {}
@@ -254,6 +258,37 @@ fn check_rounds(cluster: &Cluster, rounds: usize) {
     }
 }
 
+/// Checks that every node serves a command of cluster version 4.
+fn check_field_expiry(cluster: &Cluster) {
+    for node in 0..3 {
+        let write = ["HSETEX", "fields", "EX", "1000", "FIELDS", "1", "field", "value"];
+        assert_eq!(cluster.client(node).text(&write), "1");
+    }
+}
+
+/// Takes a backup with `program` through a node, and checks that it restores to whole transactions.
+fn check_backup(cluster: &Cluster, program: &Path, node: usize, rounds: usize) {
+    let (_root, dir) = temp_dir();
+    let file = dir.join("store.backup");
+    // Below cluster version 5 the barrier cannot be renewed, so it lapses on a busy machine. The
+    // command must then say so.
+    until("a backup with a snapshot barrier", || {
+        let backup = ["backup", "--force", "--addr", &cluster.nodes[node].grpc];
+        let (is_ok, output) = run(Command::new(program).args(backup).arg(&file)).expect("a binary");
+        let has_lapsed = output.contains("barrier");
+        assert!(is_ok || has_lapsed, "{output}");
+        (!has_lapsed).then_some(())
+    });
+    let store = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
+    let restore = ["restore", "--addr", &store.nodes[0].grpc];
+    let (is_ok, output) = run(Command::new(kontiki()).args(restore).arg(&file)).expect("a binary");
+    assert!(is_ok, "{output}");
+    let mut client = store.client(0);
+    let balances = client.text(&[&["MGET"], &ACCOUNTS[..]].concat());
+    assert_eq!(total(&balances), 0, "{balances}");
+    assert_eq!(client.text(&["MGET", "a", "b"]), format!("{0}\n{0}", 3 * rounds));
+}
+
 /// Waits until the nodes have logged that each data group has the newest cluster version.
 fn await_newest_version(log: &Path, groups: u32) {
     until("the newest cluster version", || {
@@ -304,18 +339,30 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
     let writes = scaled(2_000, 50);
     let mut started = Vec::new();
     let mut nodes: Vec<UpgradedNode> = cluster.nodes.iter().map(UpgradedNode::new).collect();
-    for (at, (upgraded_node, writer)) in nodes.iter_mut().zip(&writers).enumerate() {
+    let (old, new) = (&program, &kontiki());
+    // Each restart has a node, its binary and its `cluster-version-max`.
+    let mut restarts = vec![(0, new, None), (1, new, None), (2, new, None)];
+    if release == Release::Fourth {
+        // Node 0 holds the version back, so node 1 can be downgraded after all were upgraded.
+        restarts[0].2 = Some("4");
+        restarts.extend([(1, old, None), (1, new, None), (0, new, None)]);
+    }
+    let mut rounds = 1;
+    for (step, (at, binary, version_max)) in restarts.into_iter().enumerate() {
+        let writer = &writers[at];
         writers.iter().for_each(|writer| writer.await_writes(writes));
         writer.is_down.store(true, Ordering::Release);
-        let mut upgraded = upgraded_node.command(&kontiki());
-        upgraded.stderr(File::options().append(true).open(dir.join("log")).expect("the log"));
-        upgraded_node.restart_with(upgraded, &mut started);
+        let mut command = nodes[at].command(binary);
+        command.envs(version_max.map(|version| ("KONTIKI_CLUSTER_VERSION_MAX", version)));
+        command.stderr(File::options().append(true).open(dir.join("log")).expect("the log"));
+        nodes[at].restart_with(command, &mut started);
         // Its client and all others must be served again, in any mix of versions.
         writer.await_writes(1);
         writer.is_down.store(false, Ordering::Release);
         if has_transactions {
             write_round(&cluster, &exclusion);
-            check_rounds(&cluster, at + 2);
+            rounds += 1;
+            check_rounds(&cluster, rounds);
         } else if at < 2 {
             // A node that has just started considers its peers down until their gossip arrives.
             until("the rejection that names older nodes", || {
@@ -325,12 +372,21 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
             });
             assert!(cluster.client(at).run(&["SCAN", "0", "TYPE", "hash"]).is_ok());
         }
+        if release == Release::Fourth {
+            check_field_expiry(&cluster);
+            if step == 0 && groups > 1 {
+                // Only node 0 is upgraded.
+                for (binary, node) in [(new, 0), (new, 1), (old, 0)] {
+                    check_backup(&cluster, binary, node, rounds);
+                }
+            }
+        }
     }
     exclusion.is_needed.store(false, Ordering::Release);
     await_newest_version(&dir.join("log"), groups);
     if has_transactions {
         write_round(&cluster, &exclusion);
-        check_rounds(&cluster, 5);
+        check_rounds(&cluster, rounds + 1);
     }
     until("a hash", || write_hash(&cluster, 2).ok());
     for node in 0..3 {
@@ -392,13 +448,25 @@ fn nightly_sharded_rolling_upgrade_from_version_2() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn rolling_upgrade_from_version_3() {
+#[ignore = "nightly"]
+fn nightly_rolling_upgrade_from_version_3() {
     check_rolling_upgrade(Release::Third, 1);
 }
 
 #[test]
-#[ignore = "slow"]
-fn sharded_rolling_upgrade_from_version_3() {
+#[ignore = "nightly"]
+fn nightly_sharded_rolling_upgrade_from_version_3() {
     check_rolling_upgrade(Release::Third, 3);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn nightly_rolling_upgrade_from_version_4() {
+    check_rolling_upgrade(Release::Fourth, 1);
+}
+
+#[test]
+#[ignore = "slow"]
+fn sharded_rolling_upgrade_from_version_4() {
+    check_rolling_upgrade(Release::Fourth, 3);
 }
