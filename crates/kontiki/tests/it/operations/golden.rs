@@ -1,10 +1,11 @@
 //! On-disk compatibility: the current version must open files written by earlier releases, without
 //! losing data.
 //!
-//! `tests/golden/version-1` (commit ea28346), `version-2` (3559ac7) and `version-3` (97f334e2) are
-//! data directories of single-node clusters. Each was killed after slot migrations, with some writes
-//! in tables and some only in the log. The last two have a `.backup` of the same data. `KONTIKI_REWRITE=1`
-//! regenerates them with the binaries from `cargo xtask released`.
+//! `tests/golden/version-1` (commit ea28346), `version-2` (3559ac7), `version-3` (97f334e2) and
+//! `version-4` (611dd214) are data directories of single-node clusters. Each was killed after slot
+//! migrations, with some writes in tables and some only in the log. The last three have a `.backup`
+//! of the same data. `KONTIKI_REWRITE=1` regenerates them with the binaries from
+//! `cargo xtask released`.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -12,6 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
+
+use kontiki_testkit::resp;
 
 use crate::support::{Client, Cluster, Release, golden, kontiki, temp_dir, until};
 
@@ -75,7 +78,9 @@ fn save_golden(data: &Path, name: &str) {
             let bytes = fs::read(file).expect("a segment");
             let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             fs::write(file, &bytes[..end]).expect("a file");
-        } else if file.to_string_lossy().contains("/spare-") || file.ends_with("reserve") {
+        } else if file.to_string_lossy().contains("/spare-")
+            || ["reserve", "startup-space"].iter().any(|ballast| file.ends_with(ballast))
+        {
             fs::remove_file(file).expect("a file");
         }
     });
@@ -222,6 +227,49 @@ const VERSION_3: Golden = Golden {
     },
 };
 
+/// Adds field deadlines, a run, a watch marker, a patched string, a logged message and later commands
+/// to the data of version 3.
+const VERSION_4: Golden = Golden {
+    name: "version-4",
+    release: Release::Fourth,
+    write: |client, is_restarted| {
+        (VERSION_3.write)(client, is_restarted);
+        let field = if is_restarted { "2" } else { "1" };
+        client.text(&["COPY", "large:hash", "fields:large", "DB", "6"]);
+        client.text(&["SELECT", "6"]);
+        client.text(&["HSETEX", "fields", "PXAT", YEAR_2100_MS, "FIELDS", "1", field, "value"]);
+        client.text(&["HPEXPIREAT", "fields:large", YEAR_2100_MS, "FIELDS", "1", field]);
+        let mut run = Vec::new();
+        (0..3).for_each(|_| resp::encode(&["INCR", "run"], &mut run));
+        client.try_pipeline(&run, 3).expect("the replies");
+        client.text(&["EVAL", "return redis.call('PUBLISH', 'channel', 'message')", "0"]);
+        client.text(&["SETRANGE", "patched", &format!("{field}0000"), "x"]);
+        client.text(&["MSETEX", "2", "{d}goes", field, "{b}goes", field, "PXAT", YEAR_2100_MS]);
+        client.text(&["XADD", "trimmed", "DELREF", "MAXLEN", "1", field, "field", "value"]);
+        for write in ["WATCH absent", "MULTI", "INCR watched", "EXEC", "SELECT 0"] {
+            line(client, write);
+        }
+    },
+    check: |client| {
+        (VERSION_3.check)(client);
+        let deadlines = format!("{YEAR_2100_MS}\n{YEAR_2100_MS}");
+        for (read, expected) in [
+            ("SELECT 6", "OK"),
+            ("DBSIZE", "8"),
+            ("HPEXPIRETIME fields FIELDS 2 1 2", deadlines.as_str()),
+            ("HPEXPIRETIME fields:large FIELDS 3 1 2 3", format!("{deadlines}\n-1").as_str()),
+            ("MGET run watched {d}goes {b}goes", "6\n2\n2\n2"),
+            ("PEXPIRETIME {b}goes", YEAR_2100_MS),
+            ("BITCOUNT patched", "8"),
+            ("GETRANGE patched 20000 -1", "x"),
+            ("XRANGE trimmed - +", "2-0\nfield\nvalue"),
+            ("SELECT 0", "OK"),
+        ] {
+            assert_eq!(line(client, read), expected, "{read}");
+        }
+    },
+};
+
 const LIBRARY: &str = "#!lua name=golden\n\
     redis.register_function('read', function(keys) return redis.call('GET', keys[1]) end)";
 
@@ -287,7 +335,9 @@ fn rewrite(files: &Golden, program: &Path) {
     (files.write)(&mut client, true);
     AFTER_RESTART.iter().for_each(|write| drop(line(&mut client, write)));
     let backup = ["backup", "--force", "--addr", &second.nodes[0].grpc];
-    assert_succeeds(Command::new(program).args(backup).arg(files.backup()));
+    // The audit log records the path, which should not name the checkout.
+    assert_succeeds(Command::new(program).args(backup).arg("store.backup").current_dir(&dir));
+    fs::copy(dir.join("store.backup"), files.backup()).expect("a backup");
     check(files, &second);
     second.kill_all();
     save_golden(&data, files.name);
@@ -344,4 +394,9 @@ fn opens_version_2_directory_and_backup() {
 #[test]
 fn opens_version_3_directory_and_backup() {
     check_directory_and_backup(&VERSION_3);
+}
+
+#[test]
+fn opens_version_4_directory_and_backup() {
+    check_directory_and_backup(&VERSION_4);
 }
