@@ -85,7 +85,10 @@ impl<'a> Oracle<'a> {
             keyspace: generator.keyspace.clone(),
             deadline: None,
             expected_expiry: Instant::default(),
-            predates_exact_watch: self.store.simulated().is_some_and(|it| !it.is_upgraded()),
+            predates_exact_watch: self
+                .store
+                .simulated()
+                .is_some_and(|it| !it.has_version(ClusterVersion::FOURTH)),
             operations: Vec::new(),
             may_be_sharded: self.store.simulated().is_none_or(|it| it.configuration().is_some()),
             is_ordered_per_slot: self.store.simulated().is_some_and(|it| it.orders_per_slot()),
@@ -170,8 +173,9 @@ impl Episode<'_, '_> {
         for round in 0..UPGRADE_ROUNDS_MAX {
             // After the last node's upgrade, keep transactions in flight until the version has risen.
             let cluster = self.oracle.store.simulated();
-            let is_rising =
-                cluster.is_some_and(|it| upgrade == it.node_ids().pop() && !it.is_upgraded());
+            let is_rising = cluster.is_some_and(|it| {
+                upgrade == it.node_ids().pop() && !it.has_version(ClusterVersion::NEWEST)
+            });
             if round >= ROUNDS && !is_rising {
                 break;
             }

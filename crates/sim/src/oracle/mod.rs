@@ -145,7 +145,12 @@ impl OracleConfig {
 
     /// Creates a configuration with all features, and a rolling upgrade from cluster version 2.
     pub fn upgrade(groups: u32) -> Self {
-        Self { version: ClusterVersion::SECOND, is_upgrading: true, ..Self::all(groups) }
+        Self::upgrade_from(ClusterVersion::SECOND, groups)
+    }
+
+    /// Creates a configuration with all features, and a rolling upgrade from `version`.
+    pub fn upgrade_from(version: ClusterVersion, groups: u32) -> Self {
+        Self { version, is_upgrading: true, ..Self::all(groups) }
     }
 }
 
@@ -178,7 +183,8 @@ pub fn run(seed: u64, config: &OracleConfig) -> Result<Coverage, Violation> {
     for _ in 0..EPISODES {
         let upgrade = upgrades.next();
         let features = config.features.iter().copied();
-        let allowed = features.filter(|feature| upgrade.is_none() || feature.works_in_version_2());
+        let is_legacy = upgrade.is_some() && config.version < ClusterVersion::FOURTH;
+        let allowed = features.filter(|feature| !is_legacy || feature.works_in_version_2());
         let features = allowed.filter(|_| random.chance(600)).collect();
         let Coverage { operations, unknown } =
             oracle.run_upgrading(features, upgrade, random.fork())?;
@@ -232,5 +238,10 @@ pub const SCENARIOS: &[Lab] = &[
         name: "oracle-upgrade",
         about: "generated programs on three groups match a serial replay during a rolling upgrade",
         run: |seed| run(seed, &OracleConfig::upgrade(3)).map(drop),
+    },
+    Lab {
+        name: "oracle-upgrade-4",
+        about: "the same with all features, during a rolling upgrade from cluster version 4",
+        run: |seed| run(seed, &OracleConfig::upgrade_from(ClusterVersion::FOURTH, 3)).map(drop),
     },
 ];

@@ -20,7 +20,7 @@ pub struct Upgrade {
     pub shards: u32,
 }
 
-/// The time limit for hashes to become writable after the last node is upgraded.
+/// The time limit for the cluster version to rise after the last node is upgraded.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,13 +30,21 @@ fn fails<T>(message: String) -> Result<T, Violation> {
 }
 
 impl Upgrade {
-    /// Runs the scenario.
+    /// Runs the scenario, starting at the first cluster version.
     ///
     /// # Errors
     /// A property is violated.
     pub fn run(&self, seed: u64) -> Checked {
+        self.run_from(ClusterVersion::FIRST, seed)
+    }
+
+    /// Runs the scenario, starting at cluster version `old`.
+    ///
+    /// # Errors
+    /// A property is violated.
+    pub fn run_from(&self, old: ClusterVersion, seed: u64) -> Checked {
         let group = GroupConfig { log_keep_bytes: 16 << 10, ..GroupConfig::default() };
-        let (newest, shards) = (ClusterVersion::FIRST, self.shards);
+        let (newest, shards) = (old, self.shards);
         let mut cluster = StoreCluster::new(
             StoreConfig { group, newest, shards, ..StoreConfig::default() },
             seed,
@@ -53,19 +61,25 @@ impl Upgrade {
                 break;
             }
             run(&mut cluster, &mut load, 800)?;
-            check_hash_rejected(&mut cluster, &mut load, node)?;
+            if old == ClusterVersion::FIRST {
+                check_hash_rejected(&mut cluster, &mut load, node)?;
+            } else if let Some(error) = write_hash(&mut cluster, &mut load, node)? {
+                return fails(format!("{node} refuses a hash at version {old}: {error}"));
+            }
             if cluster.random().chance(300) {
                 // A downgrade is possible until all nodes are upgraded.
-                restart_with_version(&mut cluster, &mut load, node, ClusterVersion::FIRST)?;
+                restart_with_version(&mut cluster, &mut load, node, old)?;
                 run(&mut cluster, &mut load, 400)?;
                 restart_with_version(&mut cluster, &mut load, node, ClusterVersion::NEWEST)?;
             }
         }
         let end = cluster.now() + UPGRADE_TIMEOUT;
-        while write_hash(&mut cluster, &mut load, nodes[0])?.is_some() {
+        while write_hash(&mut cluster, &mut load, nodes[0])?.is_some()
+            || !cluster.has_version(ClusterVersion::NEWEST)
+        {
             if cluster.now() >= end {
                 return fails(format!(
-                    "hashes are still rejected {UPGRADE_TIMEOUT:?} after the last upgrade"
+                    "the version has not risen {UPGRADE_TIMEOUT:?} after the last upgrade"
                 ));
             }
             run(&mut cluster, &mut load, 100)?;
@@ -81,7 +95,7 @@ impl Upgrade {
         load.verify(&mut cluster, nodes[0], u64::MAX)?;
         // The old release must refuse the upgraded directory.
         cluster.crash(nodes[0], Crash::LoseAll);
-        cluster.set_version(nodes[0], ClusterVersion::FIRST);
+        cluster.set_version(nodes[0], old);
         match cluster.start(nodes[0]) {
             Ok(()) => fails(format!("{} can be downgraded after the upgrade", nodes[0])),
             Err(_) => Ok(()),

@@ -35,11 +35,11 @@ impl StoreCluster {
         Some(self.node(node)?.core.nodes())
     }
 
-    /// Returns whether all replicas on running nodes are at the newest cluster version.
-    pub(crate) fn is_upgraded(&self) -> bool {
+    /// Returns whether all replicas on running nodes are at least at a cluster version.
+    pub(crate) fn has_version(&self, version: ClusterVersion) -> bool {
         self.config.groups().into_iter().all(|group| {
             let mut machines = self.nodes.keys().filter_map(|&node| self.machine(group, node));
-            machines.all(|machine| machine.cluster_version() == ClusterVersion::NEWEST)
+            machines.all(|machine| machine.cluster_version() >= version)
         })
     }
 

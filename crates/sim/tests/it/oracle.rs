@@ -33,6 +33,13 @@ fn rolling_upgrade_is_serializable() {
     passes("rolling_upgrade_is_serializable", 30, &OracleConfig::upgrade(3));
 }
 
+#[test]
+#[ignore = "nightly"]
+fn rolling_upgrade_from_version_4_is_serializable() {
+    let config = OracleConfig::upgrade_from(ClusterVersion::FOURTH, 3);
+    passes("rolling_upgrade_from_version_4_is_serializable", 30, &config);
+}
+
 /// A node lost its unflushed state, was elected, and executed a script before it had replayed the
 /// upgrade. The script's `HEXPIRE` was refused for needing a version that the cluster already had.
 #[test]
