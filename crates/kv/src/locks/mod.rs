@@ -130,6 +130,16 @@ impl Locks {
         self.changes += 1;
     }
 
+    /// Restarts a barrier's lease. Returns `false` if the barrier has ended.
+    pub(crate) fn renew_barrier(&mut self, id: TxnId, now: LogTime, overlay: &mut Overlay) -> bool {
+        let Some(barrier) = self.barriers.iter_mut().find(|barrier| barrier.txn.id == id) else {
+            return false;
+        };
+        barrier.since = now;
+        overlay.put(layout::txn_locks(id.client, id.seq), barrier.to_row());
+        true
+    }
+
     pub(crate) fn release_barrier(&mut self, id: TxnId, now: LogTime, overlay: &mut Overlay) {
         for Barrier { since, .. } in self.barriers.extract_if(.., |barrier| barrier.txn.id == id) {
             overlay.delete(layout::txn_locks(id.client, id.seq));

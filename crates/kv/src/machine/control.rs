@@ -33,6 +33,10 @@ impl<S: Store> Machine<S> {
                 return Ok(Values(vec![None]).reply());
             }
             Control::ReleaseBarrier(id, _) => self.locks.release_barrier(id, now, overlay),
+            Control::RenewBarrier(id) => {
+                let is_held = self.locks.renew_barrier(id, now, overlay);
+                return Ok(if is_held { Reply::Ok } else { Reply::Nil });
+            }
             other => unreachable!("no rule applies {other:?}"),
         }
         Ok(Reply::Ok)

@@ -2,8 +2,13 @@
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
+use kontiki_values::Reply;
 
-use super::protocol::Txn;
+use super::protocol::{Txn, TxnId};
+use crate::AccessMut;
+use crate::command::framework::declare::{CommandEncoding, Declared, WriteCommand, command};
+
+pub(crate) const ENCODINGS: [CommandEncoding; 1] = [RenewBarrier::ENCODING];
 
 pub(crate) const BARRIER_PREFIX: &[u8] = b"\xffdb\xfe\xfd\x10rest{";
 
@@ -19,8 +24,25 @@ pub struct Barrier {
     pub txn: Txn,
     /// The [`barrier_key`].
     pub key: Bytes,
-    /// The log time at which the barrier was acquired.
+    /// The log time at which the barrier was acquired or last renewed.
     pub since: LogTime,
+}
+
+command! {
+    /// The encoding of [`Control::RenewBarrier`](super::protocol::Control::RenewBarrier). It names
+    /// no key, so that it does not queue behind the transactions that wait for the barrier.
+    write 249 since FIFTH: RenewBarrier [] { id: TxnId }
+}
+
+impl WriteCommand for RenewBarrier {
+    /// Fails, since the state machine executes control entries itself.
+    fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        Err(Reply::Error("ERR a barrier cannot be renewed inside a transaction".into()))
+    }
+
+    fn only_frees(&self, _: LogTime) -> bool {
+        true
+    }
 }
 
 /// The reply to [`Read::Unsettled`](crate::command::Read::Unsettled).

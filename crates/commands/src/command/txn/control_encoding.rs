@@ -1,10 +1,10 @@
-//! The encoding of control entries and barriers. It is that of the equivalent records of cluster
-//! version 2, so that older nodes understand it.
+//! The encoding of control entries and barriers. Where cluster version 2 has an equivalent record,
+//! it is that record's, so that older nodes understand it.
 
 use bytes::Bytes;
 use kontiki_values::{BadBytes, Reply};
 
-use super::barrier::{BARRIER_PREFIX, Barrier, BarrierStatus};
+use super::barrier::{BARRIER_PREFIX, Barrier, BarrierStatus, RenewBarrier};
 use super::encoding::{decode_field, encode_field};
 use super::protocol::{Control, Txn, TxnId};
 use crate::command::Write;
@@ -22,6 +22,7 @@ impl From<Control> for Write {
             Control::ReleaseBarrier(id, key) => {
                 TxnStep::Release { id, keys: vec![(key, None)], record: None }
             }
+            Control::RenewBarrier(id) => return RenewBarrier { id }.into(),
         })
     }
 }
@@ -30,7 +31,9 @@ impl Control {
     /// Returns the control entry that `write` encodes, if any.
     #[inline]
     pub fn of(write: &Write) -> Option<Self> {
-        let Write::Joint { step } = write else { return None };
+        let Write::Joint { step } = write else {
+            return write.data().map(|&RenewBarrier { id }| Self::RenewBarrier(id));
+        };
         Some(match **step {
             TxnStep::Withdraw { id, home, deadline } => Self::Query(Txn { id, home, deadline }),
             TxnStep::Forget { id, home } => Self::Forget { id, home },

@@ -145,6 +145,9 @@ pub enum Control {
     AcquireBarrier(Txn, Bytes),
     /// Releases the snapshot barrier on this key. Idempotent.
     ReleaseBarrier(TxnId, Bytes),
+    /// Extends the lease of a snapshot barrier. Replies OK, or nil if the barrier has ended: it never
+    /// recreates one, since a transaction may have passed in between. Needs cluster version 5.
+    RenewBarrier(TxnId),
 }
 
 /// The reply to a [`Control::Query`] about an aborted transaction.

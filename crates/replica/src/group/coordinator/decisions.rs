@@ -209,7 +209,7 @@ impl Group {
         }
     }
 
-    /// Releases old barriers. That needs no query, because a barrier never commits.
+    /// Releases the barriers whose lease has lapsed. That needs no query, because a barrier never commits.
     fn expire_barriers(&mut self, status: BarrierStatus, node: &mut Node<'_>) {
         for barrier in status.barriers {
             self.coordinator.decisions.rescan(node.now);
