@@ -201,13 +201,12 @@ impl RoutingTable {
         candidate_key: impl Fn(u32) -> Bytes,
     ) -> BTreeMap<GroupId, Bytes> {
         let Some(configuration) = &self.configuration else { return BTreeMap::new() };
-        let groups = self.data_groups().map(|(group, _)| group);
-        let groups = groups.filter(|group| !configuration.slots_of(Some(*group)).is_empty());
         let key = |group| {
             let mut keys = (0..).map(&candidate_key);
             Some((group, keys.find(|key| configuration.owner(Slot::of(key)) == Some(group))?))
         };
-        groups.filter_map(key).collect()
+        // Not `data_groups`, which lacks a group without a local replica until its leader gossips.
+        self.owners().into_iter().filter_map(key).collect()
     }
 
     /// Returns the first reason why some slots may be unavailable. Returns `None` if every slot's

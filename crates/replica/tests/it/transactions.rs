@@ -84,17 +84,54 @@ fn duplicate_unlocks_its_participant_without_waiting_for_recovery() {
     assert!(world.now.since(start).as_millis() < 500, "{:?}", world.now.since(start));
 }
 
-#[test]
-fn abandoned_barrier_delays_transactions_for_about_a_second() {
-    let mut world = world();
+/// Submits a control entry to group 2, as request `seq` of the barrier's owner.
+fn control(world: &mut World, seq: u64, control: Control) -> Reply {
+    let write = session(client(2), seq, None, KEYS[1], &control.into(), world);
+    let ticket = world.request(1, Target::Group(GroupId(2)), Ask::Write(write));
+    reply(world, 1, ticket)
+}
+
+fn acquire_barrier(world: &mut World) -> TxnId {
     let key = world.core(1).routing_table().key_in_each_group(barrier_key)[&GroupId(2)].clone();
     let id = TxnId { client: client(2), seq: Seq(1) };
     let txn = Txn { id, home: Slot::of(&key), deadline: LogTime(u64::MAX) };
-    let acquire = Control::AcquireBarrier(txn, key).into();
-    let write = session(id.client, 1, None, KEYS[1], &acquire, &world);
+    control(world, 1, Control::AcquireBarrier(txn, key));
+    id
+}
+
+#[test]
+fn renewal_extends_a_barrier_but_never_recreates_it() {
+    let mut world = world();
+    let id = acquire_barrier(&mut world);
+    let write = increment_both(1, &world);
+    let ticket = send(&mut world, write);
+    for seq in 2..8 {
+        world.run(500);
+        assert_eq!(control(&mut world, seq, Control::RenewBarrier(id)), Reply::Ok);
+        assert!(world.take_answer(1, ticket).is_none(), "the transaction has passed the barrier");
+    }
+    assert_eq!(reply(&mut world, 1, ticket), both(1));
+
+    assert_eq!(control(&mut world, 8, Control::RenewBarrier(id)), Reply::Nil);
+    let (start, write) = (world.now, increment_both(2, &world));
+    let ticket = send(&mut world, write);
+    assert_eq!(reply(&mut world, 1, ticket), both(2));
+    assert!(world.now.since(start).as_millis() < 100, "the barrier was recreated");
+}
+
+/// A barrier that skipped a group would certify a torn backup.
+#[test]
+fn barrier_covers_groups_whose_leaders_are_unknown() {
+    let mut routing = world().core(1).routing_table();
+    routing.groups.remove(&GroupId(2));
+    assert_eq!(routing.key_in_each_group(barrier_key).len(), 2);
+}
+
+#[test]
+fn abandoned_barrier_delays_transactions_for_about_a_second() {
+    let mut world = world();
     let start = world.now;
-    let ticket = world.request(1, Target::Group(GroupId(2)), Ask::Write(write));
-    reply(&mut world, 1, ticket);
+    acquire_barrier(&mut world);
 
     let write = increment_both(1, &world);
     let ticket = send(&mut world, write);
