@@ -476,6 +476,21 @@ impl Client {
         self.call_slot(kind, None, request, attempt).await
     }
 
+    /// Sends an idempotent call once, to the preferred node, and waits for up to `timeout`.
+    pub(crate) async fn call_once<R, T, F>(
+        &self,
+        timeout: Duration,
+        request: R,
+        attempt: impl Fn(Node, R) -> F,
+    ) -> Result<T, Error>
+    where
+        R: Clone,
+        F: Future<Output = Result<Response<T>, tonic::Status>>,
+    {
+        let options = Options { timeout, attempt_timeout: timeout, ..self.options() };
+        retry(&self.0.nodes, &options, Kind::Probe, None, request, attempt).await
+    }
+
     /// Sends a call to the leader of `slot` if known, and refreshes stale routes in the background.
     async fn call_slot<R, T, F>(
         &self,

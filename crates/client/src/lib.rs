@@ -45,6 +45,7 @@ mod import;
 mod nodes;
 mod options;
 mod reply;
+mod replica_finder;
 mod request_ids;
 mod retry;
 mod store_view;
@@ -65,8 +66,9 @@ pub use client::{LOAD_ALLOWANCE_BYTES, LOAD_METADATA};
 pub use error::{Error, Outcome, Reason};
 pub use import::{Checkpoint, ImportCommand, ImportError, ImportState};
 pub use options::Options;
+pub use replica_finder::GroupView;
 pub use reply::Reply;
-pub use store_view::{GroupView, Views};
+pub use store_view::{BARRIER_GROUPS_MAX, Views};
 pub use types::{AnyRow, Compare, Op, OpResult, Row, Status, Version, Versioned};
 pub use view::{ElementPage, ElementRow, Opened, Page, ViewId};
 

@@ -39,6 +39,14 @@ pub(crate) enum Kind {
     Deduplicated,
     /// Not deduplicated, so never retried once it may have been applied.
     AtMostOnce,
+    /// Idempotent, but never retried, since the caller chooses the next node.
+    Probe,
+}
+
+impl Kind {
+    fn is_idempotent(self) -> bool {
+        matches!(self, Self::Idempotent | Self::Probe)
+    }
 }
 
 /// Sends a request to the leader of `slot`. After each failure, backs off and retries on another
@@ -75,7 +83,7 @@ where
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) => classify(&status, kind, maybe_applied),
                 Err(_) => Verdict::Retry {
-                    maybe_applied: kind != Kind::Idempotent,
+                    maybe_applied: !kind.is_idempotent(),
                     reason: FailureCode::Timeout,
                     message: "no answer".to_owned(),
                 },
@@ -91,6 +99,9 @@ where
             return Err(Error::MayRetry { reason, message });
         }
         nodes.mark_failed(node_index);
+        if kind == Kind::Probe {
+            return Err(Error::MayRetry { reason, message });
+        }
         if maybe_applied && kind == Kind::AtMostOnce {
             return Err(Error::Unknown { reason, message });
         }
@@ -130,7 +141,7 @@ fn classify(status: &Status, kind: Kind, maybe_applied: bool) -> Verdict {
             Verdict::Fail(Error::from_failure(failure))
         }
         (outcome, reason) => Verdict::Retry {
-            maybe_applied: outcome != Outcome::MayRetry && kind != Kind::Idempotent,
+            maybe_applied: outcome != Outcome::MayRetry && !kind.is_idempotent(),
             reason,
             message: failure.message,
         },
@@ -139,7 +150,7 @@ fn classify(status: &Status, kind: Kind, maybe_applied: bool) -> Verdict {
 
 /// Classifies a transport-level status, one that no Kontiki node produced.
 fn classify_transport(status: &Status, kind: Kind) -> Verdict {
-    let sent = kind != Kind::Idempotent && !never_sent(status);
+    let sent = !kind.is_idempotent() && !never_sent(status);
     let message = match status.message() {
         "" => status.code().description().to_owned(),
         message => message.to_owned(),

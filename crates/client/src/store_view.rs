@@ -1,24 +1,21 @@
 //! Store-wide snapshot reads: one view per group, together covering each key exactly once.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use kontiki_net::proto::{RestRequest, Resting};
-use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{sleep, timeout_at};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::error::{Error, Reason};
 use crate::nodes::Node;
-use crate::options::Options;
-use crate::retry::Kind;
-use crate::view::Opened;
+use crate::replica_finder::{GroupView, ReplicaFinder, close};
 
-/// Time to wait for more nodes after the first one has connected. The first may have the needed
-/// replicas.
-const CONNECT_GRACE: Duration = Duration::from_secs(2);
+/// The most groups that a snapshot barrier can cover. In a larger store, [`Views::are_whole`] is
+/// always `false`.
+pub const BARRIER_GROUPS_MAX: usize = 128;
 
-/// Delay between attempts to open all views in the same epoch.
+/// The shortest delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Keep-alives per view idle timeout.
@@ -59,24 +56,11 @@ impl Drop for Views {
     }
 }
 
-/// A view of one group.
-#[derive(Clone)]
-pub struct GroupView {
-    /// The group id.
-    pub group: u32,
-    /// The address of the node that holds the view.
-    pub address: String,
-    /// A client pinned to that node.
-    pub node: Client,
-    /// The view's metadata.
-    pub opened: Opened,
-}
-
 impl Client {
     /// Opens a view of every group in the same configuration epoch, so that the views cover each
     /// key exactly once, even during slot migrations. Each view reflects a log index that its group
     /// reached after the call began. The views are not a point-in-time snapshot, but a snapshot
-    /// barrier pauses cross-group transactions for a few milliseconds, so that each is either fully
+    /// barrier pauses cross-group transactions for a few round trips, so that each is either fully
     /// included or absent ([`Views::are_whole`]).
     ///
     /// If slots migrate during the call or the barrier fails, all views are reopened, for up to
@@ -89,152 +73,84 @@ impl Client {
     /// # Cancel safety
     /// See [`Client::open_view`].
     pub async fn open_views(&self) -> Result<Views, Error> {
+        let mut finder = ReplicaFinder::connect(self).await?;
         let deadline = Instant::now() + self.options().timeout;
-        let nodes = self.connect_to_each_node().await?;
-        let (mut last_error, mut delay) = (None, RETRY_DELAY);
+        let (mut may_lock, mut delay) = (true, Duration::ZERO);
         loop {
-            let barrier = self.begin_barrier().await;
-            // Older nodes, and stores with too many groups, have no barrier.
-            let is_unsupported = matches!(barrier, Err(Error::NotApplied { .. }));
-            let opened = open_once(&nodes).await;
-            let are_whole = match barrier {
-                Ok(Some(barrier)) => {
-                    // If the epoch changed, slots may have migrated to a group outside the barrier.
-                    let epoch = opened
-                        .as_ref()
-                        .ok()
-                        .and_then(|views| Some(views.as_ref()?.first()?.opened.epoch));
-                    let is_same_epoch = epoch == Some(barrier.epoch);
-                    self.end_barrier(barrier).await.unwrap_or(false) && is_same_epoch
-                }
-                _ => false,
-            };
-            match opened {
-                Ok(Some(views)) if are_whole || views.len() == 1 => {
-                    return Ok(Views::new(views, true));
-                }
-                Ok(Some(views)) if is_unsupported || Instant::now() >= deadline => {
-                    return Ok(Views::new(views, false));
-                }
-                Ok(Some(views)) => {
-                    close(views).await;
-                    // Each barrier pauses transactions, so back off. The last attempt starts at the
-                    // deadline, and keeps its views either way.
-                    sleep(delay.min(deadline.saturating_duration_since(Instant::now()))).await;
-                    delay += RETRY_DELAY;
-                    continue;
-                }
-                Ok(None) => {}
-                // Transient: a migration in progress, or a group without a leader.
-                Err(error @ Error::MayRetry { .. }) => last_error = Some(error),
-                Err(error) => return Err(error),
+            // A first pass without a barrier finds the replicas, so that nothing is paused while a
+            // node that is slow or lacks a group is tried.
+            let views = open_in_one_epoch(&mut finder, deadline).await?;
+            if views.len() == 1 || views.len() > BARRIER_GROUPS_MAX || !may_lock {
+                let are_whole = views.len() == 1;
+                return Ok(Views::new(views, are_whole));
             }
-            if Instant::now() >= deadline {
-                let message = "cannot open all views in one epoch: slots keep migrating";
-                return Err(last_error.unwrap_or_else(|| Error::MayRetry {
-                    reason: Reason::Conflict,
-                    message: message.to_owned(),
-                }));
+            close(views).await;
+
+            let start = Instant::now();
+            match self.open_under_barrier(&mut finder).await {
+                Ok(Some(views)) => return Ok(Views::new(views, true)),
+                // Older nodes have no barrier.
+                Err(Error::NotApplied { .. }) => may_lock = false,
+                Ok(None) | Err(_) => may_lock = Instant::now() < deadline,
             }
-            sleep(RETRY_DELAY).await;
+            // Transactions get at least as long as they were paused. The last attempt starts at
+            // the deadline.
+            delay += RETRY_DELAY;
+            if may_lock {
+                let remaining = deadline.saturating_duration_since(Instant::now());
+                sleep(delay.max(start.elapsed()).min(remaining)).await;
+            }
         }
     }
 
-    /// Starts a snapshot barrier, which briefly pauses cross-group transactions.
-    async fn begin_barrier(&self) -> Result<Option<Resting>, Error> {
+    /// Opens the views under a snapshot barrier. Returns `None` unless the barrier covered them all.
+    async fn open_under_barrier(
+        &self,
+        finder: &mut ReplicaFinder,
+    ) -> Result<Option<Vec<GroupView>>, Error> {
+        // One long attempt, since a second barrier would only queue behind the first.
         let attempt = |node: Node, request| async move { node.kv().rest(request).await };
-        let barrier = self.call(Kind::Idempotent, RestRequest {}, attempt).await?;
-        Ok(Some(barrier).filter(|barrier| !barrier.groups.is_empty()))
+        let barrier = self.call_once(self.options().timeout, RestRequest {}, attempt).await?;
+        if barrier.groups.is_empty() {
+            return Ok(None);
+        }
+        let (epoch, views) = (barrier.epoch, finder.open_all().await);
+        let has_held = self.end_barrier(barrier).await.unwrap_or(false);
+        let Ok(Some(views)) = views else { return Ok(None) };
+        // If the epoch changed, slots may have migrated to a group outside the barrier.
+        if has_held && views.iter().all(|view| view.opened.epoch == epoch) {
+            return Ok(Some(views));
+        }
+        close(views).await;
+        Ok(None)
     }
 
     /// Ends the snapshot barrier. Returns whether it held until now.
     async fn end_barrier(&self, barrier: Resting) -> Result<bool, Error> {
+        // A retry would find the locks that this attempt has released missing, so it too is long.
         let attempt = |node: Node, request| async move { node.kv().end_rest(request).await };
-        Ok(self.call(Kind::Idempotent, barrier, attempt).await?.lasted)
-    }
-
-    /// Returns a pinned client for each reachable node, seed addresses first.
-    async fn connect_to_each_node(&self) -> Result<Vec<(String, Client)>, Error> {
-        let mut calls = JoinSet::new();
-        for (position, address) in self.addresses().into_iter().enumerate() {
-            let options = Options { discover: false, ..self.options() };
-            calls.spawn(
-                async move { (Client::connect([&address], options).await, position, address) },
-            );
-        }
-        let (mut nodes, mut last_error) = (Vec::new(), None);
-        // Every connection attempt succeeds or fails by this deadline. The first success shortens
-        // it, to skip slow nodes.
-        let mut deadline = tokio::time::Instant::now() + self.options().timeout + CONNECT_GRACE;
-        while let Ok(Some(connected)) = timeout_at(deadline, calls.join_next()).await {
-            match connected {
-                Ok((Ok(client), position, address)) => {
-                    nodes.push((position, address, client));
-                    deadline = deadline.min(tokio::time::Instant::now() + CONNECT_GRACE);
-                }
-                Ok((Err(error), ..)) => last_error = Some(error),
-                Err(error) => last_error = Some(internal(&error)),
-            }
-        }
-        nodes.sort_by_key(|(position, ..)| *position);
-        match last_error {
-            Some(error) if nodes.is_empty() => Err(error),
-            _ => Ok(nodes.into_iter().map(|(_, address, client)| (address, client)).collect()),
-        }
+        Ok(self.call_once(self.options().timeout, barrier, attempt).await?.lasted)
     }
 }
 
-fn internal(error: &tokio::task::JoinError) -> Error {
-    Error::Unknown { reason: Reason::Internal, message: error.to_string() }
-}
-
-/// Tries once to open a view of every group. Returns `None` if their epochs differ.
-async fn open_once(nodes: &[(String, Client)]) -> Result<Option<Vec<GroupView>>, Error> {
-    let first = open(nodes.to_vec(), 0).await?;
-    // Group number 0 is an alias for the first group.
-    let groups: BTreeSet<u32> = first.opened.groups.iter().copied().collect();
-    let number = first.opened.groups.first().copied().unwrap_or(first.group);
-    let mut views = vec![GroupView { group: number, ..first }];
-    let mut calls = JoinSet::new();
-    for group in groups.iter().copied().filter(|group| *group != number) {
-        // Start each group at a different node to spread the load.
-        let mut nodes = nodes.to_vec();
-        let first = group as usize % nodes.len().max(1);
-        nodes.rotate_left(first);
-        calls.spawn(open(nodes, group));
-    }
-    let mut failed = None;
-    while let Some(opened) = calls.join_next().await {
-        match opened.map_err(|error| internal(&error)).flatten() {
-            Ok(view) => views.push(view),
-            Err(error) => failed = Some(error),
+/// Opens a view of every group, and retries until `deadline` while the failure is transient.
+async fn open_in_one_epoch(
+    finder: &mut ReplicaFinder,
+    deadline: Instant,
+) -> Result<Vec<GroupView>, Error> {
+    let mut last_error = None;
+    loop {
+        match finder.open_all().await {
+            Ok(Some(views)) => return Ok(views),
+            Ok(None) => {}
+            // A migration in progress, or a group without a leader.
+            Err(error @ Error::MayRetry { .. }) => last_error = Some(error),
+            Err(error) => return Err(error),
         }
-    }
-    views.sort_by_key(|view| view.group);
-    let epochs: BTreeSet<u64> = views.iter().map(|view| view.opened.epoch).collect();
-    if failed.is_none() && epochs.len() == 1 {
-        return Ok(Some(views));
-    }
-    close(views).await;
-    failed.map_or(Ok(None), Err)
-}
-
-async fn close(views: Vec<GroupView>) {
-    for view in views {
-        // Best effort: idle views expire anyway.
-        let _ = view.node.close_view(view.opened.view).await;
-    }
-}
-
-/// Opens a view of `group` on the first of `nodes` that succeeds.
-async fn open(nodes: Vec<(String, Client)>, group: u32) -> Result<GroupView, Error> {
-    let mut last_error = Error::not_applied(Reason::Unreachable, "no node could be reached");
-    for (address, node) in nodes {
-        match node.open_view(group).await {
-            Ok(opened) => return Ok(GroupView { group, address, node, opened }),
-            // Try the next node.
-            Err(error) => last_error = error,
+        if Instant::now() >= deadline {
+            let message = "cannot open all views in one epoch: slots keep migrating".to_owned();
+            return Err(last_error.unwrap_or(Error::MayRetry { reason: Reason::Conflict, message }));
         }
+        sleep(RETRY_DELAY).await;
     }
-    Err(last_error)
 }

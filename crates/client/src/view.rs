@@ -1,9 +1,11 @@
 //! Views: point-in-time snapshot reads of one group.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kontiki_net::proto::{
     CloseViewRequest, CutViewRequest, KeepViewRequest, KeyAndValue, OpenViewRequest,
-    ReadViewRequest, ReadViewResponse,
+    OpenViewResponse, ReadViewRequest, ReadViewResponse,
 };
 
 use crate::client::Client;
@@ -74,21 +76,19 @@ impl Client {
     /// the call began, so it includes all previously acknowledged writes.
     ///
     /// # Errors
-    /// See [`Error`]. Also fails if too many views are open.
+    /// See [`Error`]. Also fails if the node has no replica of the group, or too many open views.
     ///
     /// # Cancel safety
     /// A view may have been opened. It expires after its idle timeout.
     pub async fn open_view(&self, group: u32) -> Result<Opened, Error> {
         let attempt = |node: Node, request| async move { node.kv().open_view(request).await };
-        let opened = self.call(Kind::Idempotent, OpenViewRequest { group }, attempt).await?;
-        Ok(Opened {
-            view: ViewId(opened.view),
-            applied_index: opened.applied_index,
-            keys: opened.keys,
-            idle_ms: opened.idle_ms,
-            groups: opened.groups,
-            epoch: opened.epoch,
-        })
+        self.call(Kind::Idempotent, OpenViewRequest { group }, attempt).await.map(to_opened)
+    }
+
+    /// Like [`Client::open_view`], with a single attempt.
+    pub(crate) async fn try_open_view(&self, group: u32, wait: Duration) -> Result<Opened, Error> {
+        let attempt = |node: Node, request| async move { node.kv().open_view(request).await };
+        self.call_once(wait, OpenViewRequest { group }, attempt).await.map(to_opened)
     }
 
     /// Reads about `bytes_max` bytes (at most 1 MiB) of keys that start with `prefix`, from the
@@ -218,6 +218,11 @@ impl Client {
 }
 
 /// Builds a request for string keys only.
+fn to_opened(response: OpenViewResponse) -> Opened {
+    let OpenViewResponse { view, applied_index, keys, idle_ms, groups, epoch } = response;
+    Opened { view: ViewId(view), applied_index, keys, idle_ms, groups, epoch }
+}
+
 fn string_request(
     view: ViewId,
     prefix: &Bytes,

@@ -46,6 +46,14 @@ impl KvService {
                 Failure::not_applied(FailureCode::NotFound, "there is no such group").into()
             );
         }
+        // A final error, so that the caller tries another node instead of retrying this one.
+        let placement = routing.groups.get(&GroupId(group));
+        if placement.is_some_and(|placement| {
+            !placement.nodes.is_empty() && !placement.nodes.contains(&self.0.local.id)
+        }) {
+            let message = format!("node {} has no replica of group {group}", self.0.local.id);
+            return Err(Failure::not_applied(FailureCode::NotFound, message).into());
+        }
         if !self.0.views.has_room() {
             return Err(too_many_views());
         }
