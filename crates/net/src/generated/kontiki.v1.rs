@@ -1108,7 +1108,7 @@ pub mod kv_client {
             self.inner.unary(req, path, codec).await
         }
         /// Establishes a snapshot barrier: waits for all cross-group transactions to finish, and blocks
-        /// new ones until EndRest. The barrier expires after a second. Views opened under it contain each
+        /// new ones until EndRest, or for up to request-timeout. Views opened under it contain each
         /// transaction entirely or not at all.
         pub async fn rest(
             &mut self,
@@ -1368,7 +1368,7 @@ pub mod kv_server {
             tonic::Status,
         >;
         /// Establishes a snapshot barrier: waits for all cross-group transactions to finish, and blocks
-        /// new ones until EndRest. The barrier expires after a second. Views opened under it contain each
+        /// new ones until EndRest, or for up to request-timeout. Views opened under it contain each
         /// transaction entirely or not at all.
         async fn rest(
             &self,

@@ -5,6 +5,8 @@ mod backup;
 mod backup_locations;
 #[cfg(feature = "s3")]
 mod backup_pages;
+mod backup_without_barrier;
+mod barrier;
 mod chart;
 mod closed_stdout;
 mod config_check;
