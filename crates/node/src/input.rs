@@ -4,7 +4,7 @@ use std::sync::mpsc;
 
 use bytes::Bytes;
 use kontiki_apply::{Event, FetchedSnapshot, StageError};
-use kontiki_kv::{EventFlags, Execution, Limit};
+use kontiki_kv::{ChangedKeys, EventFlags, Execution, Limit, TxnId};
 use kontiki_net::PeerEvent;
 use kontiki_raft::SnapshotMeta;
 use kontiki_replica::membership::{ClusterSettings, Planner, RosterChange};
@@ -16,7 +16,7 @@ use kontiki_replica::{
 use kontiki_shard::SlotSet;
 use kontiki_shard::balance::Loads;
 use kontiki_storage::engine::TableFile;
-use kontiki_types::{GroupId, Member, NodeId, Term};
+use kontiki_types::{GroupId, Index, Member, NodeId, Term};
 use tokio::sync::oneshot;
 use tracing::error;
 
@@ -37,6 +37,8 @@ pub(crate) enum Input {
     },
     /// A pub/sub message from a client, for the subscribers on all nodes.
     Publish(Message),
+    /// The keys that a range of applied entries has changed, for the peers' client-side caches.
+    KeysChanged { group: GroupId, range: (Index, Index), txn: Option<TxnId>, keys: ChangedKeys },
     /// A notice that a connection has left work in the cluster view.
     PollView,
     /// A change of the keyspace notification flags.

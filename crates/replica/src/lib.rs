@@ -16,6 +16,7 @@
 //! It also re-exports the client session from `kontiki-session`, including [`Connection`].
 
 mod blocking;
+mod change_feed;
 mod clock;
 mod cluster;
 #[doc(hidden)]
@@ -37,6 +38,7 @@ mod routing;
 mod txn;
 
 pub use self::core::{Core, Opened};
+pub use change_feed::FeedOutput;
 pub use effect::{Effect, Pace, ScriptTrace};
 pub use group::{GroupConfig, GroupStatus, Speculation, required_version};
 pub use kontiki_session::cluster_view::ClusterView;

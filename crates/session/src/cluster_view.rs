@@ -86,6 +86,9 @@ pub struct ViewOutput {
     pub killed: Vec<u64>,
     /// The remote `REDIRECT` targets that have closed or become unreachable.
     pub lost_targets: Vec<u64>,
+    /// Whether a connection is about to start tracking. The driver must subscribe to the changes of
+    /// remote groups before it sends the packets, whose call then waits for the feeds to start.
+    pub needs_change_feeds: bool,
 }
 
 #[derive(Debug)]
@@ -353,6 +356,11 @@ impl ClusterView {
         self.calls.insert(id, call);
         self.needs_poll = true;
         Some(id)
+    }
+
+    /// Makes the driver subscribe to remote groups' changes, ahead of the next call.
+    pub(crate) fn request_change_feeds(&mut self) {
+        self.output.needs_change_feeds = true;
     }
 
     /// Returns a call's state, and removes the call if it has ended. A barrier never fails.

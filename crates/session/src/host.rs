@@ -159,4 +159,10 @@ pub trait PubSub {
         let _ = key;
         true
     }
+
+    /// Returns whether this node observes changes to all keys. If not, `CLIENT TRACKING ON` first
+    /// [requests](crate::cluster_view::ViewOutput::needs_change_feeds) them from the other nodes.
+    fn observes_all_keys(&self) -> bool {
+        true
+    }
 }

@@ -231,6 +231,11 @@ impl Tracking {
         if self.last_flush.replace(txn) != Some(txn) {
             return self.invalidate_all();
         }
+        self.invalidate_broadcast_clients()
+    }
+
+    /// Invalidates the caches of the `BCAST` clients.
+    pub fn invalidate_broadcast_clients(&self) -> Invalidations {
         let mut pushes = Invalidations::new();
         for (id, client) in self.clients.iter().filter(|(_, it)| it.options.prefixes.is_some()) {
             client.invalidate(*id, None, &mut pushes);

@@ -1,11 +1,12 @@
 //! The node's pub/sub, keyspace notification and client tracking state.
 
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kontiki_kv::EventFlags;
 use kontiki_replica::{ClusterView, Invalidations, Subscriptions, Tracking};
-use kontiki_types::LogTime;
+use kontiki_types::{GroupId, LogTime};
 
 use crate::clients::output_limits::OutputLimits;
 
@@ -20,6 +21,10 @@ pub(crate) struct PubSub {
     view: Mutex<ClusterView>,
     limits: Mutex<OutputLimits>,
     tracking: Mutex<Tracking>,
+    /// The groups whose changes arrive by a live change feed. Locked after `tracking`.
+    fed_groups: Mutex<BTreeSet<GroupId>>,
+    /// Whether a peer subscribes to the changes of the local replicas.
+    pub(crate) has_change_subscribers: AtomicBool,
     /// The enabled keyspace notifications, as [`EventFlags::bits`].
     events: AtomicU16,
     /// The log time before which entries generate no notifications, because they predate this
@@ -36,6 +41,8 @@ impl PubSub {
             view: Mutex::new(view),
             limits: Mutex::default(),
             tracking: Mutex::new(Tracking::new(tracking_bytes_max)),
+            fed_groups: Mutex::default(),
+            has_change_subscribers: AtomicBool::new(false),
             events: AtomicU16::new(0),
             events_since: LogTime(started.0.saturating_sub(EVENTS_MARGIN_MILLIS)),
         }
@@ -73,6 +80,11 @@ impl PubSub {
     /// Locks and returns the tracking table for client-side caching.
     pub(crate) fn tracking(&self) -> MutexGuard<'_, Tracking> {
         self.tracking.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks and returns the groups with a live change feed.
+    pub(crate) fn fed_groups(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
+        self.fed_groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Removes a closed connection. Returns the resulting tracking updates for other connections

@@ -94,6 +94,8 @@ pub(crate) struct BatchStart {
     bytes: usize,
     /// The garbage counts before the batch.
     garbage: (usize, u64),
+    /// The applied index before the batch, if peers subscribe to its changes.
+    published_after: Option<Index>,
 }
 
 /// A group's last published statistics. Most entries leave them unchanged.
@@ -392,15 +394,18 @@ impl<E: Engine> ApplyStage<E> {
         let messages = &self.node.pubsub;
         self.stage.set_waits_for_disk(self.meter.waits_for_disk());
         self.stage.set_events(messages.events(), messages.events_since);
-        let mut garbage = Default::default();
+        let (mut garbage, mut published_after) = (Default::default(), None);
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
             garbage = machine.gc_stats();
             machine.enable_write_back();
             // When inline, leave garbage collection to the apply thread's idle time.
             machine.defer_gc(self.inline_until.is_some());
-            machine.track_changed_keys(!messages.tracking().is_off());
+            let is_published = messages.has_change_subscribers.load(Ordering::Relaxed);
+            machine.track_changed_keys(is_published || !messages.tracking().is_off());
+            published_after = is_published.then(|| machine.applied().index);
         }
-        BatchStart { started_at: at, entries: batch.len(), bytes: payload_bytes(batch), garbage }
+        let (entries, bytes) = (batch.len(), payload_bytes(batch));
+        BatchStart { started_at: at, entries, bytes, garbage, published_after }
     }
 
     /// Publishes a group's statistics after a batch, and schedules a flush if needed.
@@ -410,7 +415,13 @@ impl<E: Engine> ApplyStage<E> {
         for contradiction in machine.take_contradictions() {
             self.node.local.metrics.record_contradiction(group, &contradiction);
         }
-        self.node.invalidate_keys(machine.changing_txn(), machine.take_changed_keys());
+        let (txn, changed) = (machine.changing_txn(), machine.take_changed_keys());
+        if let Some(after) = start.published_after {
+            // This precedes the batch's results, which are still among the stage's outputs.
+            let (range, keys) = ((after, machine.applied().index), changed.clone());
+            self.pending_inputs.push(Input::KeysChanged { group, range, txn, keys });
+        }
+        self.node.invalidate_keys(txn, changed);
         let keys =
             machine.key_counts().map_err(|error| StageError::from_machine_error(group, &error))?;
         let (removed, (_, lookups)) = ((machine.expired(), machine.evicted()), machine.lookups());

@@ -263,6 +263,9 @@ impl EventLoop {
                 self.sequenced_publishes += u64::from(ControlMessage::decode(&message).is_none());
                 core.publish(&message);
             }
+            Input::KeysChanged { group, range, txn, keys } => {
+                core.keys_changed(group, range, txn, keys);
+            }
             Input::PollView => self.poll_view_at = kontiki_types::Instant(0),
             Input::SetEventFlags(flags) => core.set_events(flags),
             Input::SetLimit(limit) => core.set_limit(limit),
@@ -413,6 +416,7 @@ impl EventLoop {
 
     /// Dispatches the core's effects.
     fn dispatch_effects(&mut self) -> Option<LoopExit> {
+        self.poll_change_feeds();
         self.poll_view();
         let mut effects = std::mem::take(&mut self.effects);
         self.core.set_reads_slow(self.node.engine.waits_for_disk());

@@ -15,7 +15,7 @@ use kontiki_replica::{
     AclDenial, Call, ClusterView, CrossSlot, Description, Invalidations, KillFilter, Message,
     Pause, Port, Redirect, RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking,
 };
-use kontiki_types::{Instant, LogTime, NodeId};
+use kontiki_types::{Instant, LogTime, NodeId, Slot};
 
 use crate::audit::Actor;
 use crate::input::Input;
@@ -209,7 +209,13 @@ impl PubSub for Shared {
     }
 
     fn observes_key(&self, key: &[u8]) -> bool {
-        self.local.has_replica_of_key(key)
+        let owner = self.local.routing_table().owner(Slot::of(key));
+        owner.is_some_and(|group| self.clients.observes_group(group))
+    }
+
+    fn observes_all_keys(&self) -> bool {
+        let owners = self.local.routing_table().owners();
+        owners.into_iter().all(|group| self.clients.observes_group(group))
     }
 }
 

@@ -1,12 +1,12 @@
 //! Invalidation messages for client-side caching (`CLIENT TRACKING`).
 //!
-//! A node sends invalidations for the entries that it applies. It sees no changes in groups without
-//! a local replica, so keys read from those are invalidated immediately. If changes may have been
-//! missed, all keys are invalidated.
+//! A node sends invalidations for the entries that it applies, and for the changes that other
+//! groups' replicas report to it. A key whose group it observes in neither way is invalidated as soon
+//! as it is read. If changes may have been missed, all keys are invalidated.
 
 use kontiki_kv::{ChangedKeys, EventFlags, TxnId};
-use kontiki_replica::Invalidations;
-use kontiki_types::ClientId;
+use kontiki_replica::{FeedOutput, Invalidations};
+use kontiki_types::{ClientId, GroupId};
 
 use crate::shared::ClientServices;
 
@@ -19,7 +19,26 @@ impl ClientServices {
         }
     }
 
-    /// Invalidates the keys modified by locally applied entries, or by the transaction `txn` alone.
+    /// Returns whether this node learns of a group's changes.
+    pub(crate) fn observes_group(&self, group: GroupId) -> bool {
+        self.local.has_replica(group) || self.pubsub.fed_groups().contains(&group)
+    }
+
+    /// Delivers the invalidations of the groups that this node does not serve.
+    pub(crate) fn on_feed_output(&self, output: FeedOutput) {
+        for (txn, changed) in output.changes {
+            self.invalidate_keys(txn, changed);
+        }
+        if let Some(live) = output.live {
+            *self.pubsub.fed_groups() = live;
+            self.invalidate_all();
+        } else if output.is_incomplete {
+            let invalidations = self.pubsub.tracking().invalidate_broadcast_clients();
+            self.send_invalidations(invalidations);
+        }
+    }
+
+    /// Invalidates the keys modified by applied entries, or by the transaction `txn` alone.
     pub(crate) fn invalidate_keys(&self, txn: Option<TxnId>, touched: ChangedKeys) {
         if let Some(txn) = txn.filter(|_| touched.all) {
             let invalidations = self.pubsub.tracking().invalidate_flushed(txn);

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use kontiki_kv::command::Read;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_replica::{Answer, Ask, Caller, Failure, RedisMode, RoutingTable, Target};
-use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, Slot, SplitMix64};
+use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, SplitMix64};
 use tokio::sync::{Notify, oneshot};
 
 use crate::audit::AuditLog;
@@ -165,12 +165,6 @@ impl LocalNode {
     /// Returns whether the group has a local replica.
     pub(crate) fn has_replica(&self, group: GroupId) -> bool {
         self.published.keys.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&group)
-    }
-
-    /// Returns whether the key's group has a local replica.
-    pub(crate) fn has_replica_of_key(&self, key: &[u8]) -> bool {
-        let owner = self.routing_table().owner(Slot::of(key));
-        owner.is_some_and(|group| self.has_replica(group))
     }
 
     /// Returns this node's live keys. In a sharded store, only groups that this node leads count,

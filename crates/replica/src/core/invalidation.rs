@@ -1,8 +1,9 @@
 //! Read-your-writes for client-side caches.
 //!
-//! A node invalidates a key when it applies the change. A cross-group write could be answered before
-//! that, since participants apply it after the commit. On a node with tracking clients, its reply
-//! therefore waits for the local replicas of the participants.
+//! A node invalidates a key when it applies the change, or gets it from a change feed. A cross-group
+//! write could be answered before that, since participants apply it after the commit. On a node with
+//! tracking clients, its reply therefore waits for a replica of each participant: the local one, or
+//! a remote one, whose report precedes its answer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,12 +41,14 @@ impl Core {
             && matches!(routed.to, Target::Slot(_))
             && may_span_groups(&routed.request)
         {
-            return self.answer_after_resolve(&self.replicas.ids(), routed.caller, answer);
+            let mut groups = self.replicas.ids();
+            groups.extend(self.feed_subscriber.live_groups());
+            return self.answer_after_resolve(&groups, routed.caller, answer);
         }
         self.answer(routed.caller, answer);
     }
 
-    /// Answers a committed write once the local replicas of `groups` have applied it.
+    /// Answers a committed write once this node has invalidated its keys in `groups`.
     pub(super) fn answer_after_resolve(
         &mut self,
         groups: &[GroupId],
@@ -55,7 +58,10 @@ impl Core {
         let runs = self.gossip.configuration().into_iter().flat_map(|known| known.runs());
         let mut slots: BTreeMap<GroupId, Slot> =
             runs.filter_map(|(first, _, owner)| Some((owner?, first))).collect();
-        slots.retain(|group, _| groups.contains(group) && self.replicas.serves(*group));
+        slots.retain(|&group, _| {
+            groups.contains(&group)
+                && (self.replicas.serves(group) || self.feed_subscriber.is_live(group))
+        });
         if slots.is_empty() || self.internal.len() >= self.config.waiting_max {
             return self.answer(caller, answer);
         }
@@ -63,7 +69,12 @@ impl Core {
         self.held_replies.replies.insert(number, (slots.len(), caller, answer));
         for (group, slot) in slots {
             let caller = self.internal.register(InternalCaller::HeldReply(number));
-            let (to, request) = (Target::Replica(group), Ask::Read(AwaitResolved { slot }.into()));
+            let to = if self.replicas.serves(group) {
+                Target::Replica(group)
+            } else {
+                Target::Group(group)
+            };
+            let request = Ask::Read(AwaitResolved { slot }.into());
             self.submit(group, Routed { caller, to, request, deadline, attempts: 0 });
         }
     }

@@ -5,6 +5,7 @@
 //! and determine the order of effects.
 
 mod blocking;
+mod change_feed;
 mod cluster;
 mod cluster_view;
 mod evidence;
@@ -36,6 +37,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, Instant, LogId, LogTime, NodeId, ReplicaId};
 
 use crate::blocking::{BlockedClients, WaitQueues};
+use crate::change_feed::{Publisher, Subscriber};
 use crate::clock::GroupClock;
 use crate::cluster::{CatchUp, Drain, GossipState, LoadStats, Nodes, RemoteKeys};
 use crate::effect::Effect;
@@ -117,6 +119,8 @@ pub struct Core {
     blocked_clients: BlockedClients,
     wait_queues: WaitQueues,
     held_replies: HeldReplies,
+    feed_publisher: Publisher,
+    feed_subscriber: Subscriber,
     legacy_v2: TxnRecovery,
     pubsub: PubSub,
 
@@ -185,6 +189,8 @@ impl Core {
             blocked_clients: BlockedClients::default(),
             wait_queues: WaitQueues::default(),
             held_replies: HeldReplies::default(),
+            feed_publisher: Publisher::default(),
+            feed_subscriber: Subscriber::default(),
             legacy_v2: TxnRecovery::default(),
             pubsub: PubSub::new(boot_id),
             queues: Queues::default(),
@@ -260,6 +266,10 @@ impl Core {
                 reassembled.extend(self.frames.on_fragment(from, fragment, self.now));
                 continue;
             }
+            if let Some(message) = frame.next_feed_message()? {
+                self.on_feed_message(from, message);
+                continue;
+            }
             let Some(message) = frame.next_message()? else { break };
             match message {
                 PeerMessage::Raft(group, _)
@@ -327,6 +337,7 @@ impl Core {
         }
         self.refresh_registrations();
         self.resend_wakeups();
+        self.tick_change_feeds();
         self.poll_catch_up();
         self.transfer_leaderships();
         self.reconcile();
@@ -356,6 +367,7 @@ impl Core {
             self.router.deadline(),
             self.blocked_clients.deadline(),
             self.wait_queues.deadline(),
+            self.feed_subscriber.deadline(),
             self.legacy_v2.deadline(),
             self.queues.lagging.front().map_or(Instant::MAX, |(until, _)| *until),
         ];

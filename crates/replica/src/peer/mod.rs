@@ -8,6 +8,7 @@
 //! The CRC is needed because the content is trusted. A bit flipped in an entry in transit would
 //! make a replica diverge permanently, and TCP's 16-bit checksum misses one in 65,536 corruptions.
 
+mod feed;
 mod forwarded;
 mod fragments;
 mod frames;
@@ -33,6 +34,7 @@ use thiserror::Error;
 use crate::membership::message::MembershipMessage;
 use crate::txn::messages::LockMessage;
 
+pub(crate) use feed::{ChangeReport, FeedMessage};
 pub use forwarded::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
 pub(crate) use frames::Frames;
 pub use gossip::{BootId, EventSetting, Gossip, Led, LedGroup, LimitSetting};
@@ -140,6 +142,7 @@ const MEMBERSHIP: u8 = 16;
 const NOTICE: u8 = 17;
 const VIEW_PACKET: u8 = 18;
 const FRAGMENT: u8 = 19;
+const FEED: u8 = 20;
 
 /// The version of the encoding of membership messages.
 const MEMBERSHIP_FORMAT: u8 = 1;
@@ -369,7 +372,7 @@ impl Frame {
     }
 
     /// Decodes the next message, or returns `None` at the end of the frame. Skips the messages about
-    /// membership, notices, view packets and fragments, which are private to the core.
+    /// membership, notices, view packets, fragments and change feeds, which are private to the core.
     ///
     /// # Errors
     /// Fails on a malformed message. The rest of the frame is then unreadable.
@@ -378,6 +381,7 @@ impl Frame {
             || self.next_notice()?.is_some()
             || self.next_view_packet()?.is_some()
             || self.next_fragment()?.is_some()
+            || self.next_feed_message()?.is_some()
         {}
         if self.offset == self.bytes.len() {
             return Ok(None);

@@ -2,6 +2,7 @@
 
 mod blocking;
 mod catch_up;
+mod change_feed;
 mod configurations;
 mod drain;
 mod gossip;

@@ -55,6 +55,8 @@ pub struct Node {
     pub delivered: Vec<String>,
     /// Number of possible message losses.
     pub missed: u64,
+    /// The keys that change feeds have invalidated. `None` stands for all keys.
+    pub invalidated: Vec<Option<Bytes>>,
     migrator: Migrator,
     /// Index of each group's last ownership entry that was reported to the core.
     ownership_indexes: BTreeMap<GroupId, Index>,
@@ -200,6 +202,7 @@ impl World {
                 events: EventFlags::NONE,
                 delivered: Vec::new(),
                 missed: 0,
+                invalidated: Vec::new(),
                 migrator,
                 ownership_indexes: stewarded,
                 next_ticket,
@@ -306,6 +309,12 @@ impl World {
         core.tick();
         loop {
             let node = self.nodes.get_mut(&id).expect("a node");
+            let fed = node.core.take_feed_output();
+            for (_, changed) in fed.changes {
+                node.invalidated.extend(changed.all.then_some(None));
+                node.invalidated.extend(changed.keys.into_iter().map(|(_, key)| Some(key)));
+            }
+            node.invalidated.extend((fed.live.is_some() || fed.is_incomplete).then_some(None));
             let mut effects = Vec::new();
             node.core.flush(&mut effects);
             let frames = node.core.take_frames();
@@ -436,7 +445,13 @@ impl World {
                 let mut outcomes = Vec::new();
                 machine.set_events(node.events, LogTime(0));
                 let (version, txn_changes) = (machine.cluster_version(), machine.txn_changes());
+                let (after, is_fed) = (machine.applied().index, node.core.has_change_subscribers());
+                machine.track_changed_keys(is_fed);
                 machine.apply(&batch, &mut outcomes).expect("entries of this version");
+                if is_fed {
+                    let (range, txn) = ((after, machine.applied().index), machine.changing_txn());
+                    node.core.keys_changed(group, range, txn, machine.take_changed_keys());
+                }
                 if self.omits_verdicts && !machine.effective_scripts().is_empty() {
                     outcomes.clear();
                 } else {

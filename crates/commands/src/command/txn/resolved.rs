@@ -1,4 +1,4 @@
-//! The read with which a node waits for its replica of a participant.
+//! The read with which a node waits for a replica of a participant.
 
 use kontiki_types::Slot;
 use kontiki_values::Reply;
@@ -7,8 +7,7 @@ use crate::Access;
 use crate::command::framework::declare::{Cost, ReadCommand, command};
 
 command! {
-    /// Replies once the transactions that are prepared in the owner of `slot` are resolved. It never
-    /// leaves its node.
+    /// Replies once the transactions that are prepared in the owner of `slot` are resolved.
     read 245 since FOURTH: AwaitResolved [] { slot: Slot }
 }
 

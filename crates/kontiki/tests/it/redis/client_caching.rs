@@ -1,6 +1,8 @@
 //! Client-side caching (CLIENT TRACKING): clients get invalidations for writes made through any
 //! node.
 
+use std::collections::BTreeSet;
+
 use crate::support::{Cluster, WireClient, temp_dir};
 
 /// Opens a RESP3 connection with tracking enabled.
@@ -32,15 +34,17 @@ fn await_invalidation(client: &mut WireClient, key: &str) {
     }
 }
 
-fn check_invalidation_on_every_node(nodes: usize, groups: u32) {
+#[test]
+#[ignore = "slow"]
+fn write_on_other_node_invalidates() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_nodes(nodes, &dir.join("data"), &dir, groups);
+    let cluster = Cluster::up(&dir, 1);
     let addresses: Vec<&str> = cluster.nodes.iter().map(|node| &*node.resp).collect();
     let mut writers: Vec<WireClient> =
         addresses.iter().map(|address| WireClient::new(address)).collect();
     for (index, address) in addresses.iter().enumerate() {
         let mut client = connect_tracking(address);
-        let writer = &mut writers[(index + 1) % nodes];
+        let writer = &mut writers[(index + 1) % addresses.len()];
         for key in ["a", "b", "c"] {
             writer.run(&format!("SET {key} 1"));
             assert_eq!(run_skipping_pushes(&mut client, &format!("GET {key}")), ["$1"]);
@@ -51,16 +55,52 @@ fn check_invalidation_on_every_node(nodes: usize, groups: u32) {
     }
 }
 
-#[test]
-#[ignore = "slow"]
-fn write_on_other_node_invalidates() {
-    check_invalidation_on_every_node(3, 1);
+/// Receives invalidations until they cover `keys`, and asserts that none is for all keys.
+fn await_each_invalidation(client: &mut WireClient, keys: &[String]) {
+    let mut missing: BTreeSet<String> = keys.iter().map(|key| format!("${key}")).collect();
+    while !missing.is_empty() {
+        let message = client.receive();
+        assert!(message[0].starts_with('>') && !message.contains(&"_".into()), "{message:?}");
+        missing.retain(|key| !message.contains(key));
+    }
 }
 
 #[test]
 #[ignore = "slow"]
-fn node_without_replica_invalidates() {
-    check_invalidation_on_every_node(4, 3);
+fn groups_without_a_local_replica_are_cached_and_invalidated() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(5, &dir.join("data"), &dir, 5);
+    for (index, node) in cluster.nodes.iter().enumerate() {
+        let keys: Vec<String> = (0..30).map(|number| format!("{index}:{number}")).collect();
+        let mut listener = WireClient::new(&node.resp);
+        listener.run("HELLO 3");
+        assert_eq!(listener.run(&format!("CLIENT TRACKING ON BCAST PREFIX {index}:")), ["+OK"]);
+        let mut reader = connect_tracking(&node.resp);
+        for key in &keys {
+            assert_eq!(invalidations_by(&mut reader, &["GET", key]), [""; 0], "{key} is cached");
+        }
+        let mut writer = cluster.client((index + 1) % 5);
+        keys.iter().for_each(|key| drop(writer.text(&["SET", key, "1"])));
+        await_each_invalidation(&mut listener, &keys);
+        await_each_invalidation(&mut reader, &keys);
+
+        // A client's own write invalidates by its reply, also in a participant.
+        for pair in keys.windows(2).take(10) {
+            let (first, second) = (&*pair[0], &*pair[1]);
+            for write in [&["SET", second, "2"][..], &["MSET", first, "3", second, "3"]] {
+                assert_eq!(invalidations_by(&mut reader, &["GET", second]), [""; 0]);
+                assert_eq!(invalidations_by(&mut reader, write), [format!("${second}")]);
+            }
+        }
+    }
+
+    // While changes may go unreported, the cache is emptied again and again.
+    let mut listener = WireClient::new(&cluster.nodes[0].resp);
+    listener.run("HELLO 3");
+    listener.run("CLIENT TRACKING ON BCAST");
+    (1..5).for_each(|node| cluster.freeze(node));
+    (0..2).for_each(|_| await_invalidation(&mut listener, ""));
+    (1..5).for_each(|node| cluster.thaw(node));
 }
 
 #[test]

@@ -1,4 +1,6 @@
-//! The driver of the [`ClusterView`](kontiki_replica::ClusterView).
+//! The driver of the [`ClusterView`](kontiki_replica::ClusterView) and of the change feeds.
+
+use std::sync::atomic::Ordering;
 
 use kontiki_net::PeerEvent;
 use kontiki_types::Instant;
@@ -19,6 +21,15 @@ impl EventLoop {
         self.poll_view_at = Instant(0);
     }
 
+    /// Delivers the remote groups' invalidations, and has the apply stage collect keys for peers.
+    /// It precedes [`EventLoop::poll_view`], so that a feed is live before its client is woken.
+    pub(super) fn poll_change_feeds(&mut self) {
+        let clients = &self.node.clients;
+        let has_subscribers = self.core.has_change_subscribers();
+        clients.pubsub.has_change_subscribers.store(has_subscribers, Ordering::Relaxed);
+        clients.on_feed_output(self.core.take_feed_output());
+    }
+
     /// Steps the view if it has packets or is due, and dispatches its output.
     pub(super) fn poll_view(&mut self) {
         let (packets, now) = (self.core.take_view_packets(), self.iteration_start);
@@ -35,6 +46,10 @@ impl EventLoop {
         let mut output = view.poll(&mut clients.pubsub.lock(), now);
         drop(view);
 
+        self.core.set_tracking(!clients.pubsub.tracking().is_off());
+        if output.needs_change_feeds {
+            self.core.subscribe_to_changes();
+        }
         for (to, packet) in &output.packets {
             self.core.send_view_packet(*to, packet);
         }

@@ -235,14 +235,12 @@ impl ClientTracking {
 
     #[inline(never)]
     fn register_keys(&self, connection: u64, ticket: u64, host: &dyn PubSub) {
-        let keys = self.keys.iter().filter(|key| host.observes_key(key));
-        let keys: Vec<&Bytes> = keys.collect();
-        if !keys.is_empty() {
-            let track = |key: &&Bytes, table: &mut Tracking| table.track(connection, key, ticket);
-            host.with_tracking(&mut |table| {
-                keys.iter().flat_map(|key| track(key, table)).collect()
-            });
-        }
+        // The check is under the table's lock, so that a key is not added just after the flush that
+        // follows the end of its change feed.
+        host.with_tracking(&mut |table: &mut Tracking| {
+            let keys = self.keys.iter().filter(|key| host.observes_key(key));
+            keys.flat_map(|key| table.track(connection, key, ticket)).collect()
+        });
     }
 
     /// Takes the current command's keys, for its queue item.

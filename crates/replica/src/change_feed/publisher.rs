@@ -1,0 +1,80 @@
+//! The sending side of the change feeds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kontiki_kv::{ChangedKeys, TxnId};
+use kontiki_types::{GroupId, Index, Instant, NodeId};
+
+use super::FEED_TIMEOUT;
+use crate::peer::{ChangeReport, FeedMessage, Frames};
+
+/// The most bytes of keys in a report. Beyond it, all keys count as changed.
+const REPORT_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Debug)]
+struct Subscription {
+    groups: BTreeSet<GroupId>,
+    expires_at: Instant,
+}
+
+/// The peers' subscriptions to the local replicas.
+#[derive(Debug, Default)]
+pub(crate) struct Publisher {
+    subscriptions: BTreeMap<NodeId, Subscription>,
+    /// For each group, the latest range of entries that is known to have changed no key. The next
+    /// report includes it, so entries without changes need no report of their own.
+    unchanged: BTreeMap<GroupId, (Index, Index)>,
+}
+
+impl Publisher {
+    pub(crate) fn has_subscribers(&self) -> bool {
+        !self.subscriptions.is_empty()
+    }
+
+    /// Starts or renews a peer's subscription.
+    pub(crate) fn subscribe(&mut self, peer: NodeId, groups: &[GroupId], now: Instant) {
+        let groups = groups.iter().copied().collect();
+        self.subscriptions.insert(peer, Subscription { groups, expires_at: now + FEED_TIMEOUT });
+    }
+
+    pub(crate) fn expire(&mut self, now: Instant) {
+        self.subscriptions.retain(|_, subscription| subscription.expires_at > now);
+    }
+
+    /// Returns a report without keys, which shows how far a replica has applied its log.
+    pub(crate) fn heartbeat(&mut self, group: GroupId, applied: Index) -> ChangeReport {
+        let range = self.unchanged.entry(group).or_default();
+        if range.1 < applied {
+            // A snapshot, or entries whose keys were not collected.
+            *range = (applied, applied);
+        }
+        ChangeReport { group, after: range.0, upto: range.1, keys: Some(Vec::new()), txn: None }
+    }
+
+    /// Reports the changes of the entries after `after`, up to `upto`, to the group's subscribers.
+    pub(crate) fn publish(
+        &mut self,
+        group: GroupId,
+        (mut after, upto): (Index, Index),
+        (txn, changed): (Option<TxnId>, ChangedKeys),
+        frames: &mut Frames,
+    ) {
+        let range = self.unchanged.entry(group).or_default();
+        if range.1 == after {
+            after = range.0;
+        }
+        if changed.is_empty() {
+            *range = (after, upto);
+            return;
+        }
+        *range = (upto, upto);
+        let fits = changed.keys.iter().map(|(_, key)| key.len()).sum::<usize>() <= REPORT_BYTES_MAX;
+        let (keys, txn) = ((!changed.all && fits).then_some(changed.keys), txn.filter(|_| fits));
+        let report = FeedMessage::Report(ChangeReport { group, after, upto, keys, txn });
+        for (&peer, subscription) in &self.subscriptions {
+            if subscription.groups.contains(&group) {
+                frames.to(peer).feed(&report);
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Both ends of the [change feeds](crate::change_feed).
+
+use std::collections::BTreeSet;
+
+use kontiki_kv::{ChangedKeys, TxnId};
+use kontiki_session::types::FIRST_GROUP;
+use kontiki_types::{ClusterVersion, GroupId, Index, NodeId};
+
+use super::Core;
+use crate::change_feed::FeedOutput;
+use crate::peer::FeedMessage;
+
+// The gateway.
+impl Core {
+    /// Subscribes to the changes of the groups that this node does not serve, for a client that is
+    /// about to start tracking. A peer's reply precedes its replies to later messages.
+    pub fn subscribe_to_changes(&mut self) {
+        self.feed_subscriber.want(self.now);
+        self.renew_subscription();
+    }
+
+    /// Returns the invalidations for the groups that this node does not serve. Deliver them before
+    /// the answers of the next [`Core::flush`], so that no cache hides its client's own write.
+    pub fn take_feed_output(&mut self) -> FeedOutput {
+        self.feed_subscriber.take_output()
+    }
+
+    pub(super) fn tick_change_feeds(&mut self) {
+        if self.held_replies.has_tracking_clients {
+            self.feed_subscriber.want(self.now);
+        }
+        if self.feed_subscriber.deadline() <= self.now {
+            self.renew_subscription();
+        }
+        if self.feed_publisher.has_subscribers() {
+            self.feed_publisher.expire(self.now);
+        }
+    }
+
+    fn renew_subscription(&mut self) {
+        let mut groups: BTreeSet<GroupId> = match self.gossip.configuration() {
+            Some(known) => known.groups().map(|(group, _)| group).collect(),
+            None => [FIRST_GROUP].into(),
+        };
+        groups.retain(|group| !self.replicas.serves(*group));
+        let groups = self.feed_subscriber.renew(groups, self.now);
+        if !groups.is_empty() {
+            let message = FeedMessage::Subscribe(groups);
+            for peer in self.nodes.peer_ids() {
+                if self.nodes.has_promised(peer, ClusterVersion::FIFTH) {
+                    self.frames.to(peer).feed(&message);
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_feed_message(&mut self, from: NodeId, message: FeedMessage) {
+        match message {
+            FeedMessage::Subscribe(groups) => self.on_subscribe(from, &groups),
+            FeedMessage::Report(report) => self.feed_subscriber.on_report(report, self.now),
+        }
+    }
+}
+
+// The replicas.
+impl Core {
+    /// Returns whether a peer needs [`Core::keys_changed`] to be called.
+    pub fn has_change_subscribers(&self) -> bool {
+        self.feed_publisher.has_subscribers()
+    }
+
+    /// Reports all keys that the entries after `after`, up to `upto`, have changed, and the
+    /// transaction that alone has done so, if any. Call it before [`Core::applied`] reports these
+    /// entries, and also if they have changed nothing.
+    pub fn keys_changed(
+        &mut self,
+        group: GroupId,
+        (after, upto): (Index, Index),
+        txn: Option<TxnId>,
+        changed: ChangedKeys,
+    ) {
+        self.feed_publisher.publish(group, (after, upto), (txn, changed), &mut self.frames);
+    }
+
+    fn on_subscribe(&mut self, from: NodeId, groups: &[GroupId]) {
+        self.feed_publisher.subscribe(from, groups, self.now);
+        for &group in groups {
+            // A replica that is cut off from its leader must not keep a feed alive.
+            let replica = self.replicas.get(group).filter(|replica| replica.leader().is_some());
+            if let Some(replica) = replica.filter(|_| self.replicas.serves(group)) {
+                let report = self.feed_publisher.heartbeat(group, replica.applied_index());
+                self.frames.to(from).feed(&FeedMessage::Report(report));
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Tests of the invalidations for a gateway without replicas.
+
+use bytes::Bytes;
+use kontiki_replica::{Answer, Ask, Target};
+use kontiki_types::{ClusterVersion, NodeId, Slot, SplitMix64};
+
+use crate::world::{World, client, set};
+
+const GATEWAY: u64 = 4;
+
+/// Returns a cluster whose gateway has a tracking client, and no replica.
+fn world(version: ClusterVersion) -> World {
+    let groups: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])];
+    let mut world = World::with_version(4, groups, version);
+    world.run(3000);
+    world.core(GATEWAY).set_tracking(true);
+    world.run(10);
+    invalidated(&mut world);
+    world
+}
+
+/// Sets the key `k` plus `number` through a node, and returns the key.
+fn write(world: &mut World, node: u64, number: u64) -> Option<Bytes> {
+    let key = format!("k{number}");
+    let ask = Ask::Write(set(client(number), 1, &key, "v", world));
+    let ticket = world.request(node, Target::Slot(Slot::of(key.as_bytes())), ask);
+    assert!(matches!(world.answer(node, ticket), Answer::Reply(_)));
+    Some(key.into())
+}
+
+fn invalidated(world: &mut World) -> Vec<Option<Bytes>> {
+    std::mem::take(&mut world.node(GATEWAY).invalidated)
+}
+
+#[test]
+fn own_write_is_invalidated_once_before_its_answer() {
+    let mut world = world(ClusterVersion::NEWEST);
+    world.duplicate_interval = 3;
+    for number in 1..20 {
+        let key = write(&mut world, GATEWAY, number);
+        assert_eq!(invalidated(&mut world), [key]);
+    }
+    world.run(30_000);
+    assert_eq!(invalidated(&mut world), []);
+}
+
+#[test]
+fn failover_empties_no_cache() {
+    let mut world = world(ClusterVersion::NEWEST);
+    let leader = world.leader(1).expect("a leader");
+    let mut keys: Vec<_> = (1..10).map(|number| write(&mut world, leader, number)).collect();
+    world.run(500);
+    world.partitioned.insert(NodeId(leader));
+    keys.extend((10..20).map(|number| write(&mut world, leader % 3 + 1, number)));
+    world.run(5000);
+    let mut found = invalidated(&mut world);
+    found.sort();
+    keys.sort();
+    assert_eq!(found, keys);
+}
+
+/// Whatever is lost, the invalidation of a key or of all keys follows each change.
+#[test]
+fn no_change_is_lost_silently() {
+    let mut flushes = 0;
+    for seed in 0..8 {
+        let (mut world, mut random) = (world(ClusterVersion::NEWEST), SplitMix64::new(seed));
+        for number in 1..15 {
+            world.loss_interval = [0, 5, 7, 11][random.number() as usize % 4];
+            world.partitioned.extend((random.number() % 3 == 0).then_some(NodeId(GATEWAY)));
+            let key = write(&mut world, 1 + random.number() % 3, number);
+            world.run(random.number() % 3000);
+            world.partitioned.clear();
+            world.run(2500);
+            let found = invalidated(&mut world);
+            assert!(found.contains(&key) || found.contains(&None), "seed {seed}: {key:?}");
+            flushes += usize::from(!found.contains(&key));
+        }
+    }
+    assert!(flushes > 0, "no report was lost");
+}
+
+#[test]
+fn silence_empties_the_caches_until_it_ends() {
+    let mut world = world(ClusterVersion::NEWEST);
+    // The last replica is reachable, but has no leader.
+    world.partitioned.extend([1, 2].map(NodeId));
+    world.run(6000);
+    for _ in 0..3 {
+        invalidated(&mut world);
+        world.run(1500);
+        assert!(invalidated(&mut world).contains(&None));
+    }
+    world.partitioned.clear();
+    world.run(5000);
+    invalidated(&mut world);
+    let key = write(&mut world, GATEWAY, 1);
+    world.run(5000);
+    assert_eq!(invalidated(&mut world), [key]);
+}
+
+#[test]
+fn older_peers_get_no_subscription() {
+    let mut world = world(ClusterVersion::FOURTH);
+    world.run(1500);
+    assert_eq!(invalidated(&mut world), [None]);
+    assert!((1..=3).all(|node| !world.core(node).has_change_subscribers()));
+}
+
+#[test]
+fn subscription_ends_after_the_last_tracking_client() {
+    let mut world = world(ClusterVersion::NEWEST);
+    assert!((1..=3).all(|node| world.core(node).has_change_subscribers()));
+    world.core(GATEWAY).set_tracking(false);
+    world.run(15_000);
+    assert!((1..=3).all(|node| !world.core(node).has_change_subscribers()));
+}
