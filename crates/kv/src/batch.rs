@@ -579,7 +579,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         *self.next_due = u64::MAX;
         let result = dirty_keys::reindex_staged_expiries(self);
         self.check(result);
-        self.drop_dead_counts();
+        self.recount_databases();
         self.restore_system_keys(system_keys);
     }
 
@@ -628,12 +628,11 @@ impl<S: Store> AccessMut for Batch<'_, S> {
                 self.flush_slot(slot);
             }
         }
+        self.recount_databases();
         // The flushed slots leave stale rows in the expiry index, which are skipped and deleted
         // when they come due. If no keys remain, a full flush drops them all at once.
         if self.tables.slots.keys() == 0 {
             self.clear();
-        } else {
-            self.drop_dead_counts();
         }
         self.restore_system_keys(system_keys);
     }

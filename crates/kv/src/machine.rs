@@ -137,6 +137,8 @@ impl<S: Store> Machine<S> {
         tables.markers = WatchMarkers::open(&rows)?;
         tables.import = ImportEpoch::open(&store)?;
         tables.slots.has_databases = databases::has_counters(&rows)?;
+        let totals = databases::count(&rows, &tables.slots, None)?;
+        tables.slots.database_totals.set(totals);
         if next_due == u64::MAX {
             tables.slots.expiry_totals.reset();
         }

@@ -10,7 +10,7 @@ use kontiki_values::{Store, layout};
 
 use super::{Batch, dirty_keys};
 use crate::MachineError;
-use crate::state::database_keys::DatabaseKeys;
+use crate::state::database_keys::{DatabaseKeys, EachDatabase};
 use crate::state::overlay::{Merged, for_each_row};
 use crate::state::scan::DatabaseRows;
 
@@ -36,12 +36,17 @@ impl<S: Store> Batch<'_, S> {
             Some(row) => Ok(DatabaseKeys::decode(&row.into_bytes())?),
             None => Ok(DatabaseKeys::default()),
         });
-        let Some(mut counts) = self.check(counts) else { return };
+        let Some(old) = self.check(counts) else { return };
+        let mut counts = old;
         counts.add(keys, expiring);
         if counts.keys == 0 {
+            counts = DatabaseKeys::default();
             self.overlay.delete(row_key);
         } else {
             self.overlay.put(row_key, counts.encode());
+        }
+        if self.tables.slots.get(slot).incarnation == incarnation {
+            self.tables.slots.database_totals.replace(database, old, counts);
         }
     }
 
@@ -106,22 +111,29 @@ impl<S: Store> Batch<'_, S> {
         }
     }
 
-    /// Deletes the per-database counters of dead slot incarnations.
-    pub(crate) fn drop_dead_counts(&mut self) {
+    /// Deletes the per-database counters of dead slot incarnations, and adds up those of the live
+    /// ones. Must follow every change of incarnations.
+    pub(crate) fn recount_databases(&mut self) {
         if !self.tables.slots.has_databases {
             return;
         }
         let merged = Merged { store: self.store, overlay: self.overlay };
-        let mut dead_keys = Vec::new();
+        let (mut dead_keys, mut totals) = (Vec::new(), EachDatabase::default());
         let (from, to) = layout::all_database_keys();
-        let result = for_each_row(&merged, from, &to, |row_key, _| {
-            let (slot, incarnation, _) = layout::read_database_keys(row_key)?;
-            if incarnation < self.tables.slots.get(slot).incarnation {
+        let result = for_each_row(&merged, from, &to, |row_key, row| {
+            let (slot, incarnation, database) = layout::read_database_keys(row_key)?;
+            let live = self.tables.slots.get(slot).incarnation;
+            if incarnation < live {
                 dead_keys.push(row_key.clone());
+            } else if incarnation == live
+                && let Some(total) = totals.get_mut(usize::from(database))
+            {
+                *total = total.and(DatabaseKeys::decode(row)?);
             }
             Ok(())
         });
         self.check(result);
+        self.tables.slots.database_totals.set(totals);
         dead_keys.into_iter().for_each(|row_key| self.overlay.delete(row_key));
     }
 }

@@ -6,7 +6,6 @@ use kontiki_values::page_key::PageKey;
 
 use super::Machine;
 use crate::MachineError;
-use crate::state::databases;
 use crate::state::expiry_stats::{Expiring, KeyCounts};
 use crate::state::field_index::is_field_row;
 use crate::state::overlay::Rows;
@@ -23,14 +22,14 @@ impl<S: Store> Machine<S> {
     /// Returns the key counts as of the last applied entry.
     ///
     /// An expired key counts until its row is deleted, as in Redis' `INFO`. Drivers call this after
-    /// every apply, so it must not scan a backlog of expired keys.
+    /// every apply, so it reads only running totals.
     ///
     /// # Errors
-    /// Returns a [`MachineError`] if the state cannot be read.
+    /// Never fails.
     pub fn key_counts(&self) -> Result<KeyCounts, MachineError> {
         let slots = &self.tables().slots;
         let (keys, expiring) = (slots.keys(), slots.expiry_totals.live());
-        let others = databases::count(&self.merged(), slots, None)?;
+        let others = *slots.database_totals.get();
         Ok(KeyCounts { keys, expiring, others, size: self.size().unwrap_or_default() })
     }
 

@@ -364,7 +364,7 @@ impl<S: Store> SlotRows for Batch<'_, S> {
         self.slots_changed = true;
         self.tables.log_time = self.tables.log_time.max(time);
         self.try_run(|batch| batch.activate_slots(slots, stored_incarnation(incarnation)));
-        self.drop_dead_counts();
+        self.recount_databases();
     }
 
     fn retire(&mut self, slots: &[Slot], incarnation: u32) {
@@ -378,7 +378,7 @@ impl<S: Store> SlotRows for Batch<'_, S> {
             })?;
             slots.iter().try_for_each(|slot| batch.retire_slot(*slot, incarnation))
         });
-        self.drop_dead_counts();
+        self.recount_databases();
     }
 
     fn pin(&mut self, slots: &[Slot]) {

@@ -4,6 +4,8 @@
 //! a database need not scan the others. A store that only uses database 0 has no counter rows. The
 //! counters are derived from the keys, so snapshots and migrations omit them and the importer
 //! rebuilds them.
+//!
+//! The slot table keeps their totals in memory, so that statistics and `DBSIZE` read no rows.
 
 use std::collections::VecDeque;
 
@@ -26,7 +28,7 @@ pub(crate) fn has_counters(rows: &impl Rows) -> Result<bool, MachineError> {
 }
 
 /// Returns the key counts of each database, restricted to the sorted slots in `only` if given. The
-/// counts of database 0 are left at zero.
+/// counts of database 0 are left at zero. Reads a row per slot and database.
 pub(crate) fn count(
     rows: &impl Rows,
     slots: &Slots,
@@ -36,7 +38,11 @@ pub(crate) fn count(
     if !slots.has_databases {
         return Ok(totals);
     }
-    let (from, to) = layout::all_database_keys();
+    let (mut from, mut to) = layout::all_database_keys();
+    if let Some((first, last)) = only.and_then(|only| only.first().zip(only.last())) {
+        from = layout::database_keys(*first, 0, 0).to_vec();
+        to = layout::database_keys(*last, u64::MAX, u8::MAX).to_vec();
+    }
     for_each_row(rows, from, &to, |row_key: &Bytes, row| {
         let (slot, incarnation, database) = layout::read_database_keys(row_key)?;
         let is_selected = only.is_none_or(|only| only.binary_search(&slot).is_ok());

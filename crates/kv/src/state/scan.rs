@@ -249,7 +249,11 @@ impl<R: Rows> KeyScanner<'_, R> {
     /// Returns this database's key count, including expired keys, given the total `total` over all
     /// databases.
     fn database_key_count(&self, total: u64, only: Option<&[Slot]>) -> Result<u64, MachineError> {
-        let others = databases::count(&self.rows, self.slots, only)?;
+        // The served slots have all keys, except during a migration.
+        let others = match total == self.slots.keys() {
+            true => *self.slots.database_totals.get(),
+            false => databases::count(&self.rows, self.slots, only)?,
+        };
         Ok(match self.database {
             0 => total.saturating_sub(others.iter().map(|counts| counts.keys).sum()),
             database => others.get(usize::from(database)).map_or(0, |counts| counts.keys),

@@ -7,6 +7,7 @@ use kontiki_values::encoding::{BadBytes, Cursor, put_varint};
 use kontiki_values::layout::read_slot;
 use kontiki_values::page_key::PageKey;
 
+use crate::state::database_keys::DatabaseTotals;
 use crate::state::expiry_stats::ExpiryTotals;
 use crate::state::row_totals::RowTotals;
 
@@ -136,6 +137,8 @@ pub(crate) struct Slots {
     pub(crate) sizes: Option<RowTotals<u64>>,
     /// Whether databases other than 0 may have keys.
     pub(crate) has_databases: bool,
+    /// Running totals of their keys. A change of incarnations must be followed by a recount.
+    pub(crate) database_totals: DatabaseTotals,
     has_savepoint: bool,
     /// The states replaced since the savepoint, oldest first.
     undo: Vec<(Slot, SlotState)>,
@@ -152,6 +155,7 @@ impl Slots {
             expiry_totals: ExpiryTotals::new(),
             sizes: None,
             has_databases: false,
+            database_totals: DatabaseTotals::default(),
             has_savepoint: false,
             undo: Vec::new(),
         }
@@ -161,6 +165,7 @@ impl Slots {
     pub(crate) fn begin(&mut self) {
         self.has_savepoint = true;
         self.expiry_totals.begin();
+        self.database_totals.begin();
         self.sizes.iter_mut().for_each(RowTotals::begin);
     }
 
@@ -169,6 +174,7 @@ impl Slots {
         self.has_savepoint = false;
         self.undo.clear();
         self.expiry_totals.release();
+        self.database_totals.release();
         self.sizes.iter_mut().for_each(RowTotals::release);
     }
 
@@ -179,6 +185,7 @@ impl Slots {
             self.restore(slot, state);
         }
         self.expiry_totals.roll_back();
+        self.database_totals.roll_back();
         self.sizes.iter_mut().for_each(RowTotals::roll_back);
     }
 

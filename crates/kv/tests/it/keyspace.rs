@@ -125,6 +125,9 @@ impl Model {
             let expected = Reply::Array(keys.collect());
             assert_eq!(replica.query(database, "KEYS *"), expected, "round {round}");
         }
+        let counted = replica.0.key_counts().unwrap().others;
+        let expected = [1, 2].map(|database| self.0[database].len() as u64);
+        assert_eq!([counted[1].keys, counted[2].keys], expected, "round {round}");
     }
 
     /// Executes a random command, and returns it with its reply.

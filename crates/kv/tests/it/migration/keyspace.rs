@@ -222,3 +222,26 @@ fn partial_command_for_foreign_slot_is_redirected() {
     assert_eq!(first.write(&part), answer);
     assert_eq!(first.query("GET o"), bulk("v"));
 }
+
+#[test]
+fn counts_of_other_databases_follow_their_slots() {
+    let counts = |cluster: &Cluster| {
+        cluster.groups.each_ref().map(|group| {
+            let counts = group.machine.key_counts().unwrap().others[1];
+            (counts.keys, counts.expiring)
+        })
+    };
+    let mut cluster = Cluster::new();
+    for (number, key) in (0..).zip(["{k}1", "{k}2", "{k}3", "stays"]) {
+        let expiry = if number == 0 { " PX 900000" } else { "" };
+        cluster.groups[0].run(10 + number, &format!("SET {key} v{expiry}"));
+        cluster.groups[0].run(20 + number, &format!("MOVE {key} 1"));
+    }
+    for (target, expected) in [(1, [(1, 0), (3, 1)]), (0, [(4, 1), (0, 0)])] {
+        let id = cluster.plan(slots_of("{k}"), target);
+        cluster.run_migration(id, |cluster, _| {
+            cluster.groups.iter_mut().for_each(Group::compare_key_counts);
+        });
+        assert_eq!(counts(&cluster), expected);
+    }
+}

@@ -134,6 +134,40 @@ fn mass_expiry_does_not_rescan_tombstones() {
     assert_eq!((machine.expired(), machine.key_counts().unwrap().keys), (EXPIRING, 1));
 }
 
+#[test]
+fn key_counts_of_other_databases_read_no_rows() {
+    let reads = Arc::new(ReadStats::default());
+    let store = TombstoneStore { reads: Arc::clone(&reads), ..TombstoneStore::default() };
+    let mut machine = Machine::open(store).unwrap();
+    let mut client = 0;
+    let mut run = |machine: &mut Machine<TombstoneStore>, lines: Vec<String>| {
+        let proposals = lines.iter().map(|line| {
+            client += 1;
+            Write::new(client, 1, line).proposal()
+        });
+        apply(machine, proposals);
+    };
+    let counts = |machine: &Machine<TombstoneStore>| {
+        reads.take();
+        let others = machine.key_counts().unwrap().others;
+        assert_eq!(reads.take(), (0, 0));
+        [1, 2].map(|database| (others[database].keys, others[database].expiring))
+    };
+    for number in 0..300 {
+        let expiry = if number % 3 == 0 { " PX 900000" } else { "" };
+        run(&mut machine, vec![format!("SET k{number} v{expiry}"), format!("MOVE k{number} 1")]);
+    }
+    assert_eq!(counts(&machine), [(300, 100), (0, 0)]);
+    run(&mut machine, vec!["SWAPDB 1 2".into()]);
+    assert_eq!(counts(&machine), [(0, 0), (300, 100)]);
+    let mut machine = Machine::open(machine.into_store()).unwrap();
+    assert_eq!(counts(&machine), [(0, 0), (300, 100)]);
+    run(&mut machine, vec!["SET k v".into(), "COPY k k DB 1".into()]);
+    assert_eq!(counts(&machine), [(1, 0), (300, 100)]);
+    run(&mut machine, vec!["FLUSHALL".into()]);
+    assert_eq!(counts(&machine), [(0, 0), (0, 0)]);
+}
+
 /// The expiry cursor is lost on restart, so it must not affect which rows are deleted.
 #[test]
 fn expiry_is_independent_of_restarts() {
