@@ -43,7 +43,7 @@ use blocking::Blocked;
 use client::ClientState;
 use cluster::ClusterState;
 use cluster::slot_map::SlotMapKind;
-use multi::MultiState;
+use multi::{MultiState, PostCommit};
 use pause::PauseState;
 use peer_calls::{Broadcast, SubscriptionBarrier};
 use pipeline::logged_reads::LoggedReads;
@@ -164,8 +164,8 @@ impl QueueItem {
     #[inline]
     fn stalls_connection(&self) -> bool {
         // Local replies may be large, so a connection holds those of only one `EXEC`.
-        self.state.stalls_connection()
-            || self.effects.as_ref().is_some_and(|effects| !effects.local_replies.is_empty())
+        let stalls = |it: &SideEffects| !it.local_replies.is_empty() || it.post_commit.is_some();
+        self.state.stalls_connection() || self.effects.as_deref().is_some_and(stalls)
     }
 
     /// Replaces the placeholders in the reply of a successful `EXEC` by its local replies.
@@ -186,6 +186,7 @@ impl QueueItem {
 pub(crate) struct SideEffects {
     /// The replies of local commands that are not in the log entry, with their positions.
     local_replies: Vec<(usize, Reply)>,
+    post_commit: Option<PostCommit>,
     messages: Vec<ExecMessage>,
     /// Whether the messages are in the log entry, so that only their receivers remain to be counted.
     are_messages_logged: bool,
@@ -367,8 +368,8 @@ impl Connection {
     ///
     /// It returns `false` while a command is held back or blocked, the pipeline is full, the
     /// connection is closing, or an unanswered command affects later ones: a `WATCH`, a request for
-    /// the ACL users, or an `EXEC` that contains `CLIENT REPLY` or `SELECT`, or has large local
-    /// replies.
+    /// the ACL users, or an `EXEC` that contains a command on the connection or the node, or has
+    /// large local replies.
     pub fn accepts(&self) -> bool {
         !self.client.is_closing()
             && !self.client.has_pending_select()

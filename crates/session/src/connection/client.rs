@@ -104,6 +104,13 @@ impl ClientState {
         self.rollback_database.is_some()
     }
 
+    /// Restores the database from before a transaction whose `SELECT`s are about to execute.
+    pub(crate) fn rewind_select(&mut self) {
+        if let Some(database) = self.rollback_database.take() {
+            self.set_database(database);
+        }
+    }
+
     /// Keeps or rolls back a pending `SELECT`, according to the reply of its `EXEC`.
     pub(crate) fn resolve_select(&mut self, exec_reply: &Reply) {
         if let Some(database) = self.rollback_database.take()

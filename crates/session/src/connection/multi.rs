@@ -181,6 +181,11 @@ impl MultiState {
         self.effects.get_or_insert_default().local_replies.push((index, reply));
     }
 
+    /// Defers local commands until their `EXEC` has succeeded.
+    pub(crate) fn defer_commands(&mut self, post_commit: PostCommit) {
+        self.effects.get_or_insert_default().post_commit = Some(post_commit);
+    }
+
     pub(crate) fn has_messages(&self) -> bool {
         self.effects.as_ref().is_some_and(|effects| !effects.messages.is_empty())
     }
@@ -307,6 +312,24 @@ pub(crate) struct LocalCommand {
     pub(crate) index: usize,
     pub(crate) name: &'static str,
     pub(crate) args: Vec<Bytes>,
+}
+
+impl LocalCommand {
+    /// Returns whether this is `CLIENT` with the subcommand `sub`.
+    pub(crate) fn is_client(&self, sub: &str) -> bool {
+        self.name == "client"
+            && self.args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(sub.as_bytes()))
+    }
+}
+
+/// The local commands that execute once their `EXEC` has succeeded.
+#[derive(Debug)]
+pub(crate) struct PostCommit {
+    pub(crate) commands: Vec<LocalCommand>,
+    /// The keys that the transaction reads, if the commands may turn on tracking.
+    pub(crate) read_keys: Vec<Bytes>,
+    /// Whether the other nodes have been sent their part.
+    pub(crate) has_called_peers: bool,
 }
 
 impl Transaction {

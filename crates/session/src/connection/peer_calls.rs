@@ -20,7 +20,8 @@ pub(crate) fn with_view<T>(host: &dyn PubSub, f: impl FnOnce(&mut ClusterView) -
 pub(crate) enum Broadcast {
     #[default]
     None,
-    /// The command with these arguments waits for its call.
+    /// The command with these arguments waits for its call. A transaction that has committed waits
+    /// without arguments.
     Parked(CallId, Vec<Bytes>),
     /// The command is executing, and has yet to use these outcomes.
     Answered(VecDeque<(ClientCommand, CommandOutcome)>),

@@ -337,7 +337,9 @@ impl Connection {
         self.client.description_mut().watched = self.multi.watched_count();
         self.multi.release_memory();
         let mut has_reported = false;
-        while let Some(front) = self.queue.front_mut() {
+        while self.finish_post_commit(host)
+            && let Some(front) = self.queue.front_mut()
+        {
             front.insert_local_replies();
             if let Some(host) = host {
                 let barrier = &mut self.subscription_barrier;

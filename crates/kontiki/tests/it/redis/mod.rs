@@ -1,5 +1,6 @@
 //! The Redis interface: commands, scripts, limits and stock client libraries.
 
+mod aborted_exec;
 mod administration;
 mod apps;
 mod client_caching;

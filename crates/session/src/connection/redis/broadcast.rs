@@ -1,13 +1,16 @@
 //! Commands that span all nodes for a plain client.
 //!
 //! Such a command is validated, parked while the other nodes execute their part, and dispatched
-//! again with their outcomes. It thus executes synchronously like any local command, also within
-//! an `EXEC`, which makes one call for all its commands.
+//! again with their outcomes. It thus executes synchronously like any local command. An
+//! `EXEC` makes one call for all its commands, once it has committed.
 
 use bytes::Bytes;
-use kontiki_kv::table;
+use kontiki_kv::Reply;
+use kontiki_types::NodeId;
 
 use super::client::parse_client_command;
+use crate::cluster_view::ClientCommand;
+use crate::connection::multi::LocalCommand;
 use crate::connection::peer_calls::{Broadcast, with_view};
 use crate::connection::{Connection, Step, error};
 use crate::host::{AsHost, Host};
@@ -42,51 +45,98 @@ impl Connection {
     ) -> Option<Step> {
         match self.broadcast {
             Broadcast::None => {}
-            Broadcast::Failed(node) => {
-                return Some(self.reject(error(&format!(
-                    "ERR no response from node {node}; the command may have taken effect on some \
-                     nodes"
-                ))));
-            }
+            Broadcast::Failed(node) => return Some(self.reject(no_response(node))),
             Broadcast::Parked(..) | Broadcast::Answered(_) => return None,
         }
-        let id = self.client.id();
-        let (mut commands, mut needs_counts) = (Vec::new(), false);
-        let mut add = |name: &str, args: &[Bytes]| match name {
-            "publish" | "spublish" | "pubsub" => needs_counts = true,
-            "client" if self.is_allowed(args) => {
-                let command = parse_client_command(id, args, host).and_then(Result::ok);
-                commands.extend(command.filter(|command| !command.is_local(host)));
-            }
-            _ => {}
+        let counts = |name: &str| matches!(name, "publish" | "spublish" | "pubsub");
+        let (command, needs_counts) = match name {
+            "exec" => (None, self.multi.local_commands().iter().any(|local| counts(local.name))),
+            _ if self.multi.is_open() => return None,
+            _ => (self.peer_command(name, args, host), counts(name)),
         };
-        if name == "exec" {
-            self.multi.local_commands().iter().for_each(|local| add(local.name, &local.args));
-        } else if !self.multi.is_open() {
-            add(name, args);
+        if self.needs_change_feeds(name, args, host) {
+            let commands = Vec::from_iter(command.filter(|_| self.cluster.sees_all_nodes(host)));
+            let call = with_view(host, |view| {
+                view.request_change_feeds();
+                view.start_call(self.client.id(), commands)
+            });
+            self.broadcast = Broadcast::Parked(call??, args.to_vec());
+            return Some(Step::Silent);
         }
-        if commands.is_empty() && !needs_counts || !self.cluster.sees_all_nodes(host) {
-            return None;
-        }
-        let call = with_view(host, |view| {
-            let is_needed = !commands.is_empty() || view.is_catching_up(self.clock());
-            is_needed.then(|| view.start_call(id, commands))?
-        });
-        self.broadcast = Broadcast::Parked(call??, args.to_vec());
-        Some(Step::Silent)
+        ((command.is_some() || needs_counts) && self.park(Vec::from_iter(command), args, host))
+            .then_some(Step::Silent)
+    }
+
+    /// Sends the other nodes their part of a committed transaction's local commands. Returns whether
+    /// there is a call to wait for.
+    pub(crate) fn broadcast_post_commit(
+        &mut self,
+        locals: &[LocalCommand],
+        host: &dyn Host,
+    ) -> bool {
+        let commands = locals.iter().filter_map(|it| self.peer_command(it.name, &it.args, host));
+        let commands: Vec<_> = commands.collect();
+        !commands.is_empty() && self.park(commands, &[], host)
+    }
+
+    /// Returns the error for a transaction's command that needs a call which has failed.
+    pub(crate) fn broadcast_failure(&self, local: &LocalCommand, host: &dyn Host) -> Option<Reply> {
+        let Broadcast::Failed(node) = self.broadcast else { return None };
+        self.peer_command(local.name, &local.args, host).map(|_| no_response(node))
     }
 
     /// Executes the parked command, if its call has ended.
     pub(crate) fn resume_broadcast(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
-        if let Some(args) = self.broadcast.unpark(host) {
-            self.dispatch(&args, host, requests);
+        let Some(args) = self.broadcast.unpark(host) else { return };
+        match args.is_empty() {
+            true => self.flush(Some(host)),
+            false => self.dispatch(&args, host, requests),
+        }
+        // An `EXEC` may have committed at once, and made its second call.
+        if !self.broadcast.is_parked() {
             self.broadcast = Broadcast::None;
         }
     }
 
-    /// Returns whether the user's rules allow a command. They may have changed since it was queued.
-    fn is_allowed(&self, args: &[Bytes]) -> bool {
-        let Some(user) = self.client.user() else { return true };
-        table::resolve(args).is_ok_and(|entry| user.check(entry, args).is_ok())
+    /// Returns whether a command turns tracking on while the node misses some group's changes.
+    fn needs_change_feeds(&self, name: &str, args: &[Bytes], host: &dyn Host) -> bool {
+        let starts_tracking = |name: &str, args: &[Bytes]| {
+            let [_, subcommand, switch, ..] = args else { return false };
+            name == "client"
+                && subcommand.eq_ignore_ascii_case(b"tracking")
+                && switch.eq_ignore_ascii_case(b"on")
+        };
+        let mut queued = self.multi.local_commands().iter().filter(|_| name == "exec");
+        (starts_tracking(name, args) || queued.any(|it| starts_tracking(it.name, &it.args)))
+            && !host.observes_all_keys()
     }
+
+    /// Returns the part of a local command that other nodes have to execute, if any.
+    fn peer_command(&self, name: &str, args: &[Bytes], host: &dyn Host) -> Option<ClientCommand> {
+        if name != "client" {
+            return None;
+        }
+        parse_client_command(self.client.id(), args, host)?.ok().filter(|it| !it.is_local(host))
+    }
+
+    /// Starts a call, and parks `args` until it ends. A call without commands only waits for the
+    /// subscriber counts. Returns `false` if no call is needed.
+    fn park(&mut self, commands: Vec<ClientCommand>, args: &[Bytes], host: &dyn Host) -> bool {
+        if !self.cluster.sees_all_nodes(host) {
+            return false;
+        }
+        let call = with_view(host, |view| {
+            let is_needed = !commands.is_empty() || view.is_catching_up(self.clock());
+            is_needed.then(|| view.start_call(self.client.id(), commands))?
+        });
+        let Some(call) = call.flatten() else { return false };
+        self.broadcast = Broadcast::Parked(call, args.to_vec());
+        true
+    }
+}
+
+fn no_response(node: NodeId) -> Reply {
+    error(&format!(
+        "ERR no response from node {node}; the command may have taken effect on some nodes"
+    ))
 }

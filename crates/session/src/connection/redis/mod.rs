@@ -8,5 +8,6 @@ pub(crate) mod cluster;
 mod local;
 pub(crate) mod monitor;
 mod multi;
+mod post_commit;
 mod pubsub;
 pub(crate) mod sync;

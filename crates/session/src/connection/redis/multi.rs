@@ -112,11 +112,9 @@ impl Connection {
             return Step::Reply(refusal);
         }
         let mut bytes = 0;
-        // Execute the local commands now.
-        for LocalCommand { index, name, args } in transaction.locals {
-            if verdict.denies(index) {
-                continue;
-            }
+        let mut locals = transaction.locals;
+        locals.retain(|local| !verdict.denies(local.index));
+        for LocalCommand { index, name, args } in self.defer_to_commit(locals, &commands) {
             let reply = match ReplySwitch::from_command(&args).filter(|_| name == "client") {
                 // Deferred, because a changed watched key may still abort the transaction.
                 Some(switch) => {
@@ -148,7 +146,7 @@ impl Connection {
     }
 
     /// Executes a local command of a transaction, and returns its reply.
-    fn execute_local_in_exec(
+    pub(crate) fn execute_local_in_exec(
         &mut self,
         index: usize,
         name: &'static str,

@@ -103,6 +103,50 @@ fn transaction_of_local_commands_returns_large_replies() {
 }
 
 #[test]
+fn local_commands_execute_only_after_a_commit() {
+    let committed = Answer::Reply(Reply::Array(vec![Reply::Ok; 4]));
+    let failures = [Failure::Unknown, Failure::OutOfMemory].map(Answer::Failed);
+    for answer in failures.into_iter().chain([Answer::Reply(Reply::NilArray), committed]) {
+        let has_committed = matches!(answer, Answer::Reply(Reply::Array(_)));
+        let mut client = Client::new();
+        for command in ["MULTI", "CLIENT PAUSE 9 WRITE", "SELECT 2", "HELLO 3", "SET k v", "EXEC"] {
+            client.send(command);
+        }
+        assert!(client.host.pause.get().is_none() && !client.send("PING"));
+        let ticket = client.tickets()[0];
+        client.connection.answer(ticket, answer, &client.host, &mut client.requests);
+        let Description { database, protocol, .. } = *client.connection.description();
+        let expected = if has_committed { (true, 2, 3) } else { (false, 0, 2) };
+        assert_eq!((client.host.pause.get().is_some(), database, protocol), expected);
+        assert_eq!(client.output().contains("*4\r\n+OK\r\n+OK\r\n%"), has_committed);
+        assert!(client.send("PING"));
+    }
+}
+
+#[test]
+fn keys_read_before_tracking_began_are_invalidated() {
+    let mut client = Client::new();
+    for command in ["HELLO 3", "MULTI", "CLIENT TRACKING ON", "GET k", "EXEC"] {
+        client.send(command);
+    }
+    let ticket = client.tickets()[0];
+    client.answer(ticket, Reply::Array(vec![Reply::Ok, Reply::Nil]));
+    let invalidation = Push::Changed { keys: Some(vec!["k".into()]), is_redirected: false };
+    assert_eq!(*client.host.pushes.borrow(), [(1, invalidation)]);
+}
+
+#[test]
+fn replies_of_local_commands_are_bounded() {
+    let mut client = Client::with_entry_bytes(1000);
+    for command in ["MULTI", "COMMAND", "CLIENT SETNAME late", "SELECT 2", "EXEC"] {
+        client.send(command);
+    }
+    assert!(client.output().ends_with("entry-bytes-max 1000 bytes\r\n+OK\r\n"));
+    let description = client.connection.description();
+    assert_eq!((description.name.as_str(), description.database), ("", 2));
+}
+
+#[test]
 fn watched_keys_are_bounded() {
     let budget = QueueBudget::new(20 << 20);
     let mut client = limited_client(1 << 20, &budget);
