@@ -33,4 +33,4 @@ pub use encode::{Encoder, Protocol, encode_request};
 pub use error::{ProtocolError, ReplyError};
 pub use number::{format_integer, parse_integer};
 pub use reply::{Reply, ReplyLimits, ReplyParse, ReplyParser};
-pub use request::{RequestLimits, RequestParse, RequestParser};
+pub use request::{RequestLimits, RequestParse, RequestParser, is_http_request};

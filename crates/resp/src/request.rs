@@ -49,6 +49,14 @@ pub enum RequestParse {
     Invalid(ProtocolError),
 }
 
+/// Returns whether a request is a line of an HTTP request. The server must then close the
+/// connection: a web page or a webhook could otherwise have the body executed as inline commands.
+pub fn is_http_request(args: &[Bytes]) -> bool {
+    args.first().is_some_and(|name| {
+        name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
+    })
+}
+
 /// An incremental parser for requests, which are arrays of bulk strings or inline commands.
 ///
 /// The parser remembers its position, so between calls the caller may only append to the buffer.

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use kontiki_replica::{Answer, Caller, Description, KillFilter, PendingRead, Push};
 use kontiki_types::Instant;
@@ -14,6 +15,9 @@ use tracing::warn;
 use crate::clients::outbox::Outbox;
 use crate::clients::output_limits::OutputLimit;
 use crate::runtime::clock;
+
+/// The least time between two warnings about HTTP requests, which need no password to cause.
+const HTTP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 struct Entry {
     outbox: Arc<Outbox>,
@@ -49,6 +53,8 @@ pub(crate) struct Registry {
     closing: AtomicBool,
     /// Notified when a connection or call ends.
     ended: Notify,
+    /// The time of the last warning about an HTTP request.
+    http_warned_at: Mutex<Option<Instant>>,
 }
 
 impl Registry {
@@ -64,11 +70,29 @@ impl Registry {
             rejected: AtomicU64::new(0),
             closing: AtomicBool::new(false),
             ended: Notify::new(),
+            http_warned_at: Mutex::default(),
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Entry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Logs that a connection has sent an HTTP request, unless another one did so recently.
+    pub(crate) fn warn_of_http_request(&self, id: u64) {
+        let now = clock::now();
+        let mut warned_at = self.http_warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned_at.is_some_and(|at| now < at + HTTP_WARNING_INTERVAL) {
+            return;
+        }
+        *warned_at = Some(now);
+        let peer = self.lock().get(&id).map(|entry| tracing::field::display(entry.peer));
+        warn!(
+            id,
+            peer,
+            "client disconnected: HTTP request (POST or Host:) on a Redis port, possibly a \
+             cross-protocol scripting attack"
+        );
     }
 
     /// Registers a connection, unless `max` are already open.

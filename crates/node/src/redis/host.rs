@@ -271,6 +271,10 @@ impl Telemetry for Shared {
         self.local.audit.record(Actor::Redis(self.local.registry.address(connection), user), args);
     }
 
+    fn record_http_request(&self, connection: u64) {
+        self.local.registry.warn_of_http_request(connection);
+    }
+
     fn reset_statistics(&self) {
         self.local.metrics.statistics.reset();
         self.local.registry.reset_counts();

@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use kontiki_kv::command::{glob, unknown};
 use kontiki_kv::{Reply, table};
 use kontiki_replica::{COMPATIBLE_WITH, encode_reply};
-use kontiki_resp::{Encoder, Protocol, RequestLimits, RequestParse, RequestParser};
+use kontiki_resp::{Encoder, Protocol, RequestLimits, RequestParse, RequestParser, is_http_request};
 use kontiki_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -143,6 +143,10 @@ impl SentinelSession {
     fn execute(&mut self, args: &[Bytes]) -> bool {
         if args.is_empty() {
             return true;
+        }
+        if is_http_request(args) {
+            self.node.local.registry.warn_of_http_request(self.id);
+            return false;
         }
         let entry = match table::resolve(args) {
             Ok(entry) => entry,

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::{self, Blocking, Parsed, unknown, wrong_arity};
 use kontiki_kv::table::{self, Entry, Flag};
+use kontiki_resp::is_http_request;
 
 use super::args::{parse_resolved, unknown_subcommand};
 use super::cluster::slot_map;
@@ -112,7 +113,14 @@ impl Connection {
     /// Validates a command, and either executes it locally or decides how to submit it.
     #[inline(never)]
     fn interpret(&mut self, args: &[Bytes], host: &dyn Host) -> Step {
-        let Some(entry) = self.accounting.command() else { return self.reject(unknown(args)) };
+        let Some(entry) = self.accounting.command() else {
+            if is_http_request(args) {
+                host.record_http_request(self.client.id());
+                self.client.close();
+                return Step::Silent;
+            }
+            return self.reject(unknown(args));
+        };
         let name = entry.command();
         // The lookup resolved to the container command, so the subcommand is unknown.
         if args.len() > 1 && !entry.subcommands.is_empty() && !is_reconfiguration(name, &args[1]) {

@@ -47,6 +47,11 @@ pub trait Telemetry {
         let _ = (connection, user, args);
     }
 
+    /// Records that a connection is closed because it has sent an HTTP request.
+    fn record_http_request(&self, connection: u64) {
+        let _ = connection;
+    }
+
     /// Resets the `INFO` counters.
     fn reset_statistics(&self) {}
 }

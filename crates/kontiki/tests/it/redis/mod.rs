@@ -10,6 +10,7 @@ mod connection_order;
 mod cross_group;
 mod disconnects;
 mod functions;
+mod http_requests;
 mod later_commands;
 mod long_writes;
 mod maxmemory;
