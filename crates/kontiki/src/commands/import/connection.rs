@@ -166,8 +166,7 @@ impl Connection {
 
     /// Returns whether the server is a Redis Cluster node. Tolerates a proxy that rejects `INFO`.
     pub(super) async fn is_cluster_node(&mut self) -> Result<bool> {
-        let info = Info::from(&self.try_run(&["INFO", "server"]).await?);
-        Ok(info.get("redis_mode").or(info.get("server_mode")) == Some("cluster"))
+        Ok(Info::from(&self.try_run(&["INFO", "server"]).await?).is_cluster())
     }
 }
 
@@ -204,6 +203,10 @@ impl Info {
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.fields().find(|field| field.0 == name).map(|field| field.1)
+    }
+
+    pub(super) fn is_cluster(&self) -> bool {
+        self.get("redis_mode").or(self.get("server_mode")) == Some("cluster")
     }
 
     pub(super) fn number(&self, name: &str) -> Result<u64> {

@@ -17,15 +17,14 @@ use kontiki_client::Client;
 use kontiki_kv::rdb::Item;
 
 use super::checkpoint::Phase;
-use super::connection::words;
+use super::connection::{Info, words};
 use super::cutover::is_demoted;
 use super::replication::{
-    Command, Decoder, Link, PLAIN_IMPORT_HINT, Position, Received, Receiver, Transaction,
-    scratch_file,
+    Command, Decoder, Link, Position, Received, Receiver, Transaction, scratch_file,
 };
 use super::source::Source;
 use super::target::{RESUME_HINT, Rejected, TakenOver, Target};
-use super::{ImportSummary, contents, file};
+use super::{ImportSummary, contents, file, impact};
 use crate::commands::bulk::{BulkLoader, count_keys};
 use crate::connect::client_error;
 use crate::progress::{ProgressLine, notice};
@@ -74,22 +73,20 @@ pub(super) async fn run(client: &Client, source: &Source, spool_dir: &Path) -> R
 async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a>, Link)> {
     let mut redis = source.probe().await?;
     redis.run(&["PING"]).await?;
-    ensure!(
-        !redis.is_cluster_node().await?,
-        "{source} is a node of a Redis Cluster, which cannot be followed\n{PLAIN_IMPORT_HINT} on \
-         each primary, with --replace"
-    );
     let state = client.import_state().await.map_err(client_error)?;
+    // A source that forbids `INFO` can still be followed.
+    let overview = Info::from(&redis.try_run(&["INFO"]).await?);
     let mut link = None;
     match &state {
         None => {
             // This comes first, because emptying the store would lose the writes since the cutover.
             ensure!(
-                !redis.info("replication").await.is_ok_and(|info| is_demoted(&info)),
+                !is_demoted(&overview),
                 "{source} has already been cut over, and lacks all later writes\nhint: there is \
                  nothing to follow, unless you move back to it with REPLICAOF NO ONE"
             );
             ensure_empty(client).await?;
+            impact::check(&overview)?;
             notice(format_args!("requesting a snapshot from {source}"));
             link = Some(Link::open(source, None).await?);
         }
@@ -103,8 +100,9 @@ async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a
                  change the source, run `kontiki import --abandon` and empty the store",
                 state.checkpoint.source
             );
+            impact::check(&overview)?;
         }
-        Some(_) => {}
+        Some(_) => impact::check(&overview)?,
     }
     let mut target = Target::acquire(client, source, state).await?;
     if target.phase()? == Phase::Starting {
@@ -126,7 +124,7 @@ async fn ensure_empty(client: &Client) -> Result<()> {
     let refuse = |content: &str| {
         Err(anyhow!(
             "the store already has {content}, which following would erase\nhint: use an empty \
-             store, or empty this one with FLUSHALL and FUNCTION FLUSH"
+             store, or empty this Kontiki store with FLUSHALL and FUNCTION FLUSH"
         ))
     };
     match count_keys(client).await? {
@@ -154,7 +152,8 @@ impl Follower<'_> {
                 if self.target.phase()?.position().is_some() {
                     notice(format_args!(
                         "copying again: the source has restarted, or its repl-backlog-size did \
-                         not cover the interruption"
+                         not cover the interruption\n{}",
+                        impact::BACKLOG_HINT
                     ));
                 }
                 let file = snapshot.insert(scratch_file(self.spool_dir)?);
@@ -181,7 +180,8 @@ impl Follower<'_> {
         // Later commands on a missing key would have wrong results, so none may be left out.
         ensure!(
             summary.skipped == 0,
-            "cannot import the {} keys listed on stdout\nhint: fix or delete them on the source",
+            "cannot import the {} keys listed on stdout\nhint: have the application change or \
+             drop them, or use the plain import with --allow-partial",
             summary.skipped
         );
         notice(format_args!("loading {} keys", summary.keys));

@@ -1,6 +1,6 @@
 //! The plain import from a running server.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use kontiki_kv::rdb;
 
 use super::scan::{self, DumpedKey};
@@ -12,18 +12,10 @@ use crate::commands::bulk::BulkLoader;
 /// during the copy may be imported with its old value.
 pub(super) async fn copy(
     source: &Source,
-    is_mirror: bool,
     summary: &mut ImportSummary,
     loader: &mut BulkLoader,
 ) -> Result<()> {
     let mut redis = source.probe().await?;
-    if is_mirror && redis.is_cluster_node().await? {
-        bail!(
-            "{} is a node of a cluster, so --mirror would delete the keys of its other \
-             nodes\nhint: import each primary with --replace",
-            redis.address
-        );
-    }
     // Function libraries are server-wide, so they are not part of a single database.
     if source.database.is_none() {
         summary.libraries = scan::libraries(&mut redis).await?;

@@ -11,9 +11,11 @@ mod contents;
 mod cutover;
 mod file;
 mod follow;
+mod impact;
 mod live;
 mod replication;
 mod scan;
+mod shard;
 mod source;
 mod target;
 mod tls;
@@ -35,6 +37,7 @@ use crate::commands::bulk::{
 use crate::connect::client_error;
 use cutover::Cutover;
 use file::RdbFile;
+use shard::{EACH_PRIMARY_HINT, Shard};
 use source::Source;
 
 /// Buffered rows are flushed when they reach this count or this size.
@@ -70,6 +73,12 @@ async fn switch(source: &Source, args: &ImportArgs) -> Result<()> {
     let connect = async |flag| connect(&connector, &["import", flag, &name]).await;
     let spool_dir = args.spool_dir.clone().unwrap_or_else(std::env::temp_dir);
     let timeout = connector.timeout;
+    // A cluster node accepts a replica, but rejects the cutover's `REPLICAOF`.
+    ensure!(
+        !(follow || cutover) || !source.probe().await?.is_cluster_node().await?,
+        "{source} is one shard of a Redis Cluster, which cannot be followed or cut \
+         over\n{EACH_PRIMARY_HINT}"
+    );
     if follow {
         follow::run(&connect("--follow").await?, source, &spool_dir).await
     } else if cutover {
@@ -91,15 +100,25 @@ async fn import_file(name: &str, args: &ImportArgs) -> Result<()> {
     let mut summary = ImportSummary::new(loader.client());
     file::validate(RdbFile { file, name }, &mut summary)?;
     file::copy(RdbFile { file, name }, summary.keys, &mut loader).await?;
-    finish(loader, None, summary, args).await
+    finish(loader, None, "", summary, args).await
 }
 
 async fn import_server(source: &Source, args: &ImportArgs) -> Result<()> {
     ensure!(!args.check, "--check requires a file, not a URL");
     let mut loader = open_loader(&source.to_string(), args).await?;
     let mut summary = ImportSummary::new(loader.client());
-    live::copy(source, args.overwrite.mirror, &mut summary, &mut loader).await?;
-    finish(loader, source.database, summary, args).await
+    let shard = Shard::of(source).await?;
+    if let Some(shard) = &shard {
+        ensure!(
+            !args.overwrite.mirror,
+            "{source} is one shard of a Redis Cluster, so --mirror would delete the keys of the \
+             others\n{EACH_PRIMARY_HINT}"
+        );
+        shard.warn(source, "--replace");
+    }
+    live::copy(source, &mut summary, &mut loader).await?;
+    let origin = if shard.is_some() { " from one shard of a Redis Cluster" } else { "" };
+    finish(loader, source.database, origin, summary, args).await
 }
 
 async fn open_loader(name: &str, args: &ImportArgs) -> Result<BulkLoader> {
@@ -107,17 +126,18 @@ async fn open_loader(name: &str, args: &ImportArgs) -> Result<BulkLoader> {
     BulkLoader::open(&args.address.connector()?, ["import", name], &args.overwrite, hint).await
 }
 
-/// Completes a plain import.
+/// Completes a plain import. `origin` qualifies the count of keys in the report.
 async fn finish(
     loader: BulkLoader,
     only_database: Option<u64>,
+    origin: &str,
     mut summary: ImportSummary,
     args: &ImportArgs,
 ) -> Result<()> {
     let client = loader.client().clone();
     let keys = loader.finish(only_database).await?;
     summary.load_libraries(&client, args.overwrite.replace || args.overwrite.mirror).await?;
-    summary.report(&format!("{keys} keys imported"), args.allow_partial)
+    summary.report(&format!("{keys} keys imported{origin}"), args.allow_partial)
 }
 
 /// Returns the first line of a function library, which has its name.

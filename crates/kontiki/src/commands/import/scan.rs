@@ -36,6 +36,9 @@ pub(super) async fn keys(
             info.fields().filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok()).collect()
         }
     };
+    // `DUMP` would otherwise mark every key as used, and so upset the order of eviction. Redis
+    // before 7.2 rejects this.
+    redis.try_run(&["CLIENT", "NO-TOUCH", "ON"]).await?;
     // Before Redis 7.0 there is only PTTL, which is off by the latency. A cluster node may redirect
     // the probe, but only if it knows the command.
     let has_deadlines = match redis.try_run(&["PEXPIRETIME", ""]).await? {

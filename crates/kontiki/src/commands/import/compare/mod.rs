@@ -17,8 +17,10 @@ use kontiki_types::LogTime;
 
 use super::checkpoint::{await_position, ensure_following};
 use super::connection::Connection;
+use super::impact::BACKLOG_HINT;
 use super::replication::{Decoder, Link, Position, Received, Receiver};
 use super::scan::{self, DumpedKey, unix_ms};
+use super::shard::Shard;
 use super::source::Source;
 use super::{contents, library_title};
 use crate::commands::bulk::describe_key;
@@ -41,6 +43,10 @@ pub(super) async fn run(
     spool_dir: &Path,
     timeout: Duration,
 ) -> Result<()> {
+    let shard = Shard::of(source).await?;
+    if let Some(shard) = &shard {
+        shard.warn(source, "--compare");
+    }
     let mut redis = source.connect().await?;
     let mut join = Join::new(spool_dir)?;
     let mut writes = None;
@@ -51,7 +57,10 @@ pub(super) async fn run(
         // A demoted source has no writes, and accepts no replica.
         if info.get("master_link_status") != Some("down") {
             let link = Link::open(source, Some(&start)).await?;
-            ensure!(!link.has_snapshot, "the source's repl-backlog-size is too small");
+            ensure!(
+                !link.has_snapshot,
+                "the source's repl-backlog-size is too small\n{BACKLOG_HINT}"
+            );
             writes = Some((Receiver::spawn(source, link, spool_dir), start.offset));
         }
         ensure!(
@@ -69,7 +78,7 @@ pub(super) async fn run(
         let end = Position::latest(&redis.info("replication").await?)?;
         has_library_changes = mark_written(receiver, start..end.offset, &mut join).await?;
     }
-    report(join, horizon, has_library_changes)
+    report(join, horizon, has_library_changes, shard.as_ref())
 }
 
 async fn scan_store(client: &Client, only: Option<u64>, join: &mut Join) -> Result<()> {
@@ -148,11 +157,20 @@ async fn mark_written(
 }
 
 /// Prints the result. Keys and fields with deadlines up to `horizon` may have expired on one side.
-fn report(join: Join, horizon: u64, has_library_changes: bool) -> Result<()> {
+/// The store's keys of other shards than `shard` are ignored.
+fn report(
+    join: Join,
+    horizon: u64,
+    has_library_changes: bool,
+    shard: Option<&Shard>,
+) -> Result<()> {
     let (mut equal, mut different, mut changed) = (0_u64, 0, 0_u64);
     join.finish(|database, key, sides, is_written| {
         let is_written = if database == LIBRARIES { has_library_changes } else { is_written };
         let problem = match sides {
+            [None, _] if database != LIBRARIES && shard.is_some_and(|it| !it.may_own(key)) => {
+                return;
+            }
             [source, store] if source == store => return equal += 1,
             _ if is_written || sides.iter().flatten().any(|it| it.first_expiry <= horizon) => {
                 return changed += 1;
@@ -169,7 +187,10 @@ fn report(join: Join, horizon: u64, has_library_changes: bool) -> Result<()> {
             _ => println!("{}: {problem}", describe_key(database, key)),
         }
     })?;
-    println!("{equal} equal, {different} different, {changed} changed during the comparison");
+    let scope = if shard.is_some() { " of one shard of a Redis Cluster" } else { "" };
+    println!(
+        "{equal} equal, {different} different, {changed} changed during the comparison{scope}"
+    );
     ensure!(different == 0, "the source and the store differ; the keys are listed on stdout");
     Ok(())
 }

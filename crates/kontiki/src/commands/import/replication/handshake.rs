@@ -10,7 +10,7 @@ use crate::commands::import::connection::{Connection, LinkDown, words};
 use crate::commands::import::source::Source;
 use crate::progress::{ProgressLine, notice};
 
-pub(crate) const PLAIN_IMPORT_HINT: &str =
+const PLAIN_IMPORT_HINT: &str =
     "hint: stop the writers, and use the plain import (`kontiki import URL`, without --follow)";
 /// Short, because the source's backlog is overwritten meanwhile.
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
@@ -28,7 +28,7 @@ impl Link {
     /// Attaches as a replica, asking to continue from `position`.
     pub(crate) async fn open(source: &Source, position: Option<&Position>) -> Result<Self> {
         let mut connection = source.connect().await?;
-        // No port is announced, so that no failover can choose this replica.
+        // No port is announced, so that Sentinel cannot reach and promote this replica.
         let capabilities = ["REPLCONF", "capa", "eof", "capa", "psync2"];
         connection.run(&capabilities).await.map_err(explain_refusal)?;
         // Redis rejects this. Without it, Valkey sends no snapshot that has expiring fields.

@@ -8,10 +8,11 @@ mod decoder;
 mod handshake;
 mod position;
 mod receiver;
+mod shutdown;
 mod spool;
 
 pub(super) use decoder::{Command, Decoder, Transaction};
-pub(super) use handshake::{Link, PLAIN_IMPORT_HINT};
+pub(super) use handshake::Link;
 pub(super) use position::Position;
 pub(super) use receiver::{Received, Receiver};
 pub(super) use spool::scratch_file;

@@ -15,8 +15,9 @@ use tokio::task::JoinSet;
 
 use super::handshake::Link;
 use super::position::Position;
+use super::shutdown;
 use super::spool::Spool;
-use crate::commands::import::connection::{Connection, words};
+use crate::commands::import::connection::{Connection, LinkDown, words};
 use crate::commands::import::source::Source;
 use crate::progress::notice;
 
@@ -92,7 +93,18 @@ impl Pump {
     /// Receives until the source demands a full resynchronization.
     async fn run(mut self, source: Source, mut connection: Connection) -> Result<Link> {
         loop {
-            let Err(error) = self.receive(connection).await;
+            let shutdown = shutdown::await_start(&source, self.received.subscribe());
+            let failure = tokio::select! {
+                Err(error) = self.receive(connection) => Some(error),
+                () = shutdown => None,
+            };
+            let error = match failure {
+                Some(error) => error,
+                None => {
+                    shutdown::await_end(&source).await;
+                    LinkDown(format!("{source} began to shut down")).into()
+                }
+            };
             let position = self.received.borrow().clone();
             let link = Link::reopen(&source, Some(&position), error).await?;
             if link.has_snapshot {
@@ -124,8 +136,18 @@ impl Pump {
                 Ok(()) = self.committed.changed() => {}
                 _ = heartbeat.tick() => {}
             }
-            let offset = self.committed.borrow_and_update().to_string();
+            let committed = *self.committed.borrow_and_update();
+            let offset = acknowledged_offset(committed, self.received.borrow().offset).to_string();
             connection.send(&[words(&["REPLCONF", "ACK", &offset])]).await?;
         }
     }
+}
+
+/// Returns the offset to acknowledge, which never equals the source's own.
+///
+/// `FAILOVER` picks the first replica whose offset does, and the importer cannot take over. `WAIT`
+/// still counts committed writes, because it appends a `REPLCONF GETACK` to the stream.
+fn acknowledged_offset(committed: u64, received: u64) -> u64 {
+    // No write ends at offset 1.
+    if received == 0 { 1 } else { committed.saturating_sub(1) }
 }

@@ -6,6 +6,8 @@ mod dataset;
 mod faults;
 mod fixture;
 mod guide;
+mod impact;
 mod program;
 mod proxy;
+mod shard;
 mod sources;

@@ -28,11 +28,6 @@ fn refusals_leave_the_store_untouched() {
     migration.write("ACL SETUSER default +psync; REPLICAOF 127.0.0.1 0");
     migration.fails("--follow URL", "REPLICAOF NO ONE");
     migration.write("REPLICAOF NO ONE");
-    let bus = ports::free_address().expect("a port").port().to_string();
-    let flags = ["--cluster-enabled", "yes", "--cluster-port", &bus];
-    let node = Redis::start_reference(Reference::Redis7, &flags).expect("a server");
-    let output = migration.fails(&format!("--follow redis://{}", node.address), "Redis Cluster");
-    assert!(output.contains("plain import"), "{output}");
 
     // A key arrives after the first check, while the source delays its snapshot.
     migration.write("CONFIG SET repl-diskless-sync-delay 1000");
