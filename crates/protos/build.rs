@@ -20,12 +20,13 @@ const SOURCES: [(&str, &[&str]); 3] = [
 ];
 
 /// The RPCs that a service gained after its first release.
-const ADDED_RPCS: [(&str, &str); 5] = [
+const ADDED_RPCS: [(&str, &str); 6] = [
     ("Kv", "command"),
     ("Kv", "rest"),
     ("Kv", "end_rest"),
     ("Kv", "import"),
     ("Kv", "import_status"),
+    ("Kv", "merge_lineage"),
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -42,6 +42,7 @@ mod audit;
 mod client;
 mod error;
 mod import;
+mod lineage;
 mod nodes;
 mod options;
 mod reply;
@@ -51,6 +52,7 @@ mod retry;
 mod store_view;
 mod types;
 mod view;
+mod view_set;
 
 pub use admin::{
     AddNode, CancelMoves, Change, ClusterStatus, Condition, DrainNode, EnableSharding, ForgetNode,
@@ -65,6 +67,7 @@ pub use client::Client;
 pub use client::{LOAD_ALLOWANCE_BYTES, LOAD_METADATA};
 pub use error::{Error, Outcome, Reason};
 pub use import::{Checkpoint, ImportCommand, ImportError, ImportState};
+pub use lineage::Lineage;
 pub use options::Options;
 pub use replica_finder::GroupView;
 pub use reply::Reply;

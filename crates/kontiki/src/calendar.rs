@@ -1,5 +1,12 @@
 //! Calendar dates for command output.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Returns the Unix time in milliseconds.
+pub(crate) fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
 /// Converts a Unix time to the year, month, day, hour, minute and second in UTC.
 pub(crate) fn to_utc_date(seconds: i64) -> [i64; 6] {
     let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));

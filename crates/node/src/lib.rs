@@ -13,6 +13,7 @@
 
 mod audit;
 mod backup;
+mod backup_notes;
 mod backup_status;
 mod clients;
 mod cluster;
@@ -24,10 +25,12 @@ mod error;
 mod grpc;
 mod health;
 mod input;
+mod lineage;
 mod metadata;
 mod metrics;
 mod observe;
 mod offline;
+mod peer_channel;
 mod phase;
 mod pipeline;
 mod recorder;
@@ -39,7 +42,7 @@ mod shared;
 mod start;
 mod views;
 
-pub use backup::export::{RdbSummary, export_rdb};
+pub use backup::export::{RdbSummary, export_rdb, export_views};
 pub use cluster::bootstrap::is_stale;
 pub use config::byte_size::parse_byte_size;
 pub use config::listeners::Addresses;

@@ -290,6 +290,7 @@ impl Node {
         let control = ControlPlane::new(
             local,
             identity.cluster,
+            Arc::downgrade(&directory),
             addresses,
             settings.live(),
             &management,

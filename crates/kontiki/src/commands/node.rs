@@ -278,12 +278,13 @@ pub(super) fn management(config: &Config, settings: &Settings) -> Result<Managem
     management.console_tls_listen =
         config.tls_listen_console.as_deref().map(resolve).transpose()?;
     if let Some(location) = &config.backup_to {
-        let archive = Archive::open(location, config.backup_keep).context("backup-to")?;
+        let archive = Archive::open(location, config.backup_keep, config.backup_interval)
+            .context("backup-to")?;
         let (interval, destination) = (config.backup_interval, Arc::new(archive));
         management.backups = Some(BackupSchedule { interval, destination });
     }
     if let Some(name) = &config.restore_from {
-        management.restore = Some(Arc::new(BootstrapSource(name.clone())));
+        management.restore = Some(Arc::new(BootstrapSource::new(name.clone())));
     }
     Ok(management)
 }

@@ -364,8 +364,8 @@ sections! {
         backup_keep: usize = 7, "7";
         /// Backup that a new cluster [restores at
         /// bootstrap](../operate/backup-and-recovery.md#restoring-at-bootstrap): a file or S3
-        /// object, or a directory or S3 prefix for its newest backup. Set it on all nodes. It has
-        /// no effect on an existing cluster.
+        /// object, or a directory or S3 prefix for its newest backup. One initial member with the
+        /// setting is enough. It has no effect on an existing cluster.
         restore_from: Option<PathBuf> = None, "\"s3://my-bucket/kontiki\"";
     }
     "Console" {

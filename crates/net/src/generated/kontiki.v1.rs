@@ -647,6 +647,28 @@ pub struct ImportStatusResponse {
     #[prost(message, optional, tag = "1")]
     pub state: ::core::option::Option<ImportState>,
 }
+/// A cluster whose backup was restored into this one, or into one of its ancestors.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Ancestor {
+    /// 0 stands for any cluster, if the origin of the data was not recorded.
+    #[prost(fixed64, tag = "1")]
+    pub cluster_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub restored_at_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MergeLineageRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub ancestors: ::prost::alloc::vec::Vec<Ancestor>,
+    /// Whether the caller is a peer. Otherwise the node repeats the call on its peers.
+    #[prost(bool, tag = "2")]
+    pub is_relayed: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MergeLineageResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub ancestors: ::prost::alloc::vec::Vec<Ancestor>,
+}
 /// A value's type. Values other than strings use Kontiki's own encoding, and must be
 /// passed back unchanged. With 128 added, the pair continues the collection of the preceding pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -1284,6 +1306,32 @@ pub mod kv_client {
                 .insert(GrpcMethod::new("kontiki.v1.Kv", "ImportStatus"));
             self.inner.unary(req, path, codec).await
         }
+        /// Durably adds ancestors to the cluster's lineage, and returns the whole of it. A restore records
+        /// its source in this way, and a backup reads the result.
+        pub async fn merge_lineage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MergeLineageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MergeLineageResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kontiki.v1.Kv/MergeLineage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kontiki.v1.Kv", "MergeLineage"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1430,6 +1478,17 @@ pub mod kv_server {
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("import_status"))
+        }
+        /// Durably adds ancestors to the cluster's lineage, and returns the whole of it. A restore records
+        /// its source in this way, and a backup reads the result.
+        async fn merge_lineage(
+            &self,
+            request: tonic::Request<super::MergeLineageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MergeLineageResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("merge_lineage"))
         }
     }
     #[derive(Debug)]
@@ -2310,6 +2369,49 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ImportStatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kontiki.v1.Kv/MergeLineage" => {
+                    #[allow(non_camel_case_types)]
+                    struct MergeLineageSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::MergeLineageRequest>
+                    for MergeLineageSvc<T> {
+                        type Response = super::MergeLineageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MergeLineageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::merge_lineage(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MergeLineageSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -4561,6 +4663,10 @@ pub struct DescribeResponse {
     pub initial_groups: ::prost::alloc::vec::Vec<InitialGroup>,
     #[prost(uint32, tag = "10")]
     pub bootstrap_version: u32,
+    /// The node that restores a backup before the cluster serves, or 0. An empty node names itself if
+    /// it has `restore-from`.
+    #[prost(uint64, tag = "11")]
+    pub restorer: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitialGroup {

@@ -27,15 +27,23 @@ pub async fn export_rdb(
     write: impl AsyncFnMut(Vec<u8>) -> io::Result<()>,
 ) -> io::Result<RdbSummary> {
     let views = client.open_views().await.map_err(io::Error::other)?;
-    let keys = export_views(&views, write).await;
-    for view in &views.groups {
-        // Best effort: an idle view expires anyway.
-        let _ = view.node.close_view(view.opened.view).await;
-    }
-    Ok(RdbSummary { keys: keys?, is_atomic: views.are_whole })
+    Ok(RdbSummary { keys: export_views(&views, write).await?, is_atomic: views.are_whole })
 }
 
-async fn export_views(
+/// Like [`export_rdb`], for views that are already open. Closes them, and returns the number of keys.
+///
+/// # Errors
+/// See [`export_rdb`].
+pub async fn export_views(
+    views: &Views,
+    write: impl AsyncFnMut(Vec<u8>) -> io::Result<()>,
+) -> io::Result<u64> {
+    let keys = encode(views, write).await;
+    views.close().await;
+    keys
+}
+
+async fn encode(
     views: &Views,
     mut write: impl AsyncFnMut(Vec<u8>) -> io::Result<()>,
 ) -> io::Result<u64> {

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use crate::backup_status::BackupStatus;
-use crate::cluster::handshake::channel;
+use crate::peer_channel::channel;
 use crate::report::Query;
 use crate::shared::ControlPlane;
 

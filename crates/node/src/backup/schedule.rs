@@ -99,6 +99,7 @@ async fn back_up(node: &ControlPlane, schedule: &BackupSchedule) -> bool {
     warnings.iter().for_each(|warning| warn!("{warning}"));
     node.backups.send_modify(|status| {
         (status.attempted_at, status.has_failed) = (started, result.is_err());
+        status.lacks_barrier = schedule.destination.lacks_barrier();
         status.warnings = warnings;
     });
     node.metadata.update(|own| {

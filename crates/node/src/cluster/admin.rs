@@ -19,10 +19,11 @@ use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
 use crate::audit::Actor;
-use crate::cluster::handshake::{channel, check_hello, from_proto, single_node_refusal, to_proto};
+use crate::cluster::handshake::{check_hello, from_proto, single_node_refusal, to_proto};
 use crate::cluster::reshard;
 use crate::cluster::state_recovery::SnapshotServer;
 use crate::input::{Input, StatusReport};
+use crate::peer_channel::channel;
 use crate::shared::ControlPlane;
 
 /// The metadata key that marks a forwarded call, which must not be forwarded again.

@@ -24,6 +24,7 @@ use kontiki_types::{ClusterVersion, Incarnation, NodeId};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
+use crate::backup_notes;
 use crate::cluster::handshake::{from_proto, hello, to_proto};
 use crate::cluster::peers_file;
 use crate::config::advertise::Advertised;
@@ -174,6 +175,7 @@ async fn discover(
         initial_nodes: layout.nodes.iter().map(|id| id.0).filter(|_| former.is_none()).collect(),
         groups: layout.groups as u32,
         replicas: layout.replicas.unwrap_or(0) as u32,
+        restorer: if management.restore.is_some() { me.id.0 } else { 0 },
         ..proto::DescribeResponse::default()
     };
     let (done, stop) = oneshot::channel::<()>();
@@ -272,7 +274,7 @@ fn listen_time(management: &Management, layout: &InitialLayout) -> Duration {
 }
 
 fn format(settings: &Settings, plan: FormatPlan) -> Result<(), StartError> {
-    let FormatPlan { me, cluster, nodes, initial_groups, bootstrap_version } = plan;
+    let FormatPlan { me, cluster, nodes, initial_groups, bootstrap_version, restorer } = plan;
     let format = Format { cluster, node: me.id, incarnation: me.incarnation };
     // Save the peers first: a formatted node does not look for them again.
     std::fs::create_dir_all(&settings.dir).map_err(StartError::Listener)?;
@@ -285,6 +287,9 @@ fn format(settings: &Settings, plan: FormatPlan) -> Result<(), StartError> {
     let mut directory = Directory::open(RealDisk, &settings.dir, Expected::default())?;
     directory.raise_cluster_version(me.level)?;
     notes::set_bootstrap_version(&mut directory, bootstrap_version)?;
+    if let Some(restorer) = restorer {
+        backup_notes::set_restorer(&mut directory, restorer)?;
+    }
     directory.set_initials(initial_groups)?;
     info!(cluster = format!("{cluster:016x}"), "cluster bootstrapped");
     Ok(())

@@ -3,25 +3,13 @@
 use std::time::Duration;
 
 use kontiki_net::proto::admin_client::AdminClient;
-use kontiki_net::{
-    Authenticated, LiveSecurity, PROTOCOL_VERSION, SecurityError, connect_lazy, proto,
-};
+use kontiki_net::{PROTOCOL_VERSION, proto};
 use kontiki_replica::{NodeInfo, Readiness};
 use kontiki_types::{ClusterVersion, Incarnation, NodeId};
 use tonic::Status;
 
 use crate::config::settings::Settings;
-
-/// Opens a lazy channel to another node, authenticated with this node's secret or password.
-pub(crate) fn channel(
-    security: &LiveSecurity,
-    address: &str,
-    connect_timeout: Duration,
-) -> Result<Authenticated, SecurityError> {
-    let security = security.now();
-    let token = security.secret.as_ref().or(security.password.as_ref());
-    connect_lazy(address, token, security.tls.as_ref(), connect_timeout)
-}
+use crate::peer_channel::channel;
 
 /// Introduces this node, whose cluster id is 0 if it has none yet.
 pub(crate) async fn hello(

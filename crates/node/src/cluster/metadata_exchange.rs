@@ -23,7 +23,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
-use crate::cluster::handshake::{channel, single_node_refusal, to_proto};
+use crate::backup_notes;
+use crate::cluster::handshake::{single_node_refusal, to_proto};
+use crate::peer_channel::channel;
 use crate::shared::ControlPlane;
 
 /// The time after which a peer that has not responded counts as unreachable.
@@ -136,6 +138,7 @@ impl Metadata for MetadataService {
             alive: nodes.iter().filter(|(_, alive)| *alive).map(|(info, _)| info.id.0).collect(),
             initial_groups: initial_groups.collect(),
             bootstrap_version: notes::bootstrap_version(&directory).get().into(),
+            restorer: backup_notes::restorer(&directory).map_or(0, |id| id.0),
             ..DescribeResponse::default()
         }))
     }

@@ -27,8 +27,8 @@ use tokio::time::Instant;
 use tonic::Status;
 use tracing::{error, info, warn};
 
-use crate::cluster::handshake::channel;
 use crate::input::Input;
+use crate::peer_channel::channel;
 use crate::shared::LocalNode;
 
 /// The interval between rounds of requests to all peers.

@@ -107,6 +107,11 @@ pub trait BackupDestination: Debug + Send + Sync {
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
+
+    /// Returns whether the last backup failed for lack of a snapshot barrier.
+    fn lacks_barrier(&self) -> bool {
+        false
+    }
 }
 
 /// The source of the restore at bootstrap. Its methods run on a thread of their own.
@@ -116,6 +121,12 @@ pub trait RestoreSource: Debug + Send + Sync {
     /// # Errors
     /// Returns the reason why there is no usable backup. The call is retried.
     fn choose(&self) -> Result<String, String>;
+
+    /// Returns why the last [`choose`](Self::choose) failed, in one line for clients without
+    /// credentials. It must not name a location.
+    fn public_reason(&self) -> Option<String> {
+        None
+    }
 
     /// Writes the chosen backup to the store at these addresses, which accepts only
     /// [stored keys](kontiki_client::Client::batch_stored). Must be idempotent.

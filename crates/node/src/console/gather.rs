@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::cluster::handshake::channel;
+use crate::peer_channel::channel;
 use crate::report::{self, Query};
 use crate::runtime::clock;
 use crate::shared::Shared;

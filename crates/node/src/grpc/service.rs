@@ -22,6 +22,7 @@ use tonic::{Response, Status};
 use crate::audit::Actor;
 use crate::grpc::load::{self, set};
 use crate::input::Input;
+use crate::lineage;
 use crate::shared::Shared;
 
 /// The error for a multi-slot command in a sharded store with `cross-slot = "refuse"`.
@@ -366,6 +367,14 @@ impl Kv for KvService {
         _request: tonic::Request<proto::ImportStatusRequest>,
     ) -> RpcResult<proto::ImportStatusResponse> {
         Ok(Response::new(proto::ImportStatusResponse { state: self.import_state().await? }))
+    }
+
+    async fn merge_lineage(
+        &self,
+        request: tonic::Request<proto::MergeLineageRequest>,
+    ) -> RpcResult<proto::MergeLineageResponse> {
+        let merged = lineage::serve(&self.0.control, request.into_inner()).await;
+        merged.map(Response::new).map_err(Status::unavailable)
     }
 
     async fn status(

@@ -33,15 +33,28 @@ fn add_attempts(
     last_success: u64,
 ) {
     statuses.retain(|_, status| status.attempted_at >= last_success);
-    if statuses.values().any(|status| status.has_failed) {
+    let fails = |lacks_barrier| {
+        statuses.values().any(|it| it.has_failed && it.lacks_barrier == lacks_barrier)
+    };
+    if fails(false) {
         qualify(health, "Degraded", "scheduled backups are failing");
     }
+    if fails(true) {
+        qualify(health, "Degraded", "scheduled backups get no snapshot barrier");
+    }
     for (id, status) in statuses {
-        if status.has_failed {
-            let advice = format!("Check `backup-to` on node {id}. Its log has the backup's error.");
-            health.advice.push(advice);
+        let advice = status.has_failed.then(|| match status.lacks_barrier {
+            true => "Check that every group has a leader and a responsive majority. A snapshot \
+                     barrier must lock all groups within `request-timeout`."
+                .to_owned(),
+            false => format!("Check `backup-to` on node {id}. Its log has the backup's error."),
+        });
+        // Nodes that share a destination have the same warnings.
+        for advice in advice.into_iter().chain(status.warnings) {
+            if !health.advice.contains(&advice) {
+                health.advice.push(advice);
+            }
         }
-        health.advice.extend(status.warnings);
     }
 }
 

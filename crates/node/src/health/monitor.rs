@@ -20,7 +20,7 @@ use tonic::{Code, Request, Response, Status};
 use super::render;
 use super::survey::inspect;
 use super::verdict::Survey;
-use crate::cluster::handshake::channel;
+use crate::peer_channel::channel;
 use crate::shared::Shared;
 
 /// The time after which a node that has not responded counts as down.

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use kontiki_apply::notes;
+use kontiki_client::Lineage;
 pub use kontiki_kv::{KeyRow, Kind};
 use kontiki_kv::{KeyView, Store};
 use kontiki_replica::FIRST_GROUP;
@@ -33,6 +34,7 @@ use thiserror::Error;
 
 use super::replay::{ReplayedGroup, SurvivingReplica, open_state};
 use super::{migrations, transactions};
+use crate::backup_notes;
 
 /// The size of a page of keys and values, in bytes.
 const PAGE_BYTES: u64 = 1 << 20;
@@ -104,6 +106,7 @@ type Replicas = BTreeMap<GroupId, Vec<SurvivingReplica<FjallStore>>>;
 /// The data recovered from a set of directories.
 pub struct Salvage {
     cluster: u64,
+    lineage: Option<Lineage>,
     epoch: u64,
     /// The data groups.
     groups: BTreeMap<GroupId, ReplayedGroup<FjallStore>>,
@@ -126,6 +129,7 @@ impl Salvage {
     pub fn open(dirs: &[PathBuf], scratch: &Path) -> Result<Self, SalvageError> {
         let mut salvage = Self {
             cluster: 0,
+            lineage: None,
             epoch: 0,
             groups: BTreeMap::new(),
             owners: BTreeMap::new(),
@@ -145,6 +149,10 @@ impl Salvage {
                 return Err(SalvageError::OtherCluster { path, found, expected });
             }
             salvage.cluster = found;
+            if let Some(copy) = backup_notes::lineage(&directory) {
+                let known = salvage.lineage.take().unwrap_or_default();
+                salvage.lineage = Some(known.iter().chain(copy.iter()).collect());
+            }
             let links = scratch.join(number.to_string());
             link_states(&path.join("state"), &links)?;
             salvage.open_replicas(
@@ -172,6 +180,11 @@ impl Salvage {
     /// Returns the old cluster's id.
     pub fn cluster(&self) -> u64 {
         self.cluster
+    }
+
+    /// Returns the old cluster's lineage, or `None` if its release records none.
+    pub fn lineage(&self) -> Option<&Lineage> {
+        self.lineage.as_ref()
     }
 
     /// Returns the epoch of the latest slot configuration found, or 0 if there is none.

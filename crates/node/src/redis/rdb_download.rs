@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use crate::backup::access::client_settings;
-use crate::backup::export::export_rdb;
+use crate::backup::export::export_views;
 use crate::redis::stream::ClientStream;
 use crate::shared::Shared;
 
@@ -55,21 +55,40 @@ fn start_export(node: &Shared) -> io::Result<mpsc::Receiver<io::Result<Option<Ve
     let (addresses, options) = client_settings(&node.control);
     let (sender, chunks) = mpsc::channel(1);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let export = move || {
+    let work = move || {
         runtime.block_on(async {
             let write = async |chunk| {
                 sender.send(Ok(Some(chunk))).await.map_err(|_| io::ErrorKind::BrokenPipe.into())
             };
             let result = match Client::connect(&addresses, options).await {
-                Ok(client) => export_rdb(&client, write).await,
+                Ok(client) => export(&client, write).await,
                 Err(error) => Err(io::Error::other(error)),
             };
             // The client may have disconnected.
             let _ = sender.send(result.map(|_| None)).await;
         });
     };
-    std::thread::Builder::new().name("export".into()).spawn(export)?;
+    std::thread::Builder::new().name("export".into()).spawn(work)?;
     Ok(chunks)
+}
+
+/// Exports the store. An RDB file cannot be marked as torn, so a failed barrier is an error.
+async fn export(
+    client: &Client,
+    write: impl AsyncFnMut(Vec<u8>) -> io::Result<()>,
+) -> io::Result<u64> {
+    let views = client.open_views().await.map_err(io::Error::other)?;
+    if views.has_barrier_failed() {
+        views.close().await;
+        return Err(io::Error::other(
+            "no snapshot barrier was established, so the file could split cross-group \
+             transactions; try again, or use `kontiki export`",
+        ));
+    }
+    if !views.are_whole {
+        warn!("too many groups for a snapshot barrier: the RDB download may split transactions");
+    }
+    export_views(&views, write).await
 }
 
 async fn write_all(socket: &mut ClientStream, mut bytes: &[u8]) -> io::Result<()> {

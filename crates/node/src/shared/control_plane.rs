@@ -2,12 +2,14 @@
 
 use super::LocalNode;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use kontiki_net::LiveSecurity;
 use kontiki_net::proto::NodeProfile;
+use kontiki_storage::directory::Directory;
+use kontiki_storage::disk::RealDisk;
 use kontiki_types::NodeId;
 use tokio::sync::{Notify, watch};
 
@@ -20,6 +22,8 @@ use crate::metadata::ClusterMetadata;
 pub(crate) struct ControlPlane {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) cluster: u64,
+    /// The data directory. The reference is weak, so that it does not hold the lock after shutdown.
+    pub(crate) directory: Weak<Mutex<Directory<RealDisk>>>,
     pub(crate) addresses: Addresses,
     pub(crate) security: LiveSecurity,
     pub(crate) metadata: ClusterMetadata,
@@ -44,6 +48,7 @@ impl ControlPlane {
     pub(crate) fn new(
         local: Arc<LocalNode>,
         cluster: u64,
+        directory: Weak<Mutex<Directory<RealDisk>>>,
         addresses: Addresses,
         security: LiveSecurity,
         management: &Management,
@@ -52,6 +57,7 @@ impl ControlPlane {
         Self {
             local,
             cluster,
+            directory,
             addresses,
             metadata: ClusterMetadata::new(profile),
             disconnected_peers: watch::Sender::default(),

@@ -8,7 +8,7 @@
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-use kontiki_client::{AnyRow, Row};
+use kontiki_client::{AnyRow, BARRIER_GROUPS_MAX, Lineage, Row};
 use kontiki_types::ByteReader;
 
 /// The extension of scheduled backups.
@@ -33,6 +33,11 @@ const TYPED_ROWS: u8 = 4;
 
 /// The header's mark for [`Header::may_split`]. It looks like a group, so older releases accept it.
 const SPLIT_MARK: (u32, u64) = (u32::MAX, 1);
+/// The start of [`Header::lineage`], which is disguised as groups for the same reason. Each ancestor
+/// follows as two of them, with these ids.
+const LINEAGE_MARK: (u32, u64) = (u32::MAX - 1, 0);
+const ANCESTOR: u32 = u32::MAX - 2;
+const RESTORED_AT: u32 = u32::MAX - 3;
 
 /// The backup header, which identifies its source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,13 +51,33 @@ pub(super) struct Header {
     pub(super) groups: Vec<(u32, u64)>,
     /// Whether the backup may contain only part of a cross-group transaction.
     pub(super) may_split: bool,
+    /// The clusters that this one descends from. `None` if an earlier release left it unrecorded.
+    pub(super) lineage: Option<Lineage>,
+}
+
+impl Header {
+    /// Returns whether the backup may split transactions although its store could have had a barrier.
+    pub(super) fn has_barrier_failed(&self) -> bool {
+        self.may_split && self.groups.len() <= BARRIER_GROUPS_MAX
+    }
+
+    /// Returns the lineage, in which an unrecorded one may include any older cluster.
+    pub(super) fn ancestors(&self) -> Lineage {
+        self.lineage.clone().unwrap_or_else(|| Lineage::unknown_before(self.taken_at_ms))
+    }
+
+    /// Returns the ancestors that a store gains by restoring this backup at `now_ms`.
+    pub(super) fn restored_lineage(&self, now_ms: u64) -> Lineage {
+        // A restore follows its backup, even if the clocks disagree.
+        self.ancestors().iter().chain([(self.cluster, now_ms.max(self.taken_at_ms))]).collect()
+    }
 }
 
 /// The facts in a backup's header and end frame.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Summary {
-    pub(super) taken_at_ms: u64,
-    pub(super) may_split: bool,
+    pub(super) header: Header,
+    /// The number of keys, including system keys.
     pub(super) keys: u64,
 }
 
@@ -63,11 +88,11 @@ impl Summary {
     /// Decodes both ends of a file. The key count is not verified, because the end frame's checksum
     /// depends on the number of frames.
     pub(super) fn decode([head, tail]: &[Vec<u8>; 2]) -> Option<Self> {
-        let (_, Header { taken_at_ms, may_split, .. }) = Reader::open(&head[..]).ok()?;
+        let (_, header) = Reader::open(&head[..]).ok()?;
         let mut end = ByteReader::new(tail.last_chunk::<25>()?);
         let (length, _checksum, kind, keys) =
             (end.u32_le()?, end.u32_le()?, end.u8()?, end.u64_le()?);
-        (length == 16 && kind == END).then_some(Self { taken_at_ms, may_split, keys })
+        (length == 16 && kind == END).then_some(Self { header, keys })
     }
 }
 
@@ -105,8 +130,14 @@ impl<W: Write> Writer<W> {
         for number in [header.cluster, header.taken_at_ms, header.epoch] {
             body.extend_from_slice(&number.to_le_bytes());
         }
-        for (group, applied) in header.groups.iter().chain(header.may_split.then_some(&SPLIT_MARK))
-        {
+        let mut groups = header.groups.clone();
+        if let Some(lineage) = &header.lineage {
+            groups.push(LINEAGE_MARK);
+            groups.extend(lineage.iter().flat_map(|(id, at)| [(ANCESTOR, id), (RESTORED_AT, at)]));
+        }
+        // Older releases find this mark only at the end.
+        groups.extend(header.may_split.then_some(SPLIT_MARK));
+        for (group, applied) in groups {
             body.extend_from_slice(&group.to_le_bytes());
             body.extend_from_slice(&applied.to_le_bytes());
         }
@@ -289,7 +320,19 @@ fn decode_header(body: &[u8]) -> Option<Header> {
         groups.push((cursor.u32_le()?, cursor.u64_le()?));
     }
     let may_split = groups.pop_if(|last| *last == SPLIT_MARK).is_some();
-    Some(Header { cluster, taken_at_ms, epoch, groups, may_split })
+    let lineage = match groups.iter().position(|group| *group == LINEAGE_MARK) {
+        Some(at) => Some(decode_lineage(&groups.split_off(at)[1..])?),
+        None => None,
+    };
+    Some(Header { cluster, taken_at_ms, epoch, groups, may_split, lineage })
+}
+
+fn decode_lineage(groups: &[(u32, u64)]) -> Option<Lineage> {
+    let ancestor = |pair: &[(u32, u64)]| match *pair {
+        [(ANCESTOR, cluster), (RESTORED_AT, time)] => Some((cluster, time)),
+        _ => None,
+    };
+    groups.chunks(2).map(ancestor).collect()
 }
 
 fn decode_rows(body: Bytes, has_kinds: bool) -> Option<Vec<AnyRow>> {
@@ -326,6 +369,7 @@ mod tests {
             epoch: 9,
             groups: vec![(1, 100), (2, 200)],
             may_split: false,
+            lineage: None,
         }
     }
 
@@ -364,6 +408,20 @@ mod tests {
     #[test]
     fn backup_round_trips() {
         assert_eq!(read(&sample_backup()).unwrap(), (head(), pages()));
+    }
+
+    #[test]
+    fn lineage_round_trips_and_leaves_the_split_mark_last() {
+        for ancestors in [vec![], vec![(0, 1), (u64::MAX, 0)]] {
+            let header = Header {
+                may_split: true,
+                lineage: Some(ancestors.into_iter().collect()),
+                ..head()
+            };
+            let writer = Writer::new(Vec::new(), &header).unwrap();
+            assert!(writer.file.ends_with(&[255, 255, 255, 255, 1, 0, 0, 0, 0, 0, 0, 0]));
+            assert_eq!(read(&writer.finish().unwrap().0).unwrap().0, header);
+        }
     }
 
     #[test]

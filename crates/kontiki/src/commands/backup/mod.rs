@@ -6,6 +6,7 @@
 
 mod archive;
 mod bootstrap;
+mod choice;
 mod export;
 mod file;
 mod location;
@@ -13,19 +14,18 @@ mod restore;
 mod retention;
 mod salvage;
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use kontiki_client::{AnyRow, Client, GroupView};
+use kontiki_client::{AnyRow, BARRIER_GROUPS_MAX, Client, GroupView, Lineage, Views};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use crate::calendar::now_ms;
 use crate::cli::{BackupArgs, print_stderr};
 use crate::commands::bulk::{PAGE_BYTES, connect, runtime};
 use crate::connect::client_error;
 use file::{Header, SPLIT_WARNING, Totals, Writer};
-use location::Location;
+use location::{Location, Output};
 
 pub(crate) use archive::Archive;
 pub(crate) use bootstrap::BootstrapSource;
@@ -38,34 +38,48 @@ const READERS: usize = 4;
 
 pub(crate) fn backup(args: &BackupArgs) -> Result<()> {
     let location = Location::for_output(&args.file, args.force)?;
-    let (Totals { keys, bytes }, groups) = runtime()?.block_on(async {
+    runtime()?.block_on(async {
         let client =
             connect(&args.address.connector()?, &["backup", &location.to_string()]).await?;
-        write_backup(&client, &location).await
-    })?;
-    let groups = if groups == 1 { "1 group".to_owned() } else { format!("{groups} groups") };
-    location.print_summary(&format!("{keys} keys, {bytes} bytes, of {groups}"));
-    Ok(())
+        let output = location.create().with_context(|| format!("cannot write {location}"))?;
+        let (header, views) = open_snapshot(&client).await?;
+        let Totals { keys, bytes } = write_backup(&header, &views, output, &location).await?;
+        let groups = header.groups.len();
+        let groups = if groups == 1 { "1 group".to_owned() } else { format!("{groups} groups") };
+        location.print_summary(&format!("{keys} keys, {bytes} bytes, of {groups}"));
+        check_barrier(&views)
+    })
 }
 
-/// Writes the backup durably. Returns its totals and the number of groups.
-async fn write_backup(client: &Client, location: &Location) -> Result<(Totals, usize)> {
-    let context = || format!("cannot write {location}");
-    let output = location.create().with_context(context)?;
+/// Opens a view of each group, and returns the header that describes them.
+async fn open_snapshot(client: &Client) -> Result<(Header, Views)> {
+    // Read the lineage first, or a backup could claim a restore of which it has only a part.
+    let lineage = client.merge_lineage(&Lineage::default()).await.map_err(client_error)?;
     let views = client
         .open_views()
         .await
         .map_err(client_error)
         .context("cannot open views of all groups")?;
-    warn_unless_atomic(views.are_whole);
     let header = Header {
         cluster: client.status().await.map_err(client_error)?.cluster_id,
-        taken_at_ms: SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64,
+        taken_at_ms: now_ms(),
         epoch: views.groups.first().map_or(0, |view| view.opened.epoch),
         groups: views.groups.iter().map(|view| (view.group, view.opened.applied_index)).collect(),
         may_split: !views.are_whole,
+        lineage,
     };
-    let mut writer = Writer::new(output, &header).with_context(context)?;
+    Ok((header, views))
+}
+
+/// Writes the backup durably.
+async fn write_backup(
+    header: &Header,
+    views: &Views,
+    output: Output,
+    location: &Location,
+) -> Result<Totals> {
+    let context = || format!("cannot write {location}");
+    let mut writer = Writer::new(output, header).with_context(context)?;
 
     let (sender, mut pages) = mpsc::channel::<Vec<AnyRow>>(READERS);
     let mut pending_views = views.groups.clone();
@@ -91,15 +105,26 @@ async fn write_backup(client: &Client, location: &Location) -> Result<(Totals, u
     }
     let (output, totals) = writer.finish().with_context(context)?;
     output.finish().with_context(context)?;
-    Ok((totals, views.groups.len()))
+    Ok(totals)
 }
 
-fn warn_unless_atomic(is_atomic: bool) {
-    if !is_atomic {
+/// Reports a finished file that has no snapshot barrier: with an error, unless the store has too many
+/// groups to get one.
+fn check_barrier(views: &Views) -> Result<()> {
+    if views.has_barrier_failed() {
+        bail!(
+            "no snapshot barrier was established, so the file {SPLIT_WARNING}\nhint: the file is \
+             kept, and has every key; for a consistent one, check `kontiki cluster status`, and try \
+             again, or raise --timeout and the nodes' request-timeout"
+        );
+    }
+    if !views.are_whole {
         print_stderr(format_args!(
-            "warning: no snapshot barrier was established, so the file {SPLIT_WARNING}"
+            "warning: a store of over {BARRIER_GROUPS_MAX} groups has no snapshot barrier, so the \
+             file {SPLIT_WARNING}"
         ));
     }
+    Ok(())
 }
 
 /// Reads a view to its end, and sends its pages to the writer.

@@ -9,11 +9,12 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use kontiki_types::{SYSTEM_DATABASE, split_key};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::file::{Header, Reader, SPLIT_WARNING, Totals};
 use super::location::{Location, sync_parent, with_suffix};
-use crate::calendar::format_utc;
+use crate::calendar::{format_utc, now_ms};
 use crate::cli::{RestoreArgs, print_stderr};
 use crate::commands::bulk::{BulkLoader, LargeString, runtime, show_progress};
 use crate::connect::{Connector, NODE_VARIABLES};
@@ -71,6 +72,8 @@ pub(super) struct Source {
 pub(super) struct Verified {
     pub(super) header: Header,
     totals: Totals,
+    /// The number of keys besides the system keys, which hold users and function libraries.
+    pub(super) user_keys: u64,
     largest_string: Option<LargeString>,
 }
 
@@ -94,11 +97,14 @@ impl Source {
 
     pub(super) fn verify(&self) -> Result<Verified> {
         let ((mut reader, header), mut largest_string) = (self.open()?, None);
+        let mut user_keys = 0;
         while let Some(rows) = reader.next_rows().with_context(|| self.unusable())? {
+            let keys = rows.iter().filter(|it| !it.is_later_part()).map(|it| &it.row.key);
+            user_keys += keys.filter(|key| split_key(key).0 != SYSTEM_DATABASE).count() as u64;
             let strings = rows.iter().filter_map(LargeString::of_row);
             largest_string = strings.chain(largest_string).max_by_key(LargeString::entry_bytes);
         }
-        Ok(Verified { header, totals: reader.totals(), largest_string })
+        Ok(Verified { header, totals: reader.totals(), user_keys, largest_string })
     }
 
     pub(super) fn open(&self) -> Result<(Reader<impl Read>, Header)> {
@@ -134,7 +140,14 @@ async fn restore_into_store(
         let written = loader.add(rows).await?;
         show_progress(&format!("{written} of {} keys", verified.totals.keys));
     }
+    let client = loader.client().clone();
     loader.finish(None).await?;
+    if let Err(error) = client.merge_lineage(&verified.header.restored_lineage(now_ms())).await {
+        print_stderr(format_args!(
+            "warning: the store has not recorded its source, so restore-from will take their \
+             backups for unrelated: {error}"
+        ));
+    }
     Ok(())
 }
 

@@ -3,12 +3,13 @@
 //! The policy depends only on the backups that exist, so any node can apply it. Besides the newest
 //! ones, it keeps the last backup before a sharp drop: one with over twice the keys of the next. That
 //! next one stays too, as the evidence of the drop once the store has grown again. A backup that may
-//! split transactions never displaces the last one that does not.
+//! split transactions never displaces the last one that does not. One whose barrier has failed
+//! displaces none, and is itself kept only until the next backup.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::file::Summary;
+use super::file::{Header, Summary};
 
 /// The outcome of the policy.
 #[derive(Debug, Default)]
@@ -23,13 +24,15 @@ pub(super) struct Retention {
 pub(super) fn plan(backups: Vec<(String, Option<Summary>)>, keep: usize) -> Retention {
     let mut retention = Retention::default();
     let (drops, mut kept, mut needs_atomic) = (sharp_drops(&backups, keep), 0, true);
+    let mut is_newest = true;
     for (index, (name, summary)) in backups.into_iter().enumerate().rev() {
-        let is_recent = kept < keep.max(1);
-        let Some(Summary { keys, may_split, .. }) = summary else {
+        let has_failed = summary.as_ref().is_some_and(|it| it.header.has_barrier_failed());
+        let is_recent = if has_failed { is_newest } else { kept < keep.max(1) };
+        let Some(Summary { keys, header: Header { may_split, .. } }) = summary else {
             retention.expired.extend((!is_recent).then_some(name));
             continue;
         };
-        if kept == 0 && may_split {
+        if std::mem::take(&mut is_newest) && may_split {
             retention.warnings.push(format!(
                 "The backup {name} has no snapshot barrier, and may split cross-group transactions."
             ));
@@ -45,7 +48,7 @@ pub(super) fn plan(backups: Vec<(String, Option<Summary>)>, keep: usize) -> Rete
             retention.expired.push(name);
             continue;
         }
-        kept += 1;
+        kept += usize::from(!has_failed);
         needs_atomic &= may_split;
     }
     retention
@@ -74,15 +77,24 @@ fn sharp_drops(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_client::BARRIER_GROUPS_MAX;
+
     use super::*;
 
     /// Takes backups one by one, and returns those that remain. Each is given by its key count, with
-    /// `?` if it may split transactions. Any other word is a corrupt backup.
+    /// `?` if the store has too many groups for a barrier, or `!` if the barrier failed. Any other
+    /// word is a corrupt backup.
     fn remaining(history: &str, keep: usize) -> String {
         let mut backups = Vec::new();
         for name in history.split(' ') {
-            let summary = |keys| Summary { keys, may_split: name.ends_with('?'), taken_at_ms: 0 };
-            backups.push((name.to_owned(), name.trim_end_matches('?').parse().ok().map(summary)));
+            let groups = vec![(1, 1); BARRIER_GROUPS_MAX + usize::from(name.ends_with('?'))];
+            let header =
+                Header { groups, may_split: name.ends_with(['?', '!']), ..Header::default() };
+            let summary = |keys| Summary { header, keys };
+            backups.push((
+                name.to_owned(),
+                name.trim_end_matches(['?', '!']).parse().ok().map(summary),
+            ));
             let expired = plan(backups.clone(), keep).expired;
             backups.retain(|(name, _)| !expired.contains(name));
         }
@@ -100,6 +112,9 @@ mod tests {
             ("10 11 12? 13? 14?", 2, "11 13? 14?"),
             ("10 11? 12? 13", 2, "12? 13"),
             ("98 99 100? 0 1", 1, "99 100? 0 1"),
+            ("10 11 12! 13! 14!", 2, "10 11 14!"),
+            ("10 11 12! 13! 14", 2, "11 14"),
+            ("10 100! 0! 1!", 1, "10 100! 0! 1!"),
             ("10 corrupt 11", 2, "10 corrupt 11"),
             ("10 corrupt 11 12", 2, "11 12"),
         ] {

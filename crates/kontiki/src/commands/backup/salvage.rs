@@ -4,7 +4,6 @@
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
 use kontiki_client::{AnyRow, Row};
@@ -12,6 +11,7 @@ use kontiki_node::salvage::{KeyRow, Salvage};
 
 use super::file::{Header, SPLIT_WARNING, Totals, Writer};
 use super::location::{Location, with_suffix};
+use crate::calendar::now_ms;
 use crate::cli::SalvageArgs;
 
 pub(crate) fn run(args: &SalvageArgs) -> Result<()> {
@@ -76,10 +76,11 @@ fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
     }
     let header = Header {
         cluster: salvage.cluster(),
-        taken_at_ms: SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64,
+        taken_at_ms: now_ms(),
         epoch: salvage.epoch(),
         groups: groups.iter().map(|group| (group.group.0, group.last.index.0)).collect(),
         may_split: !salvage.is_atomic(),
+        lineage: salvage.lineage().cloned(),
     };
     let context = || format!("cannot write {}", args.file.display());
     let output = Location::File(args.file.clone()).create().with_context(context)?;

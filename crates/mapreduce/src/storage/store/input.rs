@@ -8,6 +8,7 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use kontiki_client::{Client, ElementPage, ElementRow, GroupView, ViewId};
+use tracing::warn;
 
 use super::{StoreUrl, block_on, client, lines, to_io_error};
 use crate::input_plan::{InputError, InputFile, KeyRange, ListedKeys};
@@ -35,6 +36,16 @@ pub(crate) fn list(url: &[u8]) -> Result<Vec<InputFile>, InputError> {
     let listed = block_on(async {
         let views = client(&parsed.addresses, true).await?.open_views().await;
         let views = views.map_err(|error| to_io_error(&error))?;
+        if views.has_barrier_failed() {
+            views.close().await;
+            return Err(io::Error::other(
+                "no snapshot barrier was established, so the job could see only part of a \
+                 cross-group transaction; run it again",
+            ));
+        }
+        if !views.are_whole {
+            warn!("too many groups for a snapshot barrier: the job's input may split transactions");
+        }
         let mut files = Vec::new();
         for GroupView { address, node, opened, .. } in views.groups.iter().cloned() {
             let boundaries = node.cut_view(opened.view, &parsed.prefix, RANGES_MAX).await;

@@ -20,6 +20,8 @@ pub(super) struct FormatPlan {
     /// Empty for a node that joins.
     pub(super) initial_groups: Vec<(GroupId, Vec<Member>)>,
     pub(super) bootstrap_version: ClusterVersion,
+    /// The initial member with the lowest id among those with `restore-from`.
+    pub(super) restorer: Option<NodeId>,
 }
 
 impl FormatPlan {
@@ -29,6 +31,7 @@ impl FormatPlan {
         all: Vec<DescribeResponse>,
         layout: &InitialLayout,
     ) -> Self {
+        let restorer = all.iter().filter_map(restorer).min();
         let nodes: Vec<_> = interleave_zones(all).into_iter().filter_map(|it| it.node).collect();
         let member = |node: &proto::NodeInfo| {
             Member::new(NodeId(node.id), Incarnation(node.incarnation), INITIAL_REPLICA)
@@ -46,6 +49,7 @@ impl FormatPlan {
                 .min()
                 .unwrap_or_default(),
             nodes,
+            restorer,
         }
     }
 
@@ -62,6 +66,7 @@ impl FormatPlan {
             bootstrap_version: ClusterVersion::at_most(
                 u8::try_from(peer.bootstrap_version).unwrap_or(u8::MAX),
             ),
+            restorer: restorer(&peer),
             ..Self::join(me, peer.cluster_id, peer.members)
         }
     }
@@ -69,8 +74,12 @@ impl FormatPlan {
     /// Plans a node without replicas.
     pub(super) fn join(me: NodeInfo, cluster: u64, nodes: Vec<proto::NodeInfo>) -> Self {
         let (initial_groups, bootstrap_version) = Default::default();
-        Self { me, cluster, nodes, initial_groups, bootstrap_version }
+        Self { me, cluster, nodes, initial_groups, bootstrap_version, restorer: None }
     }
+}
+
+fn restorer(node: &DescribeResponse) -> Option<NodeId> {
+    (node.restorer != 0).then_some(NodeId(node.restorer))
 }
 
 /// Orders the nodes so that neighbours are in different zones, since each initial group takes

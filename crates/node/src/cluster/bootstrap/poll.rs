@@ -16,9 +16,10 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::plan::FormatPlan;
-use crate::cluster::handshake::{channel, hello};
+use crate::cluster::handshake::hello;
 use crate::config::settings::Settings;
 use crate::error::StartError;
+use crate::peer_channel::channel;
 
 /// The timeout of a call, which includes resolving the host name.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
