@@ -13,7 +13,8 @@ use kontiki_net::{
 };
 use kontiki_raft::PeerState;
 use kontiki_replica::membership::NodeState;
-use kontiki_replica::{ChangeFailure, ChangeKind, GroupStatus, NodeInfo};
+use kontiki_replica::ownership::CONTROLLER;
+use kontiki_replica::{ChangeFailure, ChangeKind, FIRST_GROUP, GroupStatus, NodeInfo};
 use kontiki_types::{GroupId, NodeId};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
@@ -60,8 +61,7 @@ impl AdminService {
         let report = self.status_report().await?;
         let group = GroupId(group);
         let Some(status) = report.groups.iter().find(|status| status.group == group) else {
-            let message = format!("this node has no replica of group {group}; ask a node that has");
-            return Err(Failure::not_applied(FailureCode::NotFound, message).into());
+            return self.remote_leader(group).map(Some);
         };
         let kind = kind(&report)?;
         let leader_info = |leader: NodeId| {
@@ -78,6 +78,24 @@ impl AdminService {
             Ok(()) => Ok(None),
             Err(ChangeFailure::NotLeader(Some(leader))) if leader != me => Ok(leader_info(leader)),
             Err(failure) => Err(change_failure_status(failure)),
+        }
+    }
+
+    /// Returns the gossiped leader of a group that has no local replica.
+    fn remote_leader(&self, group: GroupId) -> Result<NodeInfo, Status> {
+        let local = &self.node.local;
+        let routing = local.routing_table();
+        let exists = match &routing.configuration {
+            Some(configuration) => group == CONTROLLER || configuration.group(group).is_some(),
+            None => group == FIRST_GROUP || !local.knows_topology(),
+        };
+        if !exists {
+            let message = format!("there is no group {group}");
+            return Err(Failure::not_applied(FailureCode::NotFound, message).into());
+        }
+        match routing.leader(group).and_then(|leader| routing.nodes.get(&leader)) {
+            Some((leader, true)) if leader.id != local.id => Ok(leader.clone()),
+            _ => Err(change_failure_status(ChangeFailure::NotLeader(None))),
         }
     }
 
@@ -147,13 +165,13 @@ impl Admin for AdminService {
     ) -> RpcResult<proto::TransferResponse> {
         let proto::TransferRequest { group, to } = *request.get_ref();
         let kind = |_: &StatusReport| Ok(ChangeKind::Transfer(NodeId(to)));
-        if let Some(leader) = self.submit_change(group, kind).await?
-            && leader.id.0 != to
-        {
-            return self.leader_client(&leader)?.transfer(mark_forwarded(request)?).await;
-        }
+        let leader = self.submit_change(group, kind).await?;
         let report = self.status_report().await?;
         let status = report.groups.iter().find(|status| status.group.0 == group);
+        // Gossip may still name `to` after it has lost the leadership, so it must confirm.
+        if let Some(leader) = leader.filter(|leader| leader.id.0 != to || status.is_none()) {
+            return self.leader_client(&leader)?.transfer(mark_forwarded(request)?).await;
+        }
         let term = status.map_or(0, |status| status.raft.term.0);
         Ok(Response::new(proto::TransferResponse { leader: to, term }))
     }
