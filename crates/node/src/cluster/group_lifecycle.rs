@@ -17,13 +17,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kontiki_apply::notes::INITIAL_REPLICA;
+use kontiki_replica::FIRST_GROUP;
 use kontiki_replica::ownership::{BEGINS_AFTER, CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::{first_replica, generation_of};
-use kontiki_replica::{FIRST_GROUP, GroupStatus};
 use kontiki_shard::{Call, Configuration, GroupEntry, GroupRef, Observed, Op, Told};
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::RealDisk;
-use kontiki_types::{GroupId, Member, NodeId};
+use kontiki_types::{GroupId, Member};
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
@@ -160,9 +160,10 @@ impl GroupLifecycle {
         let (sender, report) = oneshot::channel();
         self.node.events.send(Input::Status(sender));
         let Ok(report) = report.await else { return true };
-        let is_group = |group| move |status: &&GroupStatus| status.group == group;
-        let nodes = report.groups.iter().find(is_group(FIRST_GROUP)).map(voter_nodes);
-        if let Some(nodes) = nodes
+        // The designated node need not have a replica of the group.
+        let routing = self.node.routing_table();
+        let nodes = routing.groups.get(&FIRST_GROUP).map(|placement| placement.nodes.clone());
+        if let Some(nodes) = nodes.filter(|nodes| !nodes.is_empty())
             && !report.groups.iter().any(|status| status.group == CONTROLLER)
         {
             let member = Member::new(self.node.id, self.node.incarnation, INITIAL_REPLICA);
@@ -204,9 +205,4 @@ impl GroupLifecycle {
 /// claimed.
 fn claim_note(group: GroupId) -> String {
     format!("claims-{group}")
-}
-
-/// Returns the nodes of the group's voters.
-fn voter_nodes(status: &GroupStatus) -> Vec<NodeId> {
-    status.raft.membership.voters.iter().map(|voter| voter.node).collect()
 }
