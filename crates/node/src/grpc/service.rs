@@ -390,7 +390,7 @@ impl Kv for KvService {
             .into_iter()
             .map(|(info, _)| proto::Endpoint { node: info.id.0, grpc: info.grpc });
         let routing = self.0.local.routing_table();
-        let leader = self.0.local.published.leader.load(std::sync::atomic::Ordering::Relaxed);
+        let leader = routing.leader(FIRST_GROUP).map_or(0, |leader| leader.0);
         Ok(Response::new(proto::StatusResponse {
             cluster_id: self.0.control.cluster,
             node: self.0.local.id.0,

@@ -7,7 +7,7 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use kontiki_kv::{DatabaseKeys, KeyCounts};
-use kontiki_replica::{COMPATIBLE_WITH, RedisMode, Topic};
+use kontiki_replica::{COMPATIBLE_WITH, FIRST_GROUP, RedisMode, Topic};
 use kontiki_types::DATABASES;
 
 use crate::metrics;
@@ -221,11 +221,8 @@ fn stats(node: &Shared) -> Vec<String> {
 
 fn replication(node: &Shared) -> Vec<String> {
     let view = &node.local.published;
-    let leads = node
-        .local
-        .routing_table()
-        .data_groups()
-        .any(|(_, placement)| placement.leader == Some(node.local.id));
+    let routing = node.local.routing_table();
+    let leads = routing.data_groups().any(|(_, placement)| placement.leader == Some(node.local.id));
     vec![
         // Every node accepts reads and writes, so clients see each as a master.
         "role:master".to_owned(),
@@ -233,7 +230,7 @@ fn replication(node: &Shared) -> Vec<String> {
         "master_failover_state:no-failover".to_owned(),
         format!("master_repl_offset:{}", view.applied.load(Ordering::Relaxed)),
         format!("kontiki_leader:{}", u8::from(leads)),
-        format!("kontiki_leader_node:{}", view.leader.load(Ordering::Relaxed)),
+        format!("kontiki_leader_node:{}", routing.leader(FIRST_GROUP).map_or(0, |node| node.0)),
         format!("kontiki_term:{}", view.term.load(Ordering::Relaxed)),
         format!("kontiki_applied:{}", view.applied.load(Ordering::Relaxed)),
     ]

@@ -613,8 +613,6 @@ impl EventLoop {
             .migration_wakeups
             .push(Wakeup::Role(group, (role == Role::Leader).then_some(term)));
         if group == DATA_GROUP {
-            let leader = leader.map_or(0, |leader| leader.node.0);
-            self.node.local.published.leader.store(leader, Ordering::Relaxed);
             self.node.local.published.term.store(term.0, Ordering::Relaxed);
         }
     }

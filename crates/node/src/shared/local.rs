@@ -58,8 +58,6 @@ pub(crate) struct PublishedState {
     /// The highest log time of any group. `log_time_at` is the time at which it was sampled.
     pub(crate) log_time: AtomicU64,
     pub(crate) log_time_at: AtomicU64,
-    /// The leader of group 1, or 0 if it is unknown.
-    pub(crate) leader: AtomicU64,
     /// The term and applied index of the local replica of group 1, if there is one.
     pub(crate) term: AtomicU64,
     pub(crate) applied: AtomicU64,
