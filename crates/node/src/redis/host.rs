@@ -77,7 +77,7 @@ impl Topology for Shared {
         limit.bytes > 0
             && limit.policy == Policy::Refuse
             && !self.local.routing_table().is_sharded()
-            && self.local.keys().size > limit.bytes
+            && self.local.store_keys().size > limit.bytes
     }
 }
 
