@@ -428,6 +428,30 @@ impl Metrics {
         set(&self.throttled_writes, status.held_writes);
     }
 
+    /// Drops the series of a removed replica, which would otherwise keep their last values.
+    pub(crate) fn remove_group(&self, group: GroupId) {
+        for gauge in [
+            &self.term,
+            &self.commit,
+            &self.applied,
+            &self.last_index,
+            &self.first_index,
+            &self.log_bytes,
+            &self.cached_bytes,
+            &self.uncommitted_bytes,
+            &self.pending_writes,
+            &self.waiting_reads,
+            &self.throttled_writes,
+            &self.garbage_slots,
+            &self.garbage_rows_deleted,
+            &self.txns,
+            &self.txn_conflicts,
+            &self.txn_longest_lock,
+        ] {
+            gauge.remove(&GroupLabel { group: group.0 });
+        }
+    }
+
     /// Records the total size of the groups' log caches.
     pub(crate) fn update_log_memory(&self, statuses: &[GroupStatus]) {
         let cached = statuses.iter().map(|status| status.raft.cached_bytes).sum();

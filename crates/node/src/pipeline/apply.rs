@@ -331,6 +331,7 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
         if let Task::Remove { group, .. } = task {
             self.published.remove(group);
             self.node.local.set_keys(group, None);
+            self.node.local.metrics.remove_group(group);
             self.node.invalidate_all();
         }
         let is_limit = matches!(task, Task::Limit(_));
