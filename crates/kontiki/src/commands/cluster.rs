@@ -14,7 +14,7 @@ use kontiki_client::{
 use serde_json::{Value, json};
 
 use crate::cli::{ClusterArgs, ClusterCommand, ReplicaArgs};
-use crate::commands::{decommission, health, reshard};
+use crate::commands::{decommission, health, remote_groups, reshard};
 use crate::connect::{AddressArgs, Connector, client_error, connect};
 
 /// Minimum timeout of a membership change, which may have to send a full snapshot to a new replica.
@@ -282,12 +282,17 @@ fn has_leader(connector: &Connector, group: u32) -> bool {
 /// The contents of `kontiki cluster status`.
 struct StatusPage {
     status: ClusterStatus,
+    /// The node that has reported each group of which the addressed node has no replica.
+    reporters: BTreeMap<u32, u64>,
     health: Option<Health>,
     import: Option<ImportState>,
 }
 
 /// Fetches the status and the health. The health comes first, since it takes longer.
-fn fetch_status(client: &Client) -> Result<StatusPage, kontiki_client::Error> {
+fn fetch_status(
+    client: &Client,
+    connector: &Connector,
+) -> Result<StatusPage, kontiki_client::Error> {
     let health = client.health()?;
     // Unlike the rest, the checkpoint needs a majority. The verdict reports the import without it.
     let has_import = |it: &Health| kontiki_node::reports_import(it) && it.failures_tolerated >= 0;
@@ -295,11 +300,13 @@ fn fetch_status(client: &Client) -> Result<StatusPage, kontiki_client::Error> {
         true => client.import_state().unwrap_or_default(),
         false => None,
     };
-    Ok(StatusPage { status: client.cluster_status()?, health, import })
+    let mut status = client.cluster_status()?;
+    let reporters = health.as_ref().map(|it| remote_groups::add(&mut status, it, connector));
+    Ok(StatusPage { status, reporters: reporters.unwrap_or_default(), health, import })
 }
 
 fn print_status(connector: &Connector, json: bool) -> Result<()> {
-    let fetched = fetch_status(&connector.admin_client()?);
+    let fetched = fetch_status(&connector.admin_client()?, connector);
     let page = fetched.map_err(|error| connector.connect_error(error))?;
     let text = if json { format!("{:#}\n", status_json(&page)) } else { status_table(&page) };
     match std::io::stdout().write_all(text.as_bytes()) {
@@ -314,7 +321,7 @@ fn watch_status(connector: &Connector) -> Result<()> {
     let client = connector.admin_client()?;
     let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
-        let text = match fetch_status(&client) {
+        let text = match fetch_status(&client, connector) {
             Ok(page) => status_table(&page),
             Err(error) => format!("{error}\n"),
         };
@@ -328,7 +335,7 @@ fn watch_status(connector: &Connector) -> Result<()> {
     }
 }
 
-fn status_json(StatusPage { status, health, import }: &StatusPage) -> Value {
+fn status_json(StatusPage { status, reporters, health, import }: &StatusPage) -> Value {
     let nodes = status.nodes.iter().map(|node| {
         json!({
             "id": node.id,
@@ -345,6 +352,7 @@ fn status_json(StatusPage { status, health, import }: &StatusPage) -> Value {
     let groups = status.groups.iter().map(|group| {
         json!({
             "id": group.id,
+            "answered_by": reporters.get(&group.id).unwrap_or(&status.node),
             "leader": Some(group.leader).filter(|leader| *leader != 0),
             "term": group.term,
             "commit": group.commit,
@@ -376,7 +384,7 @@ fn status_json(StatusPage { status, health, import }: &StatusPage) -> Value {
     })
 }
 
-fn status_table(StatusPage { status, health, import }: &StatusPage) -> String {
+fn status_table(StatusPage { status, reporters, health, import }: &StatusPage) -> String {
     use std::fmt::Write;
     let is_empty = |id: u64| {
         let mut nodes = health.iter().flat_map(|health| &health.nodes);
@@ -411,17 +419,19 @@ fn status_table(StatusPage { status, health, import }: &StatusPage) -> String {
             0 => "none".to_owned(),
             leader => format!("node {leader}"),
         };
+        let reporter = reporters.get(&group.id).map(|node| format!("  (from node {node})"));
         let _ = writeln!(
             text,
             "group {}  leader {leader}  term {}  commit {}  applied {}  last {}  voters {:?}  \
-             learners {:?}",
+             learners {:?}{}",
             group.id,
             group.term,
             group.commit,
             group.applied,
             group.last_index,
             group.voters,
-            group.learners
+            group.learners,
+            reporter.unwrap_or_default()
         );
         for replica in &group.replicas {
             // The leader's match index describes the lost directory of an empty node.

@@ -11,6 +11,7 @@ pub(crate) mod keys;
 pub(crate) mod manuals;
 pub(crate) mod node;
 pub(crate) mod reload;
+mod remote_groups;
 pub(crate) mod reshard;
 pub(crate) mod up;
 pub(crate) mod verify;
