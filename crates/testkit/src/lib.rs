@@ -13,5 +13,6 @@ pub mod procfs;
 pub mod program;
 pub mod redis;
 pub mod resp;
+pub mod shape;
 pub mod skip;
 pub mod wait;

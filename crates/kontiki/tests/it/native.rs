@@ -202,7 +202,7 @@ fn values_in_views(cluster: &Cluster) -> (BTreeSet<Vec<u8>>, bool) {
 #[test]
 fn retried_random_command_returns_same_reply() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::up(&dir, 1);
+    let cluster = Cluster::any(3, &dir, 1);
     let client = client(&cluster);
     let members: Vec<String> = (0..1000).map(|number| number.to_string()).collect();
     let words = ["SADD", "set"].into_iter().chain(members.iter().map(String::as_str));
@@ -234,7 +234,7 @@ fn retried_random_command_returns_same_reply() {
 #[test]
 fn batch_reports_failed_operation() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
+    let cluster = Cluster::any(1, &dir, 1);
     cluster.client(0).text(&["RPUSH", "{a}list", "x"]);
     let append = |key: &'static str| Op::Append { key: key.into(), value: "y".into() };
     let error =

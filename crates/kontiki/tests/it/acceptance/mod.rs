@@ -22,6 +22,7 @@ use anyhow::{Result, anyhow};
 use kontiki_testkit::ports;
 use kontiki_testkit::process::tail;
 use kontiki_testkit::program::{Program, is_installed};
+use kontiki_testkit::shape::Shape;
 use kontiki_testkit::skip::skipped;
 use serde_json::{Map, Value};
 
@@ -96,6 +97,14 @@ impl Context {
     /// Starts three nodes on free ports, with their data in the scratch directory.
     fn cluster(&self, groups: u32) -> Result<Cluster> {
         self.cluster_with(&["--groups", &groups.to_string()], &[])
+    }
+
+    /// Like [`Context::cluster`], for a test that follows `KONTIKI_SHAPE`.
+    fn any_cluster(&self, groups: u32) -> Result<Cluster> {
+        let up = Program::new(&self.binary).args(["up", "--base-port", "0"]);
+        let up = up.args(Shape::new(3, groups).or_selected().flags());
+        let up = up.args(["--dir"]).args([self.scratch.join("data")]);
+        Ok(Cluster::launch(up.spawn_logged(&self.fresh_log())?, &self.scratch)?)
     }
 
     /// Like [`Context::cluster`], with flags for `up` and environment variables. The default is one

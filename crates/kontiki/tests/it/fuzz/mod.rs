@@ -1,4 +1,4 @@
-//! A seeded fuzzer for the Redis commands, against three real nodes with three groups.
+//! A seeded fuzzer for the Redis commands, against a real sharded cluster.
 //!
 //! Requests are generated from the command table, so a new command is covered without a change
 //! here. They are sent alone, in MULTI, from scripts and functions, and as restricted users. The
@@ -31,6 +31,7 @@ use bytes::Bytes;
 use kontiki_kv::table::{Entry, Flag};
 use kontiki_resp::Reply;
 use kontiki_sim::random::Random;
+use kontiki_testkit::shape::Shape;
 
 use crate::support::{Cluster, TIMEOUT, figure, is_full, kontiki, scaled, temp_dir, until};
 use fixture::{DEFAULT, RESTRICTED, Role};
@@ -224,7 +225,7 @@ fn fuzz(cluster: &Cluster, watchdog: &Watchdog, seed: u64, count: u64) -> u64 {
 fn start(data: &Path, dir: &Path) -> Cluster {
     let mut program = Command::new("bash");
     program.args(["-c", &format!("exec \"$0\" \"$@\" --memory {MEMORY_MIB}MiB")]).arg(kontiki());
-    Cluster::with_program(program, 3, data, dir, 3)
+    Cluster::with_shape(program, Shape::new(3, 3).or_selected(), data, dir)
 }
 
 fn run(arguments: &[&str], paths: &[&Path]) {

@@ -9,12 +9,13 @@ use std::time::Duration;
 use kontiki_client::{Op, Options, blocking::Client};
 use kontiki_testkit::cluster::LocalCluster;
 use kontiki_testkit::process::Process;
+use kontiki_testkit::shape::Shape;
 use kontiki_types::Slot;
 
 use super::support::cluster::{MrCluster, TIMEOUT, map_stat};
 use super::{figure, kontiki, merged_output, sorted, until};
 
-/// A three-node store on loopback.
+/// A store on loopback.
 pub(super) struct Store {
     cluster: LocalCluster,
     /// gRPC addresses of the nodes.
@@ -30,17 +31,18 @@ impl Store {
 
     /// Starts a store with these settings, and a client with these options.
     fn start_with(dir: &Path, settings: &str, options: Options) -> Self {
-        Self::start_groups(dir, settings, options, 1)
+        Self::with_shape(dir, settings, options, Shape::new(3, 1).or_selected())
     }
 
-    fn start_groups(dir: &Path, settings: &str, options: Options, groups: u32) -> Self {
+    fn with_shape(dir: &Path, settings: &str, options: Options, shape: Shape) -> Self {
         let config = dir.join("store.toml");
         fs::write(&config, settings).expect("written");
         let mut command = Command::new(kontiki());
         command.args(["up", "--base-port", "0", "--memory", "16MiB", "--config"]);
         command.arg(config).arg("--dir").arg(dir.join("store"));
-        command.args(["--groups", &groups.to_string()]);
-        let cluster = LocalCluster::launch(Process::start(command, &dir.join("store-log")));
+        command.args(shape.flags());
+        let mut cluster = LocalCluster::launch(Process::start(command, &dir.join("store-log")));
+        shape.put_gateway_first(&mut cluster.nodes);
         let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.grpc.clone()).collect();
         let client = Client::connect(&addresses, options).expect("a client");
         Self { cluster, addresses, client }
@@ -114,7 +116,8 @@ fn lines(pairs: &BTreeMap<String, String>) -> Vec<u8> {
 #[ignore = "slow"]
 fn reads_keys_of_all_groups() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Store::start_groups(dir.path(), "", Options::default(), 3);
+    let store =
+        Store::with_shape(dir.path(), "", Options::default(), Shape::new(3, 3).or_selected());
     let pairs = sample_pairs(300);
     for (key, value) in &pairs {
         store.client.set(key.as_bytes(), value.as_bytes()).expect("written");
@@ -287,7 +290,8 @@ fn check_fencing(groups: u32) {
     let lines = if groups == 1 { 30_000 } else { 4_000 };
     // Two slots, so that the reduce task that waits for the test cannot occupy the only one.
     let mut cluster = MrCluster::start_with(1, 2, Duration::from_secs(2));
-    let store = Store::start_groups(cluster.root.path(), "", Options::default(), groups);
+    let store =
+        Store::with_shape(cluster.root.path(), "", Options::default(), Shape::new(3, groups));
     let input = cluster.path("input");
     let keys: Vec<String> = (0..lines).map(|line| format!("{line:06}")).collect();
     let text: String = keys.iter().map(|key| format!("{key}\tvalue of {key}\n")).collect();
@@ -437,7 +441,7 @@ fn authenticates_with_password() {
 #[ignore = "slow"]
 fn job_fails_when_view_is_lost() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Store::start(dir.path());
+    let store = Store::with_shape(dir.path(), "", Options::default(), Shape::new(3, 1));
     store.fill(&sample_pairs(100));
     let output = dir.path().join("out");
     let mapper = format!("touch {}; sleep 2; cat", dir.path().join("begun").display());

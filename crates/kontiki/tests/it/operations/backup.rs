@@ -98,7 +98,7 @@ fn check_recovery(dir: &Path) {
 #[ignore = "slow"]
 fn backup_under_load_restores_acknowledged_writes() {
     let (_root, dir) = temp_dir();
-    let source = Cluster::up(&dir, 3);
+    let source = Cluster::with_settings(3, &dir, 3, &[]);
     let mut client = source.client(0);
     for_each_key(&source, |client, number| {
         client.text(&["SET", &format!("key:{number}"), &value(number)]);

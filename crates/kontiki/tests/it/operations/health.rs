@@ -41,7 +41,7 @@ fn emptied_node_blocks_a_rolling_restart_until_it_votes() {
         return;
     }
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::up(&dir, 3);
+    let cluster = Cluster::with_settings(3, &dir, 3, &[]);
     let http = |node: usize| cluster.nodes[node].http.as_str();
     cluster.client(0).fill(100, "v");
     await_probe(http(0), "/health", 200, HEALTHY);

@@ -133,8 +133,8 @@ fn imports_from_rdb_file_and_live_server() {
     compare(&redis, &cluster, count, large);
 }
 
-fn one_node(dir: &Path) -> Cluster {
-    Cluster::with_nodes(1, &dir.join("data"), dir, 2)
+fn small_cluster(dir: &Path) -> Cluster {
+    Cluster::any(1, dir, 2)
 }
 
 /// Asserts that an import failed because of skipped items, and returns them.
@@ -152,7 +152,7 @@ fn skipped_items(output: &Output) -> Vec<String> {
 #[ignore = "slow"]
 fn imports_newer_rdb_versions_and_lists_skipped_keys() {
     let (_root, dir) = temp_dir();
-    let store = one_node(&dir);
+    let store = small_cluster(&dir);
     let mut client = store.client(0);
     for (name, idempotent) in [("redis-7.4", "1"), ("redis-8.8", "2"), ("valkey-9.1", "1")] {
         let file = golden(&format!("rdb/{name}.rdb")).display().to_string();
@@ -231,7 +231,7 @@ fn skips_overlong_and_reserved_keys() {
     assert_eq!(source.call(&["FUNCTION", "LOAD", library]), ["$lib"]);
     assert_eq!(source.call(&["SAVE"]), ["+OK"]);
     let (_root, dir) = temp_dir();
-    let store = one_node(&dir);
+    let store = small_cluster(&dir);
     let mut client = store.client(0);
     client.text(&["ACL", "SETUSER", "app", "on"]);
     let file = redis.dir.path().join("dump.rdb").display().to_string();
@@ -255,7 +255,7 @@ fn skips_overlong_and_reserved_keys() {
 fn mirror_deletes_keys_missing_from_source() {
     let Some(redis) = Redis::start() else { return };
     let (_root, dir) = temp_dir();
-    let store = one_node(&dir);
+    let store = small_cluster(&dir);
     let mut clients =
         [&redis.address, &store.nodes[0].resp].map(|address| WireClient::new(address));
     let [source, ours] = &mut clients;

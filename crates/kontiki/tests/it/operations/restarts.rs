@@ -64,7 +64,7 @@ fn first_commands_after_restart_cover_all_groups() {
 #[ignore = "slow"]
 fn connections_survive_restart_of_other_node() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::up(&dir, 3);
+    let cluster = Cluster::with_settings(3, &dir, 3, &[]);
     cluster.client(0).text(&["ACL", "SETUSER", "app", "on", ">pw", "~*", "&*", "+@all"]);
     let (mut user, mut subscriber) = (cluster.client(0), cluster.client(0));
     user.text(&["AUTH", "app", "pw"]);

@@ -134,7 +134,7 @@ fn generate(key: &str, random: &mut SplitMix64) -> Vec<String> {
 #[test]
 fn import_reads_whatever_export_writes() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 3);
+    let cluster = Cluster::any(1, &dir, 3);
     let mut store = Connection::new(&cluster.nodes[0].resp);
     let keys: Vec<String> = (0..scaled(3000, 150)).map(|number| format!("key:{number}")).collect();
     let mut random = SplitMix64::new(1);
@@ -243,7 +243,7 @@ fn restore_accepts_dumps_beyond_an_entry() {
 fn restore_accepts_compressed_dumps_of_redis() {
     let Some(redis) = Redis::start() else { return };
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
+    let cluster = Cluster::any(1, &dir, 1);
     let [mut redis, mut store] =
         [&redis.address, &cluster.nodes[0].resp].map(|it| Connection::new(it));
     fill_large(&mut store);
@@ -268,7 +268,7 @@ fn restore_accepts_compressed_dumps_of_redis() {
 #[ignore = "slow"]
 fn import_reads_the_largest_values_of_an_export() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 3);
+    let cluster = Cluster::any(1, &dir, 3);
     let mut store = Connection::new(&cluster.nodes[0].resp);
     let long_key = "k".repeat(60_000);
     let lines = format!("RPUSH k BLOB; RENAME k {long_key}; XADD k 1 f BLOB");

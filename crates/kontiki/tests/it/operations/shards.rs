@@ -80,7 +80,7 @@ fn sharded_store_survives_killing_all_nodes() {
 #[test]
 fn migration_survives_source_leader_crash() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::up(&dir, 3);
+    let cluster = Cluster::with_settings(3, &dir, 3, &[]);
     // Wait until each node leads one group. Leadership is stable from then on.
     let first = until("balanced leaders", || {
         let leaders = [1, 2, 3].map(|group| cluster.leader(0, group));
@@ -121,7 +121,7 @@ fn enables_sharding_under_load() {
 #[ignore = "slow"]
 fn rebalance_spreads_hot_leaders() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::up(&dir, 6);
+    let cluster = Cluster::with_settings(3, &dir, 6, &[]);
     let leaders = until("balanced leaders", || {
         let leaders: Vec<usize> = (1..=6).map(|group| cluster.leader(0, group)).collect();
         let is_even = (0..3)

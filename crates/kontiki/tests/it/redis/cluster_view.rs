@@ -89,7 +89,8 @@ fn check_counts_and_kill(cluster: &Cluster) {
     }
 
     let nodes = run(&mut cluster.client(0), "CLUSTER NODES");
-    let cluster_port = nodes.split([' ', '@']).nth(1).expect("an address");
+    let own = nodes.lines().find(|line| line.contains("myself")).expect("the node itself");
+    let cluster_port = own.split([' ', '@']).nth(1).expect("an address");
     let mut library = Client::new(cluster_port);
     assert_eq!(run(&mut library, "PUBSUB NUMSUB all"), "all\n1");
     assert_eq!(run(&mut library, "PUBLISH all m"), "2");

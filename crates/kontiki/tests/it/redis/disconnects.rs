@@ -22,7 +22,7 @@ fn pings(bytes: usize) -> Vec<u8> {
 #[ignore = "slow"]
 fn disconnected_blocked_client_consumes_nothing() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_settings(1, &dir, 3, &[]);
+    let cluster = Cluster::any(1, &dir, 3);
     let mut client = cluster.client(0);
     client.text(&["XGROUP", "CREATE", "stream", "g", "$", "MKSTREAM"]);
     for command in [
@@ -128,7 +128,7 @@ fn timeout_closes_only_idle_clients() {
 #[ignore = "slow"]
 fn commands_before_the_end_of_input_execute() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_settings(1, &dir, 3, &[]);
+    let cluster = Cluster::any(1, &dir, 3);
     let half_close = |commands: &str| {
         let mut stream = TcpStream::connect(&*cluster.nodes[0].resp).expect("a connection");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a valid timeout");

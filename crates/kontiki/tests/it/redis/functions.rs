@@ -231,7 +231,7 @@ fn monitor_shows_script_calls_on_any_node() {
 #[ignore = "slow"]
 fn script_swaps_and_flushes_sharded_store() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 3);
+    let cluster = Cluster::any(1, &dir, 3);
     let mut client = cluster.client(0);
     for database in ["0", "1"] {
         client.text(&["SELECT", database]);

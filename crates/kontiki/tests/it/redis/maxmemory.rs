@@ -16,7 +16,7 @@ fn set_maxmemory(cluster: &Cluster, bytes: &str, policy: &str) {
     // Wait for both settings to reach every node. The policy may be the default.
     let get = ["CONFIG", "GET", "maxmemory", "maxmemory-policy"];
     let settings = client.text(&get);
-    for node in 0..3 {
+    for node in 0..cluster.nodes.len() {
         let mut client = cluster.client(node);
         let is_set = |client: &mut Client| (client.text(&get) == settings).then_some(());
         until("the settings at every node", || is_set(&mut client));
@@ -42,7 +42,9 @@ fn check_lru_keeps_hot_keys(groups: u32) {
         let remaining: u64 = client.text(&["DBSIZE"]).parse().expect("a number");
         let evicted: u64 = match groups {
             1 => info(&mut client, "evicted_keys"),
-            _ => (0..3).map(|node| info(&mut cluster.client(node), "evicted_keys")).sum(),
+            _ => (0..cluster.nodes.len())
+                .map(|node| info(&mut cluster.client(node), "evicted_keys"))
+                .sum(),
         };
         (remaining <= 512 && remaining + evicted == 3001).then_some(remaining)
     });
@@ -75,7 +77,7 @@ fn full_store_accepts_writes_that_need_no_memory() {
     let is_rejected = |client: &mut Client, command: &[&str]| {
         client.run(command).is_err_and(|error| error.starts_with("OOM command not allowed"))
     };
-    for node in 0..3 {
+    for node in 0..cluster.nodes.len() {
         let mut client = cluster.client(node);
         // The write may still succeed while the new limit spreads, so it must not touch `a`.
         let grows = ["RPUSH", "c", "z"];

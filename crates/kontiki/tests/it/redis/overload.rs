@@ -67,7 +67,7 @@ fn exceeding_budget_fails_atomically() {
 #[ignore = "slow"]
 fn rejects_reserved_and_overlong_keys_on_every_port() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
+    let cluster = Cluster::any(1, &dir, 1);
     let mut client = cluster.client(0);
     client.text(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"]);
     let script = r"return redis.call('GET', '\255db\254\253\16users')";

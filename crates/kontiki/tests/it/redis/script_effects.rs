@@ -94,7 +94,10 @@ fn retried_script_publishes_and_counts_once() {
         let line = info.lines().find_map(|line| line.strip_prefix("cmdstat_incrby:calls="))?;
         line.split(',').next()?.parse().ok()
     };
-    let counted = || Some((0..3).filter_map(calls).sum::<usize>()).filter(|calls| *calls >= RUNS);
+    let counted = || {
+        Some((0..cluster.nodes.len()).filter_map(calls).sum::<usize>())
+            .filter(|calls| *calls >= RUNS)
+    };
     assert_eq!(until("the command statistics", counted), RUNS);
 }
 

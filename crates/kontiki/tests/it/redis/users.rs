@@ -94,7 +94,7 @@ ACL CAT nosuch";
 fn acl_commands_match_redis() {
     let Some(redis) = Redis::start() else { return };
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
+    let cluster = Cluster::any(1, &dir, 1);
     let mut theirs = WireClient::new(&redis.address);
     let mut ours = WireClient::new(&cluster.nodes[0].resp);
     for command in COMMANDS.lines() {
@@ -176,7 +176,7 @@ fn is_closed(client: &mut Client) -> bool {
 fn exec_rechecks_permissions() {
     let Some(redis) = Redis::start() else { return };
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 3);
+    let cluster = Cluster::any(1, &dir, 3);
     let replies = |address: &str, change: &str| {
         let (mut admin, mut user) = (WireClient::new(address), WireClient::new(address));
         admin.run("ACL SETUSER ann reset on nopass +@all ~* &*");
@@ -202,7 +202,7 @@ fn exec_rechecks_permissions() {
 #[test]
 fn last_store_option_wins_in_selected_database() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
+    let cluster = Cluster::any(1, &dir, 1);
     let mut client = cluster.client(0);
     let mut run = |line: &str| client.text(&line.split(' ').collect::<Vec<_>>());
     run("SELECT 1");

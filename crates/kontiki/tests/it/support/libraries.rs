@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use kontiki_testkit::cluster::LocalCluster;
 use kontiki_testkit::process::Process;
+use kontiki_testkit::shape::Shape;
 use kontiki_testkit::skip::skipped;
 use kontiki_testkit::wait;
 use tempfile::TempDir;
 
 use super::{Client, kontiki, run, temp_dir};
 
-/// A three-node cluster in a directory of its own, killed on drop.
+/// A cluster in a directory of its own, killed on drop.
 pub(crate) struct Store {
     pub(crate) cluster: LocalCluster,
     /// The nodes' Redis ports.
@@ -28,15 +29,22 @@ impl Store {
         Self::with_memory(groups, "16MiB")
     }
 
+    /// Starts three nodes, or the selected shape under the rule of [`super::Cluster::up`].
     pub(crate) fn with_memory(groups: u32, memory: &str) -> Self {
+        let shape = Shape::new(3, groups);
+        Self::with_shape(if groups == 1 { shape } else { shape.or_selected() }, memory)
+    }
+
+    pub(crate) fn with_shape(shape: Shape, memory: &str) -> Self {
         let (root, dir) = temp_dir();
         let mut command = Command::new(kontiki());
         command.args(["up", "--base-port", "0", "--memory", memory]);
-        command.args(["--groups", &groups.to_string(), "--dir"]).arg(dir.join("data"));
-        let cluster = LocalCluster::launch(Process::start(command, &dir.join("log")));
+        command.args(shape.flags()).arg("--dir").arg(dir.join("data"));
+        let mut cluster = LocalCluster::launch(Process::start(command, &dir.join("log")));
+        shape.put_gateway_first(&mut cluster.nodes);
         let ports = cluster.nodes.iter().map(|node| node.resp_port().to_owned()).collect();
         let store = Self { cluster, ports, _root: root };
-        if groups > 1 {
+        if shape.groups as usize >= shape.nodes {
             store.await_leaders();
         }
         store

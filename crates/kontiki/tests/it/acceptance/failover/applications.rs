@@ -33,7 +33,7 @@ fn stock_applications_survive_a_killed_leader() {
 
 fn run(context: &Context) -> Result<Measurements> {
     require_programs(&["python3", "node", "npm"])?;
-    let mut cluster = context.cluster(1)?;
+    let mut cluster = context.any_cluster(1)?;
     for batch in BATCHES {
         run_batch(context, &mut cluster, batch)?;
     }

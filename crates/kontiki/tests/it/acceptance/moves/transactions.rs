@@ -29,7 +29,7 @@ fn transfers_survive_kills_and_migrations() {
 fn run(context: &Context) -> Result<Measurements> {
     require_programs(&["python3"])?;
     let script = redis_py("transfers").context("redis-py cannot be installed")?;
-    let mut cluster = context.cluster(3)?;
+    let mut cluster = context.any_cluster(3)?;
     let ports = cluster.nodes.iter().map(|node| node.resp_port().to_owned());
     let log = context.scratch.join("transfers");
     let mut transfers = Program::from(script).args(ports).spawn_logged_with_stdin(&log)?;

@@ -33,7 +33,7 @@ impl Migration {
     pub(super) fn start(reference: Reference, nodes: usize, groups: u32) -> Option<Self> {
         let redis = Redis::start_reference(reference, &["--repl-diskless-sync-delay", "0"])?;
         let (dir, path) = temp_dir();
-        let cluster = Cluster::with_nodes(nodes, &path.join("data"), &path, groups);
+        let cluster = Cluster::any(nodes, &path, groups);
         let (source, url) = (WireClient::new(&redis.address), format!("redis://{}", redis.address));
         Some(Self { redis, cluster, source, url, processes: Cell::new(0), dir })
     }

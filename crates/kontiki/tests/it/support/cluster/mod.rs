@@ -14,12 +14,14 @@ use kontiki_testkit::cluster::{LocalCluster, Node};
 use kontiki_testkit::process::{Logs, Process};
 use kontiki_testkit::procfs::Launch;
 use kontiki_testkit::resp;
+use kontiki_testkit::shape::Shape;
 
 use super::{Client, kontiki};
 
 /// A cluster started by `kontiki up`. Dropping it shuts it down gracefully.
 ///
-/// Nodes are addressed by their index in `nodes`.
+/// Nodes are addressed by their index in `nodes`. [`Cluster::up`] and [`Cluster::any`] follow
+/// `KONTIKI_SHAPE`. The other constructors start the shape that they state, with nodes in id order.
 pub(crate) struct Cluster {
     processes: LocalCluster,
     pub(crate) nodes: Vec<Node>,
@@ -31,13 +33,25 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the cluster in `dir`, bootstrapping a three-node cluster if there is none. It logs to
-    /// the file `log`.
+    /// Starts the cluster in `dir`, bootstrapping one of three nodes if there is none. It logs to the
+    /// file `log`. A test of one group tests an unsharded store, so it keeps its shape.
     pub(crate) fn up(dir: &Path, groups: u32) -> Self {
-        Self::up_in(&dir.join("data"), dir, groups)
+        match groups {
+            1 => Self::up_in(&dir.join("data"), dir, groups),
+            _ => Self::any(3, dir, groups),
+        }
     }
 
-    /// Like [`Cluster::up`], with separate directories for the data and the log.
+    /// Starts a cluster for a test that passes on any shape. `count` and `groups` are its defaults.
+    pub(crate) fn any(count: usize, dir: &Path, groups: u32) -> Self {
+        let shape = Shape::new(count, groups).or_selected();
+        let mut cluster = Self::with_shape(Command::new(kontiki()), shape, &dir.join("data"), dir);
+        shape.put_gateway_first(&mut cluster.nodes);
+        shape.put_gateway_first(&mut cluster.launches);
+        cluster
+    }
+
+    /// Starts three nodes, with separate directories for the data and the log.
     pub(crate) fn up_in(data: &Path, dir: &Path, groups: u32) -> Self {
         Self::with_nodes(3, data, dir, groups)
     }
@@ -46,7 +60,7 @@ impl Cluster {
         Self::with_program(Command::new(kontiki()), count, data, dir, groups)
     }
 
-    /// Starts `count` nodes like [`Cluster::up`], with settings from the environment.
+    /// Starts `count` nodes in `dir`, with settings from the environment.
     pub(crate) fn with_settings(
         count: usize,
         dir: &Path,
@@ -58,7 +72,7 @@ impl Cluster {
         Self::with_program(program, count, &dir.join("data"), dir, groups)
     }
 
-    /// Like [`Cluster::up`], with a limit on open files.
+    /// Starts three nodes with a limit on open files.
     pub(crate) fn with_file_limit(files: usize, dir: &Path, groups: u32) -> Self {
         let mut program = Command::new("bash");
         program.args(["-c", &format!("ulimit -n {files}; exec \"$0\" \"$@\"")]).arg(kontiki());
@@ -67,15 +81,21 @@ impl Cluster {
 
     /// Starts the cluster through a wrapper program that takes the arguments of `kontiki`.
     pub(crate) fn with_program(
-        mut program: Command,
+        program: Command,
         count: usize,
         data: &Path,
         dir: &Path,
         groups: u32,
     ) -> Self {
+        Self::with_shape(program, Shape::new(count, groups), data, dir)
+    }
+
+    /// Like [`Cluster::with_program`], with any number of replicas.
+    pub(crate) fn with_shape(mut program: Command, shape: Shape, data: &Path, dir: &Path) -> Self {
         program
             .args(["up", "--base-port", "0", "--log-level", "info"])
-            .args(["--nodes", &count.to_string(), "--groups", &groups.to_string(), "--dir"])
+            .args(shape.flags())
+            .arg("--dir")
             .arg(data)
             .stdin(Stdio::null());
         let logs = Logs::redirect_to(&mut program, &dir.join("stdout"), &dir.join("log"));
@@ -83,7 +103,7 @@ impl Cluster {
             .expect("spawn the process")
             .with_logs(logs.expect("a log"));
         let cluster = Self::launch(up, dir).unwrap_or_else(|error| panic!("{error}"));
-        assert_eq!(cluster.nodes.len(), count);
+        assert_eq!(cluster.nodes.len(), shape.nodes);
         cluster
     }
 
