@@ -2,10 +2,12 @@
 //!
 //! `tests/clients/apps/run.py` installs the libraries and runs one program for each. Its constant
 //! `KONTIKI_HAS` lists the supported command families, and programs that need others are skipped.
-//! A round-robin proxy spreads each program's connections over all nodes.
+//! A round-robin proxy spreads each program's connections over all nodes, each of which lacks
+//! some groups.
 
 use std::process::{Command, Stdio};
 
+use kontiki_testkit::shape::Shape;
 use kontiki_testkit::skip::skipped;
 
 use crate::support::libraries::{Store, install_dir, scripts_dir};
@@ -16,7 +18,7 @@ const CANNOT_INSTALL: i32 = 3;
 #[test]
 #[ignore = "slow"]
 fn stock_applications_run_unchanged() {
-    let store = Store::with_memory(3, "64MiB");
+    let store = Store::with_shape(Shape::WIDE.or_selected(), "64MiB");
     let mut command = Command::new("python3");
     command.arg(scripts_dir().join("apps/run.py")).arg("--home").arg(install_dir("client-apps"));
     command.args(["--kontiki", "--jobs", "50"]);

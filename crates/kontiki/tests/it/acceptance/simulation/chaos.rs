@@ -6,20 +6,21 @@ use std::time::Duration;
 use crate::acceptance::{Context, Measurements};
 use crate::support::libraries::install_dir;
 use kontiki_testkit::program::Program;
+use kontiki_testkit::shape::Shape;
 
 /// Time allowance for startup, final reads and the checks.
 const OVERHEAD: Duration = Duration::from_secs(180);
 
 #[test]
 #[ignore = "slow"]
-fn three_groups_pass() {
-    crate::acceptance::check(|context| run(context, "3", context.scaled(450, 95)));
+fn five_nodes_with_five_groups_pass() {
+    crate::acceptance::check(|context| run(context, Shape::WIDE, context.scaled(450, 95)));
 }
 
 #[test]
 #[ignore = "nightly"]
 fn nightly_one_group_passes() {
-    crate::acceptance::check(|context| run(context, "1", context.scaled(150, 25)));
+    crate::acceptance::check(|context| run(context, Shape::new(3, 1), context.scaled(150, 25)));
 }
 
 #[test]
@@ -36,12 +37,13 @@ fn operator_actions_and_recovery_pass() {
     });
 }
 
-fn run(context: &Context, groups: &str, seconds: u64) -> Result<Measurements> {
+fn run(context: &Context, shape: Shape, seconds: u64) -> Result<Measurements> {
     // Keep the history outside the scratch directory, which is deleted on success.
-    let history = install_dir("chaos").join(format!("history-{groups}.jsonl"));
+    let history = install_dir("chaos").join(format!("history-{}.jsonl", shape.groups));
     let dir = context.scratch.join("nodes");
     let output = Program::new(&context.binary)
-        .args(["chaos", "--groups", groups, "--seconds", &seconds.to_string()])
+        .args(["chaos", "--seconds", &seconds.to_string()])
+        .args(shape.flags())
         .args([std::ffi::OsStr::new("--history"), history.as_os_str()])
         .args([std::ffi::OsStr::new("--dir"), dir.as_os_str()])
         .current_dir(&context.scratch)
