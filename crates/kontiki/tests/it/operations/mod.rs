@@ -16,6 +16,7 @@ mod docs;
 mod export;
 mod file_errors;
 mod follow;
+mod gateways;
 mod golden;
 mod health;
 mod hosts;
