@@ -52,7 +52,6 @@ mod retry;
 mod store_view;
 mod types;
 mod view;
-mod view_set;
 
 pub use admin::{
     AddNode, CancelMoves, Change, ClusterStatus, Condition, DrainNode, EnableSharding, ForgetNode,

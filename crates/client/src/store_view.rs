@@ -48,6 +48,20 @@ impl Views {
         });
         Self { groups, are_whole, keepalive }
     }
+
+    /// Returns whether the views may split a cross-group transaction, although the store has few
+    /// enough groups for a snapshot barrier. Opening them again may help.
+    pub fn has_barrier_failed(&self) -> bool {
+        !self.are_whole && self.groups.len() <= BARRIER_GROUPS_MAX
+    }
+
+    /// Closes all views. Failures are ignored, because an idle view expires anyway.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn close(&self) {
+        close(self.groups.clone()).await;
+    }
 }
 
 impl Drop for Views {
