@@ -12,7 +12,9 @@ use bytes::{Bytes, BytesMut};
 use kontiki_kv::command::{glob, unknown};
 use kontiki_kv::{Reply, table};
 use kontiki_replica::{COMPATIBLE_WITH, encode_reply};
-use kontiki_resp::{Encoder, Protocol, RequestLimits, RequestParse, RequestParser, is_http_request};
+use kontiki_resp::{
+    Encoder, Protocol, RequestLimits, RequestParse, RequestParser, is_http_request,
+};
 use kontiki_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

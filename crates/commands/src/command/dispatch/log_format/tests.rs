@@ -12,11 +12,11 @@ use crate::command::scripting::functions::{
     Function, Home, KeepLibraries, Library, libraries_of, with_libraries,
 };
 use crate::command::scripting::scripts::{ExecScripts, KeepScript, text_of};
+use crate::command::txn::barrier::RenewBarrier;
 use crate::command::txn::fetch::Fetch;
 use crate::command::txn::locks::LockSet;
 use crate::command::txn::protocol::{Payload, Step, Txn};
 use crate::command::txn::publish::Publish;
-use crate::command::txn::barrier::RenewBarrier;
 use crate::command::txn::record_access::RecordAccess;
 use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::{Assign, SwapSlots};
