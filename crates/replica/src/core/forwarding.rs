@@ -1,5 +1,6 @@
 //! Both ends of request forwarding ([`crate::routing::forwarding`]).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +32,15 @@ impl Core {
     /// Resends the forwarded requests that have gone unanswered for too long.
     pub(super) fn resend_forwarded(&mut self) {
         for number in self.forwarder.overdue(self.now, self.config.retry_after) {
+            self.forward_next(number);
+        }
+    }
+
+    /// Resends the requests for `groups` to their new leader. The previous one may be dead, and
+    /// without a local replica nothing else would notice before the requests are overdue.
+    pub(super) fn resend_to_leader(&mut self, leader: NodeId, groups: &BTreeSet<GroupId>) {
+        let is_affected = |group| groups.contains(&group) && !self.replicas.serves(group);
+        for number in self.forwarder.restart_tries(leader, is_affected) {
             self.forward_next(number);
         }
     }

@@ -142,6 +142,7 @@ impl Core {
     pub(super) fn on_leaderships(&mut self, from: NodeId, led: Led) {
         let changed = self.gossip.record_leaderships(from, led);
         self.reregister_for_leaders(&changed);
+        self.resend_to_leader(from, &changed);
     }
 
     pub(super) fn send_gossip(&mut self, to: NodeId) {

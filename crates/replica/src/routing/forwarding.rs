@@ -1,11 +1,11 @@
 //! Requests forwarded to other nodes.
 //!
 //! A request is forwarded, with its request id, to the group's leader if known, or else to each of
-//! the group's nodes in turn. It is resent if no answer arrives in time. The receiver serves it
-//! like a local request, except that it returns a request that had no effect, so only the gateway
-//! chooses the group. A receiver that loses its replica forwards the writes that may be in a log.
-//! Each forwarded request has a number that is scoped to the gateway's boot, so late answers from
-//! before a restart are ignored.
+//! the group's nodes in turn. It is resent if no answer arrives in time, or if another node
+//! announces that it leads the group. The receiver serves it like a local request, except that it
+//! returns a request that had no effect, so only the gateway chooses the group. A receiver that
+//! loses its replica forwards the writes that may be in a log. Each forwarded request has a number
+//! that is scoped to the gateway's boot, so late answers from before a restart are ignored.
 //!
 //! # Disk-bound reads
 //! Any replica can serve a read, but then all nodes cache the same rows. When the data far exceeds
@@ -207,6 +207,23 @@ impl Forwarder {
         let factor = u32::try_from(bytes / BYTES_PER_RETRY_EXTENSION).unwrap_or(u32::MAX);
         let grace = retry_after.saturating_mul(factor);
         self.select(|request| request.retry_at + grace <= now)
+    }
+
+    /// Makes the requests for the affected groups start over with the leader, unless `leader` has
+    /// them already. Returns them.
+    pub(crate) fn restart_tries(
+        &mut self,
+        leader: NodeId,
+        is_affected: impl Fn(GroupId) -> bool,
+    ) -> Vec<u64> {
+        let mut restarted = Vec::new();
+        for (&number, request) in &mut self.requests {
+            if request.sent_to != Some(leader) && is_affected(request.group) {
+                request.tries = 0;
+                restarted.push(number);
+            }
+        }
+        restarted
     }
 
     /// Returns the writes of the same client that precede `seq`.

@@ -339,6 +339,26 @@ fn forwarded_writes_survive_failover() {
     }
 }
 
+#[test]
+fn node_without_replica_resends_as_soon_as_a_leader_is_elected() {
+    let mut world = World::new(6, GROUPS);
+    world.wait_for_leaders(&[0, 1, 2]);
+    world.run(1000);
+    let key = keys(true).next().unwrap();
+    let old = world.leader(2).expect("a leader");
+    world.partitioned.insert(NodeId(old));
+    let write = set(client(6), 1, &key, "v", &world);
+    let requests = [Ask::Write(write), get(&key)];
+    let tickets = requests.map(|request| world.request(6, slot_target(&key), request));
+    world.until("another leader", |world| world.leader(2).is_some_and(|leader| leader != old));
+    let elected_at = world.now;
+    for ticket in tickets {
+        reply(world.answer(6, ticket));
+    }
+    let elapsed = world.now.since(elected_at).as_millis();
+    assert!(elapsed < 50, "{elapsed} ms: the requests waited for the resend timeout");
+}
+
 /// Plans a migration of `slots` to a group, retrying while they are part of another migration.
 fn plan(world: &mut World, seq: &mut u64, slots: SlotSet, to: GroupId) {
     for _ in 0..200 {
