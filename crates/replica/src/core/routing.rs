@@ -32,7 +32,7 @@ use super::Core;
 use super::internal::InternalCaller;
 use crate::effect::Effect;
 use crate::group::{Group, SCRIPT_TIMEOUT, staging_time};
-use crate::peer::ForwardedAnswer;
+use crate::peer::{ForwardedAnswer, REPLY_BYTES_MAX};
 use crate::routed_request::{ReturnReason, Returned, Routed, needs_leader, timeout_failure};
 use crate::routing::forwarding::InFlight;
 use crate::txn::messages::StepResult;
@@ -214,7 +214,10 @@ impl Core {
                     Answer::Reply(reply) => ForwardedAnswer::Reply(reply),
                     Answer::Failed(failure) => ForwardedAnswer::Failed(failure),
                 };
-                self.frames.to(node).answer(asker, &answer);
+                match self.nodes.has_promised(node, ClusterVersion::FIFTH) {
+                    true => self.frames.to(node).answer_within(asker, &answer, REPLY_BYTES_MAX),
+                    false => self.frames.to(node).answer(asker, &answer),
+                }
             }
             Some(InternalCaller::Probe(caller, to)) => {
                 let is_served = matches!(answer, Answer::Reply(_));

@@ -8,9 +8,12 @@ use kontiki_types::{Epoch, GroupId, Slot};
 use super::gossip::put_boot_id;
 use super::{ANSWER, BootId, Frame, FrameBuilder, FrameError, PeerMessage, REQUEST};
 
-/// Maximum size of a forwarded reply. The reply and the rest of its frame must fit in one transport
-/// message.
-pub(crate) const REPLY_BYTES_MAX: usize = (8 << 20) + (256 << 10);
+/// The maximum size of a forwarded reply, which must fit in one transport message with the rest of
+/// its frame. The limit on replies to clients is usually lower.
+pub(crate) const REPLY_BYTES_MAX: usize = 512 << 20;
+
+/// The same for a gateway below cluster version 5, which may accept only smaller frames.
+const OLDER_REPLY_BYTES_MAX: usize = (8 << 20) + (256 << 10);
 
 /// The id of a forwarded request, unique across nodes and restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -121,15 +124,24 @@ impl FrameBuilder {
         });
     }
 
-    /// Adds an answer. A reply that is too large to forward is replaced by
-    /// `Failure::ReplyTooLarge`.
+    /// Adds an answer that any gateway can receive.
     pub(crate) fn answer(&mut self, asker: Asker, answer: &ForwardedAnswer) {
+        self.answer_within(asker, answer, OLDER_REPLY_BYTES_MAX);
+    }
+
+    /// Adds an answer. A reply of over `bytes_max` is replaced by `Failure::ReplyTooLarge`.
+    pub(crate) fn answer_within(
+        &mut self,
+        asker: Asker,
+        answer: &ForwardedAnswer,
+        bytes_max: usize,
+    ) {
         self.message(ANSWER, |out| {
             put_boot_id(asker.life, out);
             out.extend_from_slice(&asker.number.to_be_bytes());
             match answer {
                 ForwardedAnswer::Reply(reply) | ForwardedAnswer::Numbered(_, reply)
-                    if encoded_size_max(reply) > REPLY_BYTES_MAX =>
+                    if encoded_size_max(reply) > bytes_max =>
                 {
                     put_failure(Failure::ReplyTooLarge, out);
                 }

@@ -35,6 +35,7 @@ use crate::membership::message::MembershipMessage;
 use crate::txn::messages::LockMessage;
 
 pub(crate) use feed::{ChangeReport, FeedMessage};
+pub(crate) use forwarded::REPLY_BYTES_MAX;
 pub use forwarded::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
 pub(crate) use frames::Frames;
 pub use gossip::{BootId, EventSetting, Gossip, Led, LedGroup, LimitSetting};
