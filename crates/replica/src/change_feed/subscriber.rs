@@ -70,7 +70,7 @@ impl Subscriber {
         self.live.contains_key(&group)
     }
 
-    pub(crate) fn live_groups(&self) -> impl Iterator<Item = GroupId> {
+    fn live_groups(&self) -> impl Iterator<Item = GroupId> {
         self.live.keys().copied()
     }
 

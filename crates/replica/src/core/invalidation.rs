@@ -5,14 +5,16 @@
 //! tracking clients, its reply therefore waits for a replica of each participant: the local one, or
 //! a remote one, whose report precedes its answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kontiki_kv::command::Write;
 use kontiki_kv::command::txn::resolved::AwaitResolved;
 use kontiki_kv::{Body, Proposal};
 use kontiki_session::types::{Answer, Ask, Caller, Target};
-use kontiki_types::{GroupId, Slot};
+use kontiki_shard::Configuration;
+use kontiki_types::{ClusterVersion, GroupId, Slot};
 
 use super::Core;
 use super::internal::InternalCaller;
@@ -36,13 +38,15 @@ impl Core {
 
     /// Answers a request that another node has served. The participants of a write are then unknown.
     pub(super) fn answer_forwarded(&mut self, routed: &Routed, answer: Answer) {
-        if self.held_replies.has_tracking_clients
+        if let (Ask::Write(write), Target::Slot(_)) = (&routed.request, routed.to)
             && !routed.caller.is_internal()
-            && matches!(routed.to, Target::Slot(_))
-            && may_span_groups(&routed.request)
+            && let Some(configuration) = self.gossip.configuration()
+            && let Some(groups) = possible_participants(
+                &write.proposal,
+                configuration,
+                self.held_replies.has_tracking_clients,
+            )
         {
-            let mut groups = self.replicas.ids();
-            groups.extend(self.feed_subscriber.live_groups());
             return self.answer_after_resolve(&groups, routed.caller, answer);
         }
         self.answer(routed.caller, answer);
@@ -58,9 +62,14 @@ impl Core {
         let runs = self.gossip.configuration().into_iter().flat_map(|known| known.runs());
         let mut slots: BTreeMap<GroupId, Slot> =
             runs.filter_map(|(first, _, owner)| Some((owner?, first))).collect();
+        // A group without a feed is probably down, unless there is no subscription yet.
+        let awaits_all = !self.held_replies.has_tracking_clients
+            && self.nodes.has_promised(self.nodes.id(), ClusterVersion::FIFTH);
         slots.retain(|&group, _| {
             groups.contains(&group)
-                && (self.replicas.serves(group) || self.feed_subscriber.is_live(group))
+                && (awaits_all
+                    || self.replicas.serves(group)
+                    || self.feed_subscriber.is_live(group))
         });
         if slots.is_empty() || self.internal.len() >= self.config.waiting_max {
             return self.answer(caller, answer);
@@ -91,11 +100,24 @@ impl Core {
     }
 }
 
-fn may_span_groups(request: &Ask) -> bool {
-    let Ask::Write(write) = request else { return false };
-    let Ok(Proposal { body: Body::Write(decoded), .. }) = Proposal::decode(&write.proposal) else {
-        return false;
-    };
-    Proposal::needs_speculation(&write.proposal)
-        || Write::decode(&decoded.command).is_ok_and(|write| write.slot().is_none())
+/// Returns the groups that may have taken part in a write, as far as their invalidations matter.
+/// Those of a flush always do: a late one would empty the cache of a client that starts tracking next.
+fn possible_participants(
+    proposal: &Bytes,
+    configuration: &Configuration,
+    has_tracking_clients: bool,
+) -> Option<Vec<GroupId>> {
+    if !has_tracking_clients && Proposal::is_run(proposal) {
+        return None;
+    }
+    let Body::Write(request) = Proposal::decode(proposal).ok()?.body else { return None };
+    let write = Write::decode(&request.command).ok()?;
+    if write.covers_keyspace() || has_tracking_clients && Proposal::needs_speculation(proposal) {
+        return Some(configuration.groups().map(|(group, _)| group).collect());
+    }
+    let mut owners = BTreeSet::new();
+    if has_tracking_clients {
+        write.each_key(&mut |key| owners.extend(configuration.owner(Slot::of(key))));
+    }
+    (owners.len() > 1).then(|| owners.into_iter().collect())
 }

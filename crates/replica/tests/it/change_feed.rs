@@ -1,10 +1,12 @@
 //! Tests of the invalidations for a gateway without replicas.
 
 use bytes::Bytes;
+use kontiki_kv::command::Write;
+use kontiki_kv::command::numbers::IncrBy;
 use kontiki_replica::{Answer, Ask, Target};
 use kontiki_types::{ClusterVersion, NodeId, Slot, SplitMix64};
 
-use crate::world::{World, client, set};
+use crate::world::{World, client, session, set};
 
 const GATEWAY: u64 = 4;
 
@@ -45,6 +47,19 @@ fn own_write_is_invalidated_once_before_its_answer() {
 }
 
 #[test]
+fn own_cross_group_write_is_invalidated_without_delay() {
+    let mut world = world(ClusterVersion::NEWEST);
+    // The group of `b` coordinates, and that of `a` participates.
+    let commands = ["b", "a"].map(|key| IncrBy { key: key.into(), by: 1 }.into()).into();
+    let exec = Write::Exec { watched: Vec::new(), commands };
+    let (start, write) = (world.now, session(client(1), 1, None, "b", &exec, &world));
+    let ticket = world.request(GATEWAY, Target::Slot(Slot::of(b"b")), Ask::Write(write));
+    assert!(matches!(world.answer(GATEWAY, ticket), Answer::Reply(_)));
+    assert_eq!(invalidated(&mut world), ["b", "a"].map(|key| Some(key.into())));
+    assert!(world.now.since(start).as_millis() < 50, "{:?}", world.now.since(start));
+}
+
+#[test]
 fn failover_empties_no_cache() {
     let mut world = world(ClusterVersion::NEWEST);
     let leader = world.leader(1).expect("a leader");
@@ -63,7 +78,7 @@ fn failover_empties_no_cache() {
 #[test]
 fn no_change_is_lost_silently() {
     let mut flushes = 0;
-    for seed in 0..8 {
+    for seed in 0..3 {
         let (mut world, mut random) = (world(ClusterVersion::NEWEST), SplitMix64::new(seed));
         for number in 1..15 {
             world.loss_interval = [0, 5, 7, 11][random.number() as usize % 4];

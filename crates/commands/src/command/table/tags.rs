@@ -9,7 +9,7 @@ use super::index::str_eq;
 use super::{CommandId, Entry, Flag};
 use crate::command::framework::declare::{CommandEncoding, Decoder};
 use crate::command::framework::no_touch;
-use crate::command::txn::barrier;
+use crate::command::txn::{barrier, resolved};
 use crate::command::{Read, TABLES, Write, import, run};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
@@ -88,6 +88,7 @@ pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 25
     add_all(&mut encodings, &import::ENCODINGS);
     add_all(&mut encodings, &no_touch::ENCODINGS);
     add_all(&mut encodings, &barrier::ENCODINGS);
+    add_all(&mut encodings, &resolved::ENCODINGS);
     encodings
 }
 

@@ -4,11 +4,14 @@ use kontiki_types::Slot;
 use kontiki_values::Reply;
 
 use crate::Access;
-use crate::command::framework::declare::{Cost, ReadCommand, command};
+use crate::command::framework::declare::{CommandEncoding, Cost, Declared, ReadCommand, command};
+
+pub(crate) const ENCODINGS: [CommandEncoding; 1] = [AwaitResolved::ENCODING];
 
 command! {
-    /// Replies once the transactions that are prepared in the owner of `slot` are resolved.
-    read 245 since FOURTH: AwaitResolved [] { slot: Slot }
+    /// Replies once the transactions that are prepared in the owner of `slot` are resolved. Below
+    /// cluster version 5, it never leaves its node.
+    read 245 since FIFTH: AwaitResolved [] { slot: Slot }
 }
 
 impl ReadCommand for AwaitResolved {

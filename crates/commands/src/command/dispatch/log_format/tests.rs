@@ -18,6 +18,7 @@ use crate::command::txn::locks::LockSet;
 use crate::command::txn::protocol::{Payload, Step, Txn};
 use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
+use crate::command::txn::resolved::AwaitResolved;
 use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::{Assign, SwapSlots};
 use crate::command::types::strings::Set;
@@ -413,6 +414,7 @@ fn coordinator_requests() -> Vec<Parsed> {
         ImportFence { epoch: 300 }.into(),
         RaiseImportEpoch { epoch: 300 }.into(),
         RenewBarrier { id: txn.id }.into(),
+        AwaitResolved { slot: txn.home }.into(),
         WatchAbsent { keys: vec![key.clone()] }.into(),
         RecordAccess { keys: vec![key.clone()], scripts: vec![key.clone()] }.into(),
         Assign { key: key.clone(), value: None, events: vec![key] }.into(),
