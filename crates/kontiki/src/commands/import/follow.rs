@@ -218,7 +218,12 @@ impl Follower<'_> {
             if self.target.phase()?.position().is_some_and(|committed| committed.id != end.id) {
                 self.apply(std::slice::from_ref(&last), &receiver).await?;
             }
-            let status = format!("offset {}, lag {} bytes", last.offset, end.offset - last.offset);
+            let status = match receiver.is_connected() {
+                true => format!("offset {}, lag {} bytes", last.offset, end.offset - last.offset),
+                false => {
+                    format!("offset {}, lag unknown: not connected to the source", last.offset)
+                }
+            };
             progress.update(format_args!("{status}"));
             if logged_at.elapsed() >= LOG_INTERVAL && !std::io::stderr().is_terminal() {
                 notice(format_args!("{status}"));

@@ -7,6 +7,7 @@
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -31,6 +32,7 @@ pub(crate) struct Receiver {
     spool: Arc<Mutex<Spool>>,
     received: watch::Receiver<Position>,
     committed: watch::Sender<u64>,
+    is_connected: Arc<AtomicBool>,
     task: JoinSet<Result<Link>>,
 }
 
@@ -48,11 +50,21 @@ impl Receiver {
         let (received_sender, received) = watch::channel(link.start);
         // Offset 0 keeps the link alive without claiming that the snapshot is loaded.
         let (committed, committed_receiver) = watch::channel(0);
-        let pump =
-            Pump { spool: spool.clone(), received: received_sender, committed: committed_receiver };
+        let is_connected = Arc::new(AtomicBool::new(true));
+        let pump = Pump {
+            spool: spool.clone(),
+            received: received_sender,
+            committed: committed_receiver,
+            is_connected: is_connected.clone(),
+        };
         let mut task = JoinSet::new();
         task.spawn(pump.run(source.clone(), link.connection));
-        Self { spool, received, committed, task }
+        Self { spool, received, committed, is_connected, task }
+    }
+
+    /// Returns whether the link is up. If not, the source may be far ahead of [`Self::position`].
+    pub(crate) fn is_connected(&self) -> bool {
+        self.is_connected.load(Ordering::Relaxed)
     }
 
     /// Returns the end of the received bytes. Its id is valid for all earlier offsets too.
@@ -87,6 +99,7 @@ struct Pump {
     spool: Arc<Mutex<Spool>>,
     received: watch::Sender<Position>,
     committed: watch::Receiver<u64>,
+    is_connected: Arc<AtomicBool>,
 }
 
 impl Pump {
@@ -98,6 +111,7 @@ impl Pump {
                 Err(error) = self.receive(connection) => Some(error),
                 () = shutdown => None,
             };
+            self.is_connected.store(false, Ordering::Relaxed);
             let error = match failure {
                 Some(error) => error,
                 None => {
@@ -110,6 +124,7 @@ impl Pump {
             if link.has_snapshot {
                 return Ok(link);
             }
+            self.is_connected.store(true, Ordering::Relaxed);
             notice(format_args!("reconnected at offset {}", position.offset));
             self.received.send_replace(link.start);
             connection = link.connection;
