@@ -356,6 +356,12 @@ impl Connector {
                 "pass the CA certificate with --tls-authority FILE; on a node's host, pass its \
                  configuration with --config FILE",
             ),
+            // The port accepts connections, so the address is less likely to be at fault.
+            _ if mentions("no answer") => (
+                "",
+                "run `kontiki cluster status`, which shows a group without a quorum; if that fails \
+                 too, set --addr or KONTIKI_ADDR to a node's gRPC address",
+            ),
             _ => (
                 "",
                 "set --addr or KONTIKI_ADDR to a node's gRPC address; `kontiki up` prints them",
