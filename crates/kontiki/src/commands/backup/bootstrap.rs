@@ -75,7 +75,7 @@ impl Ambiguity {
             )
         };
         Self {
-            public: list(&|_| "a file".to_owned()),
+            public: list(&|_| "the file of this backup".to_owned()),
             private: list(&|it| directory.child(&it.name).to_string()),
         }
     }

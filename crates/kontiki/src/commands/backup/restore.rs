@@ -37,8 +37,9 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
         print_stderr(format_args!("warning: the backup {SPLIT_WARNING}"));
     }
     if args.check {
+        let verdict = if header.may_split { "intact but not atomic" } else { "sound" };
         println!(
-            "sound: {keys} keys, {bytes} bytes, of {} group{}, taken {taken_at} from \
+            "{verdict}: {keys} keys, {bytes} bytes, of {} group{}, taken {taken_at} from \
              cluster {:016x}",
             header.groups.len(),
             if header.groups.len() == 1 { "" } else { "s" },

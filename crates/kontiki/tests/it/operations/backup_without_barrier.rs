@@ -57,7 +57,10 @@ fn commands_keep_their_file_but_fail() {
         assert!(!is_done && output.contains("error: no snapshot barrier"), "{line}: {output}");
     }
     let (_, checked) = tool("restore --check torn.backup");
-    assert!(checked.contains("sound: 100 keys") && checked.contains("only part of"), "{checked}");
+    assert!(
+        checked.contains("not atomic: 100 keys") && checked.contains("only part of"),
+        "{checked}"
+    );
     assert!(fs::read(dir.join("torn.rdb")).expect("a file").starts_with(b"REDIS"));
     let (is_done, output) =
         tool(&format!("mr run wc --input kontiki://{address}/ --output counts"));
