@@ -88,7 +88,8 @@ fn version_error_names_both_versions() {
     assert_eq!(bad[offset], kontiki_values::layout::FORMAT);
     bad[offset] = 7;
     let error = import(&bad).unwrap_err().to_string();
-    assert!(error.contains("version 7") && error.contains("knows 4"), "{error}");
+    let known = format!("knows {}", kontiki_types::ClusterVersion::NEWEST);
+    assert!(error.contains("version 7") && error.contains(&known), "{error}");
 }
 
 #[test]
