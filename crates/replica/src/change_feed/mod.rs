@@ -1,10 +1,10 @@
 //! Change feeds, which invalidate client-side caches for the groups that a gateway does not serve.
 //!
 //! A gateway with tracking clients subscribes to those groups at all peers, and every replica sends
-//! it [reports](crate::peer::ChangeReport). A report is a true statement about the log, whoever makes it: the
-//! entries of this range changed these keys. The gateway therefore takes the first report of each
-//! entry and drops the others, and neither an election nor the crash of one replica interrupts a
-//! feed. The replica that serves a forwarded write also reports it before it answers.
+//! it [reports](crate::peer::ChangeReport). A report is a true statement about the log: the entries
+//! of this range changed these keys. The gateway therefore takes the first report of each entry and
+//! drops the others, and neither an election nor the crash of one replica interrupts a feed. The
+//! replica that serves a forwarded write also reports it before it answers.
 //!
 //! Nothing is retransmitted. A gap between ranges, or silence, empties the caches instead.
 
