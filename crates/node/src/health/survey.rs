@@ -32,8 +32,7 @@ impl Survey {
     ) -> Self {
         let report = |response: InspectResponse| {
             let id = response.status.as_ref()?.node;
-            // Only gossip carries a node's readiness.
-            Some((id, NodeReport::new(response, routing.nodes.get(&NodeId(id))?.0.readiness)))
+            Some((id, NodeReport::new(response, &routing.nodes.get(&NodeId(id))?.0)))
         };
         let reports: BTreeMap<u64, NodeReport> = responses.filter_map(report).collect();
         let mut groups = groups(routing);

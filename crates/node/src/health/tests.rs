@@ -1,7 +1,11 @@
 //! Tests of the verdict on made-up status reports.
 
-use kontiki_net::proto::{Condition, GroupStatus, HealthResponse, MembershipEntry, ReplicaStatus};
-use kontiki_replica::Readiness;
+use kontiki_net::proto::{
+    ClusterStatusResponse, Condition, GroupStatus, HealthResponse, InspectResponse,
+    MembershipEntry, NodeStatus, ReplicaStatus,
+};
+use kontiki_replica::{NodeInfo, Readiness};
+use kontiki_types::Incarnation;
 
 use super::verdict::{NodeReport, Survey};
 
@@ -26,6 +30,7 @@ fn healthy(voters: u64) -> Survey {
         NodeReport {
             version: format!("0.{id}"),
             incarnation: id,
+            is_admitted: true,
             readiness: Readiness::Ready,
             replicas: [(1, status)].into(),
             memberships: [].into(),
@@ -68,6 +73,21 @@ fn tolerance_follows_the_number_of_voters() {
         let health = verdict(&healthy(voters));
         assert_eq!((&*health.summary, safe_nodes(&health).len()), (summary, safe));
         assert!(health.advice.is_empty());
+    }
+}
+
+/// Removing such a node would remove its previous directory, and it would join as a new one.
+#[test]
+fn node_without_replicas_is_not_healthy_until_its_directory_is_admitted() {
+    for (known, expected) in [(4, Condition::Healthy), (40, Condition::CatchingUp)] {
+        let own = NodeStatus { id: 4, incarnation: 4, ..NodeStatus::default() };
+        let status = ClusterStatusResponse { node: 4, nodes: vec![own], ..Default::default() };
+        let response = InspectResponse { status: Some(status), memberships: Vec::new() };
+        let known = NodeInfo { incarnation: Incarnation(known), ..NodeInfo::default() };
+        let mut survey = healthy(3);
+        survey.nodes.insert(4);
+        survey.reports.insert(4, NodeReport::new(response, &known));
+        assert_eq!(verdict(&survey).nodes[3].condition(), expected);
     }
 }
 

@@ -10,7 +10,7 @@ use kontiki_net::proto::{
     Condition, GroupHealth, GroupStatus, HealthResponse, InspectResponse, MembershipEntry,
     NodeHealth, ReplicaHealth,
 };
-use kontiki_replica::Readiness;
+use kontiki_replica::{NodeInfo, Readiness};
 
 use super::text;
 
@@ -20,6 +20,9 @@ pub(super) struct NodeReport {
     pub(super) version: String,
     /// 0 for a node that has no usable directory.
     pub(super) incarnation: u64,
+    /// Whether the polling node knows the node by this directory. After a change of directories,
+    /// peers reject the new one until the previous one has fallen silent.
+    pub(super) is_admitted: bool,
     pub(super) readiness: Readiness,
     pub(super) replicas: BTreeMap<u32, GroupStatus>,
     /// Empty for a node of a release that does not report them.
@@ -28,13 +31,15 @@ pub(super) struct NodeReport {
 }
 
 impl NodeReport {
-    pub(super) fn new(response: InspectResponse, readiness: Readiness) -> Self {
+    /// Combines a node's response with the gossip about it, which alone carries its readiness.
+    pub(super) fn new(response: InspectResponse, known: &NodeInfo) -> Self {
         let status = response.status.unwrap_or_default();
         let own = status.nodes.into_iter().find(|node| node.id == status.node).unwrap_or_default();
         Self {
             version: own.version,
             incarnation: own.incarnation,
-            readiness,
+            is_admitted: own.incarnation == known.incarnation.0,
+            readiness: known.readiness,
             replicas: status.groups.into_iter().map(|group| (group.id, group)).collect(),
             memberships: response.memberships.into_iter().map(|it| (it.group, it)).collect(),
             without_state: status.without_state,
@@ -204,6 +209,7 @@ impl Survey {
         let mut condition = match report.map(|report| report.readiness) {
             None => Condition::Down,
             Some(_) if report.is_some_and(|it| it.incarnation == 0) => Condition::Empty,
+            Some(_) if report.is_some_and(|it| !it.is_admitted) => Condition::CatchingUp,
             Some(Readiness::Stopping) => Condition::Stopping,
             Some(Readiness::Starting | Readiness::Ready) => Condition::Healthy,
         };
