@@ -417,6 +417,8 @@ fn export_loads_in_redis_8_and_without_deadlines_in_redis_7() {
             client.send_raw(format!("{line}\r\n").as_bytes()).unwrap();
             client.read_frame().unwrap()
         };
+        // Redis listens before it looks for the file, and exits if it finds only a part of it.
+        call("PING");
         std::fs::write(format!("{dir}/{name}"), file.finish().unwrap().0).unwrap();
         call("DEBUG RELOAD NOSAVE");
         std::fs::remove_file(format!("{dir}/{name}")).unwrap();
