@@ -54,10 +54,11 @@ fn nodes_agree_on_a_master_and_replace_a_frozen_one() {
     for field in ["name mymaster ", "flags master ", "num-other-sentinels 2 "] {
         assert!(masters.contains(field), "{masters}");
     }
-    assert_eq!(
-        client.text(&["SENTINEL", "SENTINELS", "mymaster"]).matches("\nsentinel").count(),
-        2
-    );
+    // A peer is listed once gossip has brought its address, which readiness does not wait for.
+    until("both other Sentinels", || {
+        let listed = client.text(&["SENTINEL", "SENTINELS", "mymaster"]);
+        (listed.matches("\nsentinel").count() == 2).then_some(())
+    });
     assert_eq!(client.text(&["SENTINEL", "REPLICAS", "mymaster"]), "");
     assert_eq!(client.text(&["INFO", "sentinel"]), "");
     assert!(
