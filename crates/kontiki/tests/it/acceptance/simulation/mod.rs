@@ -1,7 +1,6 @@
 //! `kontiki sim` and `kontiki chaos`.
 
 mod chaos;
-mod injected_bugs;
 mod scenarios;
 mod seeds;
 mod speed;
