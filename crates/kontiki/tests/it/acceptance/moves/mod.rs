@@ -10,7 +10,6 @@ mod load_generators;
 mod many_groups;
 mod mixed;
 mod nodes;
-mod seeds;
 pub(super) mod shards;
 mod side_by_side;
 mod transactions;

@@ -1,8 +1,7 @@
 //! `kontiki sim` and `kontiki chaos`.
 
 mod chaos;
-mod scenarios;
+mod coverage;
+mod fresh_seeds;
 mod seeds;
 mod speed;
-
-pub(super) use seeds::number_after;

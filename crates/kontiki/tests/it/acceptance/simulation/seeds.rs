@@ -1,54 +1,59 @@
-//! Coverage, CPU cost and cross-process determinism of `kontiki sim --seeds`.
+//! Batches of seeds on the binary under test, and their determinism across processes.
 
-use anyhow::{Context as _, Result, ensure};
 use std::time::Duration;
 
-use crate::acceptance::goals::Goal;
-use crate::acceptance::{Context, Measurements};
-use kontiki_testkit::program::{Output, Program};
+use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::program::Program;
 
-const TIMEOUT: Duration = Duration::from_secs(15 * 60);
-const GOALS: [Goal; 1] = [Goal::AtMost("cpu_seconds", 120.0)];
+use crate::acceptance::{Context, Measurements};
+
+/// The limit for one batch, which only detects a hang.
+const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 #[test]
 #[ignore = "slow"]
 fn seeds_pass_deterministically() {
-    crate::acceptance::check(run);
+    crate::acceptance::check(|context| {
+        let mut measurements = Measurements::new();
+        for (scenario, seeds) in [("swarm", 100), ("shards", 8)] {
+            // The output includes a hash of all events.
+            let run = || run_seeds(context, scenario, 1, seeds);
+            let (first, second) = (run()?, run()?);
+            ensure!(first == second, "two processes disagree:\n{first}\n{second}");
+            measurements.insert(format!("{scenario} seeds"), seeds.into());
+        }
+        Ok(measurements)
+    });
 }
 
-fn run(context: &Context) -> Result<Measurements> {
-    let count = context.scaled(10_000, 300);
-    let all = sim(context, count)?;
-    let repeat_count = context.scaled(1_000, 100);
-    let (first, second) = (sim(context, repeat_count)?, sim(context, repeat_count)?);
-    ensure!(
-        first.stdout == second.stdout,
-        "the same seeds gave different output in another process"
-    );
-    let mut measurements = Measurements::from_iter([
-        ("seeds".to_owned(), count.into()),
-        ("virtual_hours".to_owned(), number_after(&all.stdout, "virtual hours: ")?.into()),
-        ("operations".to_owned(), number_after(&all.stdout, "operations: ")?.into()),
-        ("elections".to_owned(), number_after(&all.stdout, "elections: ")?.into()),
-        ("faults".to_owned(), number_after(&all.stdout, "\nfaults: ")?.into()),
-    ]);
-    let cpu = number_after(&all.stderr, "CPU ")?;
-    measurements.insert("cpu_seconds".to_owned(), cpu.into());
-    measurements.insert("ms_per_seed".to_owned(), (cpu * 1e3 / count as f64).into());
-    context.with_goals(measurements, &GOALS)
-}
-
-fn sim(context: &Context, seeds: u64) -> Result<Output> {
-    let finished = Program::new(&context.binary)
-        .args(["sim", "--seeds", &seeds.to_string()])
-        .current_dir(&context.scratch)
-        .run_with_timeout(TIMEOUT)?;
-    ensure!(finished.success, "kontiki sim: {}{}", finished.stdout, finished.stderr);
-    Ok(finished)
+/// Runs `count` seeds from `first` on, and returns the output. An error has a replay command.
+pub(super) fn run_seeds(
+    context: &Context,
+    scenario: &str,
+    first: u64,
+    count: u64,
+) -> Result<String> {
+    let command = format!("sim --scenario {scenario} --from {first} --seeds {count}");
+    let program = Program::new(&context.binary).args(command.split(' '));
+    let output = program.current_dir(&context.scratch).run_with_timeout(TIMEOUT)?;
+    if output.success {
+        let verdict = format!("passed: no violation in {count} seed");
+        ensure!(output.stdout.contains(&verdict), "no `{verdict}` in:\n{}", output.stdout);
+        return Ok(output.stdout);
+    }
+    let progress = format!("{scenario}: seed ");
+    let lines = output.stderr.lines().chain(output.stdout.lines());
+    let mut report =
+        lines.filter(|line| !line.starts_with(&progress)).collect::<Vec<_>>().join("\n");
+    // The simulator prints a replay command after a violation, but not after a panic.
+    if !report.contains("replay: ") {
+        report += &format!("\nreplay: kontiki {command}");
+    }
+    Err(anyhow::Error::msg(report))
 }
 
 /// Parses the number that follows `before`.
-pub(in crate::acceptance) fn number_after(text: &str, before: &str) -> Result<f64> {
+pub(super) fn number_after(text: &str, before: &str) -> Result<f64> {
     let (_, rest) = text.split_once(before).with_context(|| format!("no `{before}` in {text}"))?;
     let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
     rest[..end].parse().with_context(|| format!("no number after `{before}`"))
