@@ -3,5 +3,6 @@
 mod chaos;
 mod coverage;
 mod fresh_seeds;
+mod oracle;
 mod seeds;
 mod speed;
