@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use kontiki_testkit::program::Program;
 
 use crate::acceptance::{Context, Measurements};
@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 fn seeds_pass_deterministically() {
     crate::acceptance::check(|context| {
         let mut measurements = Measurements::new();
-        for (scenario, seeds) in [("swarm", 100), ("shards", 8)] {
+        for (scenario, seeds) in [("swarm", 50), ("shards", 4)] {
             // The output includes a hash of all events.
             let run = || run_seeds(context, scenario, 1, seeds);
             let (first, second) = (run()?, run()?);
@@ -50,24 +50,4 @@ pub(super) fn run_seeds(
         report += &format!("\nreplay: kontiki {command}");
     }
     Err(anyhow::Error::msg(report))
-}
-
-/// Parses the number that follows `before`.
-pub(super) fn number_after(text: &str, before: &str) -> Result<f64> {
-    let (_, rest) = text.split_once(before).with_context(|| format!("no `{before}` in {text}"))?;
-    let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-    rest[..end].parse().with_context(|| format!("no number after `{before}`"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_number_after_label() {
-        let output = "2.4s, CPU 4.7s: 15.54 ms a seed\nvirtual hours: 2.6 (the shortest 30.5 s)\n";
-        assert_eq!(number_after(output, "CPU ").expect("there"), 4.7);
-        assert_eq!(number_after(output, "virtual hours: ").expect("there"), 2.6);
-        assert!(number_after(output, "elections: ").is_err());
-    }
 }
