@@ -4,6 +4,7 @@
 //! This is a separate test binary, because an injected bug affects the whole process.
 
 use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
 
 use kontiki_sim::injection::{HandoverBug, InjectedBug, run_of, search, search_handover};
 use kontiki_sim::invariants::Checked;
@@ -12,10 +13,61 @@ use kontiki_sim::oracle;
 /// The limit of a search. The rarest bugs show in about one seed of a thousand.
 const SEEDS_MAX: u64 = 10_000;
 
+/// A partition of the bugs, with one test for each part. A search uses all cores until it confirms
+/// its seed on one, and concurrent test processes fill that gap.
+#[derive(Clone, Copy, PartialEq)]
+enum Area {
+    Migration,
+    DataTypes,
+    Transactions,
+    Serializability,
+    Other,
+}
+
+impl Area {
+    fn of(bug: InjectedBug) -> Self {
+        match bug {
+            _ if bug.affects_migration() => Self::Migration,
+            _ if bug.affects_data_types() || bug.affects_paging() => Self::DataTypes,
+            _ if bug.affects_transactions() => Self::Transactions,
+            _ if bug.affects_serializability() => Self::Serializability,
+            _ => Self::Other,
+        }
+    }
+
+    fn bugs(self) -> Vec<InjectedBug> {
+        InjectedBug::ALL.iter().copied().filter(|&bug| Self::of(bug) == self).collect()
+    }
+}
+
 #[test]
 #[ignore = "nightly"]
-fn detects_every_bug() {
-    assert_found(run_of, InjectedBug::ALL);
+fn detects_migration_bugs() {
+    assert_found(run_of, &Area::Migration.bugs());
+}
+
+#[test]
+#[ignore = "nightly"]
+fn detects_data_type_bugs() {
+    assert_found(run_of, &Area::DataTypes.bugs());
+}
+
+#[test]
+#[ignore = "nightly"]
+fn detects_transaction_bugs() {
+    assert_found(run_of, &Area::Transactions.bugs());
+}
+
+#[test]
+#[ignore = "nightly"]
+fn detects_serializability_bugs() {
+    assert_found(run_of, &Area::Serializability.bugs());
+}
+
+#[test]
+#[ignore = "nightly"]
+fn detects_all_other_bugs() {
+    assert_found(run_of, &Area::Other.bugs());
 }
 
 #[test]
@@ -33,6 +85,7 @@ fn detects_handover_bugs() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let first = first_seed();
     for &bug in HandoverBug::ALL {
+        let start = Instant::now();
         let next = |from| search_handover(bug, from, first + SEEDS_MAX - from);
         let mut found = next(first);
         while let Some(internal) = found.take_if(|found| {
@@ -41,7 +94,8 @@ fn detects_handover_bugs() {
             found = next(internal.seed);
         }
         let found = found.unwrap_or_else(|| panic!("{bug:?} is not found"));
-        println!("{}: {} seeds: {}", bug.name(), found.seed - first, found.violation.property);
+        let (name, seeds) = (bug.name(), found.seed - first);
+        println!("{name}: {seeds} seeds in {:.1?}: {}", start.elapsed(), found.violation.property);
         assert!(found.passes_without, "seed {} also fails without {bug:?}", found.seed);
     }
 }
@@ -68,11 +122,17 @@ fn assert_found(run_of: fn(InjectedBug) -> fn(u64) -> Checked, bugs: &[InjectedB
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let (first, mut failures) = (first_seed(), Vec::new());
     for &bug in bugs {
+        let start = Instant::now();
         let Some(found) = search(bug, first, SEEDS_MAX, run_of(bug)) else {
             failures.push(format!("{bug} is not found in {SEEDS_MAX} seeds"));
             continue;
         };
-        println!("{bug}: {} seeds: {}", found.seeds, found.violation.property);
+        println!(
+            "{bug}: {} seeds in {:.1?}: {}",
+            found.seeds,
+            start.elapsed(),
+            found.violation.property
+        );
         if !found.passes_without {
             failures.push(format!("seed {} also fails without {bug}", found.seed));
         }
