@@ -1,32 +1,84 @@
-//! Allocation of free loopback ports for child processes.
+//! Reservation of loopback ports for child processes.
 //!
-//! A port is not reserved: another process may take it before the child binds it.
+//! A port stays reserved until the test process exits, so no other test takes it before a node binds
+//! it, or while that node is down. Processes lock ports in blocks, which saves descriptors. The lock
+//! is a UDP socket on the block's first port: it does not conflict with TCP, and leaves no file.
 
-use std::hash::{BuildHasher, RandomState};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
 
-/// Candidate base ports. They are below the ephemeral range, so that no outgoing connection takes a
-/// port before the child binds it.
-const BASE_PORTS: Range<u16> = 20_000..30_000;
-const ATTEMPTS_MAX: u32 = 1_000;
+/// Below the default ports of Redis and Kontiki, those that `kontiki up --base-port 0` chooses, and
+/// the ephemeral range.
+const PORTS: Range<u16> = 1_200..6_320;
+const BLOCK_PORTS: u16 = 16;
 
-/// Returns a currently free address on 127.0.0.1.
+static RESERVATIONS: Mutex<Reservations> = Mutex::new(Reservations::new());
+
+/// Reserves a free address on 127.0.0.1.
 pub fn free_address() -> io::Result<SocketAddr> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()
+    Ok((Ipv4Addr::LOCALHOST, free_base_port(&[Ipv4Addr::LOCALHOST], &[0])?).into())
 }
 
-/// Returns a base port such that `base + offset` is currently free for all `offsets` on all
-/// `hosts`.
+/// Returns a base port such that `base + offset` is free for all `offsets` on all `hosts`, and
+/// reserves those ports.
 pub fn free_base_port(hosts: &[Ipv4Addr], offsets: &[u16]) -> io::Result<u16> {
-    let is_free = |port: u16| hosts.iter().all(|host| TcpListener::bind((*host, port)).is_ok());
-    // Probe randomly, since concurrent runs also search.
-    let random = RandomState::new();
-    (0..ATTEMPTS_MAX)
-        .map(|attempt| {
-            BASE_PORTS.start + (random.hash_one(attempt) % BASE_PORTS.len() as u64) as u16
-        })
-        .find(|base| offsets.iter().all(|offset| is_free(base + offset)))
-        .ok_or_else(|| io::Error::other(format!("no free ports in {BASE_PORTS:?}")))
+    RESERVATIONS.lock().unwrap_or_else(PoisonError::into_inner).reserve(hosts, offsets)
+}
+
+/// The ports of one process.
+struct Reservations {
+    /// The locks, by the first port of their block.
+    blocks: BTreeMap<u16, UdpSocket>,
+    ports: BTreeSet<u16>,
+}
+
+impl Reservations {
+    const fn new() -> Self {
+        Self { blocks: BTreeMap::new(), ports: BTreeSet::new() }
+    }
+
+    fn reserve(&mut self, hosts: &[Ipv4Addr], offsets: &[u16]) -> io::Result<u16> {
+        // Vary the start, so that a test rarely inherits the ports of nodes that are still exiting.
+        let start = std::process::id() as usize % PORTS.len() * usize::from(BLOCK_PORTS);
+        let mut bases = PORTS.cycle().skip(start % PORTS.len()).take(PORTS.len());
+        let base = bases
+            .find(|base| offsets.iter().all(|offset| self.try_lock(hosts, base + offset)))
+            .ok_or_else(|| io::Error::other(format!("no free ports in {PORTS:?}")))?;
+        self.ports.extend(offsets.iter().map(|offset| base + offset));
+        Ok(base)
+    }
+
+    /// Locks the port's block, and returns whether the port is available.
+    fn try_lock(&mut self, hosts: &[Ipv4Addr], port: u16) -> bool {
+        if !PORTS.contains(&port) || self.ports.contains(&port) {
+            return false;
+        }
+        if let Entry::Vacant(block) = self.blocks.entry(port - port % BLOCK_PORTS) {
+            let Ok(lock) = UdpSocket::bind((Ipv4Addr::LOCALHOST, *block.key())) else {
+                return false;
+            };
+            block.insert(lock);
+        }
+        hosts.iter().all(|host| TcpListener::bind((*host, port)).is_ok())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unbound_ports_are_never_reserved_twice() {
+        const OFFSETS: [u16; 3] = [0, 1, 100];
+        let mut processes = [Reservations::new(), Reservations::new()];
+        let mut seen = BTreeSet::new();
+        for turn in 0..40 {
+            let base = processes[turn % 2].reserve(&[Ipv4Addr::LOCALHOST], &OFFSETS).unwrap();
+            assert!(OFFSETS.iter().all(|offset| seen.insert(base + offset)), "{base}");
+        }
+    }
 }

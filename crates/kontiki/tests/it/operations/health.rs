@@ -1,10 +1,10 @@
 //! The health verdict and the probes, with nodes that are down, emptied or not yet bootstrapped.
 
 use std::ffi::OsString;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use kontiki_testkit::ports::free_address;
 use kontiki_testkit::process::Process;
 use kontiki_testkit::procfs::{self, Launch};
 use serde_json::Value;
@@ -121,8 +121,7 @@ fn node_keeps_serving_while_another_group_is_down() {
 #[ignore = "slow"]
 fn waiting_initial_member_answers_probes_and_names_the_missing_peer() {
     let (_root, dir) = temp_dir();
-    let reserved = [0; 2].map(|_| TcpListener::bind("127.0.0.1:0").expect("a port"));
-    let [http, peer] = reserved.map(|it| it.local_addr().expect("an address").to_string());
+    let [http, peer] = [0; 2].map(|_| free_address().expect("a port").to_string());
     let mut command = Command::new(kontiki());
     command.args(["node", "--id", "1", "--bootstrap", "--peer", &format!("2={peer}")]);
     command.args(["--listen", "127.0.0.1:0", "--listen-grpc", "127.0.0.1:0"]);

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use kontiki_testkit::ports::free_address;
 use kontiki_testkit::process::Process;
 use serde_json::Value;
 
@@ -40,7 +41,9 @@ impl MrCluster {
     pub(crate) fn start_with(workers: usize, slots: u32, lease: Duration) -> Self {
         let root = tempfile::tempdir().expect("a directory");
         let lease = lease.as_secs_f64().to_string();
-        let coordinator = start_coordinator(root.path(), "127.0.0.1:0", &lease);
+        // The port must stay free while the coordinator restarts.
+        let listen = free_address().expect("a port").to_string();
+        let coordinator = start_coordinator(root.path(), &listen, &lease);
         let address = until("the coordinator's address", TIMEOUT, || {
             let output = coordinator.stdout();
             let (_, rest) = output.split_once("grpc ")?;
