@@ -7,11 +7,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::process::Process;
-use crate::skip::{report_skip, skipped};
+use crate::skip::skipped;
 use crate::{ports, wait};
 
-/// Another process may take the chosen port before the server binds it.
-const ATTEMPTS_MAX: usize = 5;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A server that Kontiki is compared with.
@@ -29,8 +27,7 @@ impl Reference {
     /// All reference servers.
     pub const ALL: [Self; 3] = [Self::Redis7, Self::Redis8, Self::Valkey];
 
-    /// Returns the server's program. If its variable is not set, reports the test as skipped, even
-    /// in CI, which can install these servers only where it has micromamba.
+    /// Returns the server's program. If its variable is not set, reports the test as [skipped].
     pub fn program(self) -> Option<OsString> {
         let variable = match self {
             Self::Redis7 => return Some("redis-server".into()),
@@ -39,7 +36,7 @@ impl Reference {
         };
         let program = std::env::var_os(variable).filter(|program| !program.is_empty());
         if program.is_none() {
-            report_skip(&format!("{variable} does not name a server program"));
+            skipped(&format!("{variable} does not name a server program"));
         }
         program
     }
@@ -68,30 +65,23 @@ impl RedisServer {
     /// Panics if the server is installed but does not start.
     pub fn start_reference(reference: Reference, arguments: &[&str]) -> Option<Self> {
         let program = reference.program()?;
-        for _ in 0..ATTEMPTS_MAX {
-            let address = ports::free_address().expect("a free port");
-            let mut command = Command::new(&program);
-            command.args(["--port", &address.port().to_string(), "--bind", "127.0.0.1"]);
-            command.args(["--save", "", "--appendonly", "no"]).args(arguments);
-            let mut process =
-                match Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null())) {
-                    Err(error) if error.kind() == ErrorKind::NotFound => {
-                        skipped(&format!("{} is not installed", program.display()));
-                        return None;
-                    }
-                    process => process.expect("spawn redis-server"),
-                };
-            let is_listening = wait::until("redis-server to listen", START_TIMEOUT, || {
-                if !process.is_running() {
-                    return Some(false);
-                }
-                TcpStream::connect(address).is_ok().then_some(true)
-            });
-            if is_listening {
-                return Some(Self { _process: process, address });
+        let address = ports::free_address().expect("a free port");
+        let mut command = Command::new(&program);
+        command.args(["--port", &address.port().to_string(), "--bind", "127.0.0.1"]);
+        command.args(["--save", "", "--appendonly", "no"]).args(arguments);
+        let mut process = match Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()))
+        {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                skipped(&format!("{} is not installed", program.display()));
+                return None;
             }
-        }
-        panic!("{reference:?} exited during startup {ATTEMPTS_MAX} times");
+            process => process.expect("spawn redis-server"),
+        };
+        wait::until("redis-server to listen", START_TIMEOUT, || {
+            assert!(process.is_running(), "{reference:?} exited during startup");
+            TcpStream::connect(address).ok()
+        });
+        Some(Self { _process: process, address })
     }
 
     /// Returns the server's address.

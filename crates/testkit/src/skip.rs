@@ -1,5 +1,6 @@
 //! Reporting of skipped tests, which the test harness would otherwise show as passed.
 
+use std::fs::File;
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener};
 
@@ -14,11 +15,21 @@ pub fn skipped(reason: &str) {
     report_skip(reason);
 }
 
-/// Reports the current test as skipped, even in CI.
+/// Reports the current test as skipped, even in CI. The line goes to stderr, and is appended to the
+/// file that `KONTIKI_SKIP_LOG` names, if any.
+///
+/// # Panics
+/// Panics if that file cannot be written.
 pub fn report_skip(reason: &str) {
+    let (thread, reason) = (std::thread::current(), reason.trim().replace('\n', " "));
+    let line = format!("SKIPPED {}: {reason}\n", thread.name().unwrap_or_default());
     // Unlike `eprintln!`, this bypasses the harness, which hides a passing test's output.
-    let thread = std::thread::current();
-    let _ = writeln!(std::io::stderr(), "SKIPPED {}: {reason}", thread.name().unwrap_or_default());
+    let _ = std::io::stderr().write_all(line.as_bytes());
+    if let Some(path) = std::env::var_os("KONTIKI_SKIP_LOG").filter(|path| !path.is_empty()) {
+        // A single write keeps the lines of concurrent tests whole.
+        let log = File::options().create(true).append(true).open(path);
+        log.and_then(|mut log| log.write_all(line.as_bytes())).expect("append to KONTIKI_SKIP_LOG");
+    }
 }
 
 /// Returns whether the system lacks `/proc`, and if so reports the current test as skipped.

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use kontiki_testkit::ports;
 use kontiki_testkit::process::{Process, tail};
-use kontiki_testkit::skip::{report_skip, skipped};
+use kontiki_testkit::skip::skipped;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -68,7 +68,7 @@ impl Release {
             return None;
         }
         if run(Command::new("helm").arg("version")).is_none() {
-            report_skip("helm is not installed");
+            skipped("helm is not installed");
             return None;
         }
         let Some(python) = python("chart-python", "../chart/requirements.txt") else {
@@ -321,7 +321,7 @@ fn invalid_values_are_rejected() {
         ("tls.required=true", "needs tls.existingSecret"),
     ] {
         let Some((passes, output)) = run(helm_template().args(["--set", value])) else {
-            return report_skip("helm is not installed");
+            return skipped("helm is not installed");
         };
         assert!(!passes && output.contains(expected), "{value}: {output}");
     }
@@ -329,8 +329,8 @@ fn invalid_values_are_rejected() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn tls_only_pods_survive_a_changed_secret_and_recover_from_their_volumes() {
+#[ignore = "nightly"]
+fn nightly_tls_only_pods_survive_a_changed_secret_and_recover_from_their_volumes() {
     let Some(mut release) = Release::new() else { return };
     release.upgrade("tls.required=true");
     release.await_ready();
