@@ -13,6 +13,7 @@ pub mod procfs;
 pub mod program;
 pub mod redis;
 pub mod resp;
+pub mod root;
 pub mod shape;
 pub mod skip;
 pub mod wait;

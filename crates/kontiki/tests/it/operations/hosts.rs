@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use kontiki_testkit::ports;
-use kontiki_testkit::process::Process;
+use kontiki_testkit::process::{Process, send_signal};
+use kontiki_testkit::root::Network;
 use kontiki_testkit::skip::skipped;
 use tempfile::TempDir;
 
@@ -49,12 +50,13 @@ fn shell(script: &str, dir: &Path, host: &Host) {
 struct Host {
     id: usize,
     address: String,
-    /// The name of its network namespace, in the full form.
-    network: Option<String>,
+    /// Its network namespace, in the full form.
+    network: Option<Network>,
     dir: PathBuf,
     /// The binary that the node starts with.
     program: PathBuf,
-    node: Option<Process>,
+    /// The child, which may be sudo, and the process id of the node itself.
+    node: Option<(Process, u32)>,
 }
 
 impl Host {
@@ -66,11 +68,7 @@ impl Host {
     fn command(&self, program: &Path) -> Command {
         match &self.network {
             None => Command::new(program),
-            Some(network) => {
-                let mut command = Command::new("ip");
-                command.args(["netns", "exec", network]).arg(program);
-                command
-            }
+            Some(network) => network.command(program),
         }
     }
 
@@ -99,21 +97,35 @@ impl Host {
     }
 
     fn start(&mut self, arguments: &[&str]) {
+        self.stop();
         let log = File::options().create(true).append(true).open(self.dir.join("log"));
-        let mut command = self.command(&self.program);
+        let pid_file = self.dir.join("pid");
+        let mut command = self.command(Path::new("sh"));
+        command.args(["-c", r#"echo $$ >"$0" && exec "$@""#]).args([&pid_file, &self.program]);
         command.args(["node", "--config"]).arg(self.file()).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("a log"));
-        self.node =
-            Some(Process::spawn(&mut command).expect("spawn the process").with_drop_signal("TERM"));
+        let child = Process::spawn(&mut command).expect("spawn the process");
+        let pid = until("the node's process id", || {
+            fs::read_to_string(&pid_file).ok()?.strip_suffix('\n')?.parse().ok()
+        });
+        fs::remove_file(pid_file).expect("removed");
+        self.node = Some((child, pid));
     }
 
     fn signal(&self, signal: &str) {
-        self.node.as_ref().expect("run the command").signal(signal);
+        let (_, pid) = self.node.as_ref().expect("a running node");
+        send_signal(&[pid], signal).expect("signal the node");
     }
 
     /// Shuts the node down gracefully.
     fn stop(&mut self) {
-        self.node = None;
+        if let Some((mut child, pid)) = self.node.take()
+            && child.is_running()
+        {
+            // A removed node may be exiting on its own.
+            let _ = send_signal(&[pid], "TERM");
+            let _ = child.child_mut().wait();
+        }
     }
 
     fn log(&self) -> String {
@@ -146,7 +158,8 @@ struct Hosts {
     all: Vec<Host>,
     port: u16,
     authority: PathBuf,
-    hub: Option<String>,
+    /// The namespace of the bridge between the hosts.
+    hub: Option<Network>,
     _root: TempDir,
 }
 
@@ -156,24 +169,18 @@ fn free_ports() -> u16 {
     ports::free_base_port(&hosts, &[0, 100, 200, 400]).expect("free ports")
 }
 
-fn ip(arguments: &str) {
-    expect_success(Command::new("ip").args(arguments.split(' ')));
-}
-
 impl Hosts {
     fn new() -> Self {
         let root = tempfile::tempdir().expect("a directory");
-        let number = std::process::id();
-        let hub = is_full().then(|| format!("kontiki-{number}"));
+        let hub = if is_full() { Network::new() } else { None };
         if let Some(hub) = &hub {
-            ip(&format!("netns add {hub}"));
-            ip(&format!("-n {hub} link add bridge type bridge"));
-            ip(&format!("-n {hub} link set bridge up"));
+            hub.ip("link add bridge type bridge");
+            hub.ip("link set bridge up");
         }
         let host = |id: usize| Host {
             id,
             address: if hub.is_some() { format!("10.77.0.{id}") } else { format!("127.0.0.{id}") },
-            network: hub.as_ref().map(|hub| format!("{hub}-{id}")),
+            network: hub.as_ref().map(|_| Network::new().expect("a network namespace")),
             dir: root.path().join(format!("host-{id}")),
             program: kontiki(),
             node: None,
@@ -183,14 +190,14 @@ impl Hosts {
             fs::create_dir(&host.dir).expect("a directory");
             if let (Some(hub), Some(namespace)) = (&hub, &host.network) {
                 let (id, address) = (host.id, &host.address);
-                ip(&format!("netns add {namespace}"));
-                ip(&format!(
-                    "-n {namespace} link add eth0 type veth peer name port{id} netns {hub}"
+                namespace.ip(&format!(
+                    "link add eth0 type veth peer name port{id} netns {}",
+                    hub.name()
                 ));
-                ip(&format!("-n {hub} link set port{id} master bridge up"));
-                ip(&format!("-n {namespace} address add {address}/24 dev eth0"));
-                ip(&format!("-n {namespace} link set eth0 up"));
-                ip(&format!("-n {namespace} link set lo up"));
+                hub.ip(&format!("link set port{id} master bridge up"));
+                namespace.ip(&format!("address add {address}/24 dev eth0"));
+                namespace.ip("link set eth0 up");
+                namespace.ip("link set lo up");
             }
         }
         let authority = root.path().join("authority");
@@ -249,10 +256,6 @@ impl Hosts {
 impl Drop for Hosts {
     fn drop(&mut self) {
         self.all.iter_mut().for_each(Host::stop);
-        let networks = self.all.iter().filter_map(|host| host.network.as_ref()).chain(&self.hub);
-        for network in networks {
-            let _ = Command::new("ip").args(["netns", "del", network]).status();
-        }
     }
 }
 

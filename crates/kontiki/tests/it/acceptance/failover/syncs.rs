@@ -5,13 +5,12 @@
 use anyhow::{Context as _, Result, ensure};
 use kontiki_testkit::procfs;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use crate::acceptance::{Context, Measurements, require_programs, wait};
+use crate::acceptance::{Context, Measurements, free_base_port, require_programs};
+use crate::support::Cluster;
 use kontiki_testkit::program::Program;
 
 const WRITES: usize = 1_000;
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
 #[ignore = "slow"]
@@ -21,37 +20,31 @@ fn every_write_is_synced_by_a_majority() {
 
 fn run(context: &Context) -> Result<Measurements> {
     require_programs(&["strace"])?;
-    let cluster = context.cluster(1)?;
+    // Attaching to running nodes would need root. With `-D`, `up` remains this process's child.
+    let trace = context.scratch.join("trace");
+    let up = Program::new("strace")
+        .args(["-D", "-f", "--seccomp-bpf", "-e", "trace=fdatasync", "-o"])
+        .args([&trace, &context.binary])
+        .args(context.up_arguments(free_base_port()?))
+        .args(["--groups", "1"]);
+    let cluster = Cluster::launch(up.spawn_logged(&context.fresh_log())?, &context.scratch)?;
     let leader = cluster.leader(0, 1);
     let mut owners = BTreeMap::new();
     for (index, node) in cluster.nodes.iter().enumerate() {
         owners.extend(procfs::threads(node.pid)?.into_iter().map(|thread| (thread, index)));
     }
 
-    let trace = context.scratch.join("trace");
-    let log = context.scratch.join("strace");
-    let mut strace = Program::new("strace")
-        .args(["-f", "-e", "trace=fdatasync", "-o"])
-        .args([&trace])
-        .args(cluster.nodes.iter().flat_map(|node| ["-p".to_string(), node.pid.to_string()]))
-        .spawn_logged(&log)?;
-    wait::until("strace to attach", ATTACH_TIMEOUT, || {
-        let output = std::fs::read_to_string(log.with_extension("err")).unwrap_or_default();
-        ensure!(strace.is_running(), "strace exited: {output}");
-        Ok((output.matches("attached").count() >= cluster.nodes.len()).then_some(()))
-    })?;
-
+    let startup_bytes = std::fs::read(&trace)?.len();
     let mut client = cluster.connect(leader)?;
     for number in 0..WRITES {
         let reply = client.call(&["SET", &format!("key:{number}"), "value"])?;
         ensure!(reply.is_ok(), "SET {number} returned {reply:?}");
     }
-    strace.try_signal("INT")?;
-    // strace exits with an error on SIGINT, but its trace is complete.
-    strace.finish(ATTACH_TIMEOUT)?;
+    // strace logs a call before the thread resumes, so the trace is complete.
+    let trace = std::fs::read_to_string(&trace)?;
     cluster.stop()?;
 
-    let counts = count_syncs(&std::fs::read_to_string(&trace)?, &owners);
+    let counts = count_syncs(&trace[startup_bytes..], &owners);
     let syncs_at = |index: usize| counts.get(&index).copied().unwrap_or(0);
     let followers = || (0..3).filter(|index| *index != leader).map(syncs_at);
     let follower = followers().max().context("two followers")?;
@@ -63,8 +56,8 @@ fn run(context: &Context) -> Result<Measurements> {
     ensure!(syncs_at(leader) >= WRITES, "the leader synced {} times", syncs_at(leader));
     // Each write needs a follower sync that started after the previous write was acknowledged. On a
     // busy machine, it is not always the same follower.
-    let follower_syncs = if context.small { followers().sum() } else { follower };
-    ensure!(follower_syncs >= WRITES, "the followers synced {} times", followers().sum::<usize>());
+    let follower_syncs: usize = followers().sum();
+    ensure!(follower_syncs >= WRITES, "the followers synced {follower_syncs} times");
     Ok(measurements)
 }
 

@@ -4,48 +4,27 @@ use anyhow::{Context as _, Result, ensure};
 use kontiki_testkit::resp::Reply;
 use serde_json::{Value, json};
 use std::io::Write as _;
-use std::path::PathBuf;
 
 use super::{TIMEOUT, await_keys, key, value, write_keys};
 use crate::acceptance::moves::shards::cluster_command_with_timeout;
-use crate::acceptance::{Context, Skip, wait};
+use crate::acceptance::{Context, wait};
 use crate::support::Cluster;
-use kontiki_testkit::program::Program;
+use kontiki_testkit::root::Mount;
 
-const SIZE: &str = "size=160m";
+const DISK_MIB: u64 = 160;
 /// Write sizes for the filler file: large pieces first, then single pages until none is free.
 const PIECE: usize = 1 << 20;
 const PAGE: usize = 4096;
 
-/// Mount points, unmounted on drop.
-pub(super) struct Mounts(pub(super) Vec<PathBuf>);
-
-impl Drop for Mounts {
-    fn drop(&mut self) {
-        for path in &self.0 {
-            let _ = Program::new("umount").args(["-l"]).args([path]).output();
-        }
-    }
-}
-
 pub(super) fn run(context: &Context) -> Result<Value> {
-    let mut mounts = Mounts(Vec::new());
-    for id in 1..=3 {
-        let path = context.scratch.join(format!("data/node-{id}"));
-        std::fs::create_dir_all(&path)?;
-        let mounted = Program::new("mount")
-            .args(["-t", "tmpfs", "-o", SIZE, "tmpfs"])
-            .args([&path])
-            .run_with_timeout(TIMEOUT)?;
-        if !mounted.success {
-            return Err(Skip(format!("no file system can be mounted: {}", mounted.stderr)).into());
-        }
-        mounts.0.push(path);
-    }
+    let mount = |id| Mount::tmpfs(&context.scratch.join(format!("data/node-{id}")), DISK_MIB);
+    let Some(mounts) = (1..=3).map(mount).collect::<Option<Vec<_>>>() else {
+        return Ok(json!("skipped"));
+    };
     let flags = ["--groups", "1", "--log-keep", "256KiB", "--memory", "3MiB"];
     let mut cluster = context.cluster_with(&flags, &super::SMALL_SEGMENTS)?;
     write_keys(&mut cluster.connect(0)?, 1)?;
-    for path in &mounts.0 {
+    for path in mounts.iter().map(Mount::path) {
         fill(&path.join("filler"))?;
     }
     let error = wait::until("a write to be rejected", TIMEOUT, || {
@@ -66,7 +45,7 @@ pub(super) fn run(context: &Context) -> Result<Value> {
     cluster.kill(leader);
     cluster.leader((leader + 1) % 3, 1);
     await_reads(&cluster, (leader + 1) % 3)?;
-    for path in &mounts.0 {
+    for path in mounts.iter().map(Mount::path) {
         std::fs::remove_file(path.join("filler"))?;
     }
     // The two surviving nodes must accept writes again without intervention.

@@ -7,13 +7,13 @@ mod read_only;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_testkit::resp::{Client, Reply};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::acceptance::moves::shards::cluster_command_with_timeout;
-use crate::acceptance::{Context, Measurements, Skip, wait};
+use crate::acceptance::{Context, Measurements, wait};
 use crate::support::Cluster;
 use kontiki_testkit::program::{Output, Program};
 
@@ -70,10 +70,6 @@ fn run(context: &Context) -> Result<Measurements> {
             Ok(observed) => {
                 println!("{name}: {observed}");
                 measurements.insert((*name).to_string(), observed);
-            }
-            Err(error) if error.is::<Skip>() => {
-                println!("{name}: skipped: {error}");
-                measurements.insert((*name).to_string(), json!({ "skipped": error.to_string() }));
             }
             // Continue with the remaining rows.
             Err(error) => {
