@@ -122,8 +122,8 @@ fn replication_factor_changes_while_the_store_serves() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn six_nodes_survive_the_failure_of_any_zone() {
+#[ignore = "nightly"]
+fn nightly_six_nodes_survive_the_failure_of_any_zone() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
     }
@@ -143,8 +143,8 @@ fn six_nodes_survive_the_failure_of_any_zone() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn replicas_move_when_the_zones_change() {
+#[ignore = "nightly"]
+fn nightly_replicas_move_when_the_zones_change() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
     }

@@ -135,8 +135,8 @@ fn grow_shrink_and_restart(groups: u64) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn unsharded_store_grows_shrinks_and_restarts() {
+#[ignore = "nightly"]
+fn nightly_unsharded_store_grows_shrinks_and_restarts() {
     grow_shrink_and_restart(1);
 }
 

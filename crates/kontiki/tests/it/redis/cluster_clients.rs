@@ -36,8 +36,8 @@ fn cluster_libraries_work_when_sharded() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn cluster_libraries_work_with_one_group() {
+#[ignore = "nightly"]
+fn nightly_cluster_libraries_work_with_one_group() {
     check_libraries(1);
 }
 

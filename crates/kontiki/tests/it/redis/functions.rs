@@ -194,8 +194,8 @@ fn check_library_durability(groups: u32) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn library_is_replicated_and_durable_in_one_group() {
+#[ignore = "nightly"]
+fn nightly_library_is_replicated_and_durable_in_one_group() {
     check_library_durability(1);
 }
 

@@ -88,8 +88,8 @@ fn check_notifications(groups: u32) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn notifications_match_redis_in_one_group() {
+#[ignore = "nightly"]
+fn nightly_notifications_match_redis_in_one_group() {
     check_notifications(1);
 }
 

@@ -26,8 +26,8 @@ struct GarbageReport {
 }
 
 #[test]
-#[ignore = "slow"]
-fn garbage_does_not_affect_other_clients() {
+#[ignore = "nightly"]
+fn nightly_garbage_does_not_affect_other_clients() {
     crate::acceptance::check(run);
 }
 

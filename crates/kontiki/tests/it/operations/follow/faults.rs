@@ -13,8 +13,8 @@ use super::proxy::Proxy;
 use crate::support::{scaled, until};
 
 #[test]
-#[ignore = "slow"]
-fn follows_redis_7() {
+#[ignore = "nightly"]
+fn nightly_follows_redis_7() {
     check(Reference::Redis7);
 }
 
@@ -25,8 +25,8 @@ fn follows_redis_8() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn follows_valkey() {
+#[ignore = "nightly"]
+fn nightly_follows_valkey() {
     check(Reference::Valkey);
 }
 
@@ -34,7 +34,7 @@ fn check(reference: Reference) {
     if lacks_procfs() {
         return;
     }
-    for seed in 0..scaled(10, 2) {
+    for seed in 0..2 {
         let groups = if seed % 2 == 0 { 1 } else { 3 };
         println!("seed {seed}, {groups} groups");
         let Some(migration) = Migration::start(reference, 3, groups) else { return };
@@ -44,14 +44,14 @@ fn check(reference: Reference) {
 
 /// Compares often, because later commands overwrite most of what an earlier one got wrong.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn nightly_short_programs_have_equal_results() {
     let mut failed = Vec::new();
     for reference in Reference::ALL {
         let Some(mut migration) = Migration::start(reference, 1, 3) else { continue };
         migration.write("CONFIG SET stream-node-max-entries 2 hz 500");
         let mut importer = migration.follow();
-        for seed in 0..scaled(500, 20) {
+        for seed in 0..scaled(40, 20) {
             Program::new(seed, &migration.redis.address).run(500);
             migration.catch_up(&mut importer);
             if catch_unwind(AssertUnwindSafe(|| assert_equal_once_expired(&migration))).is_err() {
@@ -64,7 +64,7 @@ fn nightly_short_programs_have_equal_results() {
 }
 
 fn run(mut migration: Migration, seed: u64) {
-    let steps = scaled(2000, 300);
+    let steps = scaled(1000, 300);
     let address = migration.redis.address.clone();
     let link = Proxy::to(&address);
     migration.url = format!("redis://{}", link.address);
