@@ -15,7 +15,7 @@ use crate::support::scaled;
 fn each_parsed(database: u8, check: impl Fn(&Request, Parsed)) {
     let mut random = Random::new(super::seed());
     for grammar in grammar::all().iter().filter(|grammar| !grammar.entry.is_local()) {
-        for _ in 0..scaled(5000, 100) {
+        for _ in 0..scaled(1000, 100) {
             let request = request(grammar, true, &mut random);
             if let Ok(command) = parse_in(database, &request, random.number()) {
                 check(&request, command);

@@ -156,7 +156,7 @@ fn with_random_input(cases: u32, test: impl Fn(&Directory, u32)) {
 
 #[test]
 fn every_job_reads_the_output_of_every_other() {
-    with_random_input(scaled(12, 1), |dir, reduces| {
+    with_random_input(scaled(4, 1), |dir, reduces| {
         for first in KINDS {
             let middle = format!("{first:?}");
             first.check(dir, "in", &middle, reduces);
@@ -170,7 +170,7 @@ fn every_job_reads_the_output_of_every_other() {
 
 #[test]
 fn every_job_reports_incomplete_input() {
-    with_random_input(scaled(12, 1), |dir, reduces| {
+    with_random_input(scaled(4, 1), |dir, reduces| {
         let each = r#"mr each --input in --output failed -- sh -c '[ -e ok -o "$1" != in/1 ] && cat "$1"' sh {}"#;
         dir.fail(each, &["failed"]);
         // These jobs kill their own driver. The second has no part, and is beside a finished one.

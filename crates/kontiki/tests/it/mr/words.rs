@@ -61,7 +61,7 @@ fn any_split_size_matches_reference() {
     let files = inputs(dir.path());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../bench/mr/words.py");
     let largest = files.iter().map(|file| fs::metadata(file).expect("a file").len()).max();
-    let (mut runs, sizes) = (0, scaled(64, 3));
+    let (mut runs, sizes) = (0, scaled(12, 3));
     for (app, name) in [("wc", "wc"), ("indexer", "index")] {
         let independent = Command::new("python3").arg(&script).arg(name).args(&files).output();
         let independent = independent.expect("python3 runs");

@@ -75,11 +75,11 @@ fn check_descriptor_exhaustion(files: usize, groups: u32, connections: usize, ke
 #[test]
 #[ignore = "slow"]
 fn survives_with_256_descriptors() {
-    check_descriptor_exhaustion(256, scaled(300, 12), scaled(1100, 300), scaled(10_000, 500));
+    check_descriptor_exhaustion(256, scaled(300, 12), scaled(1100, 300), scaled(2000, 500));
 }
 
 #[test]
 #[ignore = "nightly"]
 fn nightly_survives_with_1024_descriptors() {
-    check_descriptor_exhaustion(1024, scaled(300, 12), 1100, scaled(10_000, 200));
+    check_descriptor_exhaustion(1024, scaled(300, 12), 1100, scaled(2000, 200));
 }

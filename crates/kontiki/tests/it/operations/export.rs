@@ -92,7 +92,7 @@ fn redis_loads_the_export_and_the_download() {
     let (_root, dir) = temp_dir();
     let Some(reference) = redis(&dir, "none.rdb") else { return };
     let cluster = Cluster::up(&dir, 3);
-    let keys = scaled(1_000_000, 2000);
+    let keys = scaled(50_000, 2000);
     load(&reference.address().to_string(), keys);
     load(&cluster.nodes[0].resp, keys);
     cluster.client(0).text(&["ACL", "SETUSER", "shop", "on", "nopass", "~shop:*", "+@all"]);

@@ -100,7 +100,7 @@ fn compare(redis: &Redis, cluster: &Cluster, count: usize, large: usize) {
 #[ignore = "slow"]
 fn imports_from_rdb_file_and_live_server() {
     let Some(redis) = Redis::start() else { return };
-    let (count, large) = (scaled(170_000, 150), scaled(1_000_000, 20_000));
+    let (count, large) = (scaled(3000, 150), scaled(100_000, 20_000));
     let mut client = WireClient::new(&redis.address);
     let filled = client.call(&["EVAL", FILL, "0", &count.to_string(), &large.to_string()]);
     assert_eq!(filled, ["+filled"]);

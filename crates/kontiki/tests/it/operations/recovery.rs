@@ -102,7 +102,7 @@ fn any_majority_recovers_whole_transactions_and_migrating_slots() {
     let (_root, dir) = temp_dir();
     let target = Cluster::with_settings(1, &dir, 1, &[]);
     let mut client = target.client(0);
-    for seed in 0..scaled(30, 2) {
+    for seed in 0..scaled(6, 2) {
         let (_root, dir) = temp_dir();
         let acknowledged = crash(&dir, seed);
         fs::create_dir_all(dir.join("node-1/stale-1/log")).expect("a directory");

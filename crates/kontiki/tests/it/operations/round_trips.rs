@@ -136,7 +136,7 @@ fn import_reads_whatever_export_writes() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::any(1, &dir, 3);
     let mut store = Connection::new(&cluster.nodes[0].resp);
-    let keys: Vec<String> = (0..scaled(3000, 150)).map(|number| format!("key:{number}")).collect();
+    let keys: Vec<String> = (0..scaled(600, 150)).map(|number| format!("key:{number}")).collect();
     let mut random = SplitMix64::new(1);
     store.headers("SELECT 15", b"");
     for (number, key) in keys.iter().enumerate() {

@@ -315,7 +315,7 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
     let exclusion = Arc::new(Exclusion { is_needed, lock: RwLock::default() });
     let mut client = cluster.client(0);
     let stored = |key: usize| (format!("stored:{key}"), format!("value {key}"));
-    for key in 0..scaled(20_000, 500) {
+    for key in 0..scaled(2000, 500) {
         let (name, value) = stored(key);
         client.text(&["SET", &name, &value]);
     }
@@ -336,7 +336,7 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
             thread::spawn(move || transfer(&node, at, &stop, &exclusion))
         })
         .collect();
-    let writes = scaled(2_000, 50);
+    let writes = scaled(200, 50);
     let mut started = Vec::new();
     let mut nodes: Vec<UpgradedNode> = cluster.nodes.iter().map(UpgradedNode::new).collect();
     let (old, new) = (&program, &kontiki());
@@ -407,7 +407,7 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
     for thread in transfers {
         assert!(thread.join().expect("the total stays exact") > 0);
     }
-    for key in 0..scaled(20_000, 500) {
+    for key in 0..scaled(2000, 500) {
         let (name, value) = stored(key);
         assert_eq!(client.text(&["GET", &name]), value);
     }

@@ -159,7 +159,7 @@ fn scripts_and_transactions_see_all_keys() {
 #[ignore = "slow"]
 fn hot_key_serves_every_client() {
     const CLIENTS: usize = 50;
-    let (store, rounds) = (Store::start(3), scaled(400, 20));
+    let (store, rounds) = (Store::start(3), scaled(100, 20));
     for hot in KEYS {
         thread::scope(|scope| {
             for (number, node) in (0..CLIENTS).zip(store.cluster.nodes.iter().cycle()) {

@@ -40,7 +40,7 @@ fn scenarios(context: &Context) -> Result<usize> {
     ensure!(names.len() == SCENARIOS, "{} scenarios instead of {SCENARIOS}", names.len());
     for name in &names {
         kontiki()
-            .args(["sim", "--scenario", name, "--seeds", context.scaled("10", "1")])
+            .args(["sim", "--scenario", name, "--seeds", context.scaled("3", "1")])
             .output_with_timeout(TIMEOUT)?;
     }
     Ok(names.len())

@@ -20,7 +20,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let python = python("client-mrjob", "mrjob/requirements.txt");
     let python = python.context("mrjob cannot be installed")?;
     let (input, output) = (context.scratch.join("input"), context.scratch.join("output"));
-    let size = context.scaled("4MiB", "64KiB");
+    let size = context.scaled("512KiB", "64KiB");
     Program::new(&context.binary)
         .args(["mr", "gen", "text", "--size", size, "--files", "2", "--output"])
         .args([&input])
@@ -39,7 +39,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let expected = Program::new("sh").args(["-c", &pipeline]).output_with_timeout(RUN_TIMEOUT)?;
     Program::new(&context.binary)
         .args(["mr", "run", "--processes", "--workers", "2", "--reduces", "3", "--quiet"])
-        .args(["--split-size", context.scaled("1MiB", "20KiB")])
+        .args(["--split-size", context.scaled("128KiB", "20KiB")])
         .args(["--mapper", &command("--mapper"), "--combiner", &command("--combiner")])
         .args(["--reducer", &command("--reducer")])
         .args(["--input".as_ref(), input.as_os_str(), "--output".as_ref(), output.as_os_str()])

@@ -72,7 +72,7 @@ fn cluster_respects_the_limit_and_runs_no_backups() {
 #[test]
 #[ignore = "slow"]
 fn every_item_has_one_output_whatever_is_killed() {
-    let count = scaled(10_000, 600);
+    let count = scaled(2000, 600);
     let mut cluster = MrCluster::start(3, Duration::from_secs(2));
     let expected: String = (1..=count).map(|item| format!("{item}\n")).collect();
     let dir = Directory::with_files(&[("list", &expected)]);

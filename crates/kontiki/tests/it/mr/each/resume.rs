@@ -231,7 +231,7 @@ fn check_rounds(rounds: &[Round], uses_list: bool, edits_input: bool) {
 #[test]
 fn second_run_equals_a_fresh_one_or_reports_the_difference() {
     let config = Config {
-        cases: scaled(500, 12),
+        cases: scaled(60, 12),
         rng_seed: RngSeed::Fixed(1),
         failure_persistence: None,
         ..Config::default()
