@@ -176,6 +176,18 @@ def sizes(run: Run) -> Json:
     }
 
 
+def comparisons(rates: Json, sizes: Json) -> Json:
+    """Returns the worst result of each kind."""
+    rate = min(row["kontiki"] / row["redis"] for row in rates.values())
+    slowdown = max(row["large"] / row["small"] for row in sizes["commands"].values())
+    return {
+        "least_rate_beside_redis": round(rate, 2),
+        "time_beside_small_ones": round(slowdown, 2),
+        "delete_ms": max(sizes["delete_ms"].values()),
+        "wait_ms": max(sizes["longest_wait_ms"].values()),
+    }
+
+
 def main() -> None:
     parser = runner.parser(__doc__, "collections-side-by-side")
     parser.add_argument("--requests", type=int, default=100_000, help="per throughput measurement")
@@ -188,8 +200,10 @@ def main() -> None:
         run.close()
         names = ("rounds", "requests", "elements", "turns")
         setting = {name: vars(run.arguments)[name] for name in names}
+        results = {"rates": medians, "sizes": sizes(run)}
+        worst = comparisons(**results)
         run.publish(
-            versions={"redis": redis.version}, setting=setting, rates=medians, sizes=sizes(run)
+            versions={"redis": redis.version}, setting=setting, **results, comparisons=worst
         )
     print(run.arguments.out.read_text(), end="")
 

@@ -7,12 +7,13 @@ then runs each task on each system in interleaved rounds and reports the median.
 processes, including startup. The input is in the page cache, and all outputs are compared byte for
 byte. Writes bench/results/mr.json and prints the table.
 
-Needs: cargo build --release; cargo build --release in bench/mr/yardstick; a folder with books.
+Needs: cargo build --release.
 DuckDB and Spark are measured where their Python packages are installed (`--python`).
 """
 
 import argparse
 import hashlib
+import os
 import random
 import shutil
 import statistics
@@ -193,18 +194,32 @@ def comparisons(results):
 
 def main():
     parser = runner.parser(__doc__, servers=False)
-    parser.add_argument("--yardstick", default=str(HERE / "yardstick/target/release/yardstick"))
-    parser.add_argument("--books", required=True, help="a folder with text files (ASCII)")
+    parser.add_argument("--yardstick", help="the baseline, instead of building bench/mr/yardstick")
+    parser.add_argument("--books", default=os.environ.get("KONTIKI_BOOKS"),
+                        help="a directory of ASCII files, instead of generated text")
     parser.add_argument("--text", default="1GiB", help="size of the text")
     parser.add_argument("--records", type=int, default=10_000_000, help="records to sort")
     parser.add_argument("--pattern", default="Abolitionist")
     parser.add_argument("--tasks", default="wc,indexer,grep,sort,sum,keys,small")
-    parser.add_argument("--python", help="a Python that has DuckDB or Spark")
-    parser.add_argument("--directory", help="where the data go, instead of a temporary directory")
-    parser.add_argument("--results", type=Path, default=runner.ROOT / "bench/results/mr.json")
+    parser.add_argument("--python", default=os.environ.get("KONTIKI_BENCH_PYTHON"),
+                        help="a Python that has DuckDB or Spark")
+    parser.add_argument("--directory", "--dir",
+                        help="where the data go, instead of a temporary directory")
+    parser.add_argument("--results", "--out", type=Path,
+                        default=runner.ROOT / "bench/results/mr.json")
     arguments = parser.parse_args()
     folder = Path(arguments.directory or tempfile.mkdtemp(prefix="kontiki-mr-"))
     folder.mkdir(parents=True, exist_ok=True)
+    if not arguments.yardstick:
+        target = HERE / "yardstick/target"
+        flags = runner.options(manifest_path=HERE / "yardstick/Cargo.toml", target_dir=target)
+        runner.output("cargo", "build", "--release", *flags)
+        arguments.yardstick = str(target / "release/yardstick")
+    if not arguments.books:
+        arguments.books = folder / "books"
+        if not arguments.books.is_dir():
+            flags = runner.options(size="3300KiB", files=8, output=arguments.books)
+            runner.output(arguments.kontiki, "mr", "gen", "text", *flags)
     books = sorted(str(path) for path in Path(arguments.books).iterdir() if path.is_file())
     text, records = folder / "text", folder / "records"
     generate = [arguments.kontiki, "mr", "gen"]

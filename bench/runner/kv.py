@@ -86,7 +86,7 @@ def summary(reports: list[Json]) -> Json:
 def publish(
     run: Run, systems: list[System], results: Json, ratios: Json, **setting: object
 ) -> None:
-    """Writes the result file, and prints it as a Markdown table."""
+    """Writes the result file, and prints it as a Markdown table. Fails if Kontiki had errors."""
     common = dict(rounds=run.rounds, seconds=run.arguments.seconds, value_bytes=128, keys=10000)
     versions = {system.name: system.version for system in systems}
     run.publish(versions=versions, setting=common | setting, results=results, comparisons=ratios)
@@ -102,3 +102,6 @@ def publish(
         print("|", " | ".join(columns), "|")
     for name, value in ratios.items():
         print(f"{name}: {value}")
+    for cell, row in results.get("kontiki", {}).items():
+        if row["errors"]:
+            raise SystemExit(f"error: {cell}: {row['first_error']}")

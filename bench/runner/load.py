@@ -18,7 +18,9 @@ def bench_kv(run: Run, target: str, ports: list[int], seconds: float, **flags: o
         # etcd is fastest with eight calls per connection, and a sixth slower with one.
         flags["connections"] = max(1, clients // 8)
     words = options(target=target, addr=",".join(map(address, ports)), seconds=seconds, **flags)
-    reply = output(run.kontiki, "bench", "kv", "--json", *words, timeout=300 + 10 * seconds)
+    # Reads are preceded by a write of every key.
+    timeout = 300 + 10 * seconds + int(str(flags.get("keys", 0))) / 1000
+    reply = output(run.kontiki, "bench", "kv", "--json", *words, timeout=timeout)
     report: Json = json.loads(reply)
     operations = report["reads"] or report["writes"]
     if operations is None:

@@ -1,5 +1,7 @@
 //! The small and the full form of a test. `KONTIKI_ACCEPTANCE=full` selects the full one, which has
-//! the full sizes and seed counts, and asserts time bounds.
+//! larger sizes and more seeds.
+
+use std::str::FromStr;
 
 /// Returns whether the full form is selected.
 pub fn is_full() -> bool {
@@ -9,4 +11,14 @@ pub fn is_full() -> bool {
 /// Returns the value for the selected form.
 pub fn scaled<T>(full: T, small: T) -> T {
     if is_full() { full } else { small }
+}
+
+/// Returns `default`, unless the variable `BENCH_{name}` is set. `bench/acceptance.toml` uses these
+/// to run a test's workload at a size that takes too long for a test.
+///
+/// # Panics
+/// Panics if the variable's value is invalid.
+pub fn parameter<T: FromStr>(name: &str, default: T) -> T {
+    let Ok(value) = std::env::var(format!("BENCH_{name}")) else { return default };
+    value.parse().unwrap_or_else(|_| panic!("invalid value in BENCH_{name}: {value}"))
 }

@@ -2,8 +2,10 @@
 //! their measurements.
 //!
 //! The tests themselves are ordinary Cargo tests, mostly in `crates/kontiki/tests/it`.
+//! `bench/acceptance.toml` adds larger sizes, benchmark scripts and goals.
 
 mod aliases;
+mod benchmarks;
 mod machine;
 mod output;
 mod report;
@@ -14,6 +16,7 @@ use kontiki_testkit::program::Program;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use benchmarks::Benchmark;
 use output::Measurements;
 use report::{Entry, Outcome, Report};
 use suites::{Item, SUITES, Suite};
@@ -24,6 +27,7 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// Runs `cargo xtask acceptance SUITE [--item ITEM]... [--small]`.
 pub fn run(root: &Path, arguments: &[String]) -> Result<bool> {
     let Arguments { suite, items, small } = Arguments::parse(arguments)?;
+    let mut benchmarks = benchmarks::read(root)?.remove(suite.name).unwrap_or_default();
     let target = crate::target_directory(root);
     let build = Program::new("cargo").args(["build", "--release", "--locked"]).current_dir(root);
     ensure!(build.succeeds()?, "the binary does not build");
@@ -39,8 +43,9 @@ pub fn run(root: &Path, arguments: &[String]) -> Result<bool> {
     let mut all_passed = true;
     for item in items {
         println!("acceptance: {} {}", item.name, item.title);
+        let benchmark = benchmarks.remove(item.name).unwrap_or_default();
         let started = Instant::now();
-        let (outcome, measurements, reason) = match run_tests(root, item, small, &report) {
+        let (outcome, measurements, reason) = match run_item(root, item, &benchmark, small) {
             Ok((measurements, None)) if measurements.contains_key("missed_goals") => {
                 (Outcome::Missed, measurements, None)
             }
@@ -68,37 +73,50 @@ pub fn run(root: &Path, arguments: &[String]) -> Result<bool> {
     Ok(all_passed)
 }
 
-/// Runs an item's tests one at a time. Returns their measurements, and the reason if one was skipped.
-fn run_tests(
+/// Runs an item's tests one at a time, and then its script. Returns their measurements, and the
+/// reason if one was skipped.
+fn run_item(
     root: &Path,
     item: &Item,
+    benchmark: &Benchmark,
     small: bool,
-    report: &Report,
 ) -> Result<(Measurements, Option<String>)> {
     let target = crate::target_directory(root);
-    let provenance = serde_json::json!({
-        "commit": report.commit(),
-        "date": machine::date()?,
-        "machine": report.machine(),
-    });
     let (mut measurements, mut skip) = (Measurements::new(), None);
     for &(package, filter) in item.tests {
         // Process tests spend their time in the binary, and other tests in their own. Selecting a
         // test target would leave out the examples, which process tests run.
-        let build: &[&str] = if package == "kontiki" { &[] } else { &["--release"] };
-        let finished = Program::new("cargo")
+        let build: &[&str] = match package {
+            "kontiki" => &[],
+            "kontiki-sim" => &["--release", "--features", "plants"],
+            _ => &["--release"],
+        };
+        let tests = Program::new("cargo")
             .args(["test", "--locked", "-p", package])
             .args(build)
             .args(["--", filter, "--include-ignored", "--nocapture", "--test-threads", "1"])
             .current_dir(root)
             .env("KONTIKI_ACCEPTANCE", if small { "small" } else { "full" })
-            .env("KONTIKI_BINARY", target.join("release/kontiki"))
-            .env("KONTIKI_PROVENANCE", provenance.to_string())
-            .run_with_timeout(BUILD_TIMEOUT + item.timeout)?;
+            .env("KONTIKI_BINARY", target.join("release/kontiki"));
+        let tests =
+            if small { tests.env("SEEDS_SECONDS", "0") } else { benchmark.with_sizes(tests) };
+        let finished = tests.run_with_timeout(BUILD_TIMEOUT + item.timeout)?;
         ensure!(finished.success, "{}{}", finished.stdout, finished.stderr);
         ensure!(output::count_passed(&finished.stdout) > 0, "{package} has no test {filter}");
         measurements.extend(output::measurements(&finished.stdout));
         skip = skip.or(output::skip_reason(&finished.stderr));
+    }
+    if let Some(script) = &benchmark.script {
+        match script.missing_program() {
+            Some(program) => skip = Some(format!("{program} is not installed")),
+            None => measurements.extend(script.run(root, small, BUILD_TIMEOUT + item.timeout)?),
+        }
+    }
+    if !small && skip.is_none() {
+        let missed = benchmark.missed_goals(&measurements)?;
+        if !missed.is_empty() {
+            measurements.insert("missed_goals".to_owned(), missed.into());
+        }
     }
     Ok((measurements, skip))
 }

@@ -124,7 +124,7 @@ fn raft(results: &Value) -> String {
         }
         out.push('\n');
     }
-    out + "\n`cargo run --release -p kontiki-raft-comparison`: medians of five runs of 200,000 entries."
+    out + "\n`python3 bench/raft-core.py`: medians of five runs of 200,000 entries."
         + &format_origin(results)
 }
 
@@ -143,12 +143,11 @@ fn distinct<T: PartialEq>(values: impl Iterator<Item = T>) -> Vec<T> {
 fn format_origin(results: &Value) -> String {
     let machine = &results["machine"];
     format!(
-        "\n{}, {} cores, {} GiB, Linux {}, {}; {}; commit {}.\n",
-        text(&machine["processor"]),
-        machine["cores"],
+        "\n{}, {} cores, {} GiB, Linux {}; {}; commit {:.12}.\n",
+        text(&machine["cpu"]),
+        machine["cpus"],
         machine["memory_gib"],
         text(&machine["kernel"]),
-        text(&machine["filesystem"]),
         text(&results["date"]),
         text(&results["commit"]),
     )

@@ -38,18 +38,13 @@ pub(super) fn value(number: u64, length: usize) -> Vec<u8> {
 /// Writes each key once, spreading the clients over `addresses`.
 pub(super) fn fill(addresses: &[SocketAddr], data: Dataset) -> Result<()> {
     let start = Instant::now();
-    fill_with(addresses, data, write)?;
+    write_concurrently(addresses, data)?;
     println!("{} MB written in {:.1} s", data.bytes() >> 20, start.elapsed().as_secs_f64());
     Ok(())
 }
 
-/// Partitions the keys among concurrent clients. Each calls `write` with an address and its key
-/// numbers.
-pub(super) fn fill_with(
-    addresses: &[SocketAddr],
-    data: Dataset,
-    write: fn(SocketAddr, Dataset, &[u64]) -> Result<()>,
-) -> Result<()> {
+/// Partitions the keys among concurrent clients.
+fn write_concurrently(addresses: &[SocketAddr], data: Dataset) -> Result<()> {
     let writers: Vec<_> = (0..CLIENTS)
         .map(|client| {
             let address = addresses[client as usize % addresses.len()];

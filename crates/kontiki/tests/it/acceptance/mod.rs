@@ -1,11 +1,11 @@
 //! Acceptance tests: black-box checks of the store's guarantees at scale, with stock clients.
 //!
-//! Each test returns measurements, which `cargo xtask acceptance` records.
+//! Each test returns measurements, which `cargo xtask acceptance` records and compares with the
+//! goals in `bench/acceptance.toml`.
 
 mod dataset;
 mod disks;
 mod failover;
-mod goals;
 mod load;
 mod mapreduce;
 mod metrics;
@@ -85,15 +85,6 @@ impl Context {
         if self.small { small } else { full }
     }
 
-    /// Adds the goals that a full run has missed to its measurements. A small run shares its machine.
-    fn with_goals(
-        &self,
-        measurements: Measurements,
-        goals: &[goals::Goal],
-    ) -> Result<Measurements> {
-        goals::report(measurements, self.scaled(goals, &[]))
-    }
-
     /// Starts three nodes on free ports, with their data in the scratch directory.
     fn cluster(&self, groups: u32) -> Result<Cluster> {
         self.cluster_with(&["--groups", &groups.to_string()], &[])
@@ -139,10 +130,10 @@ impl Context {
     }
 }
 
-/// Returns a base port whose derived ports are all currently free.
+/// Returns a base port whose derived ports are free and reserved.
 fn free_base_port() -> Result<u16> {
-    // The Redis, gRPC and HTTP ports of three nodes.
-    const OFFSETS: [u16; 9] = [1, 2, 3, 101, 102, 103, 201, 202, 203];
+    // The Redis, gRPC, cluster and HTTP ports of three nodes, and the console's.
+    const OFFSETS: [u16; 13] = [1, 2, 3, 101, 102, 103, 161, 162, 163, 200, 201, 202, 203];
     Ok(ports::free_base_port(&[Ipv4Addr::LOCALHOST], &OFFSETS)?)
 }
 

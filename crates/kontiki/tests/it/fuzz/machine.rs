@@ -1,5 +1,6 @@
 //! In-process fuzzing of a single state machine, which has far higher throughput than a cluster.
 
+use kontiki_testkit::form::parameter;
 use std::panic::{self, AssertUnwindSafe};
 use std::time::{Duration, Instant};
 
@@ -116,7 +117,8 @@ fn commands_never_panic_and_values_round_trip() {
         let entry = grammar.entry;
         !entry.is_local() && ![Group::Scripting, Group::Server].contains(&entry.group)
     });
-    let count = super::setting("KONTIKI_FUZZ_REQUESTS").unwrap_or(scaled(500_000, 5000));
+    let count = super::setting("KONTIKI_FUZZ_REQUESTS")
+        .unwrap_or(parameter("COMMANDS", scaled(50_000, 5000)));
     let mut failures = Vec::new();
     for seed in (super::seed()..).take(count.div_ceil(ROUND_REQUESTS) as usize) {
         let (mut random, mut replica, mut last) =

@@ -31,6 +31,7 @@ use bytes::Bytes;
 use kontiki_kv::table::{Entry, Flag};
 use kontiki_resp::Reply;
 use kontiki_sim::random::Random;
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::shape::Shape;
 
 use crate::support::{Cluster, TIMEOUT, figure, is_full, kontiki, scaled, temp_dir, until};
@@ -246,15 +247,13 @@ fn round(watchdog: &Watchdog, seed: u64, count: u64) {
     );
     let (_root, dir) = temp_dir();
     let (data, backup, restored) = (dir.join("data"), dir.join("backup"), dir.join("restored"));
-    // Only the acceptance run has an optimised build and the machine to itself.
-    let wait_max = if is_full() { Duration::from_secs(1) } else { TIMEOUT / 2 };
     let started_at = SystemTime::now();
 
     let cluster = start(&data, &dir);
     let before = watchdog.guard(&cluster, || {
         let succeeded = thread::scope(|scope| {
             let fuzzer = scope.spawn(|| fuzz(&cluster, watchdog, seed, count));
-            watchdog.run_bystander(&cluster, wait_max, || fuzzer.is_finished());
+            watchdog.run_bystander(&cluster, TIMEOUT / 2, || fuzzer.is_finished());
             fuzzer.join().expect("the fuzzer ends")
         });
         assert!(!watchdog.is_stopped(), "{}", watchdog.findings().join("\n"));
@@ -286,7 +285,8 @@ fn round(watchdog: &Watchdog, seed: u64, count: u64) {
 #[test]
 #[ignore = "slow"]
 fn requests_harm_neither_nodes_clients_nor_data() {
-    let count = setting("KONTIKI_FUZZ_REQUESTS").unwrap_or(scaled(200_000, 2000));
+    let count =
+        setting("KONTIKI_FUZZ_REQUESTS").unwrap_or(parameter("REQUESTS", scaled(10_000, 2000)));
     let watchdog = Watchdog::default();
     for (seed, sent) in (seed()..).zip((0..count).step_by(ROUND_REQUESTS as usize)) {
         round(&watchdog, seed, ROUND_REQUESTS.min(count - sent));

@@ -1,5 +1,6 @@
 //! Corruption of map output between the map and reduce phases.
 
+use kontiki_testkit::form::parameter;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -61,7 +62,7 @@ fn corrupt_map_output_is_regenerated() {
         text.push_str(&lines.concat());
     }
     let expected = sorted(text.as_bytes());
-    let (mut reruns, trials) = (0, scaled(300, 8));
+    let (mut reruns, trials) = (0, parameter("TRIALS", scaled(40, 8)));
     for trial in 0..trials {
         let go = cluster.path("go");
         let _ = fs::remove_file(&go);

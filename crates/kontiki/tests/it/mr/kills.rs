@@ -22,7 +22,7 @@ fn survives_random_worker_kills() {
     let mut kills = 0;
     // Bound the number of kills, so that the job finishes.
     while run.process.exit_status().is_none() && kills < 30 {
-        thread::sleep(random_delay(scaled(300, 600)));
+        thread::sleep(random_delay(600));
         cluster.replace_worker(random(3) as usize);
         kills += 1;
     }
@@ -38,7 +38,7 @@ fn nightly_survives_killing_workers_in_turn() {
     let slow_job = SlowJob::new(cluster.root.path());
     let mut run = slow_job.run(&cluster, "out");
     for turn in 0..4 {
-        thread::sleep(random_delay(scaled(500, 800)));
+        thread::sleep(random_delay(800));
         cluster.replace_worker(turn % 2);
     }
     let report = slow_job.check(&mut run);
@@ -55,7 +55,7 @@ fn coordinator_restart_reruns_no_finished_map() {
         let total = map_stat(&cluster.await_job(), "total");
         let mut finished = 0;
         for _ in 0..2 {
-            thread::sleep(random_delay(scaled(600, 1500)));
+            thread::sleep(random_delay(1500));
             finished = cluster.job().map_or(finished, |job| map_stat(&job, "done"));
             cluster.replace_coordinator(random_delay(200));
         }

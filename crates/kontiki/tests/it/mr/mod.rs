@@ -28,7 +28,7 @@ use std::path::Path;
 
 use kontiki_testkit::wait::until;
 
-use crate::support::{figure, is_full, kontiki, scaled};
+use crate::support::{figure, kontiki, scaled};
 
 /// Returns an unseeded random number below `end`. These tests kill real processes, so runs are not
 /// reproducible anyway.

@@ -1,7 +1,7 @@
 //! Runs the files and commands of the guide's page on custom jobs, outside the workspace.
 //!
-//! Only the full form runs the page's `cargo build`, which compiles all dependencies. The short form
-//! has Cargo parse the manifest, and links the source with the workspace's libraries.
+//! The page's `cargo build` compiles all dependencies, so only an acceptance run executes it. The
+//! test has Cargo parse the manifest, and links the source with the workspace's libraries.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::ports::free_address;
 use kontiki_testkit::process::Process;
 use kontiki_testkit::program::{Program, is_installed};
@@ -18,7 +19,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::page::{Example, examples, output_matches};
-use crate::support::{TIMEOUT, is_full, kontiki};
+use crate::support::{TIMEOUT, kontiki};
 
 const PAGE: &str = include_str!("../../../../../docs/guide/own-job.md");
 const BUILD: &str = "cargo build --release";
@@ -53,8 +54,8 @@ fn python_job_runs_as_written() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn rust_job_runs_as_written() {
+#[ignore = "nightly"]
+fn nightly_rust_job_runs_as_written() {
     if !is_installed("python3") {
         return skipped("python3 is not installed");
     }
@@ -174,7 +175,7 @@ impl Project {
     }
 
     fn build(&self) {
-        if is_full() {
+        if parameter("CARGO_BUILD", false) {
             self.run(BUILD);
             return;
         }

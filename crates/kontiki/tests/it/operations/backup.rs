@@ -1,5 +1,6 @@
 //! Backup and restore, including backups taken under write load and during slot migrations.
 
+use kontiki_testkit::form::parameter;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -16,7 +17,7 @@ use crate::support::{Client, Cluster, figure, kontiki, scaled, temp_dir};
 const CLIENTS: usize = 8;
 
 fn keys() -> usize {
-    scaled(400_000, 2000)
+    parameter("KEYS", scaled(20_000, 2000))
 }
 
 fn value(number: usize) -> String {

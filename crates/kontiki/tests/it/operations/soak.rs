@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::procfs::rss_bytes;
 use kontiki_testkit::skip::lacks_procfs;
 use kontiki_testkit::{http, resp};
 
-use crate::support::{Cluster, TIMEOUT, figure, scaled, temp_dir};
+use crate::support::{Cluster, TIMEOUT, figure, temp_dir};
 
 const NODES: usize = 3;
 const CLIENTS: usize = 6;
@@ -20,7 +21,7 @@ const PERIODS: usize = 6;
 
 /// Small caches and a short log, which fill early.
 const SETTINGS: [(&str, &str); 4] = [
-    ("KONTIKI_MEMORY", "72MiB"),
+    ("KONTIKI_MEMORY", "24MiB"),
     ("KONTIKI_LOG_KEEP", "4MiB"),
     ("KONTIKI_SEGMENT_BYTES", "1MiB"),
     ("KONTIKI_ENTRY_BYTES_MAX", "1MiB"),
@@ -63,17 +64,17 @@ fn nightly_resources_level_off_under_churn() {
     }
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(NODES, &dir, 3, &SETTINGS);
-    let period = Duration::from_secs(scaled(200, 60));
+    let period = Duration::from_secs(parameter("PERIOD_SECONDS", 20));
     let rounds = AtomicU64::new(0);
     let usage = [(); PERIODS].map(|()| run_period(&cluster, period, &rounds));
-    figure("soak rounds", rounds.into_inner());
+    figure("rounds", rounds.into_inner());
 
     let mut growing = Vec::new();
     for node in 0..NODES {
         for (index, (resource, noise)) in RESOURCES.into_iter().enumerate() {
             let name = format!("node {}, {resource}", cluster.nodes[node].id);
             let series = usage.map(|period| period[node][index]);
-            figure(&name, format!("{series:?}"));
+            figure(&name.replace(' ', "_"), format!("{series:?}"));
             if series[..PERIODS / 2].iter().all(|early| series[PERIODS - 1] > early + noise) {
                 growing.push((name, series));
             }

@@ -7,11 +7,12 @@
 use std::process::Command;
 use std::time::Duration;
 
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::skip::skipped;
 use kontiki_testkit::{http, procfs, resp};
 
 use crate::support::libraries::{Store, install_dir, lock_installations, redis_py, scripts_dir};
-use crate::support::{Client, Cluster, Redis, TIMEOUT, is_full, run, scaled, temp_dir, until};
+use crate::support::{Client, Cluster, Redis, TIMEOUT, run, scaled, temp_dir, until};
 
 /// Returns the command line of client.js, or `None` if its libraries cannot be installed.
 fn node() -> Option<Vec<String>> {
@@ -27,7 +28,8 @@ fn node() -> Option<Vec<String>> {
     Some(vec!["node".to_owned(), home.join("client.js").display().to_string()])
 }
 
-fn check_pipelines(groups: u32, count: u32) {
+fn check_pipelines(groups: u32) {
+    let count: u32 = parameter("PIPELINES", scaled(300, 150));
     let Some(redis) = Redis::start() else { return };
     let (Some(node), Some(python)) = (node(), redis_py("client")) else {
         return skipped("redis-py, ioredis or node-redis cannot be installed");
@@ -51,13 +53,13 @@ fn check_pipelines(groups: u32, count: u32) {
 #[test]
 #[ignore = "nightly"]
 fn nightly_pipelines_match_redis_in_one_group() {
-    check_pipelines(1, if is_full() { 5000 } else { 150 });
+    check_pipelines(1);
 }
 
 #[test]
 #[ignore = "slow"]
 fn pipelines_match_redis_when_sharded() {
-    check_pipelines(3, if is_full() { 5000 } else { 150 });
+    check_pipelines(3);
 }
 
 /// Pipelines `commands`, and returns the first line of each reply.

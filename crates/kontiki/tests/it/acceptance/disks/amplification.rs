@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::acceptance::metrics::Scrape;
 use crate::acceptance::{Context, Measurements};
 use crate::support::Cluster;
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::program::Program;
 
 /// The stages of the write path.
@@ -75,8 +76,8 @@ fn bench(context: &Context, cluster: &Cluster, value_bytes: u32) -> Result<Value
         .args(["--addr", &list(|node| node.resp.clone())])
         .args(["--metrics", &list(|node| format!("http://{}/metrics", node.http))])
         .args(["--value-bytes", &value_bytes.to_string()])
-        .args(["--keys", context.scaled("1000000", "10000")])
-        .args(["--seconds", context.scaled("60", "2")])
+        .args(["--keys", &parameter("KEYS", 10_000).to_string()])
+        .args(["--seconds", &parameter("SECONDS", 2).to_string()])
         .output_with_timeout(TIMEOUT)?;
     serde_json::from_str(&output)
         .with_context(|| format!("unexpected output of kontiki bench kv: {output}"))

@@ -5,6 +5,7 @@
 //! survive a leader change.
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::resp::{Client, Reply};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,8 +29,6 @@ const STEP_PERCENT: u64 = 15;
 /// Maximum received bytes that a kill may lose: one partial block. Bytes that arrive after the last
 /// poll only raise the resume offset.
 const BLOCK_BYTES: u64 = 64 << 10;
-/// Minimum write throughput during the transfer, relative to normal.
-const RATE_MIN: f64 = 0.7;
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[test]
@@ -39,18 +38,21 @@ fn follower_catches_up_by_an_interrupted_snapshot() {
 }
 
 fn run(context: &Context) -> Result<Measurements> {
-    let data = Dataset { keys: context.scaled(1 << 20, 12_000), value_bytes: VALUE_BYTES };
+    let data = Dataset { keys: parameter("KEYS", 12_000), value_bytes: VALUE_BYTES };
     let bytes = data.keys * VALUE_BYTES as u64;
-    let keep = context.scaled("64MiB", "1MiB");
+    let setting = |name, default: &str| parameter(name, default.to_owned());
+    let (keep, segment) = (setting("LOG_KEEP", "1MiB"), setting("SEGMENT_BYTES", "2MiB"));
+    let (chunk, rate) =
+        (setting("SNAPSHOT_CHUNK_BYTES", "256KiB"), setting("SNAPSHOT_RATE", "8MiB"));
     let environment = [
-        ("KONTIKI_SEGMENT_BYTES", context.scaled("64MiB", "2MiB")),
+        ("KONTIKI_SEGMENT_BYTES", &*segment),
         ("KONTIKI_ENTRY_BYTES_MAX", "1MiB"),
-        ("KONTIKI_SNAPSHOT_CHUNK_BYTES", context.scaled("1MiB", "256KiB")),
+        ("KONTIKI_SNAPSHOT_CHUNK_BYTES", &*chunk),
         // Throttle the transfer so that it can be interrupted midway.
-        ("KONTIKI_SNAPSHOT_RATE", context.scaled("32MiB", "8MiB")),
+        ("KONTIKI_SNAPSHOT_RATE", &*rate),
         ("KONTIKI_LOG_LEVEL", "info"),
     ];
-    let mut cluster = context.cluster_with(&["--log-keep", keep], &environment)?;
+    let mut cluster = context.cluster_with(&["--log-keep", &keep], &environment)?;
     let leader = cluster.leader(0, 1);
     let (lagging, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.kill(lagging);
@@ -63,7 +65,7 @@ fn run(context: &Context) -> Result<Measurements> {
     })?;
 
     let writers = Writers::start(&alive, data);
-    let window = Duration::from_secs(context.scaled(20, 1));
+    let window = Duration::from_secs(parameter("SECONDS", 1));
     let two_node_rate = writers.rate_over(window)?;
     let (start, before) = (Instant::now(), writers.count());
     cluster.restart(lagging)?;
@@ -117,10 +119,6 @@ fn run(context: &Context) -> Result<Measurements> {
     verify(&mut cluster.connect(lagging)?, data, &latest)?;
     cluster.stop()?;
     let rate = transfer_rate / three_node_rate;
-    ensure!(
-        context.small || rate >= RATE_MIN,
-        "write throughput fell to {rate:.2} of normal during the transfer"
-    );
     Ok(Measurements::from_iter([
         ("payload_bytes".to_string(), bytes.into()),
         ("taken_up_at_bytes".to_string(), resumed.into()),

@@ -1,6 +1,7 @@
 //! Bounded disk usage while the same 1,000 keys are overwritten continuously.
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::resp::{Client, Reply};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -24,8 +25,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const OVERTIME_SECONDS: u64 = 300;
 /// Maximum ratio of late to early disk usage.
 const GROWTH_MAX: f64 = 1.1;
-/// Tolerance factor for a small run, whose files are so small that a brief disk stall shows.
-const SLACK_SMALL: f64 = 1.5;
+/// Tolerance factor for the default log, whose files are so small that a brief disk stall shows.
+const SLACK: f64 = 1.5;
 
 /// Log sizes: retention for followers, and segment size.
 struct LogSizes {
@@ -41,16 +42,14 @@ impl LogSizes {
 }
 
 #[test]
-#[ignore = "slow"]
-fn overwrites_keep_disk_use_flat() {
+#[ignore = "nightly"]
+fn nightly_overwrites_keep_disk_use_flat() {
     crate::acceptance::check(run);
 }
 
 fn run(context: &Context) -> Result<Measurements> {
-    let sizes = context.scaled(
-        LogSizes { keep: 256 << 20, segment: 64 << 20 },
-        LogSizes { keep: 8 << 20, segment: 2 << 20 },
-    );
+    let keep = parameter("LOG_KEEP_MIB", 8_u64) << 20;
+    let sizes = LogSizes { keep, segment: keep / 4 };
     let (keep, segment) = (sizes.keep.to_string(), sizes.segment.to_string());
     let flags = ["--log-keep", &keep];
     // A segment must hold the largest allowed entry.
@@ -60,7 +59,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let directories =
         (0..cluster.nodes.len()).map(|node| cluster.directory(node)).collect::<Vec<_>>();
     let writers = Writers::start(&addresses);
-    let (start, length) = (Instant::now(), context.scaled(600, 8));
+    let (start, length) = (Instant::now(), parameter("SECONDS", 8_u64));
     // On a slow machine, the run continues until it has filled the log three times.
     let writes_min = 3 * sizes.fixed() / VALUE_BYTES as u64;
     let mut samples: Vec<(u64, Vec<u64>)> = Vec::new();
@@ -88,7 +87,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let (earlier, later) = (peak(earlier)?, peak(later)?);
     let live = KEYS * (VALUE_BYTES + KEY_BYTES) as u64;
     let written = writes * VALUE_BYTES as u64;
-    let slack = context.scaled(1.0, SLACK_SMALL);
+    let slack = parameter("SLACK", SLACK);
     let bound = ((3 * live + sizes.fixed()) as f64 * slack) as u64;
     println!(
         "{writes} writes, {} MB; disk of a node at most {} MB, later {} MB; bound {} MB",

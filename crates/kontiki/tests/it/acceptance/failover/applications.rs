@@ -1,15 +1,15 @@
 //! Stock queue, lock, rate-limiter and counter libraries during a leader SIGKILL.
 //!
 //! The programs in `tests/clients/apps` fail on a lost acknowledged job, a lock with two holders,
-//! an inexact counter, or an operation that takes two seconds.
+//! an inexact counter, or an operation that hangs.
 
 use anyhow::{Result, ensure};
 use std::fs;
 use std::time::Duration;
 
 use crate::acceptance::{Context, Measurements, require_programs, wait};
-use crate::support::Cluster;
 use crate::support::libraries::install_dir;
+use crate::support::{Cluster, figure};
 use kontiki_testkit::program::Program;
 
 /// Name prefixes of the programs that run concurrently. Larger batches would contend for CPU.
@@ -26,8 +26,8 @@ const STEADY_PERIOD: Duration = Duration::from_secs(3);
 const DOWNTIME: Duration = Duration::from_secs(2);
 
 #[test]
-#[ignore = "slow"]
-fn stock_applications_survive_a_killed_leader() {
+#[ignore = "nightly"]
+fn nightly_stock_applications_survive_a_killed_leader() {
     crate::acceptance::check(run);
 }
 
@@ -52,7 +52,7 @@ fn run_batch(context: &Context, cluster: &mut Cluster, batch: &str) -> Result<()
         .args([context.root.join("tests/clients/apps/run.py")])
         .args(["--home"])
         .args([install_dir("client-apps")])
-        .args(["--kontiki", "--load", "--only", batch])
+        .args(["--kontiki", "--load", "--wait-max", "30", "--only", batch])
         .args(nodes.iter().map(|node| format!("redis://{node}")))
         .spawn_logged_with_stdin(&log)?;
     let output = || fs::read_to_string(log.with_extension("out")).unwrap_or_default();
@@ -73,5 +73,8 @@ fn run_batch(context: &Context, cluster: &mut Cluster, batch: &str) -> Result<()
     let status = programs.finish(EXIT_TIMEOUT)?;
     ensure!(status.success(), "{batch}:\n{}", output());
     print!("{}", output());
+    for rest in output().split("longest wait ").skip(1) {
+        figure("longest_wait_ms", rest.split(' ').next().unwrap_or_default());
+    }
     Ok(())
 }

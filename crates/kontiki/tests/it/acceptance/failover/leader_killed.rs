@@ -14,7 +14,6 @@ const STEADY_PERIOD: Duration = Duration::from_millis(1_500);
 /// Downtime of a killed node. Longer than any election.
 const DOWNTIME: Duration = Duration::from_secs(2);
 const SUSPENSION: Duration = Duration::from_secs(5);
-const GAP_MAX: Duration = Duration::from_millis(500);
 
 #[test]
 #[ignore = "slow"]
@@ -52,7 +51,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let (all, worst) = gaps(&kills);
     let (stop_all, stop_worst) = gaps(&[stop]);
     let median = median(&all);
-    let measurements = Measurements::from_iter([
+    Ok(Measurements::from_iter([
         ("acknowledged".to_string(), history.acknowledged().into()),
         ("unknown".to_string(), history.unknown().into()),
         ("gap_median_ms".to_string(), median.into()),
@@ -60,12 +59,7 @@ fn run(context: &Context) -> Result<Measurements> {
         ("gaps_of_one_client_ms".to_string(), worst.into()),
         ("gap_stopped_ms".to_string(), stop_all.into()),
         ("gap_stopped_of_one_client_ms".to_string(), stop_worst.into()),
-    ]);
-    ensure!(
-        context.small || Duration::from_millis(median) < GAP_MAX,
-        "the median gap is {median} ms: {measurements:?}"
-    );
-    Ok(measurements)
+    ]))
 }
 
 fn kill_leader(cluster: &mut Cluster) -> Result<Outage> {

@@ -2,14 +2,11 @@
 
 mod all_killed;
 mod applications;
-mod collections;
 mod dictionary;
 mod empty_directory;
 mod garbage;
 mod leader_killed;
 mod minority;
 mod quick_start;
-mod raft_core;
-mod side_by_side;
 mod stock_clients;
 mod syncs;

@@ -7,10 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::acceptance::free_base_port;
 use crate::acceptance::{Context, Measurements, require_programs};
-use crate::support::Cluster;
+use crate::support::{Cluster, TIMEOUT};
 use kontiki_testkit::program::Program;
-
-const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[test]
 #[ignore = "slow"]
@@ -27,8 +25,6 @@ fn run(context: &Context) -> Result<Measurements> {
         false => cargo_run_up(context, base)?,
     };
     let ready = started.elapsed();
-    // A small run shares its machine, so it skips the timing checks.
-    ensure!(context.small || ready < READY_TIMEOUT, "ready only after {} s", ready.as_secs_f32());
 
     ensure!(redis_cli(base + 1, &["SET", "k", "v"])? == "OK", "SET is not answered with OK");
     expect_everywhere(base)?;
@@ -73,7 +69,7 @@ fn expect_everywhere(base: u16) -> Result<()> {
 }
 
 fn expect_http_ok(address: &str, path: &str) -> Result<()> {
-    let status = http::get(address, path, READY_TIMEOUT)?.status;
+    let status = http::get(address, path, TIMEOUT)?.status;
     ensure!(status == 200, "http://{address}{path} returned {status}");
     Ok(())
 }

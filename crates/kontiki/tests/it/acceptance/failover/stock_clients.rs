@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::acceptance::{Context, Measurements, require_programs};
 use crate::support::libraries::{ioredis, redis_py};
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::program::Program;
 
 const RUN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -28,7 +29,7 @@ fn run(context: &Context) -> Result<Measurements> {
 
     let mut measurements = Measurements::new();
     for (node, port) in ports.iter().enumerate() {
-        for (test, rate) in redis_benchmark(context, port)? {
+        for (test, rate) in redis_benchmark(port)? {
             measurements
                 .insert(format!("redis_benchmark_{test}_at_node_{}", node + 1), rate.into());
         }
@@ -38,10 +39,10 @@ fn run(context: &Context) -> Result<Measurements> {
 }
 
 /// Runs redis-benchmark and returns each test's requests per second.
-fn redis_benchmark(context: &Context, port: &str) -> Result<Vec<(String, f64)>> {
-    let requests = context.scaled("100000", "10000");
+fn redis_benchmark(port: &str) -> Result<Vec<(String, f64)>> {
+    let requests = parameter("REQUESTS", 2000).to_string();
     let finished = Program::new("redis-benchmark")
-        .args(["-p", port, "-t", "ping,set,get,incr,mset", "-n", requests, "--csv"])
+        .args(["-p", port, "-t", "ping,set,get,incr,mset", "-n", &requests, "--csv"])
         .run_with_timeout(RUN_TIMEOUT)?;
     let output = format!("{}{}", finished.stdout, finished.stderr);
     ensure!(finished.success, "redis-benchmark failed:\n{output}");

@@ -4,11 +4,13 @@
 //! limit. Otherwise, only the peak RSS from `/proc` is checked.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::procfs;
+use kontiki_testkit::root::Cgroup;
 use kontiki_testkit::wait::POLL_INTERVAL;
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::acceptance::{Context, Measurements};
@@ -16,7 +18,6 @@ use kontiki_testkit::program::Program;
 
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const WORKERS: u64 = 2;
-const MEMORY_MIB: u64 = 128;
 /// The engine's allowed overhead on top of the workers' budgets.
 const OVERHEAD_MIB: u64 = 48;
 
@@ -28,27 +29,27 @@ fn sort_stays_within_its_memory() {
 
 fn run(context: &Context) -> Result<Measurements> {
     let (input, output) = (context.scratch.join("input"), context.scratch.join("output"));
-    let size: u64 = context.scaled(4_000_000_000, 50_000_000);
-    // Shrink the budget for a small run, so that its input does not fit in memory either.
-    let memory = context.scaled(MEMORY_MIB, 8);
+    let size: u64 = parameter("BYTES", context.scaled(300_000_000, 50_000_000));
+    let memory: u64 = parameter("MEMORY_MIB", context.scaled(32, 8));
     let allowed_mib = WORKERS * memory + OVERHEAD_MIB;
     Program::new(&context.binary)
         .args(["mr", "gen", "sort", "--size", &size.to_string(), "--output"])
         .args([&input])
         .output_with_timeout(TIMEOUT)?;
-    let cgroup = Cgroup::create(allowed_mib << 20);
-    let enter = cgroup.as_ref().map_or_else(
-        || "exec \"$@\"".to_owned(),
-        |cgroup| format!("echo $$ > '{}/cgroup.procs' && exec \"$@\"", cgroup.path.display()),
-    );
+    let cgroup = Cgroup::new(allowed_mib << 20);
     let start = Instant::now();
+    // The shell waits until it is in the cgroup.
     let mut sort = Program::new("sh")
-        .args(["-c", &enter, "sort"])
+        .args(["-c", r#"read -r _; exec "$@""#, "sort"])
         .args([&context.binary])
         .args(["mr", "run", "sort", "--quiet", "--workers", &WORKERS.to_string()])
         .args(["--memory", &format!("{memory}MiB")])
         .args(["--input".as_ref(), input.as_os_str(), "--output".as_ref(), output.as_os_str()])
-        .spawn_logged(&context.scratch.join("sort"))?;
+        .spawn_logged_with_stdin(&context.scratch.join("sort"))?;
+    if let Some(cgroup) = &cgroup {
+        cgroup.attach(sort.id())?;
+    }
+    sort.close_stdin();
     let mut peak_kib = 0;
     while sort.is_running() {
         ensure!(start.elapsed() < TIMEOUT, "the sort takes too long");
@@ -69,41 +70,6 @@ fn run(context: &Context) -> Result<Measurements> {
         ("peak_rss_mib".to_owned(), (peak_kib >> 10).into()),
         ("limit_by".to_owned(), enforcement.into()),
     ]))
-}
-
-/// A memory cgroup, removed on drop.
-struct Cgroup {
-    path: PathBuf,
-}
-
-impl Cgroup {
-    /// Creates a cgroup with a limit of `bytes`, if the system allows it.
-    fn create(bytes: u64) -> Option<Cgroup> {
-        let name = format!("kontiki-acceptance-{}", std::process::id());
-        let versions = [
-            ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", None),
-            ("/sys/fs/cgroup", "memory.max", Some("memory.swap.max")),
-        ];
-        versions.into_iter().find_map(|(root, limit, swap)| {
-            let path = Path::new(root).join(&name);
-            fs::create_dir(&path).ok()?;
-            let group = Cgroup { path };
-            // If the limit file is missing, dropping `group` removes the directory.
-            fs::File::options().write(true).open(group.path.join(limit)).ok()?;
-            fs::write(group.path.join(limit), bytes.to_string()).ok()?;
-            if let Some(swap) = swap {
-                // Not every kernel supports a swap limit.
-                let _ = fs::write(group.path.join(swap), "0");
-            }
-            Some(group)
-        })
-    }
-}
-
-impl Drop for Cgroup {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir(&self.path);
-    }
 }
 
 /// Calls `each` on every line. Returns the line count and an order-independent checksum.

@@ -1,5 +1,4 @@
-//! MapReduce under a memory limit, and beside other engines.
+//! MapReduce under a memory limit, and with mrjob.
 
 mod large_sort;
 mod mrjob;
-mod side_by_side;

@@ -2,6 +2,7 @@
 //! must be no client errors and no lost or duplicated writes.
 
 use anyhow::{Result, ensure};
+use kontiki_testkit::form::parameter;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let slots = slots_of(&mut cluster.connect(0)?, &load::keys())?;
     let load = Load::start(&addresses);
     wait::sleep(STEADY_PERIOD);
-    let moves = context.scaled(200, 10);
+    let moves: usize = parameter("MOVES", context.scaled(60, 10));
     let started = Instant::now();
     for at in 0..moves {
         // The first migration gathers all slots in one group; later ones alternate.

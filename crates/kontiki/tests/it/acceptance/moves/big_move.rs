@@ -5,6 +5,7 @@
 //! client may see an error.
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::resp::{Client, Reply};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use super::mixed::{self, Mixed};
 use super::shards::{await_migrations, cluster_command_with_timeout, slots_of};
-use crate::acceptance::goals::Goal;
 use crate::acceptance::load::Load;
 use crate::acceptance::metrics::{Histogram, max_gauge};
 use crate::acceptance::{Context, Measurements, fill_with_noise, wait};
@@ -31,23 +31,24 @@ const RANGE_BYTES_MAX: u64 = 64 << 20;
 
 /// Data size in a small run. Exceeds the memtable, so that there are SSTables to reclaim.
 const BYTES_SMALL: usize = 40 << 20;
+/// Data size in a full run. Exceeds two ranges, so that the migration must be split.
+const BYTES_FULL: usize = 160 << 20;
 /// Deleted bytes that an LSM tree may retain, on top of an eighth of its size.
 const RETAINED_BYTES: u64 = 4 << 20;
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(180);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(600);
-const GOALS: [Goal; 1] = [Goal::AtMost("freeze_p99_within_ms", 50.0)];
 
 #[test]
-#[ignore = "slow"]
-fn large_migration_under_load_is_exact() {
+#[ignore = "nightly"]
+fn nightly_large_migration_under_load_is_exact() {
     crate::acceptance::check(run);
 }
 
 fn run(context: &Context) -> Result<Measurements> {
     let cluster = context.cluster(3)?;
-    let bytes = context.scaled(1 << 30, BYTES_SMALL);
+    let bytes = parameter("BYTES", context.scaled(BYTES_FULL, BYTES_SMALL));
     let tags = tags(&mut cluster.connect(0)?)?;
     let start = Instant::now();
     fill(&mut cluster.connect(0)?, &tags, bytes / VALUE_BYTES)?;
@@ -59,7 +60,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let disk_usage = DiskUsage::measure(&cluster, bytes as u64)?;
     let before = Histogram::fetch(&cluster, "move_freeze")?;
     let syncs = Histogram::fetch(&cluster, "log_sync")?;
-    let wanted = context.scaled(100, 1);
+    let wanted: u64 = parameter("CUTOVERS", 1);
     let mut seconds = Vec::new();
     let mut reclaimed = None;
     let mut largest = 0;
@@ -98,7 +99,7 @@ fn run(context: &Context) -> Result<Measurements> {
     // Allow for row keys and headers, and for resending concurrent writes.
     ensure!(largest < RANGE_BYTES_MAX + RANGE_BYTES_MAX / 4, "a range of {largest} bytes");
     let reclaim = reclaimed.context("a move")?;
-    let measurements = Measurements::from_iter([
+    Ok(Measurements::from_iter([
         ("bytes".to_string(), bytes.into()),
         ("seconds_of_each_move".to_string(), seconds.into()),
         ("freezes".to_string(), cutovers.count().into()),
@@ -114,8 +115,7 @@ fn run(context: &Context) -> Result<Measurements> {
         ("mixed_turns".to_string(), turns.into()),
         ("moved".to_string(), mixed.iter().map(|stats| stats.moved).sum::<u64>().into()),
         ("tryagain".to_string(), mixed.iter().map(|stats| stats.try_again).sum::<u64>().into()),
-    ]);
-    context.with_goals(measurements, &GOALS)
+    ]))
 }
 
 /// Disk usage of the source group (group 1), summed over all nodes.

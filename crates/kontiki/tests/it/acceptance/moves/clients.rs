@@ -8,12 +8,10 @@ use super::load_generators;
 use super::shards::{await_migrations, cluster_command};
 use crate::acceptance::{Context, Measurements, require_programs, wait};
 use crate::support::Cluster;
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::program::Program;
 
 const RUN_TIMEOUT: Duration = Duration::from_secs(180);
-
-/// Deadline for leader balancing after the cluster is ready.
-const BALANCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Slots to migrate in order to unbalance the cluster.
 const UNBALANCING_SLOTS: &str = "0-2047,9000-9999";
@@ -28,7 +26,7 @@ fn run(context: &Context) -> Result<Measurements> {
     require_programs(&["python3", "node", "npm", "redis-cli", "redis-benchmark"])?;
     let cluster = context.cluster(8)?;
     let ready = Instant::now();
-    await_balanced_leaders(&cluster, BALANCE_TIMEOUT)?;
+    await_balanced_leaders(&cluster, RUN_TIMEOUT)?;
     let spread = ready.elapsed();
     let ports: Vec<String> = cluster.nodes.iter().map(|node| node.resp_port().to_owned()).collect();
     redis_cli(&ports)?;
@@ -38,7 +36,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let mut loads = load_generators::stock(context, &ports)?;
     let mut during = Vec::new();
     let start = Instant::now();
-    let length = Duration::from_secs(context.scaled(60, 1));
+    let length = Duration::from_secs(parameter("SECONDS", context.scaled(10, 1)));
     while during.is_empty() || start.elapsed() < length {
         let node = during.len() % ports.len();
         let move_away = ["move", "--slots", UNBALANCING_SLOTS, "--to", "2"];
@@ -105,8 +103,9 @@ fn redis_cli(ports: &[String]) -> Result<()> {
 
 /// Returns `SET` throughput across all masters.
 fn redis_benchmark(port: &str) -> Result<f64> {
+    let requests = parameter("REQUESTS", 20_000).to_string();
     let finished = Program::new("redis-benchmark")
-        .args(["-p", port, "--cluster", "-t", "set", "-n", "200000", "-r", "100000", "-q"])
+        .args(["-p", port, "--cluster", "-t", "set", "-n", &requests, "-r", "100000", "-q"])
         .run_with_timeout(RUN_TIMEOUT)?;
     let output = format!("{}{}", finished.stdout, finished.stderr);
     ensure!(finished.success && !output.contains("rror"), "redis-benchmark failed:\n{output}");

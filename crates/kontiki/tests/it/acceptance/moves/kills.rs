@@ -13,7 +13,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::latency;
 use super::shards::{self, await_migrations, cluster_command, slots_of, text};
 use crate::acceptance::free_base_port;
 use crate::acceptance::load::{self, Load, Outage};
@@ -120,7 +119,6 @@ fn run(context: &Context) -> Result<Measurements> {
     measurements.extend(
         outcomes.into_iter().map(|(outcome, count)| (format!("moves_{outcome}"), count.into())),
     );
-    measurements.extend(latency::run(context)?);
     Ok(measurements)
 }
 

@@ -11,7 +11,6 @@ mod many_groups;
 mod mixed;
 mod nodes;
 pub(super) mod shards;
-mod side_by_side;
 mod transactions;
 
 use super::metrics;

@@ -1,5 +1,5 @@
 //! Cross-group bank transfers with redis-py during SIGKILLs and slot migrations. Every read must
-//! see the exact total balance, and no request may take two seconds.
+//! see the exact total balance, and no request may hang.
 
 use anyhow::{Context as _, Result, ensure};
 use std::collections::BTreeSet;
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::shards::{await_migrations, move_to, slots_of};
 use crate::acceptance::{Context, Measurements, require_programs, wait};
 use crate::support::libraries::redis_py;
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::program::Program;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,7 +44,8 @@ fn run(context: &Context) -> Result<Measurements> {
 
     let accounts: Vec<String> = (0..4).map(|number| format!("account:{number}")).collect();
     let slots: BTreeSet<u16> = slots_of(&mut cluster.connect(0)?, &accounts)?;
-    let (start, duration) = (Instant::now(), Duration::from_secs(context.scaled(600, 12)));
+    let (start, duration) =
+        (Instant::now(), Duration::from_secs(parameter("SECONDS", context.scaled(40, 12))));
     let (mut kills, mut moves) = (0, 0);
     while start.elapsed() < duration {
         let node = kills % cluster.nodes.len();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::acceptance::{Context, Measurements};
 use crate::support::libraries::install_dir;
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::program::Program;
 use kontiki_testkit::shape::Shape;
 
@@ -14,20 +15,14 @@ const OVERHEAD: Duration = Duration::from_secs(180);
 #[test]
 #[ignore = "slow"]
 fn five_nodes_with_five_groups_pass() {
-    crate::acceptance::check(|context| run(context, Shape::WIDE, context.scaled(450, 95)));
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_one_group_passes() {
-    crate::acceptance::check(|context| run(context, Shape::new(3, 1), context.scaled(150, 25)));
+    crate::acceptance::check(|context| run(context, Shape::WIDE, parameter("SECONDS", 50)));
 }
 
 #[test]
 #[ignore = "slow"]
 fn operator_actions_and_recovery_pass() {
     crate::acceptance::check(|context| {
-        let seconds = context.scaled(300, 20);
+        let seconds = parameter("SECONDS", 20_u64);
         let output = Program::new(&context.binary)
             .args(["chaos", "--operations", "--seconds", &seconds.to_string(), "--dir", "nodes"])
             .current_dir(&context.scratch)

@@ -5,4 +5,3 @@ mod coverage;
 mod fresh_seeds;
 mod oracle;
 mod seeds;
-mod speed;

@@ -8,6 +8,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kontiki_testkit::form::parameter;
 use kontiki_testkit::process::Process;
 
 use super::{assert_no_partial_output, figure, merged_output, scaled, until};
@@ -210,8 +211,8 @@ fn long_map_runs_once() {
 
 /// Runs all cases concurrently, since they mostly sleep.
 #[test]
-#[ignore = "slow"]
-fn all_cases_pass() {
+#[ignore = "nightly"]
+fn nightly_all_cases_pass() {
     let cases = [
         word_count,
         index,
@@ -222,7 +223,8 @@ fn all_cases_pass() {
         calls_crash_and_stall,
         long_map_runs_once,
     ];
-    let (trials, lanes) = scaled((50, 5), (1, 1));
+    let trials: usize = parameter("TRIALS", scaled(2, 1));
+    let lanes = trials.min(5);
     let start = Instant::now();
     thread::scope(|scope| {
         for lane in 0..lanes {

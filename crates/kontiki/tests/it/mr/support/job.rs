@@ -1,5 +1,6 @@
 //! A long-running job for fault injection tests.
 
+use kontiki_testkit::form::parameter;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,10 +8,14 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::cluster::{MrCluster, Run};
-use crate::mr::{assert_no_partial_output, is_full, kontiki, merged_output, scaled, sorted};
+use crate::mr::{assert_no_partial_output, kontiki, merged_output, sorted};
 
-/// A slow job and its expected output. The full form counts 1 GiB of words. The small form uses few
-/// lines and slow map tasks, since its binary is unoptimized.
+/// Returns the size of the text, if a benchmark run asks for a word count.
+fn text_mib() -> Option<u64> {
+    Some(parameter("TEXT_MIB", 0)).filter(|mib| *mib > 0)
+}
+
+/// A slow job and its expected output. By default, it has few lines and map tasks that sleep.
 pub(crate) struct SlowJob {
     input: PathBuf,
     expected: Vec<u8>,
@@ -19,8 +24,8 @@ pub(crate) struct SlowJob {
 impl SlowJob {
     pub(crate) fn new(dir: &Path) -> Self {
         let input = dir.join("input");
-        if is_full() {
-            return Self::words(input, "1GiB");
+        if let Some(mib) = text_mib() {
+            return Self::words(input, &format!("{mib}MiB"));
         }
         let mut text = String::new();
         for number in 0..4000 {
@@ -44,10 +49,17 @@ impl SlowJob {
 
     fn arguments(&self) -> Vec<String> {
         let input = self.input.to_string_lossy().into_owned();
-        let job: &[&str] = scaled(
-            &["wc", "--split-size", "16MiB"],
-            &["--mapper", "sleep 0.15; cat", "--reducer", "sleep 0.1; cat", "--split-size", "1000"],
-        );
+        let job: &[&str] = match text_mib() {
+            Some(_) => &["wc", "--split-size", "16MiB"],
+            None => &[
+                "--mapper",
+                "sleep 0.15; cat",
+                "--reducer",
+                "sleep 0.1; cat",
+                "--split-size",
+                "1000",
+            ],
+        };
         let mut arguments: Vec<String> = job.iter().map(|word| (*word).to_owned()).collect();
         arguments.extend(["--input".to_owned(), input]);
         arguments
