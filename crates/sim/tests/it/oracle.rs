@@ -40,14 +40,6 @@ fn rolling_upgrade_from_version_4_is_serializable() {
     passes("rolling_upgrade_from_version_4_is_serializable", 30, &config);
 }
 
-/// A node lost its unflushed state, was elected, and executed a script before it had replayed the
-/// upgrade. The script's `HEXPIRE` was refused for needing a version that the cluster already had.
-#[test]
-fn restarted_leader_executes_at_the_current_version() {
-    let result = kontiki_sim::oracle::run(1_798_660_410, &OracleConfig::upgrade(3));
-    assert_eq!(result.err().map(|violation| violation.to_string()), None);
-}
-
 /// The transaction protocol of cluster version 2 has known anomalies, which test the oracle itself.
 #[test]
 #[ignore = "nightly"]

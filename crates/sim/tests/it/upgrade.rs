@@ -1,6 +1,11 @@
 //! Rolling upgrades, with two cluster versions in one store.
 
+use std::time::Duration;
+
+use kontiki_resp::Reply;
 use kontiki_sim::scenarios::Upgrade;
+use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
+use kontiki_storage::disk::Crash;
 use kontiki_testkit::form::scaled;
 use kontiki_types::ClusterVersion;
 
@@ -32,4 +37,57 @@ fn rolling_upgrade_from_version_4() {
 #[test]
 fn sharded_rolling_upgrade_from_version_4() {
     run_upgrade("sharded_rolling_upgrade_from_version_4", ClusterVersion::FOURTH, 2);
+}
+
+/// A restarted node is elected with an upgrade in its log, but not in its state. If it executed a
+/// script at once, it would refuse `HEXPIRE` for needing a version that the cluster already has.
+#[test]
+fn restarted_leader_executes_at_the_current_version() {
+    const SCRIPT: &str = "redis.call('HSET', KEYS[1], 'f', 'v') \
+                          return redis.call('HEXPIRE', KEYS[1], 100, 'FIELDS', 1, 'f')[1]";
+    const WAIT: Duration = Duration::from_secs(3);
+    each_seed("restarted_leader_executes_at_the_current_version", 10, |seed| {
+        // With five voters, a follower can learn of a commit only from the leader.
+        let config =
+            StoreConfig { voters: 5, newest: ClusterVersion::THIRD, ..StoreConfig::default() };
+        let mut cluster = StoreCluster::new(config, seed);
+        cluster.run(WAIT).unwrap();
+
+        // Upgrade the nodes. One stays down, which holds back the cluster version.
+        let nodes = cluster.node_ids();
+        for &node in &nodes {
+            cluster.crash(node, Crash::KeepAll);
+            cluster.set_version(node, ClusterVersion::NEWEST);
+        }
+        nodes[1..].iter().for_each(|&node| cluster.start(node).unwrap());
+        cluster.run(WAIT).unwrap();
+        let leader = cluster.leader().unwrap();
+        let followers: Vec<_> = nodes.iter().copied().filter(|&node| node != leader).collect();
+
+        // The next entry is the upgrade. Cut the power when only the leader has applied it.
+        let before = cluster.applied(leader);
+        for &node in &followers {
+            cluster.network().slow_one_way(leader, node, Duration::from_millis(20));
+        }
+        cluster.start(nodes[0]).unwrap();
+        let end = cluster.now() + WAIT;
+        assert!(cluster.run_until(end, |cluster| cluster.applied(leader) > before).unwrap());
+        nodes.iter().for_each(|&node| cluster.crash(node, Crash::LoseAll));
+        cluster.run(WAIT).unwrap();
+
+        // Whichever follower wins the election has a script waiting.
+        for &node in &followers {
+            cluster.start(node).unwrap();
+            let client = cluster.client(node);
+            cluster.call(client, &Call::new(&["EVAL", SCRIPT, "1", &format!("key-{node}")]));
+        }
+        let end = cluster.now() + WAIT;
+        assert!(cluster.run_until(end, |cluster| cluster.leader().is_some()).unwrap());
+        let applied = cluster.applied(cluster.leader().unwrap());
+        assert!(applied <= before, "the upgrade was replayed before the election");
+        cluster.run(WAIT).unwrap();
+        let replies: Vec<_> =
+            cluster.take_completed().into_iter().flat_map(|call| call.replies).collect();
+        assert_eq!(replies, vec![Reply::Integer(1); followers.len()]);
+    });
 }
