@@ -77,13 +77,6 @@ fn shardctrler() {
     suite("lab-shardctrler-", 1);
 }
 
-/// With this seed, a follower of the controller acknowledges a plan before the leader applies it.
-#[test]
-fn migration_wait_covers_a_plan_that_the_leader_has_not_applied() {
-    let lab = find("lab-shardctrler-move").expect("the scenario exists");
-    assert_eq!((lab.run)(1_798_671_013).err().map(|violation| violation.to_string()), None);
-}
-
 #[test]
 #[ignore = "nightly"]
 fn shardkv() {

@@ -253,3 +253,28 @@ impl ShardedStore {
 fn value(key: &str, bytes: usize) -> String {
     key.chars().cycle().take(bytes.max(key.len())).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// While the controller leader's disk stalls, a follower applies and acknowledges a plan first.
+    #[test]
+    fn migration_wait_covers_a_plan_that_the_leader_has_not_applied() -> Checked {
+        let mut store = ShardedStore::new(1, 2, None)?;
+        store.service.settle()?;
+        let target = if store.owner("key")? == GroupId(1) { GroupId(2) } else { GroupId(1) };
+        let leader = store.service.cluster.leader_of(CONTROLLER).expect("a leader");
+        let mut followers = ShardedStore::nodes(CONTROLLER);
+        followers.retain(|&node| node != leader);
+        store.service.restrict_to(store.operator, &followers);
+
+        store.service.cluster.stall_disk(leader, Duration::from_millis(100));
+        store.plan(vec![([Slot::of(b"key")].into_iter().collect(), target)])?;
+        let moves = store.service.cluster.moves();
+        assert!(moves.is_some_and(|moves| moves.is_empty()), "the leader has applied the plan");
+        store.wait_for_migrations(MIGRATION_TIMEOUT)?;
+        assert_eq!(store.owner("key")?, target);
+        Ok(())
+    }
+}
