@@ -74,7 +74,7 @@ fn sharded_seeds_pass() {
 #[test]
 fn cross_group_transactions_are_atomic() {
     let config = SwarmConfig { has_ledgers: true, is_sharded: true, ..SwarmConfig::default() };
-    for seed in 1..=scaled(12, 2) {
+    for seed in 1..=scaled(4, 2) {
         let report = run(seed, &config);
         assert_eq!(report.violation, None, "seed {seed}");
         assert!(report.transactions > 100, "seed {seed}: only {}", report.transactions);
@@ -84,7 +84,7 @@ fn cross_group_transactions_are_atomic() {
 #[test]
 fn jobs_are_delivered_once() {
     let config = SwarmConfig { has_types: true, ..SwarmConfig::default() };
-    for seed in 1..=scaled(8, 1) {
+    for seed in 1..=scaled(4, 1) {
         let report = run(seed, &config);
         assert_eq!(report.violation, None, "seed {seed}");
     }

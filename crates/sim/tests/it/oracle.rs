@@ -5,8 +5,11 @@ use kontiki_types::ClusterVersion;
 
 use crate::each_seed;
 
-fn passes(name: &str, seeds: u64, config: &OracleConfig) {
-    each_seed(name, seeds, |seed| {
+/// A few seeds with debug assertions. The process tests run many more on the release binary.
+const SEEDS: u64 = 8;
+
+fn passes(name: &str, config: &OracleConfig) {
+    each_seed(name, SEEDS, |seed| {
         let coverage = oracle::run(seed, config).unwrap_or_else(|violation| panic!("{violation}"));
         assert!(coverage.operations >= 100, "{coverage:?}");
     });
@@ -14,30 +17,30 @@ fn passes(name: &str, seeds: u64, config: &OracleConfig) {
 
 #[test]
 fn one_group_is_serializable() {
-    passes("one_group_is_serializable", 100, &OracleConfig::all(1));
+    passes("one_group_is_serializable", &OracleConfig::all(1));
 }
 
 #[test]
 fn three_groups_are_serializable() {
-    passes("three_groups_are_serializable", 100, &OracleConfig::all(3));
+    passes("three_groups_are_serializable", &OracleConfig::all(3));
 }
 
 #[test]
 fn groups_on_separate_nodes_are_serializable() {
     let config = OracleConfig { is_spread: true, ..OracleConfig::all(3) };
-    passes("groups_on_separate_nodes_are_serializable", 40, &config);
+    passes("groups_on_separate_nodes_are_serializable", &config);
 }
 
 #[test]
 fn rolling_upgrade_is_serializable() {
-    passes("rolling_upgrade_is_serializable", 30, &OracleConfig::upgrade(3));
+    passes("rolling_upgrade_is_serializable", &OracleConfig::upgrade(3));
 }
 
 #[test]
 #[ignore = "nightly"]
 fn rolling_upgrade_from_version_4_is_serializable() {
     let config = OracleConfig::upgrade_from(ClusterVersion::FOURTH, 3);
-    passes("rolling_upgrade_from_version_4_is_serializable", 30, &config);
+    passes("rolling_upgrade_from_version_4_is_serializable", &config);
 }
 
 /// The transaction protocol of cluster version 2 has known anomalies, which test the oracle itself.
