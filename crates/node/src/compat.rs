@@ -1,5 +1,7 @@
 //! Aliases that keep the paths of released versions working.
 
+pub use kontiki_health::Survey;
+
 #[deprecated(note = "renamed to `Bootstrapped`")]
 pub use crate::Bootstrapped as Founded;
 

@@ -4,14 +4,15 @@ use std::sync::mpsc;
 
 use bytes::Bytes;
 use kontiki_apply::{Event, FetchedSnapshot, StageError};
+use kontiki_health::StatusReport;
 use kontiki_kv::{ChangedKeys, EventFlags, Execution, Limit, TxnId};
 use kontiki_net::PeerEvent;
 use kontiki_raft::SnapshotMeta;
-use kontiki_replica::membership::{ClusterSettings, Planner, RosterChange};
+use kontiki_replica::membership::{ClusterSettings, RosterChange};
 use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{
-    Ask, Caller, ChangeFailure, ChangeKind, Core, FIRST_GROUP, GroupStatus, Inspection,
-    InspectionResult, Message, NodeInfo, PendingRead, Request, ScriptTrace, Target,
+    Ask, Caller, ChangeFailure, ChangeKind, FIRST_GROUP, Inspection, InspectionResult, Message,
+    NodeInfo, PendingRead, Request, ScriptTrace, Target,
 };
 use kontiki_shard::SlotSet;
 use kontiki_shard::balance::Loads;
@@ -106,27 +107,6 @@ pub(crate) enum Input {
     TransferLeaderships(oneshot::Sender<()>),
     /// Stops the event loop.
     Stop,
-}
-
-/// A node's view of its cluster.
-#[derive(Debug)]
-pub(crate) struct StatusReport {
-    pub(crate) nodes: Vec<(NodeInfo, bool)>,
-    pub(crate) groups: Vec<GroupStatus>,
-    /// The groups whose local replica has lost its state.
-    pub(crate) without_state: Vec<GroupId>,
-    pub(crate) planner: Planner,
-}
-
-impl StatusReport {
-    pub(crate) fn of(core: &Core) -> Self {
-        Self {
-            nodes: core.nodes(),
-            groups: core.statuses(),
-            without_state: core.withheld().collect(),
-            planner: core.planner(),
-        }
-    }
 }
 
 /// A guard that fails the event loop if its thread panics.

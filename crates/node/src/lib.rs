@@ -50,7 +50,7 @@ pub use config::management::{BackupDestination, BackupSchedule, Management, Rest
 pub use config::settings::{Membership, RaftLimits, Settings};
 pub use error::StartError;
 pub use health::import::reports_import;
-pub use health::render::{condition_name, health_json};
+pub use kontiki_health::render::{condition_name, health_json};
 pub use kontiki_replica::host::PipelineOrder;
 pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};
 pub use offline::comparison::compare_replicas;
@@ -58,10 +58,6 @@ pub use offline::{salvage, verify};
 pub use start::{
     Bootstrapped, format_cluster, format_cluster_at, initial_layout, is_formatted, run, run_managed,
 };
-
-// For the simulator.
-#[doc(hidden)]
-pub use health::verdict::Survey;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -31,7 +31,7 @@ const fn tool(dir: &'static str) -> CrateInfo {
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const CRATES: [CrateInfo; 26] = [
+pub const CRATES: [CrateInfo; 27] = [
     core("types", 0),
     driver("platform", 0),
     core("raft", 1),
@@ -51,6 +51,7 @@ pub const CRATES: [CrateInfo; 26] = [
     driver("mapreduce", 4),
     core("replica", 5),
     driver("apply", 6),
+    driver("health", 6),
     driver("node", 7),
     driver(BINARY, 8),
     tool("sim"),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_health::{StatusReport, cluster_status, membership};
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::admin_server::Admin;
 use kontiki_net::proto::reshape_request::Change;
@@ -11,7 +12,6 @@ use kontiki_net::{
     Authenticated, Failure, FailureCode, LiveSecurity, PROTOCOL_VERSION, PeerTransport,
     caller_address, proto,
 };
-use kontiki_raft::PeerState;
 use kontiki_replica::membership::NodeState;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{ChangeFailure, ChangeKind, FIRST_GROUP, GroupStatus, NodeInfo};
@@ -23,7 +23,7 @@ use crate::audit::Actor;
 use crate::cluster::handshake::{check_hello, from_proto, single_node_refusal, to_proto};
 use crate::cluster::reshard;
 use crate::cluster::state_recovery::SnapshotServer;
-use crate::input::{Input, StatusReport};
+use crate::input::Input;
 use crate::peer_channel::channel;
 use crate::shared::ControlPlane;
 
@@ -297,63 +297,6 @@ fn describe_change(change: &Change) -> Vec<String> {
         Change::EnableSharding(_) => return vec!["enable-sharding".to_owned()],
     };
     vec![action.to_owned(), details]
-}
-
-/// Converts the node's status report to its `ClusterStatus` response.
-pub(crate) fn cluster_status(
-    (cluster_id, node): (u64, NodeId),
-    report: StatusReport,
-) -> proto::ClusterStatusResponse {
-    let nodes = report.nodes.into_iter().map(|(info, alive)| proto::NodeStatus {
-        id: info.id.0,
-        incarnation: info.incarnation.0,
-        pid: info.pid,
-        resp: info.resp,
-        resp_tls: info.resp_tls,
-        grpc: info.grpc,
-        http: info.http,
-        alive,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-    });
-    proto::ClusterStatusResponse {
-        cluster_id,
-        node: node.0,
-        nodes: nodes.collect(),
-        groups: report.groups.iter().map(group_status).collect(),
-        without_state: report.without_state.iter().map(|group| group.0).collect(),
-    }
-}
-
-fn membership(status: &GroupStatus) -> (Vec<u64>, Vec<u64>) {
-    let membership = &status.raft.membership;
-    (
-        membership.voters.iter().map(|voter| voter.node.0).collect(),
-        membership.learners.iter().map(|learner| learner.node.0).collect(),
-    )
-}
-
-fn group_status(status: &GroupStatus) -> proto::GroupStatus {
-    let raft = &status.raft;
-    let (voters, learners) = membership(status);
-    let incarnations = raft.membership.voters.iter().map(|voter| voter.incarnation.0);
-    let replicas = raft.peers.iter().map(|peer| proto::ReplicaStatus {
-        node: peer.member.node.0,
-        matched: peer.matched.0,
-        snapshot: matches!(peer.state, PeerState::Snapshot { .. }),
-    });
-    proto::GroupStatus {
-        id: status.group.0,
-        leader: raft.leader.map_or(0, |leader| leader.node.0),
-        term: raft.term.0,
-        commit: raft.commit.0,
-        applied: raft.applied.0,
-        first_index: raft.first.0,
-        last_index: raft.last.index.0,
-        voters,
-        learners,
-        replicas: replicas.collect(),
-        voter_incarnations: incarnations.collect(),
-    }
 }
 
 fn change_failure_status(failure: ChangeFailure) -> Status {

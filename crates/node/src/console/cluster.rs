@@ -2,13 +2,13 @@
 
 use axum::http::StatusCode;
 use kontiki_console::ApiError;
+use kontiki_health::render::health_json;
 use kontiki_replica::FIRST_GROUP;
 use kontiki_types::GroupId;
 use serde_json::{Value, json};
 
 use super::gather::Gathered;
 use super::viewer::View;
-use crate::health::render::health_json;
 use crate::report::Query;
 use crate::report::escape::escape;
 use crate::runtime::clock;

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use kontiki_health::{Survey, inspect, render};
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_net::proto::monitor_server::Monitor;
@@ -17,9 +18,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 
-use super::render;
-use super::survey::inspect;
-use super::verdict::Survey;
 use crate::peer_channel::channel;
 use crate::shared::Shared;
 
@@ -127,7 +125,7 @@ impl HealthMonitor {
                 break;
             }
             sleep(Duration::from_millis(pause)).await;
-            survey = self.poll(|id| survey.reports.contains_key(&id)).await;
+            survey = self.poll(|id| survey.has_responded(id)).await;
             verdict = survey.verdict(&targets);
         }
         let mut verdict = super::backups::amend(&self.node.control, verdict).await;
@@ -150,10 +148,8 @@ impl HealthMonitor {
         let own = own.map(|report| inspect((node.control.cluster, node.local.id), report));
         let survey = Survey::new(&node.local.routing_table(), &planner, peers.chain(own));
         let metadata = node.control.metadata.view();
-        let profiles = || survey.nodes.iter().filter_map(|id| metadata.profile(NodeId(*id)));
-        let zones = profiles().map(|it| (it.node, it.zone.clone())).collect();
-        let cluster_sizes = profiles().map(|it| (it.node, it.cluster_size)).collect();
-        Survey { zones, cluster_sizes, ..survey }
+        survey
+            .with_profiles(&|id| metadata.profile(id).map(|it| (it.zone.clone(), it.cluster_size)))
     }
 }
 

@@ -14,12 +14,12 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::serve::{Listener, ListenerExt};
+use kontiki_health::render;
 use kontiki_net::{Connection, HttpListener};
 use tokio::sync::watch;
 use tracing::warn;
 
 use crate::health::monitor::HealthMonitor;
-use crate::health::render;
 use crate::metrics::exposition;
 use crate::observe::{service_metrics, storage_metrics};
 use crate::phase::Phase;

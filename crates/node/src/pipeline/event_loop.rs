@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kontiki_apply::{Event, LogRequest, StageError, StageErrorKind, Task};
+use kontiki_health::StatusReport;
 use kontiki_net::PeerTransport;
 use kontiki_raft::{Role, StorageSpace};
 use kontiki_replica::host::PubSub;
@@ -21,7 +22,7 @@ use tokio::sync::{oneshot, watch};
 use tracing::{debug, info, warn};
 
 use crate::config::memory::Governor;
-use crate::input::{DATA_GROUP, Input, StatusReport};
+use crate::input::{DATA_GROUP, Input};
 use crate::metrics::resident_bytes;
 use crate::metrics::stages::{StageTimer, seconds};
 use crate::observe::elections;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kontiki_health::StatusReport;
 use kontiki_kv::command::Read;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_replica::{Answer, Ask, Caller, Failure, RedisMode, RoutingTable, Target};
@@ -15,7 +16,7 @@ use crate::clients::ids::ConnectionIds;
 use crate::clients::registry::Registry;
 use crate::config::management::Management;
 use crate::config::settings::LiveSettings;
-use crate::input::{Input, StatusReport};
+use crate::input::Input;
 use crate::metrics::Metrics;
 use crate::recorder::Recorder;
 use crate::runtime::clock;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kontiki_node::Survey;
+use kontiki_health::Survey;
 use kontiki_replica::discovery::{
     Discovery, DiscoveryStep, InitialLayout, PeerStatus, Registration,
 };

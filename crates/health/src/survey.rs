@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_net::proto::{ClusterStatusResponse, InspectResponse, MembershipEntry};
+use kontiki_net::proto::{ClusterStatusResponse, InspectResponse};
 use kontiki_replica::membership::Planner;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{Core, FIRST_GROUP, RoutingTable};
 use kontiki_types::{NodeId, SLOTS};
 
-use super::verdict::{NodeReport, Survey};
-use crate::cluster::admin::cluster_status;
-use crate::input::StatusReport;
+use crate::status::{StatusReport, inspect};
+use crate::verdict::{NodeReport, Survey};
 
 impl Survey {
     /// Returns the survey that a simulated node would take. `running` includes that node, and the
@@ -25,7 +24,8 @@ impl Survey {
         Self::new(&routing, &polling.planner(), running.chain(waiting))
     }
 
-    pub(super) fn new(
+    /// Combines the nodes' responses with the polling node's view of the cluster.
+    pub fn new(
         routing: &RoutingTable,
         planner: &Planner,
         responses: impl Iterator<Item = InspectResponse>,
@@ -52,17 +52,23 @@ impl Survey {
             ..Self::default()
         }
     }
-}
 
-/// Returns a node's response to a poll.
-pub(super) fn inspect(identity: (u64, NodeId), report: StatusReport) -> InspectResponse {
-    let memberships = report.groups.iter().map(|replica| MembershipEntry {
-        group: replica.group.0,
-        index: replica.raft.membership_id.index.0,
-        joint: replica.raft.membership.is_joint(),
-    });
-    let memberships = memberships.collect();
-    InspectResponse { status: Some(cluster_status(identity, report)), memberships }
+    /// Adds each node's zone and `cluster-size`, where `profile` knows them.
+    #[must_use]
+    pub fn with_profiles(mut self, profile: &dyn Fn(NodeId) -> Option<(String, u64)>) -> Self {
+        for &node in &self.nodes {
+            if let Some((zone, cluster_size)) = profile(NodeId(node)) {
+                self.zones.insert(node, zone);
+                self.cluster_sizes.insert(node, cluster_size);
+            }
+        }
+        self
+    }
+
+    /// Returns whether a node responded to the poll.
+    pub fn has_responded(&self, node: u64) -> bool {
+        self.reports.contains_key(&node)
+    }
 }
 
 /// Returns the groups that the store depends on, with their last known voters.

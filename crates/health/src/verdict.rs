@@ -12,27 +12,27 @@ use kontiki_net::proto::{
 };
 use kontiki_replica::{NodeInfo, Readiness};
 
-use super::text;
+use crate::text;
 
 /// A node's response to a poll.
 #[derive(Clone, Debug)]
-pub(super) struct NodeReport {
-    pub(super) version: String,
+pub(crate) struct NodeReport {
+    pub(crate) version: String,
     /// 0 for a node that has no usable directory.
-    pub(super) incarnation: u64,
+    pub(crate) incarnation: u64,
     /// Whether the polling node knows the node by this directory. After a change of directories,
     /// peers reject the new one until the previous one has fallen silent.
-    pub(super) is_admitted: bool,
-    pub(super) readiness: Readiness,
-    pub(super) replicas: BTreeMap<u32, GroupStatus>,
+    pub(crate) is_admitted: bool,
+    pub(crate) readiness: Readiness,
+    pub(crate) replicas: BTreeMap<u32, GroupStatus>,
     /// Empty for a node of a release that does not report them.
-    pub(super) memberships: BTreeMap<u32, MembershipEntry>,
-    pub(super) without_state: Vec<u32>,
+    pub(crate) memberships: BTreeMap<u32, MembershipEntry>,
+    pub(crate) without_state: Vec<u32>,
 }
 
 impl NodeReport {
     /// Combines a node's response with the gossip about it, which alone carries its readiness.
-    pub(super) fn new(response: InspectResponse, known: &NodeInfo) -> Self {
+    pub(crate) fn new(response: InspectResponse, known: &NodeInfo) -> Self {
         let status = response.status.unwrap_or_default();
         let own = status.nodes.into_iter().find(|node| node.id == status.node).unwrap_or_default();
         Self {
@@ -51,23 +51,23 @@ impl NodeReport {
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
     /// All known nodes.
-    pub(super) nodes: BTreeSet<u64>,
+    pub(crate) nodes: BTreeSet<u64>,
     /// The zones of the nodes, as far as they are known.
-    pub(super) zones: BTreeMap<u64, String>,
+    pub(crate) zones: BTreeMap<u64, String>,
     /// All groups, with their voters according to the routing table.
-    pub(super) groups: BTreeMap<u32, Vec<u64>>,
+    pub(crate) groups: BTreeMap<u32, Vec<u64>>,
     /// The desired placements, of the groups that have one.
-    pub(super) desired: BTreeMap<u32, Vec<u64>>,
+    pub(crate) desired: BTreeMap<u32, Vec<u64>>,
     /// The number of slots of each group.
-    pub(super) slots: BTreeMap<u32, u32>,
+    pub(crate) slots: BTreeMap<u32, u32>,
     /// Each node's `cluster-size`, or 0.
-    pub(super) cluster_sizes: BTreeMap<u64, u64>,
+    pub(crate) cluster_sizes: BTreeMap<u64, u64>,
     /// The reports of the nodes that responded.
-    pub(super) reports: BTreeMap<u64, NodeReport>,
+    pub(crate) reports: BTreeMap<u64, NodeReport>,
 }
 
 /// The index that each group's replicas must have on disk to count as caught up.
-pub(super) type Targets = BTreeMap<u32, u64>;
+pub(crate) type Targets = BTreeMap<u32, u64>;
 
 impl Survey {
     /// Returns each group's highest reported commit index.

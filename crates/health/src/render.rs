@@ -5,7 +5,7 @@ use std::fmt::Write;
 use kontiki_net::proto::{Condition, HealthResponse};
 use serde_json::{Value, json};
 
-use super::text;
+use crate::text;
 
 /// Returns a condition's name in JSON and status output, such as `catching-up`.
 pub fn condition_name(condition: Condition) -> String {
@@ -52,13 +52,13 @@ pub fn health_json(health: &HealthResponse) -> Value {
 }
 
 /// Returns why the node `id` is not healthy, if it is not.
-pub(crate) fn fault(health: &HealthResponse, id: u64) -> Option<String> {
+pub fn fault(health: &HealthResponse, id: u64) -> Option<String> {
     let condition = health.nodes.iter().find(|node| node.id == id)?.condition();
     (condition != Condition::Healthy).then(|| format!("the node {}", text::predicate(condition)))
 }
 
 /// Renders the metrics of the node `id` in the OpenMetrics text format.
-pub(crate) fn metrics(health: &HealthResponse, id: u64) -> String {
+pub fn metrics(health: &HealthResponse, id: u64) -> String {
     let mut page = String::new();
     let mut gauge = |name: &str, help: &str, series: Vec<(String, i64)>| {
         // Writing to a string cannot fail.

@@ -3,11 +3,11 @@
 use kontiki_net::proto::{Condition, GroupHealth, NodeHealth};
 use kontiki_types::SLOTS;
 
-pub(super) const POSSIBLY_LOST_QUORUM: &str = "If the data directories of the nodes that are down \
+pub(crate) const POSSIBLY_LOST_QUORUM: &str = "If the data directories of the nodes that are down \
     are lost for good, recover with `kontiki recover-with-loss`.";
 
 /// Returns the verdict while this many slots are unavailable, given one of the groups that are.
-pub(super) fn outage(slots: u32, group: &GroupHealth) -> String {
+pub(crate) fn outage(slots: u32, group: &GroupHealth) -> String {
     let all = u32::from(SLOTS);
     let extent = match slots {
         0 => "All keys are still served.".to_owned(),
@@ -21,7 +21,7 @@ pub(super) fn outage(slots: u32, group: &GroupHealth) -> String {
 }
 
 /// Returns the verdict without an outage, given the group that tolerates the fewest failures.
-pub(super) fn summary(
+pub(crate) fn summary(
     weakest: Option<&GroupHealth>,
     groups: &[GroupHealth],
     nodes: &[NodeHealth],
@@ -42,13 +42,13 @@ pub(super) fn summary(
 }
 
 /// Returns the reason why a voter of `group` must not stop.
-pub(super) fn stop_blocker(group: &GroupHealth) -> String {
+pub(crate) fn stop_blocker(group: &GroupHealth) -> String {
     let effect = if group.failures_tolerated < 0 { "is unavailable" } else { "would stop" };
     format!("group {} {effect}: {}", group.id, cause(group))
 }
 
 /// Returns the recommended action for a node, if it is not healthy.
-pub(super) fn advice(node: &NodeHealth) -> Option<String> {
+pub(crate) fn advice(node: &NodeHealth) -> Option<String> {
     let id = node.id;
     Some(match node.condition() {
         Condition::Unspecified | Condition::Healthy => return None,
@@ -66,32 +66,32 @@ pub(super) fn advice(node: &NodeHealth) -> Option<String> {
     })
 }
 
-pub(super) fn lost_quorum(group: u32) -> String {
+pub(crate) fn lost_quorum(group: u32) -> String {
     format!(
         "Group {group} has lost a majority of its data directories. Start the nodes on the \
          directories that they last used, or recover with `kontiki recover-with-loss`."
     )
 }
 
-pub(super) fn outgrown_size(node: u64, size: u64) -> String {
+pub(crate) fn outgrown_size(node: u64, size: u64) -> String {
     format!(
         "Set `cluster-size = {size}` on node {node}. With its current value, it could bootstrap a \
          second store after losing its disk."
     )
 }
 
-pub(super) fn missing_zone(node: u64) -> String {
+pub(crate) fn missing_zone(node: u64) -> String {
     format!("Set `zone` on node {node}. Placement ignores zones until every node has one.")
 }
 
-pub(super) fn critical_zone(zone: &str, group: u32) -> String {
+pub(crate) fn critical_zone(zone: &str, group: u32) -> String {
     format!(
         "The failure of zone {zone} would stop group {group}. Spread its replicas over three zones."
     )
 }
 
 /// Returns a condition as a predicate, as in "node 3 is down".
-pub(super) fn predicate(condition: Condition) -> &'static str {
+pub(crate) fn predicate(condition: Condition) -> &'static str {
     match condition {
         Condition::Unspecified | Condition::Healthy => "is healthy",
         Condition::CatchingUp => "is catching up",

@@ -7,7 +7,7 @@ use kontiki_net::proto::{
 use kontiki_replica::{NodeInfo, Readiness};
 use kontiki_types::Incarnation;
 
-use super::verdict::{NodeReport, Survey};
+use crate::verdict::{NodeReport, Survey};
 
 const COMMIT: u64 = 100;
 

@@ -1,0 +1,16 @@
+//! Cluster health: which nodes can stop, how many failures each group tolerates, and what to do.
+//!
+//! Each node describes itself in a [`StatusReport`]. A [`Survey`] collects the reports and computes
+//! the verdict. Nothing here does I/O, so the server and the simulator reach the same verdicts.
+
+pub mod render;
+mod status;
+mod survey;
+mod text;
+mod verdict;
+
+#[cfg(test)]
+mod tests;
+
+pub use status::{StatusReport, cluster_status, inspect, membership};
+pub use verdict::Survey;
