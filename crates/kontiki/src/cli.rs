@@ -1,7 +1,6 @@
 //! Command-line definitions: names, defaults and help text. The implementations are in other
 //! modules.
 
-use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -52,12 +51,6 @@ impl LogArgs {
             LogFormat::Json => registry.with(builder.json()).init(),
         }
     }
-}
-
-/// Prints a line to stderr. Unlike `eprintln!`, it does not panic if stderr is a file on a full
-/// disk.
-pub(crate) fn print_stderr(line: std::fmt::Arguments<'_>) {
-    let _ = writeln!(std::io::stderr(), "{line}");
 }
 
 #[derive(Subcommand, Debug)]

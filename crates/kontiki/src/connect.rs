@@ -3,16 +3,14 @@
 //! Resolves the address, password and TLS settings from flags, the environment or a node's
 //! configuration file. Every command that contacts a cluster connects through this module.
 
-mod wrong_port;
-
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use kontiki_client::{ClusterStatus, Error, Options, Reason, Secret, Tls, blocking};
+use kontiki_client::{Secret, Tls, blocking};
+use kontiki_terminal::Connector;
 
-use crate::UnknownOutcome;
 use crate::config::{Config, ConfigArgs, OFF};
 
 /// The default gRPC address: that of the first local node.
@@ -123,8 +121,7 @@ impl AddressArgs {
             Some(addr) => addr.clone(),
             None => own_address(&config, tls.is_some())?,
         };
-        wrong_port::check_syntax(&addr)?;
-        Ok(Connector { addr, timeout: self.call_timeout(), token, tls })
+        Connector::new(addr, self.call_timeout(), token, tls)
     }
 
     /// Returns the call timeout.
@@ -241,146 +238,9 @@ fn own_address(config: &Config, has_tls: bool) -> Result<String> {
     Ok(format!("{host}:{port}"))
 }
 
-/// Resolved connection settings for a cluster or one of its nodes.
-#[derive(Clone, Debug)]
-pub(crate) struct Connector {
-    /// `HOST:PORT` of a node.
-    pub(crate) addr: String,
-    /// The call timeout.
-    pub(crate) timeout: Duration,
-    token: Option<Secret>,
-    tls: Option<Tls>,
-}
-
-impl Connector {
-    /// Returns settings for a loopback cluster without authentication, started by this process.
-    pub(crate) fn local(addr: &str) -> Self {
-        let timeout = Options::default().timeout;
-        Self { addr: addr.to_owned(), timeout, token: None, tls: None }
-    }
-
-    /// Returns the same settings for another address.
-    pub(crate) fn at(&self, addr: &str) -> Self {
-        Self { addr: addr.to_owned(), ..self.clone() }
-    }
-
-    /// Returns the same settings with a timeout of at least `min`.
-    pub(crate) fn with_min_timeout(&self, min: Duration) -> Self {
-        Self { timeout: self.timeout.max(min), ..self.clone() }
-    }
-
-    /// Returns the credential and the TLS settings.
-    pub(crate) fn access(self) -> (Option<Secret>, Option<Tls>) {
-        (self.token, self.tls)
-    }
-
-    /// Returns the options for the client library.
-    pub(crate) fn options(&self) -> Options {
-        let (token, tls) = (self.token.clone(), self.tls.clone());
-        Options { token, tls, timeout: self.timeout, ..Options::default() }
-    }
-
-    /// Connects to the cluster through the address.
-    pub(crate) fn connect(&self) -> Result<blocking::Client> {
-        let connected = blocking::Client::connect([&self.addr], self.options());
-        connected.map_err(|error| self.connect_error(error))
-    }
-
-    /// Fetches the cluster status as seen by the addressed node. Works without a quorum.
-    pub(crate) fn cluster_status(&self) -> Result<ClusterStatus> {
-        self.admin_client()?.cluster_status().map_err(|error| self.connect_error(error))
-    }
-
-    /// Returns a client that only contacts the addressed node.
-    pub(crate) fn admin_client(&self) -> Result<blocking::Client> {
-        blocking::Client::for_operators([&self.addr], self.options()).map_err(client_error)
-    }
-
-    /// Wraps a connection error with its likely cause and a hint.
-    pub(crate) fn connect_error(&self, error: Error) -> anyhow::Error {
-        let text = error.to_string();
-        let (cause, hint) = self.explain(&error, &text);
-        // Only a port that has responded in another protocol is worth a probe.
-        let symptoms = [
-            "h2 protocol error",
-            "http2 error",
-            "InvalidContentType",
-            "connection error",
-            "grpc-status header missing",
-        ];
-        let is_garbled = symptoms.iter().any(|symptom| text.contains(symptom));
-        let probed = is_garbled.then(|| wrong_port::probe(&self.addr));
-        let (cause, hint) = probed.flatten().unwrap_or_else(|| (cause, hint.to_owned()));
-        let cause = if cause.is_empty() { text } else { format!("{cause}\ncause: {text}") };
-        let problem = match error {
-            Error::NotApplied { reason: Reason::Unauthenticated, .. } => "authentication failed",
-            _ => "cannot reach a cluster",
-        };
-        let message = format!("{problem} at {}: {cause}\nhint: {hint}", self.addr);
-        client_error(error).context(message)
-    }
-
-    /// Returns an operator-friendly cause (empty if the error is clear enough), and a hint that
-    /// names the flag to fix it.
-    fn explain(&self, error: &Error, text: &str) -> (&'static str, &'static str) {
-        let mentions = |part: &str| text.contains(part);
-        match error {
-            Error::NotApplied { reason: Reason::Unauthenticated, .. } => (
-                match self.token {
-                    Some(_) => "the password or cluster secret was rejected",
-                    None => "no password was given",
-                },
-                "pass --password-file FILE or set KONTIKI_PASSWORD; on a node's host, pass its \
-                 configuration with --config FILE",
-            ),
-            _ if mentions("UnknownIssuer") || mentions("BadSignature") => (
-                "its certificate is not signed by the trusted CA",
-                "pass --tls-authority with the certificate of the CA that signs the nodes' \
-                 certificates",
-            ),
-            _ if mentions("not valid for name") => (
-                "its certificate was issued for a different name",
-                "pass --addr with a name from the certificate, or --tls-server-name NAME",
-            ),
-            _ if mentions("certificate expired") => (
-                "its certificate has expired",
-                "install a new certificate and reload it: kill -HUP, or systemctl reload kontiki",
-            ),
-            _ if self.tls.is_some() && mentions("InvalidContentType") => (
-                "TLS was requested, but the port is plaintext",
-                "omit --tls-authority and KONTIKI_TLS_AUTHORITY, or use the gRPC port of a node \
-                 that has tls-certificate",
-            ),
-            _ if self.tls.is_none() && mentions("frame with invalid size") => (
-                "the port uses TLS, or is not a gRPC port",
-                "pass the CA certificate with --tls-authority FILE; on a node's host, pass its \
-                 configuration with --config FILE",
-            ),
-            // The port accepts connections, so the address is less likely to be at fault.
-            _ if mentions("no answer") => (
-                "",
-                "run `kontiki cluster status`, which shows a group without a quorum; if that fails \
-                 too, set --addr or KONTIKI_ADDR to a node's gRPC address",
-            ),
-            _ => (
-                "",
-                "set --addr or KONTIKI_ADDR to a node's gRPC address; `kontiki up` prints them",
-            ),
-        }
-    }
-}
-
 /// Connects to the cluster that the arguments specify.
 pub(crate) fn connect(address: &AddressArgs) -> Result<blocking::Client> {
     address.connector()?.connect()
-}
-
-/// Converts a client error, so that an unknown outcome gets its own exit code.
-pub(crate) fn client_error(error: Error) -> anyhow::Error {
-    match &error {
-        Error::Unknown { .. } => UnknownOutcome(error.to_string()).into(),
-        _ => error.into(),
-    }
 }
 
 #[cfg(test)]
@@ -405,7 +265,7 @@ mod tests {
     fn defaults_to_first_local_node() {
         let resolved = connector(&AddressArgs::default(), &[("KONTIKI_MEMORY", "rubbish")]);
         assert_eq!(resolved.addr, "127.0.0.1:7101");
-        assert!(resolved.token.is_none() && resolved.tls.is_none());
+        assert!(resolved.options().token.is_none() && resolved.options().tls.is_none());
     }
 
     #[test]
@@ -438,7 +298,7 @@ mod tests {
         let (_dir, args) = file(text);
         let resolved = connector(&args, &[]);
         assert_eq!(resolved.addr, "node1:7101");
-        let tls = resolved.tls.expect("TLS is enabled");
+        let tls = resolved.options().tls.expect("TLS is enabled");
         assert!(tls.identity.is_none(), "a password is enough, and the key is not read");
         let (_dir, args) = file(&format!("{text}\ntls-server-name = \"all\""));
         assert_eq!(connector(&args, &[]).addr, "127.0.0.1:7101");
@@ -448,7 +308,7 @@ mod tests {
     fn flags_override_environment_and_file() {
         let (_dir, mut args) = file("requirepass = \"file\"\ncluster-secret = \"secret\"");
         let token = |args: &AddressArgs, environment: &[(&str, &str)]| {
-            let token = connector(args, environment).token.expect("token is set");
+            let token = connector(args, environment).options().token.expect("token is set");
             String::from_utf8(token.as_bytes().to_vec()).expect("text")
         };
         assert_eq!(token(&args, &[]), "file");

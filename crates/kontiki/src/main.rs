@@ -15,7 +15,6 @@
 
 mod allocator;
 mod bench;
-mod calendar;
 mod chaos;
 mod cli;
 #[cfg(test)]
@@ -31,7 +30,6 @@ mod log_filter;
 mod memory;
 mod mr;
 mod parent;
-mod progress;
 mod sim;
 mod usage_hints;
 
@@ -39,6 +37,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use kontiki_bench::allocations::Counting;
+use kontiki_terminal::progress::print_stderr;
+use kontiki_terminal::{UnknownOutcome, error_chain};
 
 use allocator::MiMalloc;
 use cli::{Cli, Command};
@@ -46,37 +46,6 @@ use cli::{Cli, Command};
 /// The global allocator. It counts allocations while `bench raft` enables counting.
 #[global_allocator]
 static ALLOCATOR: Counting<MiMalloc> = Counting(MiMalloc);
-
-/// The error for a write with an unknown outcome (exit code 3).
-#[derive(Debug)]
-pub(crate) struct UnknownOutcome(pub(crate) String);
-
-impl std::fmt::Display for UnknownOutcome {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for UnknownOutcome {}
-
-/// Formats an error and its causes, skipping causes that an earlier message already includes.
-/// Hints follow the last cause, the innermost first.
-fn error_chain(error: &anyhow::Error) -> String {
-    let (mut text, mut hints) = (String::new(), String::new());
-    for cause in error.chain() {
-        let cause = cause.to_string();
-        let (cause, hint) = cause.split_at(cause.find("\nhint: ").unwrap_or(cause.len()));
-        if text.is_empty() {
-            text.push_str(cause);
-        } else if !text.contains(cause) {
-            text = format!("{text}: {cause}");
-        }
-        if !hints.contains(hint) {
-            hints.insert_str(0, hint);
-        }
-    }
-    text + &hints
-}
 
 /// Installs a panic hook that exits silently when stdout is a broken pipe, as with `| head`.
 fn exit_on_broken_pipe() {
@@ -135,7 +104,7 @@ fn main() -> ExitCode {
         // Already reported, in Hadoop's format.
         Err(error) if error.is::<mr::AlreadyReported>() => ExitCode::FAILURE,
         Err(error) => {
-            cli::print_stderr(format_args!("error: {}", error_chain(&error)));
+            print_stderr(format_args!("error: {}", error_chain(&error)));
             if error.downcast_ref::<UnknownOutcome>().is_some() {
                 return ExitCode::from(3);
             }

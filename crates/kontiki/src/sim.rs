@@ -21,9 +21,9 @@ use kontiki_sim::raft_cluster::speed;
 use kontiki_sim::swarm::{self, Report, Summary, SwarmConfig};
 use kontiki_sim::timeline;
 use kontiki_sim::{mapreduce_cluster, oracle};
+use kontiki_terminal::check_outputs;
+use kontiki_terminal::progress::ProgressLine;
 use kontiki_types::injection::{HandoverBug, InjectedBug, PLANTABLE};
-
-use crate::progress::ProgressLine;
 
 /// The default scenario.
 const SWARM: &str = "swarm";
@@ -196,16 +196,6 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
     check_outputs(&[&args.history, &args.html, &args.timeline])?;
     let seeds = run_scenarios(args)?;
     println!("passed: no violation in {seeds} {}", if seeds == 1 { "seed" } else { "seeds" });
-    Ok(())
-}
-
-/// Fails if an output file lies in no directory, before a run whose result that would cost.
-pub(crate) fn check_outputs(files: &[&Option<PathBuf>]) -> Result<()> {
-    for file in files.iter().filter_map(|file| file.as_deref()) {
-        let has_parent = file.parent().is_some_and(|dir| Path::new(".").join(dir).is_dir());
-        ensure!(has_parent, "cannot write {}: its directory does not exist", file.display());
-        ensure!(!file.is_dir(), "cannot write {}: it is a directory", file.display());
-    }
     Ok(())
 }
 

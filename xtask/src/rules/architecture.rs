@@ -31,7 +31,7 @@ const fn tool(dir: &'static str) -> CrateInfo {
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const CRATES: [CrateInfo; 27] = [
+pub const CRATES: [CrateInfo; 28] = [
     core("types", 0),
     driver("platform", 0),
     core("raft", 1),
@@ -49,6 +49,7 @@ pub const CRATES: [CrateInfo; 27] = [
     driver("script", 3),
     driver("storage", 3),
     driver("mapreduce", 4),
+    driver("terminal", 4),
     core("replica", 5),
     driver("apply", 6),
     driver("health", 6),

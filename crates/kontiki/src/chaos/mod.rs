@@ -33,12 +33,13 @@ use std::{fmt, fs};
 
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_sim::random::Random;
+use kontiki_terminal::check_outputs;
+use kontiki_terminal::progress::ProgressLine;
 use kontiki_types::ClusterVersion;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::ChaosArgs;
-use crate::progress::ProgressLine;
 use cluster::{Node, Shape};
 use faults::FaultKind;
 use testbed::Testbed;
@@ -59,8 +60,7 @@ pub(crate) fn run(args: &ChaosArgs) -> Result<()> {
     }
     // The output files may be in the directory.
     fs::create_dir_all(&dir).with_context(|| format!("cannot use {}", dir.display()))?;
-    crate::sim::check_outputs(&[&args.history, &args.timeline])
-        .inspect_err(|_| drop(fs::remove_dir(&dir)))?;
+    check_outputs(&[&args.history, &args.timeline]).inspect_err(|_| drop(fs::remove_dir(&dir)))?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let seed = args.seed.unwrap_or(u64::from(now.subsec_nanos()));
     println!("seed {seed}, {} nodes, {} clients, {} s", args.nodes, args.clients, args.seconds);

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use kontiki_client::Health;
 use kontiki_sim::invariants::{Checked, Violation};
 use kontiki_sim::operations::{Fleet, Operator};
+use kontiki_terminal::Connector;
 use kontiki_types::NodeId;
 use tokio::task::JoinSet;
 
@@ -18,7 +19,6 @@ use super::lists::Lists;
 use super::testbed::{Testbed, violation};
 use super::{Period, recovery};
 use crate::cli::ChaosArgs;
-use crate::connect::Connector;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The chance, per mille, that a poll starts a slot migration.

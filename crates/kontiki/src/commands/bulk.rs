@@ -13,11 +13,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use kontiki_client::{AnyRow, Client, Compare, Error, Op, OpResult, Options, Reason, Row, Version};
 use kontiki_kv::command::MAX_VALUE_BYTES;
+use kontiki_terminal::progress::show_progress;
+use kontiki_terminal::{Connector, client_error};
 use kontiki_types::{SYSTEM_DATABASE, Slot, split_key};
 use tokio::task::JoinSet;
 
 use crate::cli::OverwriteArgs;
-use crate::connect::{Connector, client_error};
 use key_difference::{KeyDifference, Side};
 pub(crate) use large_string::LargeString;
 use slot_owners::SlotOwners;
@@ -49,16 +50,6 @@ pub(crate) const MAXMEMORY_HINT: &str =
 
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
-}
-
-/// Overwrites the progress line on stderr, if it is a terminal.
-pub(crate) fn show_progress(line: &str) {
-    use std::io::{IsTerminal, Write};
-    let mut out = std::io::stderr();
-    if out.is_terminal() {
-        // Progress output is best effort.
-        let _ = write!(out, "\r\x1b[K{line}");
-    }
 }
 
 /// Connects a client configured for large pages and batches, and records `action` in the audit log.
@@ -213,7 +204,7 @@ impl BulkLoader {
     /// usually means that it was the wrong one.
     pub(crate) async fn finish(mut self, only_database: Option<u64>) -> Result<u64> {
         let written = self.complete().await?;
-        show_progress("");
+        show_progress(format_args!(""));
         let Some(mut keys) = self.source_keys.take() else { return Ok(written) };
         let stored = self.add_store_keys(&mut keys, only_database).await.context(self.hint)?;
         if !self.has_user_keys && stored > 0 {

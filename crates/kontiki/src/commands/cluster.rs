@@ -11,11 +11,12 @@ use kontiki_client::{
     AddNode, Change, ClusterStatus, Condition, DrainNode, EnableSharding, Health, ImportState,
     JoinGroup, LeaveGroup, Members, MoveSlots, NodeStatus, Rebalance,
 };
+use kontiki_terminal::{Connector, client_error};
 use serde_json::{Value, json};
 
 use crate::cli::{ClusterArgs, ClusterCommand, ReplicaArgs};
 use crate::commands::{decommission, health, remote_groups, reshard};
-use crate::connect::{AddressArgs, Connector, client_error, connect};
+use crate::connect::{AddressArgs, connect};
 
 /// Minimum timeout of a membership change, which may have to send a full snapshot to a new replica.
 const CHANGE_TIME_MIN: Duration = Duration::from_secs(660);

@@ -1,8 +1,9 @@
 //! `kontiki config`: prints the default settings, or validates and prints the effective ones.
 
 use anyhow::{Result, bail};
+use kontiki_terminal::progress::print_stderr;
 
-use crate::cli::{ShowConfigArgs, print_stderr};
+use crate::cli::ShowConfigArgs;
 use crate::commands::node;
 use crate::config::{Config, ConfigArgs, defaults_toml, effective_toml, unknown_variables};
 

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_client::blocking::Client;
 use kontiki_client::{AddNode, Change, DrainNode, Error, ForgetNode, Reason};
+use kontiki_terminal::progress::print_stderr;
+use kontiki_terminal::{Connector, client_error};
 use serde_json::json;
 
-use crate::cli::{ReshapeArgs, print_stderr};
+use crate::cli::ReshapeArgs;
 use crate::commands::reshard;
-use crate::connect::{Connector, client_error};
 
 /// The time for which a removal in progress may go without news, as during an election.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);

@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use kontiki_client::Health;
 use kontiki_node::condition_name;
-
-use crate::cli::print_stderr;
-use crate::connect::Connector;
+use kontiki_terminal::Connector;
+use kontiki_terminal::progress::print_stderr;
 
 /// Interval between checks while a node is not safe to stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -3,9 +3,10 @@
 use std::io::{Read, Write};
 
 use anyhow::{Context, Result};
+use kontiki_terminal::client_error;
 
 use crate::cli::{KeyArgs, KeyValueArgs};
-use crate::connect::{client_error, connect};
+use crate::connect::connect;
 
 pub(crate) fn get(args: &KeyArgs) -> Result<()> {
     let entry = connect(&args.address)?.get(&args.key).map_err(client_error)?;

@@ -15,10 +15,11 @@ use kontiki_node::{
     StartError,
 };
 use kontiki_shard::GROUPS_MAX;
+use kontiki_terminal::progress::print_stderr;
 use kontiki_types::NodeId;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::{LogArgs, NodeArgs, print_stderr};
+use crate::cli::{LogArgs, NodeArgs};
 use crate::commands::backup::{Archive, BootstrapSource};
 use crate::commands::reload::{Reloader, security};
 use crate::config::{Config, OFF, Size, unknown_variables};

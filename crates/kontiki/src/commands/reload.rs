@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail};
 use kontiki_net::{CertificateFault, LiveSecurity, Secret, Security, Tls};
+use kontiki_terminal::error_chain;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 use tracing::{error, warn};
@@ -65,7 +66,7 @@ impl Reloader {
                 Err(error) => error!(
                     "SIGHUP: reload failed; the passwords, secrets and certificates stay as they \
                      were: {}",
-                    crate::error_chain(&error)
+                    error_chain(&error)
                 ),
             }
             warn_about_old_secrets(&self.security.now());
@@ -124,7 +125,7 @@ impl Reloader {
                     Err(_) if std::mem::replace(&mut is_reported, true) => {}
                     Err(error) => error!(
                         "the {name} files cannot be loaded, and the old {name} stays in use: {}",
-                        crate::error_chain(&error)
+                        error_chain(&error)
                     ),
                 }
             }

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use kontiki_client::blocking::Client;
 use kontiki_client::{ClusterStatus, Condition, GroupStatus, Health, NodeStatus, Options};
-
-use crate::connect::Connector;
+use kontiki_terminal::Connector;
 
 /// The time after which the status does without a node. Its advertised address may be unreachable
 /// from the operator's machine.

@@ -15,11 +15,12 @@ use anyhow::{Context, Result, bail};
 use kontiki_client::blocking::Client;
 use kontiki_client::{CancelMoves, Change, Error, MovePhase, SlotMove, SlotRange, Slots};
 use kontiki_shard::SlotSet;
+use kontiki_terminal::client_error;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::ReshapeArgs;
-use crate::connect::{client_error, connect};
+use crate::connect::connect;
 
 /// Initial and maximum polling interval. Polling starts fast, since a few small slots migrate in
 /// about 20 ms.

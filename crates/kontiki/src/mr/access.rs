@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use kontiki_mapreduce::rpc::access::{Secret, Security, Tls};
 use kontiki_mapreduce::storage::store;
+use kontiki_terminal::error_chain;
 
 use crate::connect::{AddressArgs, CredentialArgs};
 
@@ -68,7 +69,7 @@ impl StoreArgs {
             AddressArgs { config: self.config.clone(), credentials, ..AddressArgs::default() };
         store::set_access_provider(move || {
             let connector =
-                args.connector().map_err(|error| io::Error::other(crate::error_chain(&error)))?;
+                args.connector().map_err(|error| io::Error::other(error_chain(&error)))?;
             Ok(connector.access())
         });
     }

@@ -11,6 +11,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use kontiki_client::{Client, Options};
 use kontiki_node::BackupDestination;
+use kontiki_terminal::calendar::now_ms;
+use kontiki_terminal::{client_error, error_chain};
 use tokio::task::block_in_place;
 use tracing::warn;
 
@@ -18,9 +20,7 @@ use super::file::{EXTENSION, Header, SPLIT_WARNING};
 use super::location::{Location, PARTIAL};
 use super::retention::{self, Retention};
 use super::{open_snapshot, write_backup};
-use crate::calendar::now_ms;
 use crate::commands::bulk::runtime;
-use crate::connect::client_error;
 
 /// A directory or an S3 prefix with the latest backups.
 #[derive(Debug)]
@@ -116,7 +116,7 @@ impl BackupDestination for Archive {
         let name = format!("{prefix}{timestamp}{EXTENSION}");
         let written = self.write(addresses, options, prefix, &name);
         self.lacks_barrier.store(matches!(written, Ok(false)), Ordering::Relaxed);
-        let is_sound = written.map_err(|error| crate::error_chain(&error))?;
+        let is_sound = written.map_err(|error| error_chain(&error))?;
         if let Err(error) = self.delete_expired(prefix, &name) {
             warn!(%error, "cannot delete expired backups in {}", self.directory);
         }

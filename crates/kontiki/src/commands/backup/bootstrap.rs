@@ -7,15 +7,15 @@ use anyhow::{Context, Result, bail, ensure};
 use kontiki_client::{Client, Options};
 use kontiki_kv::command::SYSTEM_KEYS;
 use kontiki_node::RestoreSource;
+use kontiki_terminal::calendar::{format_utc, now_ms};
+use kontiki_terminal::{client_error, error_chain};
 use tracing::warn;
 
 use super::choice::{self, Candidate, Choice, Contents};
 use super::file::{BackupError, EXTENSION, Header, SPLIT_WARNING, Summary};
 use super::location::Location;
 use super::restore::{Source, Verified};
-use crate::calendar::{format_utc, now_ms};
 use crate::commands::bulk::{BulkLoader, runtime};
-use crate::connect::client_error;
 
 /// The most system keys in a backup: the permanent ones, and the state of a live import.
 const SYSTEM_KEYS_MAX: u64 = SYSTEM_KEYS.len() as u64 + 1;
@@ -40,7 +40,7 @@ impl RestoreSource for BootstrapSource {
         let ambiguity = chosen.as_ref().err().and_then(|error| error.downcast_ref::<Ambiguity>());
         *self.public_reason.lock().unwrap_or_else(PoisonError::into_inner) =
             ambiguity.map(|it| it.public.clone());
-        chosen.map_err(|error| crate::error_chain(&error))
+        chosen.map_err(|error| error_chain(&error))
     }
 
     fn public_reason(&self) -> Option<String> {
@@ -48,7 +48,7 @@ impl RestoreSource for BootstrapSource {
     }
 
     fn restore(&self, backup: &str, addresses: &[String], options: Options) -> Result<(), String> {
-        restore(backup, addresses, options).map_err(|error| crate::error_chain(&error))
+        restore(backup, addresses, options).map_err(|error| error_chain(&error))
     }
 }
 
@@ -162,7 +162,7 @@ fn verify_or_skip(location: &Location) -> Result<Option<Verified>> {
     match verify(location) {
         // A read error may be transient, and is no reason to lose the newer data.
         Err(error) if error.downcast_ref().is_some_and(BackupError::is_corruption) => {
-            warn!("restore-from skips a backup: {}", crate::error_chain(&error));
+            warn!("restore-from skips a backup: {}", error_chain(&error));
             Ok(None)
         }
         result => result.map(Some),

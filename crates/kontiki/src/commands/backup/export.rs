@@ -4,12 +4,12 @@ use std::io::Write;
 
 use anyhow::{Context, Result};
 use kontiki_node::export_views;
+use kontiki_terminal::client_error;
 
 use super::check_barrier;
 use super::location::Location;
 use crate::cli::ExportArgs;
 use crate::commands::bulk::{connect, runtime};
-use crate::connect::client_error;
 
 pub(crate) fn run(args: &ExportArgs) -> Result<()> {
     let location = Location::for_output(&args.file, args.force)?;

@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_mapreduce::storage::objects::{ObjectUrl, ObjectWriter, is_url};
+use kontiki_terminal::progress::print_stderr;
 use tokio::task::block_in_place;
 
 use super::file::Summary;
-use crate::cli::print_stderr;
 
 /// The suffix of a file that is still being written.
 pub(super) const PARTIAL: &str = "partial";

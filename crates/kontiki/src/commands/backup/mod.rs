@@ -17,13 +17,14 @@ mod salvage;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, BARRIER_GROUPS_MAX, Client, GroupView, Lineage, Views};
+use kontiki_terminal::calendar::now_ms;
+use kontiki_terminal::client_error;
+use kontiki_terminal::progress::print_stderr;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::calendar::now_ms;
-use crate::cli::{BackupArgs, print_stderr};
+use crate::cli::BackupArgs;
 use crate::commands::bulk::{PAGE_BYTES, connect, runtime};
-use crate::connect::client_error;
 use file::{Header, SPLIT_WARNING, Totals, Writer};
 use location::{Location, Output};
 

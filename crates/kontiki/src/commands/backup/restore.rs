@@ -9,15 +9,17 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use kontiki_terminal::Connector;
+use kontiki_terminal::calendar::{format_utc, now_ms};
+use kontiki_terminal::progress::{print_stderr, show_progress};
 use kontiki_types::{SYSTEM_DATABASE, split_key};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::file::{Header, Reader, SPLIT_WARNING, Totals};
 use super::location::{Location, sync_parent, with_suffix};
-use crate::calendar::{format_utc, now_ms};
-use crate::cli::{RestoreArgs, print_stderr};
-use crate::commands::bulk::{BulkLoader, LargeString, runtime, show_progress};
-use crate::connect::{Connector, NODE_VARIABLES};
+use crate::cli::RestoreArgs;
+use crate::commands::bulk::{BulkLoader, LargeString, runtime};
+use crate::connect::NODE_VARIABLES;
 
 /// The variables of a node's environment that would make the temporary cluster act as that node's.
 const MANAGEMENT_VARIABLES: [&str; 5] = [
@@ -139,7 +141,7 @@ async fn restore_into_store(
     let (mut reader, _) = source.open()?;
     while let Some(rows) = reader.next_rows()? {
         let written = loader.add(rows).await?;
-        show_progress(&format!("{written} of {} keys", verified.totals.keys));
+        show_progress(format_args!("{written} of {} keys", verified.totals.keys));
     }
     let client = loader.client().clone();
     loader.finish(None).await?;

@@ -8,10 +8,10 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use kontiki_client::{AnyRow, Row};
 use kontiki_node::salvage::{KeyRow, Salvage};
+use kontiki_terminal::calendar::now_ms;
 
 use super::file::{Header, SPLIT_WARNING, Totals, Writer};
 use super::location::{Location, with_suffix};
-use crate::calendar::now_ms;
 use crate::cli::SalvageArgs;
 
 pub(crate) fn run(args: &SalvageArgs) -> Result<()> {

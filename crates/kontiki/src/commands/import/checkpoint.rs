@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use kontiki_client::{Checkpoint, Client, ImportState};
+use kontiki_terminal::client_error;
 
 use super::connection::Info;
 use super::replication::Position;
 use super::source::Source;
-use crate::connect::client_error;
 
 /// Short, because a cutover polls while the writers are paused.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

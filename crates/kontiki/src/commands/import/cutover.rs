@@ -16,14 +16,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use kontiki_client::{Client, ImportError};
+use kontiki_terminal::client_error;
+use kontiki_terminal::progress::notice;
 
 use super::checkpoint::{await_position, ensure_following};
 use super::compare;
 use super::connection::{Connection, Info};
 use super::replication::Position;
 use super::source::Source;
-use crate::connect::client_error;
-use crate::progress::notice;
 
 /// The primary of a demoted source. Nothing can listen on port 0.
 const NO_PRIMARY: [&str; 2] = ["127.0.0.1", "0"];

@@ -7,10 +7,10 @@ use std::io::{Read, Seek};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_kv::rdb::{self, Format, Item, Record, VERSION_BYTES};
+use kontiki_terminal::progress::notice;
 
 use super::{ImportSummary, RowBuffer};
 use crate::commands::bulk::BulkLoader;
-use crate::progress::notice;
 
 /// Minimum read size.
 const CHUNK: usize = 4 << 20;

@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, bail, ensure};
 use kontiki_client::Client;
 use kontiki_kv::rdb::Item;
+use kontiki_terminal::client_error;
+use kontiki_terminal::progress::{ProgressLine, notice};
 
 use super::checkpoint::Phase;
 use super::connection::{Info, words};
@@ -26,8 +28,6 @@ use super::source::Source;
 use super::target::{RESUME_HINT, Rejected, TakenOver, Target};
 use super::{ImportSummary, contents, file, impact};
 use crate::commands::bulk::{BulkLoader, count_keys};
-use crate::connect::client_error;
-use crate::progress::{ProgressLine, notice};
 
 /// The limit on the source's transactions in one batch.
 const BATCH_TRANSACTIONS: usize = 2048;

@@ -1,9 +1,9 @@
 //! The effects of a new replica on its source, checked before the importer attaches.
 
 use anyhow::{Result, ensure};
+use kontiki_terminal::progress::notice;
 
 use super::connection::Info;
-use crate::progress::notice;
 
 /// Advice for a source whose backlog was too small.
 pub(super) const BACKLOG_HINT: &str = "hint: the backlog counts against the source's maxmemory, so \

@@ -28,13 +28,14 @@ use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Error, LOAD_ALLOWANCE_BYTES, Row};
 use kontiki_kv::command::MAX_VALUE_BYTES;
 use kontiki_kv::{KeyRow, Reply, Value, check_client_key};
+use kontiki_terminal::client_error;
+use kontiki_terminal::progress::show_progress;
 use kontiki_types::{DATABASES, LogTime, key_in};
 
 use crate::cli::{ImportArgs, SwitchArgs};
 use crate::commands::bulk::{
-    BulkLoader, ENTRY_OVERHEAD_BYTES, LargeString, connect, describe_key, runtime, show_progress,
+    BulkLoader, ENTRY_OVERHEAD_BYTES, LargeString, connect, describe_key, runtime,
 };
-use crate::connect::client_error;
 use cutover::Cutover;
 use file::RdbFile;
 use shard::{EACH_PRIMARY_HINT, Shard};
@@ -219,7 +220,7 @@ impl ImportSummary {
     fn skip(&mut self, item: &str, reason: &str) {
         self.skipped += 1;
         if !self.is_quiet {
-            show_progress("");
+            show_progress(format_args!(""));
             // A closed stdout must not end the import half way. The count is still reported.
             let _ = writeln!(std::io::stdout(), "left out: {item}: {reason}");
         }
@@ -287,7 +288,7 @@ impl RowBuffer {
     async fn flush(&mut self, progress_suffix: &str, loader: &mut BulkLoader) -> Result<()> {
         let Self { rows, .. } = std::mem::take(self);
         let written = loader.add(rows).await?;
-        show_progress(&format!("{written} {progress_suffix}"));
+        show_progress(format_args!("{written} {progress_suffix}"));
         Ok(())
     }
 }

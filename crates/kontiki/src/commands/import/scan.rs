@@ -5,9 +5,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use kontiki_resp::Reply;
+use kontiki_terminal::progress::notice;
 
 use super::connection::{Connection, bulk};
-use crate::progress::notice;
 
 /// Maximum number of keys per pipeline, and the target size of their replies.
 const PIPELINE_KEYS: usize = 256;

@@ -3,11 +3,11 @@
 use std::ops::RangeInclusive;
 
 use anyhow::Result;
+use kontiki_terminal::progress::notice;
 use kontiki_types::{SLOTS, Slot};
 
 use super::connection::{Info, bulk};
 use super::source::Source;
-use crate::progress::notice;
 
 pub(super) const EACH_PRIMARY_HINT: &str = "hint: stop the writers, and use the plain import on \
     each primary (`kontiki import URL --replace`)";

@@ -9,13 +9,13 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 use kontiki_client::{Checkpoint, Client, Error, ImportCommand, ImportError, ImportState};
+use kontiki_terminal::progress::notice;
 use kontiki_types::DATABASES;
 
 use super::checkpoint::Phase;
 use super::replication::Command;
 use super::source::Source;
 use crate::commands::bulk::MAXMEMORY_HINT;
-use crate::progress::notice;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A dead importer has at most one write in flight. Only a live one wins the race more often.

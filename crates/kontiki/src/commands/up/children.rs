@@ -8,10 +8,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use kontiki_terminal::progress::print_stderr;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::{oneshot, watch};
 
-use crate::cli::{LogArgs, UpArgs, print_stderr};
+use crate::cli::{LogArgs, UpArgs};
 use crate::config::LogFormat;
 use crate::memory;
 

@@ -8,11 +8,12 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use kontiki_mapreduce::output::names::DESCRIPTOR_FILE;
+use kontiki_terminal::calendar::to_utc_date;
+use kontiki_terminal::error_chain;
 
 use super::AlreadyReported;
 use super::paths::{Paths, ResolvedPath};
 use super::report::print_stderr;
-use crate::calendar::to_utc_date;
 
 pub(super) const USAGE: &str = "\
 -mkdir [-p] | -put [-f] | -get | -ls [-R] | -cat | -rm [-r] [-f] | -mv | -touchz | -du [-s] | -test -[edfz]";
@@ -53,7 +54,7 @@ pub(super) fn run(words: &[&str]) -> Result<()> {
     let mut failed = false;
     let mut report_error = |result: Result<()>| {
         if let Err(error) = result {
-            print_stderr(format_args!("{name}: {}", crate::error_chain(&error)));
+            print_stderr(format_args!("{name}: {}", error_chain(&error)));
             failed = true;
         }
     };

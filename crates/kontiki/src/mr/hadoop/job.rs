@@ -12,6 +12,7 @@ use kontiki_mapreduce::streaming::{
     AGGREGATE, Commands, Fields, HADOOP, LINE_OFFSETS, ORDER, Partitioning, ShippedFile,
     TIME_LIMIT, check_command,
 };
+use kontiki_terminal::error_chain;
 
 use super::command_line::{CommandLine, USAGE, java_class, split_words};
 use super::paths::Paths;
@@ -68,14 +69,14 @@ pub(super) fn run(options: &[String]) -> Result<()> {
     let id = job_id();
     let (args, output) = match plan_job(options, &id) {
         Ok(planned) => planned,
-        Err(error) => return report_failure(&crate::error_chain(&error)),
+        Err(error) => return report_failure(&error_chain(&error)),
     };
     report::log("INFO", "mapreduce.Job", &format!("Running job: {id}"));
     if let Err(error) = crate::mr::run::run(&args) {
         if error.is::<crate::mr::Interrupted>() {
             return Err(error);
         }
-        let error = crate::error_chain(&error);
+        let error = error_chain(&error);
         let attempt = format!("{}_{}_0", id.replacen("job", "attempt", 1), failed_task(&error));
         let failed = format!("Task Id : {attempt}, Status : FAILED\n{error}");
         report::log("INFO", "mapreduce.Job", &failed);

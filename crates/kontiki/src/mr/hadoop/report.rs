@@ -5,8 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use kontiki_mapreduce::local::Summary;
 use kontiki_mapreduce::rpc::proto::JobStatus;
+use kontiki_terminal::calendar::to_utc_date;
 
-use crate::calendar::to_utc_date;
 use crate::mr::report::user_counters;
 
 /// Prints a line to stderr, ignoring errors.

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use kontiki_client::Client;
 use kontiki_kv::rdb::{self, Item};
+use kontiki_terminal::client_error;
+use kontiki_terminal::progress::ProgressLine;
 use kontiki_types::LogTime;
 
 use super::checkpoint::{await_position, ensure_following};
@@ -24,8 +26,6 @@ use super::shard::Shard;
 use super::source::Source;
 use super::{contents, library_title};
 use crate::commands::bulk::describe_key;
-use crate::connect::client_error;
-use crate::progress::ProgressLine;
 use digest::Digest;
 use join::{Join, Side};
 

@@ -4,11 +4,11 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use kontiki_terminal::progress::{ProgressLine, notice};
 
 use super::position::Position;
 use crate::commands::import::connection::{Connection, LinkDown, words};
 use crate::commands::import::source::Source;
-use crate::progress::{ProgressLine, notice};
 
 const PLAIN_IMPORT_HINT: &str =
     "hint: stop the writers, and use the plain import (`kontiki import URL`, without --follow)";

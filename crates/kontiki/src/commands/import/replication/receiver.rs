@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
+use kontiki_terminal::progress::notice;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
@@ -20,7 +21,6 @@ use super::shutdown;
 use super::spool::Spool;
 use crate::commands::import::connection::{Connection, LinkDown, words};
 use crate::commands::import::source::Source;
-use crate::progress::notice;
 
 /// The interval of repeated acknowledgements, which serve as heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(250);

@@ -3,12 +3,12 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Returns the Unix time in milliseconds.
-pub(crate) fn now_ms() -> u64 {
+pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 /// Converts a Unix time to the year, month, day, hour, minute and second in UTC.
-pub(crate) fn to_utc_date(seconds: i64) -> [i64; 6] {
+pub fn to_utc_date(seconds: i64) -> [i64; 6] {
     let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
     // Count years from March, so that a leap day is the last day of its year.
     let days = days + 719_468;
@@ -24,7 +24,7 @@ pub(crate) fn to_utc_date(seconds: i64) -> [i64; 6] {
 }
 
 /// Formats a Unix time in milliseconds as a date and a time in UTC, to the second.
-pub(crate) fn format_utc(milliseconds: u64) -> String {
+pub fn format_utc(milliseconds: u64) -> String {
     let [year, month, day, hour, minute, second] = to_utc_date((milliseconds / 1000).cast_signed());
     format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }

@@ -12,7 +12,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PORT_STEP: u16 = 100;
 
 /// Rejects a Redis URL or a bare port. The error does not repeat the URL's password.
-pub(super) fn check_syntax(addr: &str) -> Result<()> {
+pub(crate) fn check_syntax(addr: &str) -> Result<()> {
     if let Ok(port) = addr.parse::<u16>() {
         bail!("--addr {port} has no host\nhint: write --addr 127.0.0.1:{port}");
     }
@@ -34,7 +34,7 @@ pub(super) fn check_syntax(addr: &str) -> Result<()> {
 
 /// Sends a `PING` to an address that has failed as a gRPC port. Returns the cause and a hint if the
 /// response is RESP or HTTP.
-pub(super) fn probe(addr: &str) -> Option<(&'static str, String)> {
+pub(crate) fn probe(addr: &str) -> Option<(&'static str, String)> {
     let (host, port) = split_port(addr)?;
     let connect = |address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).ok();
     let mut stream = addr.to_socket_addrs().ok()?.find_map(connect)?;
