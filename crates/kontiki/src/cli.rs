@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use kontiki_bulk::Overwrite;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -324,6 +325,12 @@ pub(crate) struct OverwriteArgs {
     /// Like --replace, and then delete every key that is not in the source.
     #[arg(long)]
     pub(crate) mirror: bool,
+}
+
+impl OverwriteArgs {
+    pub(crate) fn policy(&self) -> Overwrite {
+        Overwrite { replace: self.replace, mirror: self.mirror }
+    }
 }
 
 #[derive(Args, Debug)]

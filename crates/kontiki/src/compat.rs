@@ -2,6 +2,10 @@
 
 /// Log targets that have moved: the old module path, and the current one.
 pub(crate) const MOVED_LOG_TARGETS: &[(&str, &str)] = &[
+    ("kontiki::commands", "kontiki_bulk"),
+    ("kontiki::commands::backup", "kontiki_bulk::backup"),
+    ("kontiki::commands::backup::archive", "kontiki_bulk::backup::archive"),
+    ("kontiki::commands::backup::bootstrap", "kontiki_bulk::backup::bootstrap"),
     ("kontiki::renewal", "kontiki::commands::reload"),
     ("kontiki_apply::opening", "kontiki_apply::startup"),
     ("kontiki_mapreduce::journal", "kontiki_mapreduce::coordinator::journal"),

@@ -31,7 +31,7 @@ const fn tool(dir: &'static str) -> CrateInfo {
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const CRATES: [CrateInfo; 28] = [
+pub const CRATES: [CrateInfo; 29] = [
     core("types", 0),
     driver("platform", 0),
     core("raft", 1),
@@ -54,7 +54,8 @@ pub const CRATES: [CrateInfo; 28] = [
     driver("apply", 6),
     driver("health", 6),
     driver("node", 7),
-    driver(BINARY, 8),
+    driver("bulk", 8),
+    driver(BINARY, 9),
     tool("sim"),
     tool("bench"),
     tool("raft-comparison"),

@@ -1,7 +1,6 @@
 //! The subcommands that act on a store, one module each.
 
 pub(crate) mod backup;
-pub(crate) mod bulk;
 pub(crate) mod cluster;
 pub(crate) mod config;
 mod decommission;
@@ -13,5 +12,6 @@ pub(crate) mod node;
 pub(crate) mod reload;
 mod remote_groups;
 pub(crate) mod reshard;
+pub(crate) mod restore;
 pub(crate) mod up;
 pub(crate) mod verify;

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use kontiki_bulk::backup::{Archive, BootstrapSource};
 use kontiki_kv::Limit;
 use kontiki_net::{Limits, LiveSecurity, PeerConfig};
 use kontiki_node::{
@@ -20,7 +21,6 @@ use kontiki_types::NodeId;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{LogArgs, NodeArgs};
-use crate::commands::backup::{Archive, BootstrapSource};
 use crate::commands::reload::{Reloader, security};
 use crate::config::{Config, OFF, Size, unknown_variables};
 use crate::parent::die_with;

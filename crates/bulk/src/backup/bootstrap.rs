@@ -1,0 +1,252 @@
+//! The source of the restore at bootstrap: the setting `restore-from`.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::{Context, Result, bail, ensure};
+use kontiki_client::{Client, Options};
+use kontiki_kv::command::SYSTEM_KEYS;
+use kontiki_node::RestoreSource;
+use kontiki_terminal::calendar::{format_utc, now_ms};
+use kontiki_terminal::{client_error, error_chain};
+use tracing::warn;
+
+use super::choice::{self, Candidate, Choice, Contents};
+use super::file::{BackupError, EXTENSION, Header, SPLIT_WARNING, Summary};
+use super::location::Location;
+use super::restore::{Source, Verified};
+use crate::loader::{BulkLoader, runtime};
+
+/// The most system keys in a backup: the permanent ones, and the state of a live import.
+const SYSTEM_KEYS_MAX: u64 = SYSTEM_KEYS.len() as u64 + 1;
+
+/// The name of a backup, or of a directory or S3 prefix with backups. It is resolved only when it
+/// is needed, so that an obsolete setting cannot keep a node from starting.
+#[derive(Debug)]
+pub struct BootstrapSource {
+    name: PathBuf,
+    public_reason: Mutex<Option<String>>,
+}
+
+impl BootstrapSource {
+    /// Returns the source of that name, without accessing it.
+    pub fn new(name: PathBuf) -> Self {
+        Self { name, public_reason: Mutex::default() }
+    }
+}
+
+impl RestoreSource for BootstrapSource {
+    fn choose(&self) -> Result<String, String> {
+        let chosen = choose(&self.name);
+        let ambiguity = chosen.as_ref().err().and_then(|error| error.downcast_ref::<Ambiguity>());
+        *self.public_reason.lock().unwrap_or_else(PoisonError::into_inner) =
+            ambiguity.map(|it| it.public.clone());
+        chosen.map_err(|error| error_chain(&error))
+    }
+
+    fn public_reason(&self) -> Option<String> {
+        self.public_reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn restore(&self, backup: &str, addresses: &[String], options: Options) -> Result<(), String> {
+        restore(backup, addresses, options).map_err(|error| error_chain(&error))
+    }
+}
+
+/// The choices that are left to the operator, without and with their locations.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{private}\nhint: set restore-from to one of these files and restart this node, or move the \
+     other clusters' backups away"
+)]
+struct Ambiguity {
+    public: String,
+    private: String,
+}
+
+impl Ambiguity {
+    fn new(directory: &Location, choices: &[&Candidate]) -> Self {
+        let list = |name: &dyn Fn(&Candidate) -> String| {
+            let line =
+                |it: &&Candidate| format!("{} ({})", name(it), describe(&it.header, it.keys));
+            let lines: Vec<_> = choices.iter().map(line).collect();
+            format!(
+                "the backups are of forked or unrelated clusters, so name {}",
+                lines.join(" or ")
+            )
+        };
+        Self {
+            public: list(&|_| "the file of this backup".to_owned()),
+            private: list(&|it| directory.child(&it.name).to_string()),
+        }
+    }
+}
+
+/// Returns the id of the backup at `name`, or of the best intact one in it.
+fn choose(name: &Path) -> Result<String> {
+    let location = Location::parse(name)?;
+    ensure!(!matches!(location, Location::Stream), "expected a file, a directory or an S3 URL");
+    let is_file = location.is_file().with_context(|| format!("cannot access {location}"))?;
+    let (verified, backup) =
+        if is_file { (verify(&location)?, location) } else { choose_in(&location)? };
+    // At this level, the default configuration logs it.
+    warn!("restore-from restores {backup} ({})", describe(&verified.header, verified.user_keys));
+    Ok(backup_id(&backup, &verified.header))
+}
+
+fn choose_in(directory: &Location) -> Result<(Verified, Location)> {
+    let mut names = directory.list().with_context(|| format!("cannot list {directory}"))?;
+    names.retain(|name| name.ends_with(EXTENSION));
+    let inspected = names.iter().filter_map(|name| inspect(directory, name).transpose());
+    let mut candidates = inspected.collect::<Result<Vec<_>>>()?;
+    // Verifying reads a whole file, so only the winner is verified. If it is corrupt, choose again.
+    loop {
+        let (chosen, passed_over) = match choice::choose(&candidates) {
+            None => bail!("{directory} has no intact backup"),
+            Some(Choice::Ambiguous(choices)) => bail!(Ambiguity::new(directory, &choices)),
+            Some(Choice::Restore(chosen, passed_over)) => (chosen, passed_over),
+        };
+        let (name, backup) = (chosen.name.clone(), directory.child(&chosen.name));
+        let Some(verified) = verify_or_skip(&backup)? else {
+            candidates.retain(|it| it.name != name);
+            continue;
+        };
+        if verified.user_keys == 0 {
+            ensure!(
+                candidates.len() == names.len(),
+                "{backup} has no keys, and {directory} has a corrupt backup that may have had \
+                 some\nhint: name a file, or move the corrupt one away"
+            );
+            if candidates.iter().any(|it| it.contents == Contents::Keys) {
+                warn!(
+                    "{backup} has no keys, but an older backup has; to restore that, name it in \
+                     restore-from, and empty the data directories of all nodes"
+                );
+            }
+        }
+        for (Candidate { name, header, keys, .. }, objection) in passed_over {
+            let (newer, facts) = (directory.child(name), describe(header, *keys));
+            warn!("restore-from passes over the newer {newer} ({facts}): {objection}");
+        }
+        return Ok((verified, backup));
+    }
+}
+
+/// Reads the facts on which the choice depends. Returns `None` if the backup is corrupt.
+fn inspect(directory: &Location, name: &str) -> Result<Option<Candidate>> {
+    let backup = directory.child(name);
+    let summary = backup.summary().with_context(|| format!("cannot read {backup}"))?;
+    let Some(Summary { header, keys }) = summary else {
+        warn!("restore-from skips {backup}, which is corrupt");
+        return Ok(None);
+    };
+    // The end frame also counts system keys, so a small count may stand for an empty store.
+    let (keys, contents) = if keys > SYSTEM_KEYS_MAX {
+        (keys, Contents::Keys)
+    } else {
+        match verify_or_skip(&backup)?.map(|it| it.user_keys) {
+            None => return Ok(None),
+            Some(0) if keys == 0 => (0, Contents::Nothing),
+            Some(0) => (0, Contents::SystemKeys),
+            Some(keys) => (keys, Contents::Keys),
+        }
+    };
+    Ok(Some(Candidate { name: name.to_owned(), header, keys, contents }))
+}
+
+fn verify(location: &Location) -> Result<Verified> {
+    Source::new(location.clone(), true)?.verify()
+}
+
+/// Verifies a backup. Returns `None` if it is corrupt.
+fn verify_or_skip(location: &Location) -> Result<Option<Verified>> {
+    match verify(location) {
+        // A read error may be transient, and is no reason to lose the newer data.
+        Err(error) if error.downcast_ref().is_some_and(BackupError::is_corruption) => {
+            warn!("restore-from skips a backup: {}", error_chain(&error));
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
+fn describe(Header { cluster, taken_at_ms, .. }: &Header, keys: u64) -> String {
+    let age = match now_ms().saturating_sub(*taken_at_ms) / 1000 {
+        seconds @ ..120 => format!("{seconds} seconds"),
+        seconds @ ..7200 => format!("{} minutes", seconds / 60),
+        seconds @ ..172_800 => format!("{} hours", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    };
+    format!(
+        "{keys} keys, {age} old, taken {} from cluster {cluster:016x}",
+        format_utc(*taken_at_ms)
+    )
+}
+
+/// Returns a backup's location and time, which distinguishes it from a later one of the same name.
+fn backup_id(location: &Location, header: &Header) -> String {
+    format!("{location}@{}", header.taken_at_ms)
+}
+
+fn restore(id: &str, addresses: &[String], options: Options) -> Result<()> {
+    const HINT: &str = "an interrupted restore needs the same backup\nhint: to restore another, \
+                        empty the data directories of all nodes";
+    let location = Location::parse(id.rsplit_once('@').map_or(id, |(name, _)| name).as_ref())?;
+    let source = Source::new(location.clone(), true)?;
+    let (mut reader, header) = source.open().context(HINT)?;
+    ensure!(backup_id(&location, &header) == id, "{location} was replaced, but {HINT}");
+    if header.may_split {
+        warn!("{location} {SPLIT_WARNING}");
+    }
+    runtime()?.block_on(async {
+        let client = Client::connect(addresses, options).await.map_err(client_error)?;
+        let mut loader =
+            BulkLoader::replacing(client.clone(), "the backup was only partly restored");
+        while let Some(rows) = reader.next_rows()? {
+            loader.add(rows).await?;
+        }
+        loader.finish(None).await?;
+        let lineage = header.restored_lineage(now_ms());
+        client.merge_lineage(&lineage).await.map(drop).map_err(client_error)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use kontiki_client::{AnyRow, Row};
+
+    use super::super::file::Writer;
+    use super::*;
+
+    #[test]
+    fn newest_sound_backup_is_chosen() {
+        let dir = tempfile::tempdir().unwrap();
+        let add = |name: &str, taken_at_ms, may_split, damage: fn(&mut Vec<u8>)| {
+            let header = Header { taken_at_ms, may_split, ..Header::default() };
+            let mut writer = Writer::new(Vec::new(), &header).unwrap();
+            let row =
+                |key: u8| Row { key: vec![key].into(), value: "v".into(), expires_at_ms: None };
+            let rows = (0..10).map(|key| AnyRow { row: row(key), kind: 0 });
+            let rows: Vec<_> = rows.filter(|_| !name.starts_with("empty")).collect();
+            writer.write_rows(&rows).unwrap();
+            let (mut bytes, _) = writer.finish().unwrap();
+            damage(&mut bytes);
+            fs::write(dir.path().join(name), bytes).unwrap();
+            choose(dir.path()).ok().and_then(|id| Some(id.rsplit_once('/')?.1.to_owned()))
+        };
+        assert_eq!(add("truncated.backup", 9, false, |bytes| bytes.truncate(50)), None);
+        assert_eq!(add("flipped.backup", 8, false, |bytes| bytes[51] ^= 1), None);
+        assert_eq!(add("empty.backup", 0, false, |_| {}), None);
+        assert_eq!(add("split.backup", 7, true, |_| {}).unwrap(), "split.backup@7");
+        assert_eq!(add("z.backup", 1, false, |_| {}).unwrap(), "z.backup@1");
+        assert_eq!(add("a.backup", 2, false, |_| {}).unwrap(), "a.backup@2");
+        assert_eq!(add("b.backup.partial", 3, false, |_| {}).unwrap(), "a.backup@2");
+
+        let chosen = choose(dir.path()).unwrap();
+        add("a.backup", 4, false, |_| {});
+        let error = restore(&chosen, &[], Options::default()).unwrap_err();
+        assert!(error.to_string().contains("was replaced"), "{error}");
+    }
+}

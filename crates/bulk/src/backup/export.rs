@@ -1,0 +1,28 @@
+//! `kontiki export`: writes a running store as an RDB file, which Redis can load.
+
+use std::io::Write;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use kontiki_node::export_views;
+use kontiki_terminal::{Connector, client_error};
+
+use super::check_barrier;
+use super::location::Location;
+use crate::loader::{connect, runtime};
+
+/// Writes an RDB file to a file, an S3 object or stdout. Only `force` replaces an existing one.
+pub fn export(connector: &Connector, file: &Path, force: bool) -> Result<()> {
+    let location = Location::for_output(file, force)?;
+    let context = || format!("cannot export to {location}");
+    runtime()?.block_on(async {
+        let client = connect(connector, &["export", &location.to_string()]).await?;
+        let mut output = location.create().with_context(context)?;
+        let write = async |chunk: Vec<u8>| output.write_all(&chunk);
+        let views = client.open_views().await.map_err(client_error).with_context(context)?;
+        let keys = export_views(&views, write).await.with_context(context)?;
+        output.finish().with_context(context)?;
+        location.print_summary(&format!("{keys} keys"));
+        check_barrier(&views)
+    })
+}

@@ -1,0 +1,284 @@
+//! The locations of backups and exports: files, objects in S3, and the standard streams.
+//!
+//! Object store calls block on a runtime of their own. They are wrapped in `block_in_place`, so
+//! that they also work inside the commands' multi-threaded runtime.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, IsTerminal, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use kontiki_mapreduce::storage::objects::{ObjectUrl, ObjectWriter, is_url};
+use kontiki_terminal::progress::print_stderr;
+use tokio::task::block_in_place;
+
+use super::file::Summary;
+
+/// The suffix of a file that is still being written.
+pub(super) const PARTIAL: &str = "partial";
+
+/// A file or directory, by its name on the command line.
+#[derive(Clone)]
+pub(super) enum Location {
+    /// `-`: stdin or stdout.
+    Stream,
+    File(PathBuf),
+    /// An object, with its URL.
+    Object(ObjectUrl, String),
+}
+
+impl Location {
+    pub(super) fn parse(name: &Path) -> Result<Self> {
+        let bytes = name.as_os_str().as_bytes();
+        if !is_url(bytes) {
+            return Ok(if bytes == b"-" { Self::Stream } else { Self::File(name.to_owned()) });
+        }
+        let url =
+            ObjectUrl::parse(bytes).with_context(|| format!("cannot use {}", name.display()))?;
+        Ok(match url.file() {
+            Some(path) => Self::File(path.to_owned()),
+            None => Self::Object(url, name.display().to_string()),
+        })
+    }
+
+    /// Parses the name of a command's output, which must not exist unless `overwrites` is set.
+    pub(super) fn for_output(name: &Path, overwrites: bool) -> Result<Self> {
+        let location = Self::parse(name)?;
+        let exists = match &location {
+            Self::Stream if io::stdout().is_terminal() => {
+                bail!("stdout is a terminal\nhint: redirect it, or name a file")
+            }
+            Self::Stream => false,
+            Self::File(path) => path.exists(),
+            Self::Object(_, url) if is_prefix(url) => {
+                bail!("{url} names no object\nhint: use s3://BUCKET/KEY")
+            }
+            Self::Object(..) if overwrites => false,
+            Self::Object(object, url) => {
+                object.length().with_context(|| format!("cannot access {url}"))?.is_some()
+            }
+        };
+        if exists && !overwrites {
+            bail!("{location} exists\nhint: choose another name, or pass --force");
+        }
+        Ok(location)
+    }
+
+    /// Starts writing. A file or an object appears only with [`Output::finish`].
+    pub(super) fn create(&self) -> io::Result<Output> {
+        let target = match self {
+            Self::Stream => {
+                Target::Stream(BufWriter::new(io::stdout().as_fd().try_clone_to_owned()?.into()))
+            }
+            Self::File(path) => {
+                let file = create_private(&with_suffix(path, PARTIAL))?;
+                Target::File(BufWriter::new(file), path.clone())
+            }
+            Self::Object(object, _) => Target::Object(block_in_place(|| object.create())?),
+        };
+        Ok(Output(Some(target)))
+    }
+
+    pub(super) fn open(&self) -> io::Result<Box<dyn Read>> {
+        Ok(match self {
+            Self::Stream if io::stdin().is_terminal() => {
+                return Err(io::Error::other("stdin is a terminal"));
+            }
+            Self::Stream => Box::new(io::stdin()),
+            Self::File(path) => Box::new(File::open(path)?),
+            Self::Object(object, _) => Box::new(Blocking(block_in_place(|| object.open())?)),
+        })
+    }
+
+    /// Returns whether this is an existing file or object.
+    pub(super) fn is_file(&self) -> io::Result<bool> {
+        match self {
+            Self::Stream => Ok(false),
+            Self::File(path) => Ok(path.metadata()?.is_file()),
+            Self::Object(object, url) => Ok(!is_prefix(url) && object.length()?.is_some()),
+        }
+    }
+
+    /// Returns an entry of this directory or prefix.
+    pub(super) fn child(&self, name: &str) -> Self {
+        match self {
+            Self::Stream => Self::Stream,
+            Self::File(path) => Self::File(path.join(name)),
+            Self::Object(prefix, url) => {
+                Self::Object(prefix.child(name), format!("{}/{name}", url.trim_end_matches('/')))
+            }
+        }
+    }
+
+    /// Returns the names directly in this directory or prefix.
+    pub(super) fn list(&self) -> io::Result<Vec<String>> {
+        match self {
+            Self::Stream => Ok(Vec::new()),
+            Self::File(path) => fs::read_dir(path)?
+                .map(|entry| Ok(entry?.file_name().to_string_lossy().into()))
+                .collect(),
+            Self::Object(prefix, url) => {
+                let directory = format!("{}/", url.trim_end_matches('/'));
+                let name = |(url, _)| {
+                    Some(String::from_utf8(url).ok()?.strip_prefix(&directory)?.to_owned())
+                };
+                let names = prefix.list()?.into_iter().filter_map(name);
+                Ok(names.filter(|name| !name.contains('/')).collect())
+            }
+        }
+    }
+
+    pub(super) fn remove(&self) -> io::Result<()> {
+        match self {
+            Self::Stream => Ok(()),
+            Self::File(path) => fs::remove_file(path),
+            Self::Object(object, _) => object.remove(),
+        }
+    }
+
+    /// Reads both ends of a backup. Returns `None` if they are corrupt.
+    pub(super) fn summary(&self) -> io::Result<Option<Summary>> {
+        let ends = match self {
+            Self::Stream => return Ok(None),
+            Self::File(path) => {
+                let file = File::open(path)?;
+                let length = file.metadata()?.len();
+                let read = |offset| {
+                    let mut end = vec![0; length.min(Summary::BYTES) as usize];
+                    file.read_exact_at(&mut end, offset).map(|()| end)
+                };
+                [read(0)?, read(length.saturating_sub(Summary::BYTES))?]
+            }
+            Self::Object(object, _) => object.read_ends(Summary::BYTES)?,
+        };
+        Ok(Summary::decode(&ends))
+    }
+
+    /// Returns whether a second read sees the same bytes, which it does not with a pipe.
+    pub(super) fn is_rereadable(&self) -> bool {
+        match self {
+            Self::Stream => false,
+            Self::File(path) => path.is_file(),
+            Self::Object(..) => true,
+        }
+    }
+
+    /// Prints a command's summary, to stderr if the data went to stdout.
+    pub(super) fn print_summary(&self, summary: &str) {
+        match self {
+            Self::Stream => print_stderr(format_args!("{summary}")),
+            _ => println!("{summary}: {self}"),
+        }
+    }
+}
+
+/// Returns whether a URL names a bucket or a prefix, and thus cannot name an object.
+fn is_prefix(url: &str) -> bool {
+    url.ends_with('/') || url.matches('/').count() < 3
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Stream => f.write_str("-"),
+            Self::File(path) => path.display().fmt(f),
+            Self::Object(_, url) => f.write_str(url),
+        }
+    }
+}
+
+impl fmt::Debug for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+struct Blocking<R>(R);
+
+impl<R: Read> Read for Blocking<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        block_in_place(|| self.0.read(buffer))
+    }
+}
+
+/// An unfinished output. Dropping it deletes what was written to a file or an object.
+pub(super) struct Output(Option<Target>);
+
+enum Target {
+    Stream(BufWriter<File>),
+    /// The partial file, and its final name.
+    File(BufWriter<File>, PathBuf),
+    Object(ObjectWriter),
+}
+
+impl Output {
+    /// Makes the output durable, and gives it its name.
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        self.flush()?;
+        if let Some(Target::File(file, path)) = &self.0 {
+            file.get_ref().sync_all()?;
+            fs::rename(with_suffix(path, PARTIAL), path)?;
+            sync_parent(path)?;
+        }
+        match self.0.take() {
+            Some(Target::Object(upload)) => block_in_place(|| upload.finish()),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match &mut self.0 {
+            Some(Target::Stream(file) | Target::File(file, _)) => file.write(bytes),
+            Some(Target::Object(upload)) => block_in_place(|| upload.write(bytes)),
+            None => Ok(0),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match &mut self.0 {
+            Some(Target::Stream(file) | Target::File(file, _)) => file.flush(),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        match self.0.take() {
+            Some(Target::File(_, path)) => drop(fs::remove_file(with_suffix(&path, PARTIAL))),
+            Some(Target::Object(upload)) => block_in_place(|| drop(upload)),
+            _ => {}
+        }
+    }
+}
+
+/// Creates a file with mode 0600, because a backup contains all data and the password hashes.
+fn create_private(path: &Path) -> io::Result<File> {
+    // A file left by an interrupted run would keep its mode, and other processes may have it open.
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Returns `path` with a suffix appended, for temporary files.
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".");
+    name.push(suffix);
+    name.into()
+}
+
+/// Syncs the parent directory, which makes the name of `path` durable.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    let dir = dir.unwrap_or(Path::new("."));
+    File::open(dir)?.sync_all()
+}

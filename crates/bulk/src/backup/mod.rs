@@ -1,0 +1,157 @@
+//! `kontiki backup`: online backup of a whole store to one file.
+//!
+//! The command opens a view (a pinned snapshot) of each group, all in the same shard configuration,
+//! and reads each to its end. Every key thus appears exactly once, even during slot migrations.
+//! Each group is read at a single log index, which it reached after the command started.
+
+mod archive;
+mod bootstrap;
+mod choice;
+mod export;
+mod file;
+mod location;
+mod restore;
+mod retention;
+mod salvage;
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use bytes::Bytes;
+use kontiki_client::{AnyRow, BARRIER_GROUPS_MAX, Client, GroupView, Lineage, Views};
+use kontiki_terminal::calendar::now_ms;
+use kontiki_terminal::progress::print_stderr;
+use kontiki_terminal::{Connector, client_error};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use crate::loader::{PAGE_BYTES, connect, runtime};
+use file::{Header, SPLIT_WARNING, Totals, Writer};
+use location::{Location, Output};
+
+pub use archive::Archive;
+pub use bootstrap::BootstrapSource;
+pub use export::export;
+pub use location::{sync_parent, with_suffix};
+pub use restore::Backup;
+pub use salvage::recover_with_loss;
+
+/// Number of groups read concurrently, and capacity of the queue of pages to be written.
+const READERS: usize = 4;
+
+/// Writes a backup to a file, an S3 object or stdout. Only `force` replaces an existing one.
+pub fn backup(connector: &Connector, file: &Path, force: bool) -> Result<()> {
+    let location = Location::for_output(file, force)?;
+    runtime()?.block_on(async {
+        let client = connect(connector, &["backup", &location.to_string()]).await?;
+        let output = location.create().with_context(|| format!("cannot write {location}"))?;
+        let (header, views) = open_snapshot(&client).await?;
+        let Totals { keys, bytes } = write_backup(&header, &views, output, &location).await?;
+        let groups = header.groups.len();
+        let groups = if groups == 1 { "1 group".to_owned() } else { format!("{groups} groups") };
+        location.print_summary(&format!("{keys} keys, {bytes} bytes, of {groups}"));
+        check_barrier(&views)
+    })
+}
+
+/// Opens a view of each group, and returns the header that describes them.
+async fn open_snapshot(client: &Client) -> Result<(Header, Views)> {
+    // Read the lineage first, or a backup could claim a restore of which it has only a part.
+    let lineage = client.merge_lineage(&Lineage::default()).await.map_err(client_error)?;
+    let views = client
+        .open_views()
+        .await
+        .map_err(client_error)
+        .context("cannot open views of all groups")?;
+    let header = Header {
+        cluster: client.status().await.map_err(client_error)?.cluster_id,
+        taken_at_ms: now_ms(),
+        epoch: views.groups.first().map_or(0, |view| view.opened.epoch),
+        groups: views.groups.iter().map(|view| (view.group, view.opened.applied_index)).collect(),
+        may_split: !views.are_whole,
+        lineage,
+    };
+    Ok((header, views))
+}
+
+/// Writes the backup durably.
+async fn write_backup(
+    header: &Header,
+    views: &Views,
+    output: Output,
+    location: &Location,
+) -> Result<Totals> {
+    let context = || format!("cannot write {location}");
+    let mut writer = Writer::new(output, header).with_context(context)?;
+
+    let (sender, mut pages) = mpsc::channel::<Vec<AnyRow>>(READERS);
+    let mut pending_views = views.groups.clone();
+    let mut readers = JoinSet::new();
+    loop {
+        while readers.len() < READERS
+            && let Some(view) = pending_views.pop()
+        {
+            readers.spawn(read_view(view, sender.clone()));
+        }
+        tokio::select! {
+            Some(rows) = pages.recv() => writer.write_rows(&rows).with_context(context)?,
+            joined = readers.join_next() => match joined {
+                Some(read) => read??,
+                None => break,
+            },
+        }
+    }
+    // All readers have finished. Drop the last sender, so that draining the queue terminates.
+    drop(sender);
+    while let Some(rows) = pages.recv().await {
+        writer.write_rows(&rows).with_context(context)?;
+    }
+    let (output, totals) = writer.finish().with_context(context)?;
+    output.finish().with_context(context)?;
+    Ok(totals)
+}
+
+/// Reports a finished file that has no snapshot barrier: with an error, unless the store has too many
+/// groups to get one.
+fn check_barrier(views: &Views) -> Result<()> {
+    if views.has_barrier_failed() {
+        bail!(
+            "no snapshot barrier was established, so the file {SPLIT_WARNING}\nhint: the file is \
+             kept, and has every key; for a consistent one, check `kontiki cluster status`, and try \
+             again, or raise --timeout and the nodes' request-timeout"
+        );
+    }
+    if !views.are_whole {
+        print_stderr(format_args!(
+            "warning: a store of over {BARRIER_GROUPS_MAX} groups has no snapshot barrier, so the \
+             file {SPLIT_WARNING}"
+        ));
+    }
+    Ok(())
+}
+
+/// Reads a view to its end, and sends its pages to the writer.
+async fn read_view(view: GroupView, pages: mpsc::Sender<Vec<AnyRow>>) -> Result<()> {
+    let GroupView { group, address, node, opened } = view;
+    let mut after: Option<Bytes> = None;
+    loop {
+        let page = node.read_view_of_any_kind(opened.view, after, PAGE_BYTES);
+        let (rows, last) = page.await.map_err(client_error).with_context(|| {
+            let index = opened.applied_index;
+            format!(
+                "cannot read group {group} as of index {index} on {address}\nhint: a backup \
+                 fails if the node that it is reading from stops; run it again"
+            )
+        })?;
+        if !rows.is_empty() && pages.send(rows).await.is_err() {
+            // The writer has failed, and reports the error itself.
+            return Ok(());
+        }
+        after = last;
+        if after.is_none() {
+            // Best effort: an idle view expires anyway.
+            let _ = node.close_view(opened.view).await;
+            return Ok(());
+        }
+    }
+}

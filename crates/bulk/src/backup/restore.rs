@@ -1,0 +1,154 @@
+//! Verification of a backup, and its restore into a running store.
+//!
+//! The whole file is verified before anything is written. A pipe is therefore spooled to a temporary
+//! file first.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek};
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use kontiki_terminal::Connector;
+use kontiki_terminal::calendar::{format_utc, now_ms};
+use kontiki_terminal::progress::{print_stderr, show_progress};
+use kontiki_types::{SYSTEM_DATABASE, split_key};
+
+use super::file::{Header, Reader, SPLIT_WARNING, Totals};
+use super::location::Location;
+use crate::loader::{BulkLoader, LargeString, Overwrite, runtime};
+
+/// A verified backup.
+pub struct Backup {
+    source: Source,
+    verified: Verified,
+}
+
+impl Backup {
+    /// Verifies a file, an S3 object or stdin, and keeps it for [`Backup::restore`].
+    pub fn open(file: &Path) -> Result<Self> {
+        Self::verify(Source::new(Location::parse(file)?, false)?)
+    }
+
+    /// Verifies a backup in one pass, and returns the verdict.
+    pub fn check(file: &Path) -> Result<String> {
+        let backup = Self::verify(Source::new(Location::parse(file)?, true)?)?;
+        let header = &backup.verified.header;
+        Ok(format!(
+            "{}: {}, of {} group{}, taken {} from cluster {:016x}",
+            if header.may_split { "intact but not atomic" } else { "sound" },
+            backup.describe_size(),
+            header.groups.len(),
+            if header.groups.len() == 1 { "" } else { "s" },
+            format_utc(header.taken_at_ms),
+            header.cluster
+        ))
+    }
+
+    /// Returns the numbers of keys and bytes, as text.
+    pub fn describe_size(&self) -> String {
+        let Totals { keys, bytes } = self.verified.totals;
+        format!("{keys} keys, {bytes} bytes")
+    }
+
+    /// Loads the backup into a running store.
+    pub fn restore(&self, connector: &Connector, overwrite: Overwrite) -> Result<()> {
+        runtime()?.block_on(restore_into_store(self, connector, overwrite))
+    }
+
+    fn verify(source: Source) -> Result<Self> {
+        let verified = source.verify()?;
+        if verified.header.may_split {
+            print_stderr(format_args!("warning: the backup {SPLIT_WARNING}"));
+        }
+        Ok(Self { source, verified })
+    }
+}
+
+/// A backup that can be read twice.
+pub(super) struct Source {
+    location: Location,
+    /// The contents, if the location is a pipe.
+    spool: Option<File>,
+}
+
+/// The result of verifying a backup.
+pub(super) struct Verified {
+    pub(super) header: Header,
+    totals: Totals,
+    /// The number of keys besides the system keys, which hold users and function libraries.
+    pub(super) user_keys: u64,
+    largest_string: Option<LargeString>,
+}
+
+impl Source {
+    pub(super) fn new(location: Location, is_read_once: bool) -> Result<Self> {
+        if is_read_once || location.is_rereadable() {
+            return Ok(Self { location, spool: None });
+        }
+        let mut input = location.open().with_context(|| format!("cannot open {location}"))?;
+        let spool =
+            tempfile::tempfile().and_then(|mut file| io::copy(&mut input, &mut file).map(|_| file));
+        let spool = spool.with_context(|| {
+            let directory = std::env::temp_dir();
+            format!(
+                "cannot copy {location} to a temporary file in {} (TMPDIR)",
+                directory.display()
+            )
+        })?;
+        Ok(Self { location, spool: Some(spool) })
+    }
+
+    pub(super) fn verify(&self) -> Result<Verified> {
+        let ((mut reader, header), mut largest_string) = (self.open()?, None);
+        let mut user_keys = 0;
+        while let Some(rows) = reader.next_rows().with_context(|| self.unusable())? {
+            let keys = rows.iter().filter(|it| !it.is_later_part()).map(|it| &it.row.key);
+            user_keys += keys.filter(|key| split_key(key).0 != SYSTEM_DATABASE).count() as u64;
+            let strings = rows.iter().filter_map(LargeString::of_row);
+            largest_string = strings.chain(largest_string).max_by_key(LargeString::entry_bytes);
+        }
+        Ok(Verified { header, totals: reader.totals(), user_keys, largest_string })
+    }
+
+    pub(super) fn open(&self) -> Result<(Reader<impl Read>, Header)> {
+        let input: Box<dyn Read> = match self.spool.as_ref() {
+            Some(mut spool) => spool.rewind().and_then(|()| spool.try_clone()).map(Box::new)?,
+            None => {
+                self.location.open().with_context(|| format!("cannot open {}", self.location))?
+            }
+        };
+        Reader::open(BufReader::with_capacity(1 << 20, input)).with_context(|| self.unusable())
+    }
+
+    fn unusable(&self) -> String {
+        format!("the backup {} cannot be used", self.location)
+    }
+}
+
+async fn restore_into_store(
+    Backup { source, verified }: &Backup,
+    connector: &Connector,
+    overwrite: Overwrite,
+) -> Result<()> {
+    let partial_hint = "the backup was only partly restored\nhint: fix the cause, and restore again with --replace or --mirror";
+    let name = source.location.to_string();
+    let mut loader =
+        BulkLoader::open(connector, ["restore", &name], overwrite, partial_hint).await?;
+    if let Some(string) = &verified.largest_string {
+        string.ensure_fits(loader.client())?;
+    }
+    let (mut reader, _) = source.open()?;
+    while let Some(rows) = reader.next_rows()? {
+        let written = loader.add(rows).await?;
+        show_progress(format_args!("{written} of {} keys", verified.totals.keys));
+    }
+    let client = loader.client().clone();
+    loader.finish(None).await?;
+    if let Err(error) = client.merge_lineage(&verified.header.restored_lineage(now_ms())).await {
+        print_stderr(format_args!(
+            "warning: the store has not recorded its source, so restore-from will take their \
+             backups for unrelated: {error}"
+        ));
+    }
+    Ok(())
+}

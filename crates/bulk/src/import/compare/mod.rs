@@ -1,0 +1,196 @@
+//! `kontiki import --compare`: compares the values and deadlines of a source and the store.
+//!
+//! Both sides are scanned, at different times. While the store follows the source, a second
+//! replication link reveals which keys were written in between. A difference in such a key, or in
+//! one that expired meanwhile, proves nothing and is counted separately.
+
+mod digest;
+mod join;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use kontiki_client::Client;
+use kontiki_kv::rdb::{self, Item};
+use kontiki_terminal::client_error;
+use kontiki_terminal::progress::ProgressLine;
+use kontiki_types::LogTime;
+
+use super::checkpoint::{await_position, ensure_following};
+use super::connection::Connection;
+use super::impact::BACKLOG_HINT;
+use super::replication::{Decoder, Link, Position, Received, Receiver};
+use super::scan::{self, DumpedKey, unix_ms};
+use super::shard::Shard;
+use super::source::Source;
+use super::{contents, library_title};
+use crate::loader::describe_key;
+use digest::Digest;
+use join::{Join, Side};
+
+/// The pseudo-database whose keys are the function libraries.
+const LIBRARIES: u64 = u64::MAX;
+/// Further differences are only counted.
+const DIFFERENCES_SHOWN: u64 = 1000;
+/// The tolerated difference between the clocks of the source, the store and this host.
+const CLOCK_SKEW_MS: u64 = 1000;
+
+/// Prints the differences, and fails if there are any. `timeout` bounds the wait for the importer.
+pub(super) async fn run(
+    client: &Client,
+    source: &Source,
+    spool_dir: &Path,
+    timeout: Duration,
+) -> Result<()> {
+    let shard = Shard::of(source).await?;
+    if let Some(shard) = &shard {
+        shard.warn(source, "--compare");
+    }
+    let mut redis = source.connect().await?;
+    let mut join = Join::new(spool_dir)?;
+    let mut writes = None;
+    if let Some(state) = client.import_state().await.map_err(client_error)? {
+        let info = redis.info("replication").await?;
+        ensure_following(&state, &info)?;
+        let start = Position::latest(&info)?;
+        // A demoted source has no writes, and accepts no replica.
+        if info.get("master_link_status") != Some("down") {
+            let link = Link::open(source, Some(&start)).await?;
+            ensure!(
+                !link.has_snapshot,
+                "the source's repl-backlog-size is too small\n{BACKLOG_HINT}"
+            );
+            writes = Some((Receiver::spawn(source, link, spool_dir), start.offset));
+        }
+        ensure!(
+            await_position(client, &start, Instant::now() + timeout).await?.is_some(),
+            "the store did not catch up within --timeout\nhint: check that `kontiki import \
+             --follow` is running, and its lag"
+        );
+    }
+    let start = LogTime(unix_ms() - CLOCK_SKEW_MS);
+    scan_store(client, source.database, &mut join).await?;
+    scan_source(&mut redis, source.database, start, &mut join).await?;
+    let horizon = unix_ms() + CLOCK_SKEW_MS;
+    let mut has_library_changes = false;
+    if let Some((receiver, start)) = writes {
+        let end = Position::latest(&redis.info("replication").await?)?;
+        has_library_changes = mark_written(receiver, start..end.offset, &mut join).await?;
+    }
+    report(join, horizon, has_library_changes, shard.as_ref())
+}
+
+async fn scan_store(client: &Client, only: Option<u64>, join: &mut Join) -> Result<()> {
+    let (mut progress, mut keys, mut database) = (ProgressLine::default(), 0_u64, 0);
+    let add = |item| match item {
+        Item::Database(number) => {
+            database = number;
+            Ok(())
+        }
+        Item::Key { key, value, ends_at } if only.is_none_or(|only| only == database) => {
+            keys += 1;
+            progress.update(format_args!("{keys} keys read from the store"));
+            join.add(Side::Store, database, &key, Digest::of(&value, ends_at)?)
+        }
+        Item::Library(code) if only.is_none() => {
+            join.add(Side::Store, LIBRARIES, library_title(&code), Digest::opaque(&code))
+        }
+        _ => Ok(()),
+    };
+    contents::visit(client, add).await
+}
+
+/// Omits the hash fields that had expired at `start`, which a paused or demoted source still dumps.
+async fn scan_source(
+    redis: &mut Connection,
+    only: Option<u64>,
+    start: LogTime,
+    join: &mut Join,
+) -> Result<()> {
+    if only.is_none() {
+        for code in scan::libraries(redis).await? {
+            join.add(Side::Source, LIBRARIES, library_title(&code), Digest::opaque(&code))?;
+        }
+    }
+    let (mut progress, mut keys) = (ProgressLine::default(), 0_u64);
+    let add = async |DumpedKey { database, key, payload, expires_at }| {
+        keys += 1;
+        progress.update(format_args!("{keys} keys read from the source"));
+        let digest = match rdb::value(&payload) {
+            Ok(value) if value.field_expiry().are_all_expired(start) => return Ok(()),
+            Ok(value) => Digest::of(&value.without_expired_fields(start), expires_at)?,
+            // The store cannot have such a value, so this is reported as a difference.
+            Err(_) => Digest::opaque(&payload),
+        };
+        join.add(Side::Source, database, &key, digest)
+    };
+    scan::keys(redis, only, add).await
+}
+
+/// Marks the keys that the stream names within `offsets`. Returns whether it changes any function
+/// library there.
+async fn mark_written(
+    mut receiver: Receiver,
+    mut offsets: std::ops::Range<u64>,
+    join: &mut Join,
+) -> Result<bool> {
+    let mut has_library_changes = false;
+    let mut decoder = Decoder::new(offsets.start, 0);
+    while !offsets.is_empty() {
+        let Received::Bytes(bytes) = receiver.next().await? else {
+            bail!("lost the replication link during the comparison\nhint: compare again");
+        };
+        for transaction in decoder.decode(&bytes)? {
+            offsets.start = transaction.offset;
+            for command in &transaction.commands {
+                ensure!(
+                    !["FLUSHALL", "FLUSHDB", "SWAPDB"].iter().any(|it| command.is(it)),
+                    "the source executed {command} during the comparison\nhint: compare again"
+                );
+                has_library_changes |= command.is("FUNCTION");
+                command.keys().into_iter().try_for_each(|key| join.mark_written(key))?;
+            }
+        }
+    }
+    Ok(has_library_changes)
+}
+
+/// Prints the result. Keys and fields with deadlines up to `horizon` may have expired on one side.
+/// The store's keys of other shards than `shard` are ignored.
+fn report(
+    join: Join,
+    horizon: u64,
+    has_library_changes: bool,
+    shard: Option<&Shard>,
+) -> Result<()> {
+    let (mut equal, mut different, mut changed) = (0_u64, 0, 0_u64);
+    join.finish(|database, key, sides, is_written| {
+        let is_written = if database == LIBRARIES { has_library_changes } else { is_written };
+        let problem = match sides {
+            [None, _] if database != LIBRARIES && shard.is_some_and(|it| !it.may_own(key)) => {
+                return;
+            }
+            [source, store] if source == store => return equal += 1,
+            _ if is_written || sides.iter().flatten().any(|it| it.first_expiry <= horizon) => {
+                return changed += 1;
+            }
+            [_, None] => "only in the source",
+            [None, _] => "only in the store",
+            [Some(source), Some(store)] if source.value == store.value => "deadlines differ",
+            _ => "values differ",
+        };
+        different += 1;
+        match database {
+            _ if different > DIFFERENCES_SHOWN => {}
+            LIBRARIES => println!("function library \"{}\": {problem}", key.escape_ascii()),
+            _ => println!("{}: {problem}", describe_key(database, key)),
+        }
+    })?;
+    let scope = if shard.is_some() { " of one shard of a Redis Cluster" } else { "" };
+    println!(
+        "{equal} equal, {different} different, {changed} changed during the comparison{scope}"
+    );
+    ensure!(different == 0, "the source and the store differ; the keys are listed on stdout");
+    Ok(())
+}

@@ -1,0 +1,196 @@
+//! Import from an RDB file.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{Read, Seek};
+
+use anyhow::{Context, Result, bail};
+use bytes::Bytes;
+use kontiki_kv::rdb::{self, Format, Item, Record, VERSION_BYTES};
+use kontiki_terminal::progress::notice;
+
+use super::{ImportSummary, RowBuffer};
+use crate::loader::BulkLoader;
+
+/// Minimum read size.
+const CHUNK: usize = 4 << 20;
+/// Larger items are treated as corruption.
+const ITEM_MAX: usize = 1 << 30;
+/// Size of the checksum that follows the end marker.
+const CHECKSUM_BYTES: usize = 8;
+
+/// An open RDB file, and its name for messages.
+#[derive(Clone, Copy)]
+pub(super) struct RdbFile<'a> {
+    pub(super) file: &'a File,
+    pub(super) name: &'a str,
+}
+
+/// Validates the whole file, counting importable keys and recording skipped ones.
+pub(super) fn validate(input: RdbFile<'_>, summary: &mut ImportSummary) -> Result<()> {
+    let mut dump = RdbReader::open(input)?;
+    let mut database = 0;
+    loop {
+        match dump.next()? {
+            Record::Item(Item::Key { key, value, ends_at: expires_at }) => {
+                summary.convert_key(database, &key, &value, expires_at);
+            }
+            Record::Unsupported { key, value } => {
+                summary.skip_key(database, &key, &value.to_string())
+            }
+            Record::Item(Item::Library(code)) => summary.libraries.push(code),
+            Record::Item(Item::Database(number)) => database = number,
+            Record::Item(Item::End) => {
+                for metadata in &dump.dropped {
+                    notice(format_args!("warning: not imported: {metadata}"));
+                }
+                return dump.verify_trailer();
+            }
+            Record::Item(_) => {}
+        }
+    }
+}
+
+/// Imports the keys of a file that `read` has validated.
+pub(super) async fn copy(input: RdbFile<'_>, keys: u64, loader: &mut BulkLoader) -> Result<()> {
+    let mut dump = RdbReader::open(input)?;
+    let mut summary = ImportSummary { is_quiet: true, ..ImportSummary::new(loader.client()) };
+    let (mut buffer, mut database) = (RowBuffer::default(), 0);
+    let progress_suffix = format!("of {keys} keys");
+    loop {
+        let Record::Item(item) = dump.next()? else { continue };
+        match item {
+            Item::Key { key, value, ends_at: expires_at } => {
+                let rows = summary.convert_key(database, &key, &value, expires_at);
+                buffer.add(rows, &progress_suffix, loader).await?;
+            }
+            Item::Database(number) => database = number,
+            Item::End => return buffer.flush(&progress_suffix, loader).await,
+            _ => {}
+        }
+    }
+}
+
+/// Returns the database that the replication stream has selected at a snapshot. A source that is
+/// itself a replica sends no `SELECT` after it.
+pub(super) fn stream_database(input: RdbFile<'_>) -> Result<u64> {
+    const AUXILIARY_FIELD: u8 = 0xfa;
+    let mut dump = RdbReader::open(input)?;
+    dump.fill_buffer()?;
+    let mut fields = rdb::Reader::new(dump.buffer);
+    while fields.byte()? == AUXILIARY_FIELD {
+        let (name, value) = (fields.string()?, fields.string()?);
+        if name == "repl-stream-db" {
+            return String::from_utf8_lossy(&value).parse().context("malformed repl-stream-db");
+        }
+    }
+    Ok(0)
+}
+
+/// A streaming RDB reader.
+struct RdbReader {
+    file: File,
+    name: String,
+    format: Format,
+    /// Buffered input that has not been parsed yet.
+    buffer: Bytes,
+    is_eof: bool,
+    /// Running checksum of the parsed input.
+    checksum: u64,
+    /// The kinds of metadata that were skipped.
+    dropped: BTreeSet<&'static str>,
+}
+
+impl RdbReader {
+    fn open(input: RdbFile<'_>) -> Result<Self> {
+        let name = input.name.to_owned();
+        let mut file = input.file.try_clone()?;
+        // A pipe has no position, and is good for one pass.
+        if file.stream_position().is_ok() {
+            file.rewind()?;
+        }
+        let mut header = Vec::new();
+        let read = file.by_ref().take(VERSION_BYTES as u64).read_to_end(&mut header);
+        read.with_context(|| format!("cannot read {name}"))?;
+        let Some(format) = header.first_chunk().and_then(Format::from_header) else {
+            bail!(
+                "{name} is not an RDB file: it does not start with REDIS or VALKEY and a \
+                 version\nhint: an append-only directory contains one, NAME.base.rdb; `redis-cli \
+                 --rdb FILE` downloads one from a server"
+            );
+        };
+        let checksum = rdb::checksum(0, &header);
+        Ok(Self {
+            file,
+            name,
+            format,
+            buffer: Bytes::new(),
+            is_eof: false,
+            checksum,
+            dropped: BTreeSet::new(),
+        })
+    }
+
+    fn next(&mut self) -> Result<Record> {
+        loop {
+            let parsed = self.format.record_with_warning(&self.buffer, |metadata| {
+                self.dropped.insert(metadata);
+            });
+            match parsed.with_context(|| format!("{} cannot be read", self.name))? {
+                Some((record, rest)) => {
+                    self.consume(self.buffer.len() - rest.len());
+                    return Ok(record);
+                }
+                None if self.is_eof => {
+                    bail!("{} is truncated: it ends in the middle of a key", self.name)
+                }
+                None if self.buffer.len() > ITEM_MAX => {
+                    bail!("{} is damaged, or has a value of more than 1 GiB", self.name)
+                }
+                None => self.fill_buffer()?,
+            }
+        }
+    }
+
+    /// Verifies the trailing checksum, and that no data follows it. A checksum of 0 means that the
+    /// server had checksums disabled.
+    fn verify_trailer(&mut self) -> Result<()> {
+        while !self.is_eof && self.buffer.len() <= CHECKSUM_BYTES {
+            self.fill_buffer()?;
+        }
+        let mut rest = &self.buffer[..];
+        if self.format.has_checksum() {
+            let Some((checksum, trailing)) = rest.split_first_chunk::<CHECKSUM_BYTES>() else {
+                bail!("{} is truncated: the checksum is missing", self.name);
+            };
+            let checksum = u64::from_le_bytes(*checksum);
+            if checksum != 0 && checksum != self.checksum {
+                bail!("{} is corrupt: checksum mismatch", self.name);
+            }
+            rest = trailing;
+        }
+        if !rest.is_empty() {
+            bail!(
+                "{} has data after its end marker: it is an append-only file\nhint: `redis-cli \
+                 --rdb FILE` downloads an RDB file from a server",
+                self.name
+            );
+        }
+        Ok(())
+    }
+
+    fn consume(&mut self, length: usize) {
+        self.checksum = rdb::checksum(self.checksum, &self.buffer.split_to(length));
+    }
+
+    /// Reads more input, at least doubling the buffer unless the file ends.
+    fn fill_buffer(&mut self) -> Result<()> {
+        let wanted = self.buffer.len().max(CHUNK);
+        let mut bytes = Vec::with_capacity(self.buffer.len() + wanted);
+        bytes.extend_from_slice(&self.buffer);
+        let read = self.file.by_ref().take(wanted as u64).read_to_end(&mut bytes);
+        self.is_eof = read.with_context(|| format!("cannot read {}", self.name))? < wanted;
+        self.buffer = bytes.into();
+        Ok(())
+    }
+}

@@ -1,0 +1,262 @@
+//! `kontiki import --follow`: replicates a live server into the store.
+//!
+//! Invariants
+//! - Each batch commits with its offset, and ends between two of the source's transactions. The
+//!   importer has no durable state of its own.
+//! - Only committed offsets are acknowledged to the source.
+//! - Data is erased only after [`Phase::Starting`], which ends once the read-only store has been
+//!   found empty. So all erased data came from the source.
+
+use std::fs::File;
+use std::io::IsTerminal;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use kontiki_client::Client;
+use kontiki_kv::rdb::Item;
+use kontiki_terminal::client_error;
+use kontiki_terminal::progress::{ProgressLine, notice};
+
+use super::checkpoint::Phase;
+use super::connection::{Info, words};
+use super::cutover::is_demoted;
+use super::replication::{
+    Command, Decoder, Link, Position, Received, Receiver, Transaction, scratch_file,
+};
+use super::source::Source;
+use super::target::{RESUME_HINT, Rejected, TakenOver, Target};
+use super::{ImportSummary, contents, file, impact};
+use crate::loader::{BulkLoader, count_keys};
+
+/// The limit on the source's transactions in one batch.
+const BATCH_TRANSACTIONS: usize = 2048;
+/// How often an idle importer checks whether the import has ended.
+const END_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const ROLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval of progress lines when stderr is not a terminal.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Follows `source` until another command ends the import.
+pub(super) async fn run(client: &Client, source: &Source, spool_dir: &Path) -> Result<()> {
+    scratch_file(spool_dir)?;
+    let (target, link) = attach(client, source).await?;
+    let has_ended = async || matches!(client.import_state().await, Ok(None));
+    let end = async {
+        while !has_ended().await {
+            tokio::time::sleep(END_POLL_INTERVAL).await;
+        }
+    };
+    let follower = Follower { target, source, spool_dir };
+    let failure = tokio::select! {
+        Err(error) = follower.run(link) => Some(error),
+        () = end => None,
+    };
+    if let Some(error) = failure
+        && !has_ended().await
+    {
+        let is_explained = error.is::<Rejected>() || error.is::<TakenOver>();
+        return Err(if is_explained { error } else { anyhow!("{error:#}\n{RESUME_HINT}") });
+    }
+    println!("the import has ended, and the store accepts writes");
+    // After a cutover, the source is a replica or already gone.
+    let role = async { source.connect().await?.info("replication").await };
+    if let Ok(Ok(info)) = tokio::time::timeout(ROLE_TIMEOUT, role).await
+        && info.get("role") == Some("master")
+    {
+        notice(format_args!("warning: there was no cutover, so {source} accepts writes too"));
+    }
+    Ok(())
+}
+
+/// Starts or resumes an import. An unsuitable source or store leaves the store as it was.
+async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a>, Link)> {
+    let mut redis = source.probe().await?;
+    redis.run(&["PING"]).await?;
+    let state = client.import_state().await.map_err(client_error)?;
+    // A source that forbids `INFO` can still be followed.
+    let overview = Info::from(&redis.try_run(&["INFO"]).await?);
+    let mut link = None;
+    match &state {
+        None => {
+            // This comes first, because emptying the store would lose the writes since the cutover.
+            ensure!(
+                !is_demoted(&overview),
+                "{source} has already been cut over, and lacks all later writes\nhint: there is \
+                 nothing to follow, unless you move back to it with REPLICAOF NO ONE"
+            );
+            ensure_empty(client).await?;
+            impact::check(&overview)?;
+            notice(format_args!("requesting a snapshot from {source}"));
+            link = Some(Link::open(source, None).await?);
+        }
+        // After a failover, the same history continues at another address.
+        Some(state) if state.checkpoint.source != source.to_string() => {
+            let info = redis.info("replication").await?;
+            let phase = Phase::decode(&state.checkpoint)?;
+            ensure!(
+                phase.position().is_some_and(|position| position.is_in_history(&info)),
+                "the store follows {}, and {source} does not continue its history\nhint: to \
+                 change the source, run `kontiki import --abandon` and empty the store",
+                state.checkpoint.source
+            );
+            impact::check(&overview)?;
+        }
+        Some(_) => impact::check(&overview)?,
+    }
+    let mut target = Target::acquire(client, source, state).await?;
+    if target.phase()? == Phase::Starting {
+        // A client may have written until the store became read-only.
+        if let Err(error) = ensure_empty(client).await {
+            target.release().await?;
+            return Err(error);
+        }
+        target.commit(&[], &Phase::Loading).await?;
+    }
+    let link = match link {
+        Some(link) => link,
+        None => Link::open(source, target.phase()?.position()).await?,
+    };
+    Ok((target, link))
+}
+
+async fn ensure_empty(client: &Client) -> Result<()> {
+    let refuse = |content: &str| {
+        Err(anyhow!(
+            "the store already has {content}, which following would erase\nhint: use an empty \
+             store, or empty this Kontiki store with FLUSHALL and FUNCTION FLUSH"
+        ))
+    };
+    match count_keys(client).await? {
+        0 => {}
+        keys => return refuse(&format!("{keys} keys")),
+    }
+    let check = |item| match item {
+        Item::Library(_) => refuse("function libraries"),
+        _ => Ok(()),
+    };
+    contents::visit(client, check).await
+}
+
+struct Follower<'a> {
+    target: Target<'a>,
+    source: &'a Source,
+    spool_dir: &'a Path,
+}
+
+impl Follower<'_> {
+    async fn run(mut self, mut link: Link) -> Result<std::convert::Infallible> {
+        loop {
+            let mut snapshot = None;
+            if link.has_snapshot {
+                if self.target.phase()?.position().is_some() {
+                    notice(format_args!(
+                        "copying again: the source has restarted, or its repl-backlog-size did \
+                         not cover the interruption\n{}",
+                        impact::BACKLOG_HINT
+                    ));
+                }
+                let file = snapshot.insert(scratch_file(self.spool_dir)?);
+                if let Err(error) = link.download(file).await {
+                    drop(link);
+                    link = Link::reopen(self.source, None, error).await?;
+                    continue;
+                }
+            }
+            let start = link.start.clone();
+            let receiver = Receiver::spawn(self.source, link, self.spool_dir);
+            if let Some(file) = snapshot {
+                self.load(&file, start).await?;
+            }
+            link = self.stream(receiver).await?;
+        }
+    }
+
+    /// Replaces the store's data with the snapshot taken at `position`.
+    async fn load(&mut self, snapshot: &File, position: Position) -> Result<()> {
+        let snapshot = file::RdbFile { file: snapshot, name: "the source's snapshot" };
+        let mut summary = ImportSummary::new(&self.target.bulk_client());
+        file::validate(snapshot, &mut summary)?;
+        // Later commands on a missing key would have wrong results, so none may be left out.
+        ensure!(
+            summary.skipped == 0,
+            "cannot import the {} keys listed on stdout\nhint: have the application change or \
+             drop them, or use the plain import with --allow-partial",
+            summary.skipped
+        );
+        notice(format_args!("loading {} keys", summary.keys));
+
+        let command = |args| Command { database: 0, args };
+        let flush = [words(&["FLUSHALL"]), words(&["FUNCTION", "FLUSH"])].map(command);
+        self.target.commit(&flush.each_ref(), &Phase::Loading).await?;
+        for code in &summary.libraries {
+            let load = command(vec!["FUNCTION".into(), "LOAD".into(), code.clone()]);
+            self.target.commit(&[&load], &Phase::Loading).await?;
+        }
+        let mut loader =
+            BulkLoader::replacing(self.target.bulk_client(), "cannot load the snapshot");
+        file::copy(snapshot, summary.keys, &mut loader).await?;
+        loader.finish(None).await?;
+        self.target.fence().await?;
+        let database = file::stream_database(snapshot)?;
+        self.target.commit(&[], &Phase::Following { position, database }).await
+    }
+
+    /// Applies the stream, until the source demands a full resynchronization on the returned link.
+    async fn stream(&mut self, mut receiver: Receiver) -> Result<Link> {
+        let Phase::Following { position, database } = self.target.phase()? else {
+            bail!("the source sent a stream without a snapshot");
+        };
+        println!("following {} from offset {}", self.source, position.offset);
+        let mut decoder = Decoder::new(position.offset, database);
+        let mut last = Transaction { commands: Vec::new(), offset: position.offset, database };
+        let (mut progress, mut logged_at) = (ProgressLine::default(), Instant::now());
+        receiver.acknowledge(last.offset);
+        loop {
+            // Record a new replication id at once, even if the stream is idle.
+            let end = receiver.position();
+            if self.target.phase()?.position().is_some_and(|committed| committed.id != end.id) {
+                self.apply(std::slice::from_ref(&last), &receiver).await?;
+            }
+            let status = match receiver.is_connected() {
+                true => format!("offset {}, lag {} bytes", last.offset, end.offset - last.offset),
+                false => {
+                    format!("offset {}, lag unknown: not connected to the source", last.offset)
+                }
+            };
+            progress.update(format_args!("{status}"));
+            if logged_at.elapsed() >= LOG_INTERVAL && !std::io::stderr().is_terminal() {
+                notice(format_args!("{status}"));
+                logged_at = Instant::now();
+            }
+            let mut transactions = match receiver.next().await? {
+                Received::Bytes(bytes) => decoder.decode(&bytes)?,
+                Received::Resync(link) => return Ok(*link),
+            };
+            self.apply(&transactions, &receiver).await?;
+            if let Some(transaction) = transactions.pop() {
+                last = Transaction { commands: Vec::new(), ..transaction };
+            }
+        }
+    }
+
+    /// Commits transactions in batches. A rejected batch is halved, so the import stops only at a
+    /// transaction that fails on its own, with all earlier ones committed.
+    async fn apply(&mut self, mut transactions: &[Transaction], receiver: &Receiver) -> Result<()> {
+        let mut size = BATCH_TRANSACTIONS;
+        while let (batch @ [.., last], rest) = transactions.split_at(size.min(transactions.len())) {
+            let commands: Vec<_> = batch.iter().flat_map(|it| &it.commands).collect();
+            let position = Position { offset: last.offset, ..receiver.position() };
+            let phase = Phase::Following { position, database: last.database };
+            match self.target.commit(&commands, &phase).await {
+                Ok(()) => {
+                    receiver.acknowledge(last.offset);
+                    (transactions, size) = (rest, BATCH_TRANSACTIONS.min(2 * size));
+                }
+                Err(error) if error.is::<Rejected>() && batch.len() > 1 => size = batch.len() / 2,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,168 @@
+//! A background task that spools the stream, acknowledges offsets and reconnects.
+//!
+//! It reads independently of the consumer, because the source disconnects a replica whose output
+//! buffer overflows. After a disconnect it continues from the last byte received, so the source's
+//! backlog has to cover only the outage, and not the consumer's lag.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::Result;
+use kontiki_terminal::progress::notice;
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
+
+use super::handshake::Link;
+use super::position::Position;
+use super::shutdown;
+use super::spool::Spool;
+use crate::import::connection::{Connection, LinkDown, words};
+use crate::import::source::Source;
+
+/// The interval of repeated acknowledgements, which serve as heartbeats.
+const HEARTBEAT: Duration = Duration::from_millis(250);
+/// The most that one read returns, and thus the usual limit of a batch.
+const CHUNK_BYTES: u64 = 256 << 10;
+
+/// The consumer's handle. Dropping it closes the link.
+pub(crate) struct Receiver {
+    spool: Arc<Mutex<Spool>>,
+    received: watch::Receiver<Position>,
+    committed: watch::Sender<u64>,
+    is_connected: Arc<AtomicBool>,
+    task: JoinSet<Result<Link>>,
+}
+
+pub(crate) enum Received {
+    /// The next bytes of the stream, or none if it is idle.
+    Bytes(Vec<u8>),
+    /// The stream cannot be continued. This link starts with a snapshot.
+    Resync(Box<Link>),
+}
+
+impl Receiver {
+    /// Starts to receive from a link whose snapshot, if any, has been downloaded.
+    pub(crate) fn spawn(source: &Source, link: Link, spool_dir: &Path) -> Self {
+        let spool = Arc::new(Mutex::new(Spool::new(spool_dir)));
+        let (received_sender, received) = watch::channel(link.start);
+        // Offset 0 keeps the link alive without claiming that the snapshot is loaded.
+        let (committed, committed_receiver) = watch::channel(0);
+        let is_connected = Arc::new(AtomicBool::new(true));
+        let pump = Pump {
+            spool: spool.clone(),
+            received: received_sender,
+            committed: committed_receiver,
+            is_connected: is_connected.clone(),
+        };
+        let mut task = JoinSet::new();
+        task.spawn(pump.run(source.clone(), link.connection));
+        Self { spool, received, committed, is_connected, task }
+    }
+
+    /// Returns whether the link is up. If not, the source may be far ahead of [`Self::position`].
+    pub(crate) fn is_connected(&self) -> bool {
+        self.is_connected.load(Ordering::Relaxed)
+    }
+
+    /// Returns the end of the received bytes. Its id is valid for all earlier offsets too.
+    pub(crate) fn position(&self) -> Position {
+        self.received.borrow().clone()
+    }
+
+    /// Acknowledges `offset` to the source, whose `WAIT` relies on it: it must be committed.
+    pub(crate) fn acknowledge(&self, offset: u64) {
+        self.committed.send_replace(offset);
+    }
+
+    /// Returns the next bytes, waiting at most [`HEARTBEAT`] for them. Must not be called again
+    /// after an error or a resync.
+    pub(crate) async fn next(&mut self) -> Result<Received> {
+        if let Some(result) = self.task.try_join_next() {
+            return Ok(Received::Resync(Box::new(result??)));
+        }
+        self.received.mark_unchanged();
+        let bytes = self.spool.lock().await.pop(CHUNK_BYTES)?;
+        if !bytes.is_empty() {
+            return Ok(Received::Bytes(bytes));
+        }
+        // However the wait ends, the spool has whatever arrived.
+        let _ = tokio::time::timeout(HEARTBEAT, self.received.changed()).await;
+        self.spool.lock().await.pop(CHUNK_BYTES).map(Received::Bytes)
+    }
+}
+
+/// The task's side of a [`Receiver`].
+struct Pump {
+    spool: Arc<Mutex<Spool>>,
+    received: watch::Sender<Position>,
+    committed: watch::Receiver<u64>,
+    is_connected: Arc<AtomicBool>,
+}
+
+impl Pump {
+    /// Receives until the source demands a full resynchronization.
+    async fn run(mut self, source: Source, mut connection: Connection) -> Result<Link> {
+        loop {
+            let shutdown = shutdown::await_start(&source, self.received.subscribe());
+            let failure = tokio::select! {
+                Err(error) = self.receive(connection) => Some(error),
+                () = shutdown => None,
+            };
+            self.is_connected.store(false, Ordering::Relaxed);
+            let error = match failure {
+                Some(error) => error,
+                None => {
+                    shutdown::await_end(&source).await;
+                    LinkDown(format!("{source} began to shut down")).into()
+                }
+            };
+            let position = self.received.borrow().clone();
+            let link = Link::reopen(&source, Some(&position), error).await?;
+            if link.has_snapshot {
+                return Ok(link);
+            }
+            self.is_connected.store(true, Ordering::Relaxed);
+            notice(format_args!("reconnected at offset {}", position.offset));
+            self.received.send_replace(link.start);
+            connection = link.connection;
+        }
+    }
+
+    async fn receive(&mut self, mut connection: Connection) -> Result<Infallible> {
+        let mut heartbeat = tokio::time::interval(HEARTBEAT);
+        loop {
+            let mut spool = self.spool.lock().await;
+            if !connection.input.is_empty() {
+                spool.push(&connection.input)?;
+                self.received.send_modify(|end| end.offset += connection.input.len() as u64);
+                connection.input.clear();
+            }
+            let has_room = !spool.is_full();
+            drop(spool);
+            tokio::select! {
+                result = connection.receive(), if has_room => {
+                    result?;
+                    continue;
+                }
+                // Every commit is acknowledged, which also answers `REPLCONF GETACK`.
+                Ok(()) = self.committed.changed() => {}
+                _ = heartbeat.tick() => {}
+            }
+            let committed = *self.committed.borrow_and_update();
+            let offset = acknowledged_offset(committed, self.received.borrow().offset).to_string();
+            connection.send(&[words(&["REPLCONF", "ACK", &offset])]).await?;
+        }
+    }
+}
+
+/// Returns the offset to acknowledge, which never equals the source's own.
+///
+/// `FAILOVER` picks the first replica whose offset does, and the importer cannot take over. `WAIT`
+/// still counts committed writes, because it appends a `REPLCONF GETACK` to the stream.
+fn acknowledged_offset(committed: u64, received: u64) -> u64 {
+    // No write ends at offset 1.
+    if received == 0 { 1 } else { committed.saturating_sub(1) }
+}

@@ -1,0 +1,156 @@
+//! A source server: its URL, credentials and TLS settings.
+
+use std::fmt;
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+
+use super::access::SourceAccess;
+use super::connection::Connection;
+use super::tls::SourceTls;
+
+/// A Redis or Valkey server. It displays as its URL without the credentials, and has no `Debug`.
+#[derive(Clone)]
+pub struct Source {
+    address: String,
+    /// The arguments of `AUTH`, if any.
+    credentials: Vec<Bytes>,
+    tls: Option<SourceTls>,
+    /// The database to import, or `None` for all.
+    pub(super) database: Option<u64>,
+}
+
+impl Source {
+    /// Parses a `redis://` or `rediss://` URL. Returns `None` if the text is not a URL.
+    pub fn from_url(url: &str, access: &SourceAccess) -> Result<Option<Self>> {
+        let Some((scheme, rest)) = url.split_once("://") else { return Ok(None) };
+        let has_tls = scheme.eq_ignore_ascii_case("rediss");
+        if !has_tls && !scheme.eq_ignore_ascii_case("redis") {
+            bail!("unknown URL scheme {scheme}://\nhint: use redis://, rediss://, or a file");
+        }
+        let has_tls_flags = access.tls_authority.is_some()
+            || access.tls_certificate.is_some()
+            || access.tls_server_name.is_some();
+        ensure!(has_tls || !has_tls_flags, "the --source-tls flags require a rediss:// URL");
+
+        // No error quotes the URL: a malformed one may have its password anywhere.
+        let malformed = "malformed URL\nhint: the form is redis://USER:PASSWORD@HOST:PORT/DATABASE";
+        let (credentials, location) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (host, database) = location.split_once('/').unwrap_or((location, ""));
+        let database = match database.trim_end_matches('/') {
+            "" => None,
+            number => Some(number.parse().ok().context(malformed)?),
+        };
+        let (host, port) = match host.rsplit_once(':').filter(|_| !host.ends_with(']')) {
+            Some((host, port)) => (host, port.parse::<u16>().ok().context(malformed)?),
+            None => (host, 6379),
+        };
+        ensure!(!host.contains('?'), malformed);
+        let address = format!("{}:{port}", if host.is_empty() { "localhost" } else { host });
+
+        let credentials = match &access.password_file {
+            Some(path) => {
+                let text = std::fs::read_to_string(path)
+                    .with_context(|| format!("cannot read {}", path.display()))?;
+                let password = text.lines().next().unwrap_or_default().to_owned();
+                [percent_decode(credentials.split(':').next().unwrap_or_default()), password.into()]
+            }
+            None => {
+                let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
+                [user, password].map(percent_decode)
+            }
+        };
+        let credentials = credentials.into_iter().filter(|word| !word.is_empty()).collect();
+        let tls = has_tls.then(|| SourceTls::load(&address, access)).transpose()?;
+        Ok(Some(Self { address, credentials, tls, database }))
+    }
+
+    /// Opens an authenticated connection.
+    pub(super) async fn connect(&self) -> Result<Connection> {
+        let mut redis = Connection::open(&self.address, self.tls.as_ref()).await?;
+        if !self.credentials.is_empty() {
+            redis.call(&[[&[Bytes::from_static(b"AUTH")], &self.credentials[..]].concat()]).await?;
+        }
+        Ok(redis)
+    }
+
+    /// Connects for the first time, when a failure is more likely a wrong URL than an outage.
+    pub(super) async fn probe(&self) -> Result<Connection> {
+        let connect = async {
+            let mut redis = self.connect().await?;
+            redis.try_run(&["PING"]).await.map(|_| redis)
+        };
+        connect.await.map_err(|error| {
+            let is_dropped = ["reset", "closed"].iter().any(|it| error.to_string().contains(it));
+            match is_dropped && self.tls.is_none() {
+                true => anyhow::anyhow!("{error}\nhint: if that port requires TLS, use rediss://"),
+                false => error,
+            }
+        })
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", if self.tls.is_some() { "rediss" } else { "redis" }, self.address)?;
+        self.database.map_or(Ok(()), |number| write!(f, "/{number}"))
+    }
+}
+
+/// Percent-decodes a URL component.
+fn percent_decode(text: &str) -> Bytes {
+    let mut rest = text.as_bytes();
+    let mut decoded = Vec::new();
+    while let Some((byte, tail)) = rest.split_first() {
+        let digits = tail.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
+        let code = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        match code.filter(|_| *byte == b'%') {
+            Some(code) => {
+                decoded.push(code);
+                rest = &tail[2..];
+            }
+            None => {
+                decoded.push(*byte);
+                rest = tail;
+            }
+        }
+    }
+    decoded.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(url: &str) -> Result<Option<Source>> {
+        Source::from_url(url, &SourceAccess::default())
+    }
+
+    #[test]
+    fn parses_redis_urls() {
+        let check = |url, shown: &str, credentials: &[&str]| {
+            let source = parse(url).unwrap().unwrap();
+            assert_eq!(source.to_string(), shown);
+            assert_eq!(source.credentials, credentials);
+        };
+        check("redis://localhost", "redis://localhost:6379", &[]);
+        check("redis://h:7000/3", "redis://h:7000/3", &[]);
+        check("REDIS://:p%40s%25@h/", "redis://h:6379", &["p@s%"]);
+        check("redis://me:p:w@[::1]:7/0", "redis://[::1]:7/0", &["me", "p:w"]);
+        check("redis://[::1]", "redis://[::1]:6379", &[]);
+        assert!(parse("dump.rdb").unwrap().is_none());
+    }
+
+    #[test]
+    fn errors_omit_a_misplaced_password() {
+        for url in [
+            "http://:secret@h",
+            "redis://h/0?pw=secret",
+            "redis://h?pw=secret",
+            "redis://me:secret",
+        ] {
+            let error = format!("{:#}", parse(url).err().expect(url));
+            assert!(!error.contains("secret"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The TLS client for `rediss://` sources.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail, ensure};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::client::WebPkiServerVerifier;
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::{
+    ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, crypto,
+};
+
+use super::access::SourceAccess;
+
+/// The trusted CAs, the client certificate, and the name that the server must prove.
+#[derive(Clone)]
+pub(super) struct SourceTls {
+    connector: TlsConnector,
+    name: ServerName<'static>,
+}
+
+impl SourceTls {
+    /// Loads the files that `access` names, for the server at `address` (`HOST:PORT`).
+    pub(super) fn load(address: &str, access: &SourceAccess) -> Result<Self> {
+        let authorities = match &access.tls_authority {
+            Some(path) => certificates(path)?,
+            None => rustls_native_certs::load_native_certs().certs,
+        };
+        let pinned = if access.tls_authority.is_some() { authorities.clone() } else { Vec::new() };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities);
+        ensure!(!roots.is_empty(), "found no CA to trust\nhint: pass --source-tls-authority FILE");
+        let provider = Arc::new(crypto::ring::default_provider());
+        let chain =
+            WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build()?;
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Verifier { pinned, chain }));
+        let config = match (&access.tls_certificate, &access.tls_key) {
+            (Some(chain), Some(path)) => {
+                let context = || format!("cannot use the private key in {}", path.display());
+                let key = PrivateKeyDer::from_pem_file(path).with_context(context)?;
+                match builder.with_client_auth_cert(certificates(chain)?, key) {
+                    Err(Error::InvalidCertificate(_)) => bail!(
+                        "cannot use the certificate in {}\nhint: it must be X.509 version 3, which \
+                         `openssl x509 -req` may write only with -extfile",
+                        chain.display()
+                    ),
+                    result => result.with_context(context)?,
+                }
+            }
+            _ => builder.with_no_client_auth(),
+        };
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let name = access.tls_server_name.as_deref().unwrap_or(host.trim_matches(['[', ']']));
+        let name = ServerName::try_from(name.to_owned()).context("invalid TLS server name")?;
+        Ok(Self { connector: Arc::new(config).into(), name })
+    }
+
+    pub(super) async fn connect(&self, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
+        self.connector.connect(self.name.clone(), stream).await
+    }
+}
+
+/// The usual verification, with certificate pinning. `openssl req -x509` marks a self-signed
+/// certificate as a CA, which WebPKI rejects as a server's certificate.
+#[derive(Debug)]
+struct Verifier {
+    pinned: Vec<CertificateDer<'static>>,
+    chain: Arc<WebPkiServerVerifier>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.pinned.contains(certificate) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        self.chain.verify_server_cert(certificate, intermediates, name, ocsp, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chain.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chain.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chain.supported_verify_schemes()
+    }
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let certificates = read.with_context(|| format!("cannot read {}", path.display()))?;
+    ensure!(!certificates.is_empty(), "{} has no PEM certificate", path.display());
+    Ok(certificates)
+}

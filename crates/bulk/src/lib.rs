@@ -1,0 +1,10 @@
+//! Bulk transfers into and out of a store: [backups](backup), RDB files and [imports](import).
+//!
+//! This crate is part of the `kontiki` binary, and has no stable API. Its functions print their
+//! results. They block, since an `async` function would be compiled into the unoptimised binary.
+
+pub mod backup;
+pub mod import;
+mod loader;
+
+pub use loader::Overwrite;

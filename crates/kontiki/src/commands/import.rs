@@ -1,0 +1,45 @@
+//! `kontiki import`: selects the kind of import from the flags.
+
+use anyhow::{Context, Result, ensure};
+use kontiki_bulk::import::{self, Import, Source, SourceAccess, Switch};
+
+use crate::cli::{ImportArgs, SourceArgs, SwitchArgs};
+
+pub(crate) fn run(args: &ImportArgs) -> Result<()> {
+    let from = args.from.as_deref().unwrap_or_default();
+    let SwitchArgs { follow, compare, cutover, abandon } = args.switch;
+    let source = Source::from_url(from, &source_access(&args.source))?;
+    if args.check {
+        ensure!(source.is_none(), "--check requires a file, not a URL");
+        return import::check_file(from, args.allow_partial);
+    }
+    let connector = &args.address.connector()?;
+    if abandon {
+        return import::abandon(connector);
+    }
+    if !(follow || compare || cutover) {
+        let (overwrite, allow_partial) = (args.overwrite.policy(), args.allow_partial);
+        let import = Import { connector, overwrite, allow_partial };
+        return source.map_or_else(|| import.file(from), |source| import.server(&source));
+    }
+    let source = &source.context("--follow, --compare and --cutover require a redis:// URL")?;
+    let spool_dir = &args.spool_dir.clone().unwrap_or_else(std::env::temp_dir);
+    let switch = Switch { connector, source, spool_dir };
+    if follow {
+        switch.follow()
+    } else if cutover {
+        switch.cutover(args.pause, compare)
+    } else {
+        switch.compare()
+    }
+}
+
+fn source_access(args: &SourceArgs) -> SourceAccess {
+    SourceAccess {
+        password_file: args.source_password_file.clone(),
+        tls_authority: args.source_tls_authority.clone(),
+        tls_certificate: args.source_tls_certificate.clone(),
+        tls_key: args.source_tls_key.clone(),
+        tls_server_name: args.source_tls_server_name.clone(),
+    }
+}
