@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use kontiki_bulk::Overwrite;
+use kontiki_chaos::ChaosArgs;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -186,56 +187,6 @@ pub(crate) struct VerifyArgs {
     /// Print JSON.
     #[arg(long)]
     pub(crate) json: bool,
-}
-
-#[derive(Args, Debug)]
-#[command(after_help = "The last line is the verdict. Exits with 1 if a history is not strictly \
-                  serializable, a request hangs, a node exits, exceeds its memory or does not \
-                  recover, the replicas differ, or a backup does not restore to the same \
-                  data. So does a run that is interrupted or cannot start.\n\n\
-                  Example:\n  kontiki chaos --seconds 60 --history history.jsonl")]
-pub(crate) struct ChaosArgs {
-    /// Number of nodes, from 3 to 9.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=9))]
-    pub(crate) nodes: u64,
-    /// Number of data groups. 1 is an unsharded store.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=64))]
-    pub(crate) groups: u64,
-    /// Number of replicas of each group [default: one on every node].
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9))]
-    pub(crate) replicas: Option<u64>,
-    /// Generate operator actions instead of faults: add and remove nodes, change the replication
-    /// factor, and empty, return and roll back disks. Ends with `kill -9` of all nodes, and
-    /// `recover-with-loss` from a random majority.
-    #[arg(long, conflicts_with_all = ["history", "timeline"])]
-    pub(crate) operations: bool,
-    /// The executable that runs the nodes, such as another build [default: this one].
-    #[arg(long, value_name = "FILE")]
-    pub(crate) binary: Option<PathBuf>,
-    /// Duration of the workloads, in seconds. The final checks follow.
-    #[arg(long, default_value_t = 60)]
-    pub(crate) seconds: u64,
-    /// Random seed for settings, faults and commands
-    /// [default: different for each run]. Real processes are
-    /// not deterministic, so a seed does not reproduce a run exactly.
-    #[arg(long)]
-    pub(crate) seed: Option<u64>,
-    /// Number of concurrent clients on strings, and again on lists.
-    #[arg(long, default_value_t = 12)]
-    pub(crate) clients: u64,
-    /// Write the history of the strings to this file, as JSON lines (see
-    /// docs/internals/formats.md).
-    #[arg(long, value_name = "FILE")]
-    pub(crate) history: Option<PathBuf>,
-    /// Write the HTML timeline of a violation to this file [default: a file in --dir].
-    #[arg(long, value_name = "FILE")]
-    pub(crate) timeline: Option<PathBuf>,
-    /// Directory for the nodes' data, which must not exist yet [default: a temporary directory].
-    #[arg(long)]
-    pub(crate) dir: Option<PathBuf>,
-    /// Keep the directory. By default, it is removed after a successful run.
-    #[arg(long)]
-    pub(crate) keep: bool,
 }
 
 #[derive(Args, Debug)]

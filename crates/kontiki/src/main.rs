@@ -15,7 +15,6 @@
 
 mod allocator;
 mod bench;
-mod chaos;
 mod cli;
 #[cfg(test)]
 mod cli_reference;
@@ -25,7 +24,6 @@ mod config;
 mod connect;
 #[cfg(test)]
 mod examples;
-mod free_ports;
 mod log_filter;
 mod memory;
 mod mr;
@@ -95,7 +93,7 @@ fn main() -> ExitCode {
         Command::Completions { shell } => commands::manuals::print_completions(shell),
         Command::Manuals { dir } => commands::manuals::write_pages(&dir),
         Command::Bench(args) => bench::run(args),
-        Command::Chaos(args) => chaos::run(&args),
+        Command::Chaos(args) => kontiki_chaos::run(&args),
         Command::Sim(args) => sim::run(&args),
         Command::Mr(args) => mr::run(args),
     };

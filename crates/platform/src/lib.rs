@@ -9,6 +9,7 @@
 
 pub mod clock;
 pub mod file;
+pub mod free_ports;
 pub mod memory;
 pub mod process;
 pub mod socket;

@@ -31,7 +31,7 @@ const fn tool(dir: &'static str) -> CrateInfo {
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const CRATES: [CrateInfo; 29] = [
+pub const CRATES: [CrateInfo; 30] = [
     core("types", 0),
     driver("platform", 0),
     core("raft", 1),
@@ -57,6 +57,7 @@ pub const CRATES: [CrateInfo; 29] = [
     driver("bulk", 8),
     driver(BINARY, 9),
     tool("sim"),
+    tool("chaos"),
     tool("bench"),
     tool("raft-comparison"),
     tool("protos"),

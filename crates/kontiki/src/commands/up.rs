@@ -15,13 +15,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use kontiki_platform::free_ports::FreePorts;
 use kontiki_types::NodeId;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{LogArgs, UpArgs};
 use crate::commands::reload::Terminals;
 use crate::config::{Config, ConfigArgs};
-use crate::free_ports::FreePorts;
 use children::{Children, Event, LocalNode, NodeState};
 use topology::Topology;
 

@@ -3,12 +3,13 @@
 //! The nodes are child processes on loopback. They are killed, suspended, starved and restarted,
 //! and proxies partition them from each other and from clients. A run has three parts:
 //!
-//! 1. [`programs`]: the oracle's generated programs, in short episodes.
-//! 2. [`mixed`]: [`registers`], [`lists`] and background [`traffic`] at a high rate.
-//! 3. [`final_checks`] of the recovered cluster.
+//! 1. `programs`: the oracle's generated programs, in short episodes.
+//! 2. `mixed`: `registers`, `lists` and background `traffic` at a high rate.
+//! 3. `final_checks` of the recovered cluster.
 //!
-//! With `--operations`, it instead consists of [`operations`] and a final [`recovery`].
+//! With `--operations`, it instead consists of `operations` and a final `recovery`.
 
+mod args;
 mod cluster;
 mod connection;
 mod faults;
@@ -39,7 +40,7 @@ use kontiki_types::ClusterVersion;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::ChaosArgs;
+pub use args::ChaosArgs;
 use cluster::{Node, Shape};
 use faults::FaultKind;
 use testbed::Testbed;
@@ -49,7 +50,8 @@ const SPARE_NODES: u64 = 2;
 
 const INTERRUPTED: &str = "interrupted, so there is no verdict";
 
-pub(crate) fn run(args: &ChaosArgs) -> Result<()> {
+/// Runs the test, and prints its progress and its verdict.
+pub fn run(args: &ChaosArgs) -> Result<()> {
     let shape = shape(args)?;
     let dir = match &args.dir {
         Some(dir) => dir.clone(),

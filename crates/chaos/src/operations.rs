@@ -14,11 +14,11 @@ use kontiki_terminal::Connector;
 use kontiki_types::NodeId;
 use tokio::task::JoinSet;
 
+use super::args::ChaosArgs;
 use super::connection::{ClientContext, Connection};
 use super::lists::Lists;
 use super::testbed::{Testbed, violation};
 use super::{Period, recovery};
-use crate::cli::ChaosArgs;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The chance, per mille, that a poll starts a slot migration.

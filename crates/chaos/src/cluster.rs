@@ -15,11 +15,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use kontiki_platform::free_ports::FreePorts;
 use kontiki_sim::random::Random;
 use kontiki_types::{ClusterVersion, NodeId};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-
-use crate::free_ports::FreePorts;
 
 use super::proxy::Callers;
 

@@ -17,7 +17,7 @@ const PORTS_PER_PROCESS: u32 = 24;
 
 /// An allocator of distinct free loopback ports.
 #[derive(Default)]
-pub(crate) struct FreePorts {
+pub struct FreePorts {
     /// Listeners that reserve the chosen ports until the allocator is dropped.
     listeners: Vec<TcpListener>,
 }
@@ -27,7 +27,7 @@ impl FreePorts {
     ///
     /// # Errors
     /// The last bind error, if no port is found after many attempts.
-    pub(crate) fn choose(&mut self, suitable: impl Fn(u16) -> bool) -> io::Result<u16> {
+    pub fn choose(&mut self, suitable: impl Fn(u16) -> bool) -> io::Result<u16> {
         let mut failure = io::Error::from(io::ErrorKind::AddrInUse);
         for _ in 0..TRIES {
             let next = PROBED.fetch_add(1, Ordering::Relaxed);

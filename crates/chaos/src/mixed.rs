@@ -16,12 +16,12 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use super::Period;
+use super::args::ChaosArgs;
 use super::connection::ClientContext;
 use super::lists::Lists;
 use super::registers::Client;
 use super::testbed::{RECOVERY_TIMEOUT, Testbed};
 use super::traffic::Traffic;
-use crate::cli::ChaosArgs;
 
 /// Runs the workload until the period ends, lets the cluster recover, and checks both histories.
 pub(super) fn run(
@@ -200,13 +200,10 @@ mod tests {
     use kontiki_sim::history::Operation;
 
     use super::*;
-    use crate::cli::{Cli, Command};
 
     #[test]
     fn stale_read_fails_and_writes_timeline() {
-        let Command::Chaos(args) = Cli::parse_from(["kontiki", "chaos"]).command else {
-            panic!("another command")
-        };
+        let args = ChaosArgs::parse_from(["chaos"]);
         let dir = std::env::temp_dir().join(format!("kontiki-judge-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("create temp dir");
         let known = |reply, at| Outcome::Known { reply, at };
