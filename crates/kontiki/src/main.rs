@@ -13,7 +13,6 @@
 //! | 5 | the node was removed from its cluster |
 //! | 128 + N | signal N interrupted `mr run` |
 
-mod allocator;
 mod bench;
 mod cli;
 #[cfg(test)]
@@ -34,16 +33,11 @@ mod usage_hints;
 use std::process::ExitCode;
 
 use clap::Parser;
-use kontiki_bench::allocations::Counting;
+use kontiki_allocator as _;
 use kontiki_terminal::progress::print_stderr;
 use kontiki_terminal::{UnknownOutcome, error_chain};
 
-use allocator::MiMalloc;
 use cli::{Cli, Command};
-
-/// The global allocator. It counts allocations while `bench raft` enables counting.
-#[global_allocator]
-static ALLOCATOR: Counting<MiMalloc> = Counting(MiMalloc);
 
 /// Installs a panic hook that exits silently when stdout is a broken pipe, as with `| head`.
 fn exit_on_broken_pipe() {

@@ -31,7 +31,7 @@ const fn tool(dir: &'static str) -> CrateInfo {
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const CRATES: [CrateInfo; 30] = [
+pub const CRATES: [CrateInfo; 31] = [
     core("types", 0),
     driver("platform", 0),
     core("raft", 1),
@@ -59,6 +59,7 @@ pub const CRATES: [CrateInfo; 30] = [
     tool("sim"),
     tool("chaos"),
     tool("bench"),
+    tool("allocator"),
     tool("raft-comparison"),
     tool("protos"),
     tool("testkit"),

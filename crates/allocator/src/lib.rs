@@ -2,17 +2,25 @@
 //!
 //! The `mimalloc` crate always requests an explicit alignment. Once a size class has no free block,
 //! such a request is served from a larger class, at ten times the cost, and never refills its own.
+//!
+//! Linking this crate installs the allocator. Its entry points are compiled with the crate that
+//! declares it, which therefore cannot be the unoptimised binary.
 
 #![expect(unsafe_code, reason = "calls foreign functions")]
 
 use std::alloc::{GlobalAlloc, Layout};
 
+use kontiki_bench::allocations::Counting;
 use libmimalloc_sys as ffi;
 
 /// The alignment of every block.
 const ALIGNMENT: usize = align_of::<usize>();
 
-pub(crate) struct MiMalloc;
+/// The global allocator. It counts allocations while `bench raft` enables counting.
+#[global_allocator]
+static ALLOCATOR: Counting<MiMalloc> = Counting(MiMalloc);
+
+struct MiMalloc;
 
 // SAFETY: each call returns null, or a block of the requested size and at least the requested
 // alignment. `mi_free` and both forms of `mi_realloc` accept any such block, from any thread.
