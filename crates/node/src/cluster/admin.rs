@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_health::{StatusReport, cluster_status, membership};
+use kontiki_health::{StatusReport, cluster_status};
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::admin_server::Admin;
 use kontiki_net::proto::reshape_request::Change;
@@ -14,7 +14,7 @@ use kontiki_net::{
 };
 use kontiki_replica::membership::NodeState;
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_replica::{ChangeFailure, ChangeKind, FIRST_GROUP, GroupStatus, NodeInfo};
+use kontiki_replica::{ChangeFailure, ChangeKind, FIRST_GROUP, NodeInfo};
 use kontiki_types::{GroupId, NodeId};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
