@@ -29,6 +29,8 @@ mod resolver;
 mod security;
 mod serve;
 mod tls_stream;
+#[doc(hidden)]
+pub mod unary;
 
 pub use certificate::{CertificateFault, CertificateReport};
 pub use channel::{Authenticated, ConnectError, Token, connect, connect_lazy};

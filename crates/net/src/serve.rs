@@ -3,7 +3,9 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
+use tonic::codegen::BoxFuture;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
@@ -175,10 +177,38 @@ pub async fn serve_routes(
 
 async fn run(
     listener: TcpListener,
-    (routes, peers): (Routes, Option<PeerTransport>),
+    services: (Routes, Option<PeerTransport>),
     security: LiveSecurity,
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
+) -> Result<(), ServeError> {
+    let (stop, stopped) = oneshot::channel();
+    let mut server = boxed_server(listener, services, security, limits.clone(), stopped);
+    tokio::select! {
+        result = &mut server => return result,
+        () = shutdown => drop(stop),
+    }
+    server.await
+}
+
+/// Boxes the server, so that HTTP/2 is compiled once, here, instead of once for each caller.
+#[inline(never)]
+fn boxed_server(
+    listener: TcpListener,
+    services: (Routes, Option<PeerTransport>),
+    security: LiveSecurity,
+    limits: Limits,
+    shutdown: oneshot::Receiver<()>,
+) -> BoxFuture<(), ServeError> {
+    Box::pin(server(listener, services, security, limits, shutdown))
+}
+
+async fn server(
+    listener: TcpListener,
+    (routes, peers): (Routes, Option<PeerTransport>),
+    security: LiveSecurity,
+    limits: Limits,
+    shutdown: oneshot::Receiver<()>,
 ) -> Result<(), ServeError> {
     listener.set_nonblocking(true)?;
     let listener = tokio::net::TcpListener::from_std(listener)?;
@@ -197,12 +227,12 @@ async fn run(
     let incoming = Incoming::new(listener, limit.clone(), first_bytes, security.clone());
     let nodes = peers.as_ref().map(PeerTransport::addresses);
     let incoming = Demux::new(incoming, peers, security.clone());
-    let (shutdown_sender, shutdown_started) = tokio::sync::oneshot::channel();
+    let (shutdown_sender, shutdown_started) = oneshot::channel();
     let serving = server
         .layer(AuthLayer { security, nodes })
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, async {
-            shutdown.await;
+            let _ = shutdown.await;
             let _ = shutdown_sender.send(());
         });
     let mut serving = std::pin::pin!(serving);

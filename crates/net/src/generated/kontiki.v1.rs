@@ -907,138 +907,49 @@ pub mod kv_client {
             tonic::Response<super::OpenSessionResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Kv/OpenSession",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "OpenSession"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/OpenSession", request.into_request()).await
         }
         /// Returns a key's value and version.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/Get");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "Get"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/Get", request.into_request()).await
         }
         /// Sets a key unconditionally.
         pub async fn set(
             &mut self,
             request: impl tonic::IntoRequest<super::SetRequest>,
         ) -> std::result::Result<tonic::Response<super::SetResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/Set");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "Set"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/Set", request.into_request()).await
         }
         /// Sets a key if its version matches, and otherwise fails with VERSION_MISMATCH.
         pub async fn put_if_version(
             &mut self,
             request: impl tonic::IntoRequest<super::PutIfVersionRequest>,
         ) -> std::result::Result<tonic::Response<super::SetResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Kv/PutIfVersion",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.v1.Kv", "PutIfVersion"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/PutIfVersion", request.into_request()).await
         }
         /// Appends to a key's value. An absent key is treated as empty.
         pub async fn append(
             &mut self,
             request: impl tonic::IntoRequest<super::AppendRequest>,
         ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/Append");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "Append"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/Append", request.into_request()).await
         }
         /// Deletes a key.
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/Delete");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "Delete"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/Delete", request.into_request()).await
         }
         /// Executes several operations in order, in one request.
         pub async fn batch(
             &mut self,
             request: impl tonic::IntoRequest<super::BatchRequest>,
         ) -> std::result::Result<tonic::Response<super::BatchResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/Batch");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "Batch"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/Batch", request.into_request()).await
         }
         /// Executes several operations atomically, if all compared keys have the given versions.
         pub async fn transaction(
@@ -1048,21 +959,7 @@ pub mod kv_client {
             tonic::Response<super::TransactionResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Kv/Transaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "Transaction"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/Transaction", request.into_request()).await
         }
         /// Executes a Redis command that reads or writes keys.
         pub async fn command(
@@ -1072,38 +969,14 @@ pub mod kv_client {
             tonic::Response<super::CommandResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/Command");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "Command"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/Command", request.into_request()).await
         }
         /// Returns the responding node's status, the other nodes' addresses and the slot routes.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/Status");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "Status"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/Status", request.into_request()).await
         }
         /// Opens a point-in-time view of one group's keys, at an applied index reached after the call
         /// began. The view is local to the responding node, and is dropped when that process exits or
@@ -1115,19 +988,7 @@ pub mod kv_client {
             tonic::Response<super::OpenViewResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/OpenView");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "OpenView"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/OpenView", request.into_request()).await
         }
         /// Establishes a snapshot barrier: waits for all cross-group transactions to finish, and blocks
         /// new ones until EndRest, or for up to request-timeout. Views opened under it contain each
@@ -1136,19 +997,7 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RestRequest>,
         ) -> std::result::Result<tonic::Response<super::Resting>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/Rest");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "Rest"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/Rest", request.into_request()).await
         }
         /// Releases a snapshot barrier, and reports whether it held until now.
         pub async fn end_rest(
@@ -1158,19 +1007,7 @@ pub mod kv_client {
             tonic::Response<super::EndRestResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/EndRest");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "EndRest"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/EndRest", request.into_request()).await
         }
         /// Reads a page of a view. Fails with NOT_FOUND if the view is gone.
         pub async fn read_view(
@@ -1180,19 +1017,7 @@ pub mod kv_client {
             tonic::Response<super::ReadViewResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/ReadView");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "ReadView"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/ReadView", request.into_request()).await
         }
         /// Returns the positions that split a view into parts.
         pub async fn cut_view(
@@ -1202,19 +1027,7 @@ pub mod kv_client {
             tonic::Response<super::CutViewResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/CutView");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "CutView"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/CutView", request.into_request()).await
         }
         /// Resets a view's idle timer.
         pub async fn keep_view(
@@ -1224,19 +1037,7 @@ pub mod kv_client {
             tonic::Response<super::KeepViewResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/KeepView");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "KeepView"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/KeepView", request.into_request()).await
         }
         /// Closes a view.
         pub async fn close_view(
@@ -1246,19 +1047,7 @@ pub mod kv_client {
             tonic::Response<super::CloseViewResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/CloseView");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "CloseView"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/CloseView", request.into_request()).await
         }
         /// Begins, advances or ends a live import, atomically in all groups. Meanwhile, other writes fail
         /// with READONLY, except batches and transactions whose metadata `kontiki-import-epoch` has the
@@ -1267,19 +1056,7 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ImportRequest>,
         ) -> std::result::Result<tonic::Response<super::ImportResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Kv/Import");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Kv", "Import"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/Import", request.into_request()).await
         }
         /// Returns the state of the live import. Linearizable.
         pub async fn import_status(
@@ -1289,22 +1066,7 @@ pub mod kv_client {
             tonic::Response<super::ImportStatusResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Kv/ImportStatus",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.v1.Kv", "ImportStatus"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/ImportStatus", request.into_request()).await
         }
         /// Durably adds ancestors to the cluster's lineage, and returns the whole of it. A restore records
         /// its source in this way, and a backup reads the result.
@@ -1315,22 +1077,7 @@ pub mod kv_client {
             tonic::Response<super::MergeLineageResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Kv/MergeLineage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.v1.Kv", "MergeLineage"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/MergeLineage", request.into_request()).await
         }
     }
 }
@@ -1566,866 +1313,70 @@ pub mod kv_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let settings = crate::unary::Settings {
+                compression: [self.accept_compression_encodings, self.send_compression_encodings],
+                bytes_max: [self.max_decoding_message_size, self.max_encoding_message_size],
+            };
             match req.uri().path() {
                 "/kontiki.v1.Kv/OpenSession" => {
-                    #[allow(non_camel_case_types)]
-                    struct OpenSessionSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::OpenSessionRequest>
-                    for OpenSessionSvc<T> {
-                        type Response = super::OpenSessionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::OpenSessionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::open_session(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OpenSessionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::open_session(s, r))
                 }
                 "/kontiki.v1.Kv/Get" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::GetRequest>
-                    for GetSvc<T> {
-                        type Response = super::GetResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::get(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::get(s, r))
                 }
                 "/kontiki.v1.Kv/Set" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::SetRequest>
-                    for SetSvc<T> {
-                        type Response = super::SetResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::set(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::set(s, r))
                 }
                 "/kontiki.v1.Kv/PutIfVersion" => {
-                    #[allow(non_camel_case_types)]
-                    struct PutIfVersionSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::PutIfVersionRequest>
-                    for PutIfVersionSvc<T> {
-                        type Response = super::SetResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PutIfVersionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::put_if_version(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PutIfVersionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::put_if_version(s, r))
                 }
                 "/kontiki.v1.Kv/Append" => {
-                    #[allow(non_camel_case_types)]
-                    struct AppendSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::AppendRequest>
-                    for AppendSvc<T> {
-                        type Response = super::AppendResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AppendRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::append(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AppendSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::append(s, r))
                 }
                 "/kontiki.v1.Kv/Delete" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::DeleteRequest>
-                    for DeleteSvc<T> {
-                        type Response = super::DeleteResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::delete(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::delete(s, r))
                 }
                 "/kontiki.v1.Kv/Batch" => {
-                    #[allow(non_camel_case_types)]
-                    struct BatchSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::BatchRequest>
-                    for BatchSvc<T> {
-                        type Response = super::BatchResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BatchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::batch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BatchSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::batch(s, r))
                 }
                 "/kontiki.v1.Kv/Transaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct TransactionSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::TransactionRequest>
-                    for TransactionSvc<T> {
-                        type Response = super::TransactionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::transaction(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::transaction(s, r))
                 }
                 "/kontiki.v1.Kv/Command" => {
-                    #[allow(non_camel_case_types)]
-                    struct CommandSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::CommandRequest>
-                    for CommandSvc<T> {
-                        type Response = super::CommandResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CommandRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::command(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CommandSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::command(s, r))
                 }
                 "/kontiki.v1.Kv/Status" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatusSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::StatusRequest>
-                    for StatusSvc<T> {
-                        type Response = super::StatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::status(s, r))
                 }
                 "/kontiki.v1.Kv/OpenView" => {
-                    #[allow(non_camel_case_types)]
-                    struct OpenViewSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::OpenViewRequest>
-                    for OpenViewSvc<T> {
-                        type Response = super::OpenViewResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::OpenViewRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::open_view(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OpenViewSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::open_view(s, r))
                 }
                 "/kontiki.v1.Kv/Rest" => {
-                    #[allow(non_camel_case_types)]
-                    struct RestSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::RestRequest>
-                    for RestSvc<T> {
-                        type Response = super::Resting;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RestRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::rest(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RestSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::rest(s, r))
                 }
                 "/kontiki.v1.Kv/EndRest" => {
-                    #[allow(non_camel_case_types)]
-                    struct EndRestSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::Resting>
-                    for EndRestSvc<T> {
-                        type Response = super::EndRestResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Resting>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::end_rest(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EndRestSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::end_rest(s, r))
                 }
                 "/kontiki.v1.Kv/ReadView" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadViewSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::ReadViewRequest>
-                    for ReadViewSvc<T> {
-                        type Response = super::ReadViewResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadViewRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::read_view(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadViewSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::read_view(s, r))
                 }
                 "/kontiki.v1.Kv/CutView" => {
-                    #[allow(non_camel_case_types)]
-                    struct CutViewSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::CutViewRequest>
-                    for CutViewSvc<T> {
-                        type Response = super::CutViewResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CutViewRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::cut_view(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CutViewSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::cut_view(s, r))
                 }
                 "/kontiki.v1.Kv/KeepView" => {
-                    #[allow(non_camel_case_types)]
-                    struct KeepViewSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::KeepViewRequest>
-                    for KeepViewSvc<T> {
-                        type Response = super::KeepViewResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::KeepViewRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::keep_view(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = KeepViewSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::keep_view(s, r))
                 }
                 "/kontiki.v1.Kv/CloseView" => {
-                    #[allow(non_camel_case_types)]
-                    struct CloseViewSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::CloseViewRequest>
-                    for CloseViewSvc<T> {
-                        type Response = super::CloseViewResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CloseViewRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::close_view(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CloseViewSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::close_view(s, r))
                 }
                 "/kontiki.v1.Kv/Import" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::ImportRequest>
-                    for ImportSvc<T> {
-                        type Response = super::ImportResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ImportRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::import(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::import(s, r))
                 }
                 "/kontiki.v1.Kv/ImportStatus" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportStatusSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::ImportStatusRequest>
-                    for ImportStatusSvc<T> {
-                        type Response = super::ImportStatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ImportStatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::import_status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportStatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::import_status(s, r))
                 }
                 "/kontiki.v1.Kv/MergeLineage" => {
-                    #[allow(non_camel_case_types)]
-                    struct MergeLineageSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::MergeLineageRequest>
-                    for MergeLineageSvc<T> {
-                        type Response = super::MergeLineageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MergeLineageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Kv>::merge_lineage(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MergeLineageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::merge_lineage(s, r))
                 }
                 _ => {
                     Box::pin(async move {
@@ -3024,22 +1975,7 @@ pub mod admin_client {
             tonic::Response<super::ClusterStatusResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Admin/ClusterStatus",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.v1.Admin", "ClusterStatus"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/ClusterStatus", request.into_request()).await
         }
         /// Transfers a group's leadership to another voter.
         pub async fn transfer(
@@ -3049,65 +1985,21 @@ pub mod admin_client {
             tonic::Response<super::TransferResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Admin/Transfer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Admin", "Transfer"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/Transfer", request.into_request()).await
         }
         /// Adds a replica of a group on a node, first as a learner and then as a voter.
         pub async fn add_replica(
             &mut self,
             request: impl tonic::IntoRequest<super::AddReplicaRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Admin/AddReplica",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.v1.Admin", "AddReplica"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/AddReplica", request.into_request()).await
         }
         /// Removes a group's replica from a node.
         pub async fn remove_replica(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveReplicaRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Admin/RemoveReplica",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.v1.Admin", "RemoveReplica"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/RemoveReplica", request.into_request()).await
         }
         /// Returns a slot configuration and the migrations in progress, by a linearizable read of the
         /// controller.
@@ -3115,19 +2007,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SlotsRequest>,
         ) -> std::result::Result<tonic::Response<super::SlotsResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Admin/Slots");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Admin", "Slots"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/Slots", request.into_request()).await
         }
         /// Changes the groups, slot ownership or placement. Returns once the controller has committed the
         /// change, before any slots migrate; poll Slots for progress.
@@ -3138,19 +2018,7 @@ pub mod admin_client {
             tonic::Response<super::ReshapeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Admin/Reshape");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Admin", "Reshape"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/Reshape", request.into_request()).await
         }
         /// Node to node: returns a snapshot chunk for a replica that has its log but has lost its state.
         /// Fails with OUTCOME_MAY_RETRY while a snapshot is being built.
@@ -3161,41 +2029,14 @@ pub mod admin_client {
             tonic::Response<super::ReadStateResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Admin/ReadState",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.v1.Admin", "ReadState"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/ReadState", request.into_request()).await
         }
         /// Node to node: exchanges identities and member lists when bootstrapping or joining.
         pub async fn hello(
             &mut self,
             request: impl tonic::IntoRequest<super::HelloRequest>,
         ) -> std::result::Result<tonic::Response<super::HelloResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kontiki.v1.Admin/Hello");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Admin", "Hello"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/Hello", request.into_request()).await
         }
     }
 }
@@ -3340,354 +2181,34 @@ pub mod admin_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let settings = crate::unary::Settings {
+                compression: [self.accept_compression_encodings, self.send_compression_encodings],
+                bytes_max: [self.max_decoding_message_size, self.max_encoding_message_size],
+            };
             match req.uri().path() {
                 "/kontiki.v1.Admin/ClusterStatus" => {
-                    #[allow(non_camel_case_types)]
-                    struct ClusterStatusSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::ClusterStatusRequest>
-                    for ClusterStatusSvc<T> {
-                        type Response = super::ClusterStatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ClusterStatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::cluster_status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ClusterStatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::cluster_status(s, r))
                 }
                 "/kontiki.v1.Admin/Transfer" => {
-                    #[allow(non_camel_case_types)]
-                    struct TransferSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::TransferRequest>
-                    for TransferSvc<T> {
-                        type Response = super::TransferResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TransferRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::transfer(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TransferSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::transfer(s, r))
                 }
                 "/kontiki.v1.Admin/AddReplica" => {
-                    #[allow(non_camel_case_types)]
-                    struct AddReplicaSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::AddReplicaRequest>
-                    for AddReplicaSvc<T> {
-                        type Response = super::ChangeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AddReplicaRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::add_replica(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AddReplicaSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::add_replica(s, r))
                 }
                 "/kontiki.v1.Admin/RemoveReplica" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveReplicaSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::RemoveReplicaRequest>
-                    for RemoveReplicaSvc<T> {
-                        type Response = super::ChangeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveReplicaRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::remove_replica(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveReplicaSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::remove_replica(s, r))
                 }
                 "/kontiki.v1.Admin/Slots" => {
-                    #[allow(non_camel_case_types)]
-                    struct SlotsSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::SlotsRequest>
-                    for SlotsSvc<T> {
-                        type Response = super::SlotsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SlotsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::slots(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SlotsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::slots(s, r))
                 }
                 "/kontiki.v1.Admin/Reshape" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReshapeSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ReshapeRequest>
-                    for ReshapeSvc<T> {
-                        type Response = super::ReshapeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReshapeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::reshape(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReshapeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::reshape(s, r))
                 }
                 "/kontiki.v1.Admin/ReadState" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadStateSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ReadStateRequest>
-                    for ReadStateSvc<T> {
-                        type Response = super::ReadStateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadStateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::read_state(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadStateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::read_state(s, r))
                 }
                 "/kontiki.v1.Admin/Hello" => {
-                    #[allow(non_camel_case_types)]
-                    struct HelloSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::HelloRequest>
-                    for HelloSvc<T> {
-                        type Response = super::HelloResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::HelloRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::hello(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HelloSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::hello(s, r))
                 }
                 _ => {
                     Box::pin(async move {
@@ -3972,6 +2493,10 @@ pub mod peer_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let settings = crate::unary::Settings {
+                compression: [self.accept_compression_encodings, self.send_compression_encodings],
+                bytes_max: [self.max_decoding_message_size, self.max_encoding_message_size],
+            };
             match req.uri().path() {
                 "/kontiki.v1.Peer/Exchange" => {
                     #[allow(non_camel_case_types)]
@@ -4297,21 +2822,7 @@ pub mod monitor_client {
             &mut self,
             request: impl tonic::IntoRequest<super::HealthRequest>,
         ) -> std::result::Result<tonic::Response<super::HealthResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Monitor/Health",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Monitor", "Health"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Monitor/Health", request.into_request()).await
         }
         /// Returns the responding node's own state, from which another node computes the verdict.
         pub async fn inspect(
@@ -4321,43 +2832,14 @@ pub mod monitor_client {
             tonic::Response<super::InspectResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Monitor/Inspect",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.v1.Monitor", "Inspect"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Monitor/Inspect", request.into_request()).await
         }
         /// Returns the responding node's part of a console page. Only for use between nodes.
         pub async fn report(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Monitor/Report",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("kontiki.v1.Monitor", "Report"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Monitor/Report", request.into_request()).await
         }
     }
 }
@@ -4465,135 +2947,19 @@ pub mod monitor_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let settings = crate::unary::Settings {
+                compression: [self.accept_compression_encodings, self.send_compression_encodings],
+                bytes_max: [self.max_decoding_message_size, self.max_encoding_message_size],
+            };
             match req.uri().path() {
                 "/kontiki.v1.Monitor/Health" => {
-                    #[allow(non_camel_case_types)]
-                    struct HealthSvc<T: Monitor>(pub Arc<T>);
-                    impl<T: Monitor> tonic::server::UnaryService<super::HealthRequest>
-                    for HealthSvc<T> {
-                        type Response = super::HealthResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::HealthRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Monitor>::health(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HealthSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Monitor>::health(s, r))
                 }
                 "/kontiki.v1.Monitor/Inspect" => {
-                    #[allow(non_camel_case_types)]
-                    struct InspectSvc<T: Monitor>(pub Arc<T>);
-                    impl<T: Monitor> tonic::server::UnaryService<super::InspectRequest>
-                    for InspectSvc<T> {
-                        type Response = super::InspectResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InspectRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Monitor>::inspect(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InspectSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Monitor>::inspect(s, r))
                 }
                 "/kontiki.v1.Monitor/Report" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportSvc<T: Monitor>(pub Arc<T>);
-                    impl<T: Monitor> tonic::server::UnaryService<super::ReportRequest>
-                    for ReportSvc<T> {
-                        type Response = super::ReportResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Monitor>::report(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Monitor>::report(s, r))
                 }
                 _ => {
                     Box::pin(async move {
@@ -4807,44 +3173,14 @@ pub mod metadata_client {
             tonic::Response<super::DescribeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Metadata/Describe",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.v1.Metadata", "Describe"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Metadata/Describe", request.into_request()).await
         }
         /// Merges the caller's registers into the responder's, and returns the responder's profile.
         pub async fn exchange(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeProfile>,
         ) -> std::result::Result<tonic::Response<super::NodeProfile>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.v1.Metadata/Exchange",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.v1.Metadata", "Exchange"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Metadata/Exchange", request.into_request()).await
         }
     }
 }
@@ -4951,92 +3287,16 @@ pub mod metadata_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let settings = crate::unary::Settings {
+                compression: [self.accept_compression_encodings, self.send_compression_encodings],
+                bytes_max: [self.max_decoding_message_size, self.max_encoding_message_size],
+            };
             match req.uri().path() {
                 "/kontiki.v1.Metadata/Describe" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeSvc<T: Metadata>(pub Arc<T>);
-                    impl<T: Metadata> tonic::server::UnaryService<super::DescribeRequest>
-                    for DescribeSvc<T> {
-                        type Response = super::DescribeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Metadata>::describe(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Metadata>::describe(s, r))
                 }
                 "/kontiki.v1.Metadata/Exchange" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExchangeSvc<T: Metadata>(pub Arc<T>);
-                    impl<T: Metadata> tonic::server::UnaryService<super::NodeProfile>
-                    for ExchangeSvc<T> {
-                        type Response = super::NodeProfile;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NodeProfile>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Metadata>::exchange(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExchangeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Metadata>::exchange(s, r))
                 }
                 _ => {
                     Box::pin(async move {

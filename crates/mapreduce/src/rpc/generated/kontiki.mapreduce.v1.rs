@@ -429,200 +429,63 @@ pub mod coordinator_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SubmitRequest>,
         ) -> std::result::Result<tonic::Response<super::JobId>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Coordinator/Submit",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Coordinator", "Submit"));
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Submit", request.into_request()).await
         }
         /// Waits for the job to end, up to the given timeout, and returns its status.
         pub async fn wait(
             &mut self,
             request: impl tonic::IntoRequest<super::WaitRequest>,
         ) -> std::result::Result<tonic::Response<super::JobStatus>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Coordinator/Wait",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Coordinator", "Wait"));
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Wait", request.into_request()).await
         }
         /// Cancels a job.
         pub async fn cancel(
             &mut self,
             request: impl tonic::IntoRequest<super::JobId>,
         ) -> std::result::Result<tonic::Response<super::JobStatus>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Coordinator/Cancel",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Coordinator", "Cancel"));
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Cancel", request.into_request()).await
         }
         /// Returns the status of all jobs and workers, or of one job, as JSON.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Coordinator/Status",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Coordinator", "Status"));
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Status", request.into_request()).await
         }
         /// Registers a worker, with its running attempts and the map outputs that it holds.
         pub async fn register(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterRequest>,
         ) -> std::result::Result<tonic::Response<super::Heard>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Coordinator/Register",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Coordinator", "Register"));
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Register", request.into_request()).await
         }
         /// Renews the leases of a worker and its running attempts.
         pub async fn heartbeat(
             &mut self,
             request: impl tonic::IntoRequest<super::Sign>,
         ) -> std::result::Result<tonic::Response<super::Heard>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Coordinator/Heartbeat",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("kontiki.mapreduce.v1.Coordinator", "Heartbeat"),
-                );
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Heartbeat", request.into_request()).await
         }
         /// Long-polls for assignments. The reply is empty if there are none within a few seconds.
         pub async fn pull(
             &mut self,
             request: impl tonic::IntoRequest<super::PullRequest>,
         ) -> std::result::Result<tonic::Response<super::PullReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Coordinator/Pull",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Coordinator", "Pull"));
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Pull", request.into_request()).await
         }
         /// Reports an attempt's result or requests a commit grant. May wait a few seconds for a verdict.
         pub async fn report(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::ReportReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Coordinator/Report",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Coordinator", "Report"));
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Report", request.into_request()).await
         }
         /// Returns a job's description.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::JobId>,
         ) -> std::result::Result<tonic::Response<super::JobDescription>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Coordinator/Describe",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Coordinator", "Describe"));
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Describe", request.into_request()).await
         }
         /// Returns the accepted map outputs, starting at a position in their order of acceptance.
         pub async fn map_outputs(
@@ -632,46 +495,14 @@ pub mod coordinator_client {
             tonic::Response<super::MapOutputsReply>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Coordinator/MapOutputs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("kontiki.mapreduce.v1.Coordinator", "MapOutputs"),
-                );
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/MapOutputs", request.into_request()).await
         }
         /// Deregisters a worker that is shutting down.
         pub async fn leave(
             &mut self,
             request: impl tonic::IntoRequest<super::Sign>,
         ) -> std::result::Result<tonic::Response<super::Left>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Coordinator/Leave",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Coordinator", "Leave"));
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Leave", request.into_request()).await
         }
     }
 }
@@ -821,489 +652,43 @@ pub mod coordinator_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let settings = kontiki_net::unary::Settings {
+                compression: [self.accept_compression_encodings, self.send_compression_encodings],
+                bytes_max: [self.max_decoding_message_size, self.max_encoding_message_size],
+            };
             match req.uri().path() {
                 "/kontiki.mapreduce.v1.Coordinator/Submit" => {
-                    #[allow(non_camel_case_types)]
-                    struct SubmitSvc<T: Coordinator>(pub Arc<T>);
-                    impl<
-                        T: Coordinator,
-                    > tonic::server::UnaryService<super::SubmitRequest>
-                    for SubmitSvc<T> {
-                        type Response = super::JobId;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SubmitRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Coordinator>::submit(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SubmitSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::submit(s, r))
                 }
                 "/kontiki.mapreduce.v1.Coordinator/Wait" => {
-                    #[allow(non_camel_case_types)]
-                    struct WaitSvc<T: Coordinator>(pub Arc<T>);
-                    impl<T: Coordinator> tonic::server::UnaryService<super::WaitRequest>
-                    for WaitSvc<T> {
-                        type Response = super::JobStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WaitRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Coordinator>::wait(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WaitSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::wait(s, r))
                 }
                 "/kontiki.mapreduce.v1.Coordinator/Cancel" => {
-                    #[allow(non_camel_case_types)]
-                    struct CancelSvc<T: Coordinator>(pub Arc<T>);
-                    impl<T: Coordinator> tonic::server::UnaryService<super::JobId>
-                    for CancelSvc<T> {
-                        type Response = super::JobStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JobId>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Coordinator>::cancel(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CancelSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::cancel(s, r))
                 }
                 "/kontiki.mapreduce.v1.Coordinator/Status" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatusSvc<T: Coordinator>(pub Arc<T>);
-                    impl<
-                        T: Coordinator,
-                    > tonic::server::UnaryService<super::StatusRequest>
-                    for StatusSvc<T> {
-                        type Response = super::StatusReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Coordinator>::status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::status(s, r))
                 }
                 "/kontiki.mapreduce.v1.Coordinator/Register" => {
-                    #[allow(non_camel_case_types)]
-                    struct RegisterSvc<T: Coordinator>(pub Arc<T>);
-                    impl<
-                        T: Coordinator,
-                    > tonic::server::UnaryService<super::RegisterRequest>
-                    for RegisterSvc<T> {
-                        type Response = super::Heard;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RegisterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Coordinator>::register(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RegisterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::register(s, r))
                 }
                 "/kontiki.mapreduce.v1.Coordinator/Heartbeat" => {
-                    #[allow(non_camel_case_types)]
-                    struct HeartbeatSvc<T: Coordinator>(pub Arc<T>);
-                    impl<T: Coordinator> tonic::server::UnaryService<super::Sign>
-                    for HeartbeatSvc<T> {
-                        type Response = super::Heard;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Sign>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Coordinator>::heartbeat(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HeartbeatSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::heartbeat(s, r))
                 }
                 "/kontiki.mapreduce.v1.Coordinator/Pull" => {
-                    #[allow(non_camel_case_types)]
-                    struct PullSvc<T: Coordinator>(pub Arc<T>);
-                    impl<T: Coordinator> tonic::server::UnaryService<super::PullRequest>
-                    for PullSvc<T> {
-                        type Response = super::PullReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PullRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Coordinator>::pull(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PullSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::pull(s, r))
                 }
                 "/kontiki.mapreduce.v1.Coordinator/Report" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportSvc<T: Coordinator>(pub Arc<T>);
-                    impl<
-                        T: Coordinator,
-                    > tonic::server::UnaryService<super::ReportRequest>
-                    for ReportSvc<T> {
-                        type Response = super::ReportReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Coordinator>::report(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::report(s, r))
                 }
                 "/kontiki.mapreduce.v1.Coordinator/Describe" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeSvc<T: Coordinator>(pub Arc<T>);
-                    impl<T: Coordinator> tonic::server::UnaryService<super::JobId>
-                    for DescribeSvc<T> {
-                        type Response = super::JobDescription;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JobId>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Coordinator>::describe(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::describe(s, r))
                 }
                 "/kontiki.mapreduce.v1.Coordinator/MapOutputs" => {
-                    #[allow(non_camel_case_types)]
-                    struct MapOutputsSvc<T: Coordinator>(pub Arc<T>);
-                    impl<
-                        T: Coordinator,
-                    > tonic::server::UnaryService<super::MapOutputsRequest>
-                    for MapOutputsSvc<T> {
-                        type Response = super::MapOutputsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MapOutputsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Coordinator>::map_outputs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MapOutputsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::map_outputs(s, r))
                 }
                 "/kontiki.mapreduce.v1.Coordinator/Leave" => {
-                    #[allow(non_camel_case_types)]
-                    struct LeaveSvc<T: Coordinator>(pub Arc<T>);
-                    impl<T: Coordinator> tonic::server::UnaryService<super::Sign>
-                    for LeaveSvc<T> {
-                        type Response = super::Left;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Sign>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Coordinator>::leave(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LeaveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::leave(s, r))
                 }
                 _ => {
                     Box::pin(async move {
@@ -1431,44 +816,14 @@ pub mod shuffle_client {
             &mut self,
             request: impl tonic::IntoRequest<super::BucketRequest>,
         ) -> std::result::Result<tonic::Response<super::BucketReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Shuffle/Bucket",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Shuffle", "Bucket"));
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Shuffle/Bucket", request.into_request()).await
         }
         /// Reads a byte range of a map output.
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadRequest>,
         ) -> std::result::Result<tonic::Response<super::ReadReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/kontiki.mapreduce.v1.Shuffle/Read",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Shuffle", "Read"));
-            self.inner.unary(req, path, codec).await
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Shuffle/Read", request.into_request()).await
         }
     }
 }
@@ -1572,92 +927,16 @@ pub mod shuffle_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let settings = kontiki_net::unary::Settings {
+                compression: [self.accept_compression_encodings, self.send_compression_encodings],
+                bytes_max: [self.max_decoding_message_size, self.max_encoding_message_size],
+            };
             match req.uri().path() {
                 "/kontiki.mapreduce.v1.Shuffle/Bucket" => {
-                    #[allow(non_camel_case_types)]
-                    struct BucketSvc<T: Shuffle>(pub Arc<T>);
-                    impl<T: Shuffle> tonic::server::UnaryService<super::BucketRequest>
-                    for BucketSvc<T> {
-                        type Response = super::BucketReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BucketRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shuffle>::bucket(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BucketSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Shuffle>::bucket(s, r))
                 }
                 "/kontiki.mapreduce.v1.Shuffle/Read" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadSvc<T: Shuffle>(pub Arc<T>);
-                    impl<T: Shuffle> tonic::server::UnaryService<super::ReadRequest>
-                    for ReadSvc<T> {
-                        type Response = super::ReadReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shuffle>::read(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Shuffle>::read(s, r))
                 }
                 _ => {
                     Box::pin(async move {
