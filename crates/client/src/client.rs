@@ -503,8 +503,12 @@ impl Client {
         R: Clone,
         F: Future<Output = Result<Response<T>, tonic::Status>>,
     {
-        let Inner { nodes, options, .. } = &*self.0;
-        if options.discover && nodes.claim_refresh() {
+        self.refresh_stale_routes();
+        retry(&self.0.nodes, &self.0.options, kind, slot, request, attempt).await
+    }
+
+    fn refresh_stale_routes(&self) {
+        if self.0.options.discover && self.0.nodes.claim_refresh() {
             let client = self.clone();
             tokio::spawn(async move {
                 let Inner { nodes, options, .. } = &*client.0;
@@ -514,7 +518,6 @@ impl Client {
                 nodes.finish_refresh();
             });
         }
-        retry(nodes, options, kind, slot, request, attempt).await
     }
 
     /// Sends an exactly-once write of `length` bytes to `slot`. `request` builds the message from

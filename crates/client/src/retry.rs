@@ -66,55 +66,103 @@ where
     R: Clone,
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    let start = Instant::now();
-    // Nothing is gained by abandoning an attempt that cannot be retried.
-    let mut attempt_timeout =
-        if kind == Kind::AtMostOnce { options.timeout } else { options.attempt_timeout };
-    let mut backoff = BACKOFF_MIN;
-    let (mut maybe_applied, mut is_first) = (false, true);
+    // This function is compiled for every RPC, so the decisions are in `Attempts`.
+    let mut attempts = Attempts::new(nodes, options, kind, slot);
     loop {
-        let remaining = options.timeout.saturating_sub(start.elapsed());
-        let (node_index, node) = if is_first { nodes.leader(slot) } else { nodes.preferred() };
-        is_first = false;
-        let verdict =
-            match timeout(attempt_timeout.min(remaining), attempt(node.clone(), request.clone()))
-                .await
-            {
-                Ok(Ok(response)) => return Ok(response.into_inner()),
-                Ok(Err(status)) => classify(&status, kind, maybe_applied),
-                Err(_) => Verdict::Retry {
-                    maybe_applied: !kind.is_idempotent(),
-                    reason: FailureCode::Timeout,
-                    message: "no answer".to_owned(),
-                },
-            };
+        let sent = attempt(attempts.node.clone(), request.clone());
+        let status = match timeout(attempts.time_limit(), sent).await {
+            Ok(Ok(response)) => return Ok(response.into_inner()),
+            Ok(Err(status)) => Some(status),
+            Err(_) => None,
+        };
+        attempts.back_off(status).await?;
+    }
+}
+
+/// The state of a call between its attempts.
+struct Attempts<'a> {
+    nodes: &'a Nodes,
+    options: &'a Options,
+    kind: Kind,
+    start: Instant,
+    /// The target of the current attempt, and its index in `nodes`.
+    node: Node,
+    node_index: usize,
+    attempt_timeout: Duration,
+    backoff: Duration,
+    /// Whether any attempt may have been applied.
+    maybe_applied: bool,
+}
+
+impl<'a> Attempts<'a> {
+    fn new(nodes: &'a Nodes, options: &'a Options, kind: Kind, slot: Option<Slot>) -> Self {
+        // Nothing is gained by abandoning an attempt that cannot be retried.
+        let attempt_timeout =
+            if kind == Kind::AtMostOnce { options.timeout } else { options.attempt_timeout };
+        let (node_index, node) = nodes.leader(slot);
+        let (start, backoff, maybe_applied) = (Instant::now(), BACKOFF_MIN, false);
+        Self {
+            nodes,
+            options,
+            kind,
+            start,
+            node,
+            node_index,
+            attempt_timeout,
+            backoff,
+            maybe_applied,
+        }
+    }
+
+    fn time_limit(&self) -> Duration {
+        self.attempt_timeout.min(self.options.timeout.saturating_sub(self.start.elapsed()))
+    }
+
+    /// Prepares the next attempt, or fails the call. `status` is `None` after a timeout.
+    async fn back_off(&mut self, status: Option<Status>) -> Result<(), Error> {
+        self.record_failure(status)?;
+        sleep(self.backoff).await;
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        self.attempt_timeout = self.attempt_timeout.saturating_mul(2);
+        (self.node_index, self.node) = self.nodes.preferred();
+        Ok(())
+    }
+
+    fn record_failure(&mut self, status: Option<Status>) -> Result<(), Error> {
+        let Self { nodes, options, kind, .. } = *self;
+        let verdict = match status {
+            Some(status) => classify(&status, kind, self.maybe_applied),
+            None => Verdict::Retry {
+                maybe_applied: !kind.is_idempotent(),
+                reason: FailureCode::Timeout,
+                message: "no answer".to_owned(),
+            },
+        };
         let (reason, message) = match verdict {
             Verdict::Fail(error) => return Err(error),
-            Verdict::Retry { maybe_applied: attempt_maybe_applied, reason, message } => {
-                maybe_applied |= attempt_maybe_applied;
-                (reason, format!("{message} ({})", node.address))
+            Verdict::Retry { maybe_applied, reason, message } => {
+                self.maybe_applied |= maybe_applied;
+                (reason, format!("{message} ({})", self.node.address))
             }
         };
-        if !maybe_applied && nodes.is_single() && is_permanent(&message) {
+        if !self.maybe_applied && nodes.is_single() && is_permanent(&message) {
             return Err(Error::MayRetry { reason, message });
         }
-        nodes.mark_failed(node_index);
+        nodes.mark_failed(self.node_index);
         if kind == Kind::Probe {
             return Err(Error::MayRetry { reason, message });
         }
-        if maybe_applied && kind == Kind::AtMostOnce {
+        if self.maybe_applied && kind == Kind::AtMostOnce {
             return Err(Error::Unknown { reason, message });
         }
-        if start.elapsed() + backoff >= options.timeout {
+        if self.start.elapsed() + self.backoff >= options.timeout {
             let message = format!("timed out after {:?}, last error: {message}", options.timeout);
-            return Err(match maybe_applied {
+            return Err(match self.maybe_applied {
                 true => Error::Unknown { reason, message },
                 false => Error::MayRetry { reason, message },
             });
         }
-        sleep(backoff).await;
-        backoff = (backoff * 2).min(BACKOFF_MAX);
-        attempt_timeout = attempt_timeout.saturating_mul(2);
+        Ok(())
     }
 }
 
