@@ -10,6 +10,8 @@
 //! $ my_job --coordinator http://HOST:7300 OUTPUT INPUT...
 //! ```
 
+// The functions are `#[inline]`, so that only the programs that call them compile them.
+
 mod arguments;
 mod functions;
 mod records;
@@ -57,6 +59,7 @@ const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// `map` receives each line with its file name and offset. A member of an archive is named
 /// `ARCHIVE/MEMBER`. Both functions may return any error, which fails the attempt. `reduce` should
 /// propagate the errors of `Values` and `Output` unchanged, so that lost map output is recomputed.
+#[inline]
 pub fn run(
     map: fn(Record<'_>, &mut dyn Emit) -> JobResult,
     reduce: fn(&[u8], &mut Values<'_>, &mut Output<'_>) -> JobResult,
@@ -65,6 +68,7 @@ pub fn run(
 }
 
 /// Like [`run`], for a `map` that takes only the line, and functions that return this crate's errors.
+#[inline]
 pub fn main(map: MapFunction, reduce: ReduceFunction) -> ExitCode {
     main_with_job(Functions(map, reduce))
 }
@@ -89,6 +93,7 @@ pub fn main_with_job<J: Job + Clone + 'static>(job: J) -> ExitCode {
     ExitCode::FAILURE
 }
 
+#[inline]
 fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
     let output = arguments.output.as_deref().ok_or("the output is missing")?;
     let inputs: Vec<&[u8]> = arguments.input.iter().map(|input| input.as_bytes()).collect();
@@ -113,6 +118,7 @@ fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
 }
 
 /// Runs a job on a coordinator, on worker processes or on threads.
+#[inline]
 fn execute(arguments: &Arguments, description: &Description, jobs: &Jobs) -> Fallible {
     if let Some(url) = &arguments.coordinator {
         return Runtime::new()?.block_on(submit(url, &arguments.access.security()?, description));
@@ -134,6 +140,7 @@ fn execute(arguments: &Arguments, description: &Description, jobs: &Jobs) -> Fal
     result
 }
 
+#[inline]
 fn run_in_threads(description: &Description, jobs: &Jobs, work: &Path) -> Fallible {
     let job = LocalJob {
         program: &*jobs.program(&description.application)?,
@@ -209,6 +216,7 @@ async fn run_in_processes(
     submit(&url, &Security::default(), description).await
 }
 
+#[inline]
 fn run_worker(arguments: &WorkerArguments, jobs: Jobs) -> Fallible {
     let security = arguments.access.security()?;
     if !arguments.listen.ip().is_loopback() && security.secret.is_none() {

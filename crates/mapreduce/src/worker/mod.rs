@@ -20,6 +20,7 @@ use std::time::Duration;
 use kontiki_net::{Limits, serve_routes};
 use kontiki_schedule::{AttemptRef, JobId, Report, SLOTS_MAX, Verdict};
 use tokio::sync::{Notify, OnceCell, watch};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tonic::service::Routes;
 use tonic::{Code, Status};
@@ -259,21 +260,7 @@ impl Worker {
     /// threads of running attempts continue.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), WorkerError> {
         let shared = Arc::clone(&self.shared);
-        let service = ShuffleServer::new(shuffle_service::ShuffleService(Arc::clone(&shared)))
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let (listener, security) = (self.listener, self.security);
-        let server = spawn(async move {
-            let forever = std::future::pending();
-            let routes = Routes::new(service);
-            let result =
-                serve_routes(listener, routes, &security, &Limits::default(), forever).await;
-            if let Err(error) = result {
-                tracing::error!(%error, "gRPC server failed");
-            }
-        });
-        let heartbeat_task = spawn(Arc::clone(&shared).send_heartbeats());
-        let pull_task = spawn(Arc::clone(&shared).pull());
-        let cleanup_task = spawn(Arc::clone(&shared).remove_ended_jobs());
+        let tasks = shared.spawn_tasks(self.listener, self.security);
         let refused = async {
             loop {
                 let reason = self.refused.borrow_and_update().clone();
@@ -294,10 +281,7 @@ impl Worker {
             }
         };
         shared.stopping.store(true, SeqCst);
-        for task in [heartbeat_task, pull_task, cleanup_task] {
-            task.abort();
-        }
-        server.abort();
+        tasks.iter().for_each(JoinHandle::abort);
         shared.cancel_attempts().await;
         outcome?;
         let heartbeat =
@@ -310,6 +294,32 @@ impl Worker {
 }
 
 impl Shared {
+    /// Starts the shuffle service and the worker's loops. Unlike [`Worker::run`], this is not
+    /// generic, so it is compiled once, with this crate's optimisation.
+    fn spawn_tasks(
+        self: &Arc<Self>,
+        listener: std::net::TcpListener,
+        security: Security,
+    ) -> [JoinHandle<()>; 4] {
+        let service = ShuffleServer::new(shuffle_service::ShuffleService(Arc::clone(self)))
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let server = spawn(async move {
+            let forever = std::future::pending();
+            let routes = Routes::new(service);
+            let result =
+                serve_routes(listener, routes, &security, &Limits::default(), forever).await;
+            if let Err(error) = result {
+                tracing::error!(%error, "gRPC server failed");
+            }
+        });
+        [
+            spawn(Arc::clone(self).send_heartbeats()),
+            spawn(Arc::clone(self).pull()),
+            spawn(Arc::clone(self).remove_ended_jobs()),
+            server,
+        ]
+    }
+
     /// Returns the worker's id and address, for error messages.
     fn name(&self) -> String {
         format!("{} ({})", self.tracker.worker, self.address)
