@@ -287,9 +287,19 @@ const ROWS_PER_READ: usize = 64;
 /// Calls `visit` with every row in `from..to`.
 pub(crate) fn for_each_row(
     rows: &impl Rows,
-    mut from: Vec<u8>,
+    from: Vec<u8>,
     to: &[u8],
     mut visit: impl FnMut(&Bytes, &Bytes) -> Result<(), MachineError>,
+) -> Result<(), MachineError> {
+    visit_rows(rows, from, to, &mut visit)
+}
+
+/// The loop of [`for_each_row`], compiled once for all visitors.
+fn visit_rows(
+    rows: &impl Rows,
+    mut from: Vec<u8>,
+    to: &[u8],
+    visit: &mut dyn FnMut(&Bytes, &Bytes) -> Result<(), MachineError>,
 ) -> Result<(), MachineError> {
     loop {
         let chunk = rows.range(&from, to, ROWS_PER_READ)?;
