@@ -12,5 +12,5 @@ mod verdict;
 #[cfg(test)]
 mod tests;
 
-pub use status::{StatusReport, cluster_status, inspect};
+pub use status::{StatusReport, cluster_status, inspect, membership};
 pub use verdict::Survey;

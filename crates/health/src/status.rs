@@ -68,7 +68,7 @@ pub fn cluster_status(
 }
 
 /// Returns the node ids of a group's voters and of its learners.
-fn membership(status: &GroupStatus) -> (Vec<u64>, Vec<u64>) {
+pub fn membership(status: &GroupStatus) -> (Vec<u64>, Vec<u64>) {
     let membership = &status.raft.membership;
     (
         membership.voters.iter().map(|voter| voter.node.0).collect(),

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use crate::runtime::clock;
+use crate::runtime::spawn::spawn_thread;
 
 /// The maximum number of records that wait for the disk.
 const QUEUE_MAX: usize = 4096;
@@ -101,7 +102,7 @@ impl AuditLog {
 fn start_writer(path: PathBuf) -> SyncSender<String> {
     let (sender, records) = sync_channel(QUEUE_MAX);
     // If the thread does not start, the queue is disconnected, which `record` reports.
-    let _ = std::thread::Builder::new().name("audit".into()).spawn(move || write(&path, &records));
+    let _ = spawn_thread("audit", move || write(&path, &records));
     sender
 }
 

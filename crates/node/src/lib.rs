@@ -11,6 +11,10 @@
 //! | persist | nothing | the state engine's durable positions to the event loop |
 //! | sockets | connections | requests to the event loop |
 
+// The entry points of the control plane (HTTP, administration, background tasks) are `#[inline]` to
+// shorten the build, not for speed. Their futures are then compiled with the caller of `run`, which
+// optimises for size, instead of with this crate's request path.
+
 mod audit;
 mod backup;
 mod backup_notes;

@@ -63,6 +63,7 @@ use crate::redis::session::ListenerKind;
 use crate::redis::{acl_refresh, loading, notify_setting};
 use crate::runtime::clock;
 use crate::runtime::mailbox::{inbox, mailbox};
+use crate::runtime::spawn::spawn_task;
 use crate::runtime::wakeups::Wakeup;
 use crate::shared::{ControlPlane, LocalNode, Shared};
 use crate::{backup, console, sentinel};
@@ -104,7 +105,7 @@ pub async fn run_managed(
     let addresses = listeners.addresses(&http_listeners.plain)?;
     let (stop_sender, stop_receiver) = watch::channel(false);
     let (phase, phases) = watch::channel(Phase::Starting("the node is starting".to_owned()));
-    let http = tokio::spawn(serve_http(
+    let http = spawn_task(serve_http(
         http_listeners,
         descriptors.http,
         (&settings, &management, &addresses),
@@ -134,6 +135,7 @@ pub async fn run_managed(
 }
 
 /// Returns the HTTP server for the probes and the console.
+#[inline]
 fn serve_http(
     HttpListeners { plain, console_tls }: HttpListeners,
     connections_max: usize,
@@ -419,9 +421,9 @@ impl Node {
             event_loop.with_milestones(clock.finish(&node.local.metrics.start, replay));
         let (changes, configured) =
             (event_loop.event_setting.subscribe(), settings.notify_keyspace_events);
-        tokio::spawn(notify_setting::persist(changes, configured, Arc::clone(&directory)));
+        spawn_task(notify_setting::persist(changes, configured, Arc::clone(&directory)));
         let states = event_loop.membership_state.subscribe();
-        tokio::spawn(membership::persist(states, settings.dir.clone()));
+        spawn_task(membership::persist(states, settings.dir.clone()));
         let (sender, ended) = oneshot::channel();
         start_loop(event_loop, sender)?;
         Ok(Self { node, directory, peers, listeners, settings, management, lost, loop_exit: ended })
@@ -451,7 +453,7 @@ impl Node {
         };
         let serve_redis = |(listener, port, is_cluster): (Option<_>, _, _)| {
             let (node, stop) = (Arc::clone(&node), stop_receiver.clone());
-            Some(tokio::spawn(listener::serve(
+            Some(spawn_task(listener::serve(
                 listener?,
                 ListenerKind { port, is_cluster },
                 node,
@@ -466,16 +468,16 @@ impl Node {
             (cluster_tls, Port::Tls, true),
         ];
         let redis_ports = redis_ports.map(serve_redis);
-        tokio::spawn(topology::discover(Arc::clone(&node.local), stop_receiver.clone()));
-        tokio::spawn(acl_refresh::run(Arc::clone(&node.clients), stop_receiver.clone()));
-        tokio::spawn(certificates::watch(
+        spawn_task(topology::discover(Arc::clone(&node.local), stop_receiver.clone()));
+        spawn_task(acl_refresh::run(Arc::clone(&node.clients), stop_receiver.clone()));
+        spawn_task(certificates::watch(
             settings.live(),
             settings.peer_host(),
             Arc::clone(&node.local.metrics),
             stop_receiver.clone(),
         ));
-        let migrator = tokio::spawn(migration::run(Arc::clone(&node.local), stop_receiver.clone()));
-        let lifecycle = tokio::spawn(group_lifecycle::run(
+        let migrator = spawn_task(migration::run(Arc::clone(&node.local), stop_receiver.clone()));
+        let lifecycle = spawn_task(group_lifecycle::run(
             Arc::clone(&node.local),
             Arc::clone(&directory),
             stop_receiver.clone(),
@@ -486,7 +488,7 @@ impl Node {
             listeners.sentinel,
             &stop_receiver,
         );
-        let fetching = tokio::spawn(state_recovery::run(
+        let fetching = spawn_task(state_recovery::run(
             Arc::clone(&node.local),
             settings.live(),
             settings.dir.clone(),
@@ -594,6 +596,7 @@ fn own_profile(
 }
 
 /// Starts the tasks for metadata, Sentinel, backups and the console, which are cancelled when `stop` fires.
+#[inline]
 fn spawn_management(
     (node, directory): (&Arc<Shared>, &Arc<Mutex<Directory<RealDisk>>>),
     (settings, management): (&Settings, &Management),
@@ -602,7 +605,7 @@ fn spawn_management(
 ) {
     let spawn = |task: Pin<Box<dyn Future<Output = ()> + Send>>| {
         let mut stop = stop.clone();
-        tokio::spawn(async move {
+        spawn_task(async move {
             tokio::select! {
                 () = task => {}
                 _ = stop.changed() => {}

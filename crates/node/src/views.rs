@@ -14,6 +14,7 @@ use kontiki_storage::engine::GroupStore;
 use kontiki_types::{Instant, SLOTS, Slot};
 
 use crate::runtime::clock;
+use crate::runtime::spawn::spawn_task;
 
 /// The maximum number of open views. In a sharded store, a caller opens one per group.
 pub(crate) const VIEWS_MAX: usize = 64;
@@ -120,7 +121,7 @@ impl Views {
         }
         let now = clock::now();
         views.insert(id, OpenView { keys: keys.into(), opened_at: now, used_at: now });
-        tokio::spawn(drop_when_unused(Arc::downgrade(self), id));
+        spawn_task(drop_when_unused(Arc::downgrade(self), id));
         true
     }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_health::{StatusReport, cluster_status};
+use kontiki_health::{StatusReport, cluster_status, membership};
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::admin_server::Admin;
 use kontiki_net::proto::reshape_request::Change;
@@ -149,6 +149,7 @@ fn mark_forwarded<T>(request: Request<T>) -> Result<Request<T>, Status> {
 
 #[tonic::async_trait]
 impl Admin for AdminService {
+    #[inline]
     async fn cluster_status(
         &self,
         _request: Request<proto::ClusterStatusRequest>,
@@ -159,6 +160,7 @@ impl Admin for AdminService {
         )))
     }
 
+    #[inline]
     async fn transfer(
         &self,
         request: Request<proto::TransferRequest>,
@@ -176,6 +178,7 @@ impl Admin for AdminService {
         Ok(Response::new(proto::TransferResponse { leader: to, term }))
     }
 
+    #[inline]
     async fn add_replica(
         &self,
         request: Request<proto::AddReplicaRequest>,
@@ -208,6 +211,7 @@ impl Admin for AdminService {
         }
     }
 
+    #[inline]
     async fn remove_replica(
         &self,
         request: Request<proto::RemoveReplicaRequest>,
@@ -225,6 +229,7 @@ impl Admin for AdminService {
         }
     }
 
+    #[inline]
     async fn slots(
         &self,
         request: Request<proto::SlotsRequest>,
@@ -232,6 +237,7 @@ impl Admin for AdminService {
         reshard::slots(&self.node, request.get_ref()).await.map(Response::new)
     }
 
+    #[inline]
     async fn reshape(
         &self,
         request: Request<proto::ReshapeRequest>,
@@ -250,6 +256,7 @@ impl Admin for AdminService {
         reshard::reshape(&self.node, change).await.map(Response::new)
     }
 
+    #[inline]
     async fn read_state(
         &self,
         request: Request<proto::ReadStateRequest>,
@@ -259,6 +266,7 @@ impl Admin for AdminService {
         Ok(Response::new(chunk))
     }
 
+    #[inline]
     async fn hello(
         &self,
         request: Request<proto::HelloRequest>,

@@ -111,6 +111,7 @@ fn stopping() -> Status {
 
 #[tonic::async_trait]
 impl Metadata for MetadataService {
+    #[inline]
     async fn describe(
         &self,
         _: Request<DescribeRequest>,
@@ -143,6 +144,7 @@ impl Metadata for MetadataService {
         }))
     }
 
+    #[inline]
     async fn exchange(
         &self,
         request: Request<NodeProfile>,

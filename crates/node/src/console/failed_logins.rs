@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::audit::Actor;
+use crate::runtime::spawn::spawn_task;
 use crate::shared::LocalNode;
 
 /// The number of failures per window that get a record of their own.
@@ -41,7 +42,7 @@ impl FailedLogins {
         let earlier = self.0.fetch_add(1, Ordering::Relaxed);
         if earlier == 0 {
             let count = Arc::clone(&self.0);
-            tokio::spawn(async move {
+            spawn_task(async move {
                 tokio::time::sleep(window).await;
                 let failures = count.swap(0, Ordering::Relaxed);
                 if failures > RECORDS_MAX {

@@ -45,6 +45,7 @@ use viewer::{Params, View, Viewer};
 const GROUPS_PER_SECOND: u32 = 250;
 
 /// Returns the routes of the console, or of a notice if it is turned off.
+#[inline]
 pub(crate) fn routes(
     (settings, management, addresses): (&Settings, &Management, &Addresses),
     phase: watch::Receiver<Phase>,
@@ -91,6 +92,7 @@ pub(crate) fn routes(
 }
 
 /// Returns routes that explain why there is no console.
+#[inline]
 pub(crate) fn notice(reason: &'static str) -> Router {
     Router::new()
         .route("/", get(async move || (StatusCode::NOT_FOUND, format!("{reason}\n"))))
@@ -125,6 +127,7 @@ impl Api {
         self.serve(Arc::new(pause), Arc::new(move |view| Box::pin(snapshot(view))))
     }
 
+    #[inline]
     fn serve(
         &self,
         pause: Arc<dyn Fn(usize) -> Duration + Send + Sync>,

@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::Status;
 
 use crate::grpc::service::{KvService, invalid, unexpected};
+use crate::runtime::spawn::spawn_task;
 
 /// The polling interval while a group's transactions drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -56,7 +57,7 @@ impl KvService {
         let pause_max = pause_max(self.0.local.settings.request_timeout);
         // A task of its own, which outlives this call and cleans up if the caller disconnects.
         let (established, result) = oneshot::channel();
-        tokio::spawn(hold(locks, Instant::now() + pause_max, established));
+        spawn_task(hold(locks, Instant::now() + pause_max, established));
         result.await.map_err(|_| unexpected())?.map(|()| barrier)
     }
 

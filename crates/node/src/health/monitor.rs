@@ -155,10 +155,12 @@ impl HealthMonitor {
 
 #[tonic::async_trait]
 impl Monitor for HealthMonitor {
+    #[inline]
     async fn health(&self, _: Request<HealthRequest>) -> Result<Response<HealthResponse>, Status> {
         Ok(Response::new(Arc::unwrap_or_clone(self.current().await)))
     }
 
+    #[inline]
     async fn report(
         &self,
         request: Request<ReportRequest>,
@@ -166,6 +168,7 @@ impl Monitor for HealthMonitor {
         crate::report::serve(&self.node, request.get_ref()).await.map(Response::new)
     }
 
+    #[inline]
     async fn inspect(
         &self,
         _: Request<InspectRequest>,

@@ -73,6 +73,7 @@ fn failure(reason: impl Display) -> Probe {
 }
 
 /// Returns the routes of the metrics and the probes.
+#[inline]
 pub(crate) fn probes(phase: watch::Receiver<Phase>) -> Router {
     Router::new()
         .route("/metrics", get(metrics))

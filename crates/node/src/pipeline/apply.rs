@@ -38,6 +38,7 @@ use crate::pipeline::offload::JobThread;
 use crate::pipeline::persist::{FlushReason, PersistJob};
 use crate::runtime::mailbox::Sender;
 use crate::runtime::priority::lower_priority;
+use crate::runtime::spawn::spawn_thread;
 use crate::shared::ClientServices;
 use crate::views;
 pub(crate) use request::{StageRequest, Work};
@@ -522,7 +523,7 @@ fn spawn_snapshot_build<V: StoreView + 'static>(
         });
         thread_node.local.events.send(built.map_or_else(Input::StageFailed, Input::Event));
     };
-    if let Err(error) = std::thread::Builder::new().name("snapshot".into()).spawn(run) {
+    if let Err(error) = spawn_thread("snapshot", run) {
         warn!(%group, %error, "cannot start a thread to build a snapshot");
         node.local.events.send(Input::Event(Event::SnapshotBuilt { group, built: None }));
     }

@@ -36,6 +36,7 @@ use crate::recorder::journal::EventKind;
 use crate::redis::control_message::ControlMessage;
 use crate::runtime::clock;
 use crate::runtime::mailbox::{Inbox, Sender};
+use crate::runtime::spawn::spawn_task;
 use crate::runtime::wakeups::Wakeup;
 use crate::shared::Shared;
 use change::PendingChange;
@@ -488,7 +489,7 @@ impl EventLoop {
                     // Each transfer has only one chunk outstanding, so there are few of these
                     // tasks.
                     let events = self.node.local.events.clone();
-                    tokio::spawn(async move {
+                    spawn_task(async move {
                         tokio::time::sleep(wait).await;
                         events.send(Input::ReadChunk { group, to, meta, offset, max });
                     });

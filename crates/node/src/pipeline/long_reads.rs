@@ -1,12 +1,12 @@
 //! A thread pool for reads that scan large values, so that they do not block the apply stage.
 
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
-use std::thread;
 
 use kontiki_apply::{Event, LongRead};
 
 use crate::input::{FailOnPanic, Input};
 use crate::runtime::priority::lower_priority;
+use crate::runtime::spawn::spawn_thread;
 use crate::shared::LocalNode;
 
 /// The pool size. A read that takes seconds should not block one that takes milliseconds, but each
@@ -43,7 +43,7 @@ impl LongReads {
                     }
                 }
             };
-            thread::Builder::new().name("reads".into()).spawn(run)?;
+            spawn_thread("reads", run)?;
         }
         Ok(Self(sender))
     }

@@ -4,7 +4,6 @@
 //! worker runs its jobs serially, while the stage keeps serving all other groups.
 
 use std::sync::mpsc;
-use std::thread;
 
 use kontiki_apply::{ImportResult, Offloaded, SnapshotImport};
 use kontiki_storage::disk::RealDisk;
@@ -14,6 +13,7 @@ use kontiki_types::GroupId;
 use crate::input::{FailOnPanic, Input};
 use crate::runtime::mailbox::{InboxSender, Sender, mailbox};
 use crate::runtime::priority::lower_priority;
+use crate::runtime::spawn::spawn_thread;
 
 /// A slow job for one group.
 pub(crate) trait Job: Send + 'static {
@@ -88,7 +88,7 @@ impl<J: Job> JobThread<J> {
                 }
             }
         };
-        thread::Builder::new().name(J::THREAD.into()).spawn(run)?;
+        spawn_thread(J::THREAD, run)?;
         Ok(Self { jobs, results })
     }
 

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use kontiki_apply::{Event, StageError};
@@ -19,6 +18,7 @@ use crate::input::Input;
 use crate::pipeline::disk_full;
 use crate::runtime::mailbox::{InboxSender, Receiver, Sender, mailbox};
 use crate::runtime::priority::lower_priority;
+use crate::runtime::spawn::spawn_thread;
 
 /// A request to flush a group's state.
 pub(crate) struct PersistJob<P> {
@@ -60,10 +60,10 @@ pub(crate) fn start<P: Persist>(
     compact.send_all(initial);
     let (thread_events, thread_reserve) = (events.clone(), reserve.clone());
     let run = move || persist_loop(&jobs, &thread_events, &compact, &thread_reserve);
-    thread::Builder::new().name("persist".into()).spawn(run)?;
+    spawn_thread("persist", run)?;
     let (thread_events, thread_reserve) = (events.clone(), reserve.clone());
     let run = move || compact_loop(&compactions, &thread_events, &thread_reserve, &engine);
-    thread::Builder::new().name("compact".into()).spawn(run)?;
+    spawn_thread("compact", run)?;
     Ok(persist)
 }
 

@@ -12,6 +12,7 @@ use kontiki_storage::reserve::Reserve;
 use tracing::warn;
 
 use crate::pipeline::disk_full::{self, FREE_BYTES_MIN};
+use crate::runtime::spawn::spawn_thread;
 
 /// The interval between checks of the reserve, and between retries.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -46,7 +47,7 @@ pub(crate) fn start(
             spares.wait_until_empty(INTERVAL);
         }
     };
-    if let Err(error) = thread::Builder::new().name("spare-segments".into()).spawn(run) {
+    if let Err(error) = spawn_thread("spare-segments", run) {
         warn!(%error, "cannot start the preallocation thread");
     }
 }

@@ -25,6 +25,7 @@ use crate::input::Input;
 use crate::metrics::Metrics;
 use crate::pipeline::log_writer::LogJob;
 use crate::runtime::mailbox::{InboxSender, Sender};
+use crate::runtime::spawn::spawn_thread;
 
 /// The read rate limit.
 const BYTES_PER_SECOND: u64 = 16 << 20;
@@ -55,7 +56,7 @@ impl Scrubber {
                 info!(bytes, "scrub pass completed");
             }
         };
-        thread::Builder::new().name("scrub".into()).spawn(run).map(drop)
+        spawn_thread("scrub", run)
     }
 
     fn scrub_states(&self) -> u64 {

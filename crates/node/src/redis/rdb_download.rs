@@ -13,6 +13,7 @@ use tracing::warn;
 use crate::backup::access::client_settings;
 use crate::backup::export::export_views;
 use crate::redis::stream::ClientStream;
+use crate::runtime::spawn::spawn_thread;
 use crate::shared::Shared;
 
 /// The time after which a client that does not read is disconnected.
@@ -68,7 +69,7 @@ fn start_export(node: &Shared) -> io::Result<mpsc::Receiver<io::Result<Option<Ve
             let _ = sender.send(result.map(|_| None)).await;
         });
     };
-    std::thread::Builder::new().name("export".into()).spawn(work)?;
+    spawn_thread("export", work)?;
     Ok(chunks)
 }
 

@@ -7,5 +7,6 @@ pub(crate) mod monitor;
 pub(crate) mod perturbation;
 pub(crate) mod priority;
 pub(crate) mod semaphore;
+pub(crate) mod spawn;
 mod sync;
 pub(crate) mod wakeups;

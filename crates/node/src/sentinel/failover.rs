@@ -16,6 +16,7 @@ use super::command::{ClientPort, REMINDER_DELAY, failover_events};
 use super::partition;
 use crate::cluster::metadata_exchange::{MetadataLink, exchange_with};
 use crate::metadata::{keep_newer, successor, value};
+use crate::runtime::spawn::spawn_task;
 use crate::shared::Shared;
 
 /// The interval between pings of the master, and between polls of the others while it is down.
@@ -41,7 +42,7 @@ async fn follow_master(node: Arc<Shared>) {
             warn!("Sentinel failover: the master is now node {new}, instead of node {old}");
             announce(&node, (old, new), false);
             let node = Arc::clone(&node);
-            tokio::spawn(async move {
+            spawn_task(async move {
                 sleep(REMINDER_DELAY).await;
                 announce(&node, (old, new), true);
             });

@@ -13,6 +13,7 @@ use crate::input::{FailOnPanic, Input};
 use crate::runtime::mailbox::InboxSender;
 use crate::runtime::monitor::Monitor;
 use crate::runtime::perturbation::{self, hand_over};
+use crate::runtime::spawn::spawn_thread;
 
 /// The idle time before the stage runs a garbage collection step.
 const GC_AFTER: Duration = Duration::from_millis(5);
@@ -75,7 +76,7 @@ impl ApplyHandle {
     ) -> std::io::Result<Self> {
         let handle = Self { scheduler, stage, events };
         let thread = handle.clone();
-        std::thread::Builder::new().name("apply".into()).spawn(move || thread.run_thread())?;
+        spawn_thread("apply", move || thread.run_thread())?;
         Ok(handle)
     }
 
