@@ -33,7 +33,6 @@ mod usage_hints;
 use std::process::ExitCode;
 
 use clap::Parser;
-use kontiki_allocator as _;
 use kontiki_terminal::progress::print_stderr;
 use kontiki_terminal::{UnknownOutcome, error_chain};
 

@@ -2,9 +2,6 @@
 //!
 //! The `mimalloc` crate always requests an explicit alignment. Once a size class has no free block,
 //! such a request is served from a larger class, at ten times the cost, and never refills its own.
-//!
-//! Linking this crate installs the allocator. Its entry points are compiled with the crate that
-//! declares it, which therefore cannot be the unoptimised binary.
 
 #![expect(unsafe_code, reason = "calls foreign functions")]
 

@@ -59,7 +59,7 @@ pub const CRATES: [CrateInfo; 31] = [
     tool("sim"),
     tool("chaos"),
     tool("bench"),
-    tool("allocator"),
+    tool("runtime"),
     tool("raft-comparison"),
     tool("protos"),
     tool("testkit"),

@@ -86,7 +86,7 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
                 introduce_single_node(&dir, addresses);
             }
         };
-        kontiki_node::run_managed(settings, management, listening, stop).await
+        kontiki_runtime::run_node(settings, management, &listening, Box::pin(stop)).await
     });
     match result {
         Err(error @ (StartError::Damaged { .. } | StartError::Differs { .. })) => {
