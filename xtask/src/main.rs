@@ -37,7 +37,7 @@ Usage: cargo xtask COMMAND
   released [--newest | --check]
         builds the releases into target/released, for the upgrade tests, and type-checks their
         examples and library tests against the current crates; --newest builds only the newest and
-        checks only the examples; --check builds no release
+        checks only the examples; --check builds no release; binaries are cached in ~/.cache/kontiki
   dist [--binary FILE]
         builds the tarball, the Debian package and the Helm chart into target/packages, and runs the
         first two; --binary packages an existing binary instead of building one

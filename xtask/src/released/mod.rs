@@ -2,9 +2,9 @@
 
 mod source_compatibility;
 
-use anyhow::{Context, Result, bail};
-use std::fs;
+use anyhow::{Context, Result, bail, ensure};
 use std::path::{Path, PathBuf};
+use std::{env, fs};
 use toml::Table;
 
 use kontiki_testkit::program::Program;
@@ -52,21 +52,53 @@ pub fn build(root: &Path, arguments: &[String]) -> Result<bool> {
     for release in releases {
         let binary = target.join("released").join(release.binary);
         if !binary.exists() {
-            let source = source(root, &target, release)?;
-            let built = Program::new("cargo")
-                .args(["build", "--workspace", "--bin", "kontiki", "--target-dir"])
-                .args([&target])
-                .current_dir(&source)
-                .succeeds()?;
-            if !built {
-                bail!("the release {} does not build", release.commit);
+            let cached = cache_directory(&target).join(release.commit);
+            if !cached.exists() {
+                let compiled = compile(root, &target, release)?;
+                copy_atomically(&compiled, &cached)?;
+                // It has the path of the current binary, which Cargo restores when it next runs.
+                fs::remove_file(compiled)?;
             }
-            fs::rename(target.join("debug/kontiki"), &binary).context("the released binary")?;
-            fs::remove_dir_all(&source)?;
+            copy_atomically(&cached, &binary)?;
         }
         println!("{}", binary.display());
     }
     source_compatibility::check(root, &target, scope)
+}
+
+/// Returns the directory that keeps the releases' binaries, by commit, for all clones of this user.
+fn cache_directory(target: &Path) -> PathBuf {
+    let configured =
+        env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let cache = configured.or_else(|| Some(env::home_dir()?.join(".cache")));
+    let platform = format!("{}-{}", env::consts::ARCH, env::consts::OS);
+    let shared = cache.map(|cache| cache.join("kontiki/released").join(platform));
+    shared
+        .filter(|dir| fs::create_dir_all(dir).is_ok())
+        .unwrap_or_else(|| target.join("released/cache"))
+}
+
+/// Copies a file so that an interruption leaves no truncated one.
+fn copy_atomically(from: &Path, to: &Path) -> Result<()> {
+    let partial = to.with_extension(format!("partial-{}", std::process::id()));
+    to.parent()
+        .map_or(Ok(()), fs::create_dir_all)
+        .and_then(|()| fs::copy(from, &partial))
+        .and_then(|_| fs::rename(&partial, to))
+        .with_context(|| format!("cannot write {}", to.display()))
+}
+
+/// Builds a release, and returns the path of its binary.
+fn compile(root: &Path, target: &Path, release: &Release) -> Result<PathBuf> {
+    let source = source(root, target, release)?;
+    let built = Program::new("cargo")
+        .args(["build", "--workspace", "--bin", "kontiki", "--target-dir"])
+        .args([target])
+        .current_dir(&source)
+        .succeeds()?;
+    ensure!(built, "the release {} does not build", release.commit);
+    fs::remove_dir_all(&source)?;
+    Ok(target.join("debug/kontiki"))
 }
 
 /// Unpacks the files of a commit, and returns their directory.
