@@ -9,6 +9,7 @@ use kontiki_mapreduce::client::Client;
 use kontiki_mapreduce::shuffle::{Fetch, LocalFetch, RunReader, parse_bucket_name};
 use kontiki_mapreduce::text::generate::{records, text, text_of_lines};
 use kontiki_mapreduce::worker::MapOutputs;
+use kontiki_terminal::write_escaped;
 
 use super::cluster::{runtime, select_job};
 use super::{DumpArgs, GenArgs, Kind};
@@ -84,9 +85,9 @@ fn print_partition(fetch: &dyn Fetch, map: u32, reduce: u32) -> Result<()> {
     for run in &bucket.runs {
         let mut reader = RunReader::new(fetch, &bucket.file, reduce, *run, 1 << 20);
         while reader.advance()? {
-            let result = write_text(&mut out, reader.key())
+            let result = write_escaped(&mut out, reader.key())
                 .and_then(|()| out.write_all(b"\t"))
-                .and_then(|()| write_text(&mut out, reader.value()))
+                .and_then(|()| write_escaped(&mut out, reader.value()))
                 .and_then(|()| out.write_all(b"\n"));
             if let Err(error) = &result
                 && error.kind() == io::ErrorKind::BrokenPipe
@@ -112,21 +113,4 @@ fn find_map_file(work: &PathBuf, map: u32) -> Result<PathBuf> {
         }
     }
     bail!("there is no output of map {map} in {}", work.display())
-}
-
-/// Writes bytes as text, escaping control characters, backslashes and invalid UTF-8 as `\xNN`.
-fn write_text(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            if character.is_control() || character == '\\' {
-                write!(out, "\\x{:02x}", u32::from(character))?;
-            } else {
-                write!(out, "{character}")?;
-            }
-        }
-        for byte in chunk.invalid() {
-            write!(out, "\\x{byte:02x}")?;
-        }
-    }
-    Ok(())
 }
