@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_platform::free_ports::FreePorts;
 use kontiki_sim::random::Random;
-use kontiki_types::{ClusterVersion, NodeId};
+use kontiki_types::{ClusterVersion, CollectBTree, NodeId};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use super::proxy::Callers;
@@ -264,7 +264,7 @@ impl Cluster {
 
     /// Returns the PIDs of the running nodes.
     pub(super) fn pids(&self) -> BTreeMap<u64, u32> {
-        self.nodes.iter().filter_map(|node| Some((node.id, node.pid()?))).collect()
+        self.nodes.iter().filter_map(|node| Some((node.id, node.pid()?))).collect_btree()
     }
 
     /// Starts a node unless it is running. Its log goes to a file next to its data directory.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use kontiki_sim::random::Random;
+use kontiki_types::CollectBTree;
 
 use super::cluster::Cluster;
 use super::proxy::{CLIENTS, LinkState, Links, Source};
@@ -181,7 +182,7 @@ impl Faults {
             FaultKind::Kill | FaultKind::RestartLoop | FaultKind::Terminate | FaultKind::Freeze => {
                 ([target].into(), Vec::new())
             }
-            FaultKind::KillAll => (all.iter().copied().collect(), Vec::new()),
+            FaultKind::KillAll => (all.iter().copied().collect_btree(), Vec::new()),
             FaultKind::Isolate => (BTreeSet::new(), partition(&[target].into())),
             FaultKind::Split => (BTreeSet::new(), partition(&[target, peer].into())),
             FaultKind::OneWay => (BTreeSet::new(), vec![(target, peer)]),

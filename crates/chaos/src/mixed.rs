@@ -12,6 +12,7 @@ use kontiki_sim::history::{History, Outcome};
 use kontiki_sim::linearizability::{Budget, Clocks, Verdict, check};
 use kontiki_sim::random::Random;
 use kontiki_sim::timeline;
+use kontiki_types::CollectBTree;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
@@ -109,7 +110,7 @@ fn read_all_keys(
             b"MGET" => words[1..].to_vec(),
             _ => vec![words[1].clone()],
         })
-        .collect();
+        .collect_btree();
     let keys: Vec<Bytes> = keys.into_iter().collect();
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let readers: Vec<_> = (0..args.nodes)

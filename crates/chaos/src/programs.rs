@@ -9,7 +9,7 @@ use kontiki_sim::history::Request;
 use kontiki_sim::invariants::{Checked, Violation};
 use kontiki_sim::oracle::{Backend, Feature, Oracle};
 use kontiki_sim::store_cluster::{ClientId, CompletedCall};
-use kontiki_types::{Instant, LogTime, NodeId, Slot};
+use kontiki_types::{CollectBTree, Instant, LogTime, NodeId, Slot};
 use tokio::task::JoinHandle;
 
 use super::Period;
@@ -35,7 +35,8 @@ pub(super) fn run(testbed: &mut Testbed<'_>, mut period: Period<'_>) -> Result<(
         || period.continues(format_args!("{operations} operations in generated programs"))
     {
         let permille = |feature| if feature == Feature::Faults { FAULTS_PERMILLE } else { 600 };
-        let features = Feature::ALL.into_iter().filter(|it| random.chance(permille(*it))).collect();
+        let features =
+            Feature::ALL.into_iter().filter(|it| random.chance(permille(*it))).collect_btree();
         operations += oracle.run_episode(features, random.fork())?.operations;
         episodes += 1;
     }

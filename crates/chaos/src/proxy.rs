@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use kontiki_types::CollectBTree;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -57,7 +58,7 @@ struct SocketScan {
 impl Links {
     pub(super) fn new(nodes: u64) -> Self {
         let pairs = (CLIENTS..=nodes).flat_map(|from| (1..=nodes).map(move |to| (from, to)));
-        let links = pairs.map(|pair| (pair, watch::Sender::new(LinkState::Open))).collect();
+        let links = pairs.map(|pair| (pair, watch::Sender::new(LinkState::Open))).collect_btree();
         Self { links: Arc::new(links), pids: Arc::default(), last_scan: Arc::default() }
     }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kontiki_types::{CollectBTree, IndirectSort};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -86,7 +87,7 @@ impl ReplicaFinder {
     pub(crate) async fn open_all(&mut self) -> Result<Option<Vec<GroupView>>, Error> {
         let mut views = Vec::new();
         let result = self.open_into(&mut views).await;
-        views.sort_by_key(|view| view.group);
+        views.sort_indirect_by_key(|view| view.group);
         let is_complete = |view: &GroupView| {
             view.opened.epoch == views[0].opened.epoch
                 && view.opened.groups.iter().all(|group| self.groups.contains_key(group))
@@ -108,7 +109,7 @@ impl ReplicaFinder {
             let (position, view) = self.open(FIRST_GROUP, 0).await?;
             // Start each group at a different node to spread the load.
             let groups = view.opened.groups.iter();
-            self.groups = groups.map(|&group| (group, group as usize)).collect();
+            self.groups = groups.map(|&group| (group, group as usize)).collect_btree();
             let group = view.opened.groups.first().copied().unwrap_or(FIRST_GROUP);
             self.groups.insert(group, position);
             views.push(GroupView { group, ..view });

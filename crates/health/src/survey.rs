@@ -6,7 +6,7 @@ use kontiki_net::proto::{ClusterStatusResponse, InspectResponse};
 use kontiki_replica::membership::Planner;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{Core, FIRST_GROUP, RoutingTable};
-use kontiki_types::{NodeId, SLOTS};
+use kontiki_types::{CollectBTree, NodeId, SLOTS};
 
 use crate::status::{StatusReport, inspect};
 use crate::verdict::{NodeReport, Survey};
@@ -34,7 +34,7 @@ impl Survey {
             let id = response.status.as_ref()?.node;
             Some((id, NodeReport::new(response, &routing.nodes.get(&NodeId(id))?.0)))
         };
-        let reports: BTreeMap<u64, NodeReport> = responses.filter_map(report).collect();
+        let reports: BTreeMap<u64, NodeReport> = responses.filter_map(report).collect_btree();
         let mut groups = groups(routing);
         if !routing.is_sharded() {
             // A node that has just joined may not know yet that the store has more groups.
@@ -44,8 +44,12 @@ impl Survey {
         }
         let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| node.0).collect();
         Self {
-            nodes: routing.nodes.keys().map(|node| node.0).collect(),
-            desired: planner.planned().into_iter().map(|(id, nodes)| (id.0, ids(nodes))).collect(),
+            nodes: routing.nodes.keys().map(|node| node.0).collect_btree(),
+            desired: planner
+                .planned()
+                .into_iter()
+                .map(|(id, nodes)| (id.0, ids(nodes)))
+                .collect_btree(),
             slots: slots(routing),
             groups,
             reports,
@@ -78,7 +82,7 @@ fn groups(routing: &RoutingTable) -> BTreeMap<u32, Vec<u64>> {
         ids.extend(configuration.groups().map(|(id, _)| id).chain([CONTROLLER]));
     }
     let voters = |id| routing.groups.get(&id).into_iter().flat_map(|group| &group.nodes);
-    ids.into_iter().map(|id| (id.0, voters(id).map(|node| node.0).collect())).collect()
+    ids.into_iter().map(|id| (id.0, voters(id).map(|node| node.0).collect())).collect_btree()
 }
 
 /// Returns the number of slots of each group that owns any.

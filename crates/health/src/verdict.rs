@@ -11,6 +11,7 @@ use kontiki_net::proto::{
     NodeHealth, ReplicaHealth,
 };
 use kontiki_replica::{NodeInfo, Readiness};
+use kontiki_types::CollectBTree;
 
 use crate::text;
 
@@ -40,8 +41,8 @@ impl NodeReport {
             incarnation: own.incarnation,
             is_admitted: own.incarnation == known.incarnation.0,
             readiness: known.readiness,
-            replicas: status.groups.into_iter().map(|group| (group.id, group)).collect(),
-            memberships: response.memberships.into_iter().map(|it| (it.group, it)).collect(),
+            replicas: status.groups.into_iter().map(|group| (group.id, group)).collect_btree(),
+            memberships: response.memberships.into_iter().map(|it| (it.group, it)).collect_btree(),
             without_state: status.without_state,
         }
     }
@@ -73,7 +74,7 @@ impl Survey {
     /// Returns each group's highest reported commit index.
     pub fn commit_indexes(&self) -> Targets {
         let commit = |group| self.replicas_of(group).map(|(_, replica)| replica.commit).max();
-        self.groups.keys().filter_map(|&group| Some((group, commit(group)?))).collect()
+        self.groups.keys().filter_map(|&group| Some((group, commit(group)?))).collect_btree()
     }
 
     /// Returns the verdict, in which a replica is caught up if it has reached `targets`.
@@ -120,9 +121,9 @@ impl Survey {
     /// new voter counts as healthy, because it is promoted only if it is.
     fn will_need(&self, group: &GroupHealth, node: u64) -> bool {
         let voters = || group.replicas.iter().filter(|replica| replica.voter);
-        let current: BTreeSet<u64> = voters().map(|voter| voter.node).collect();
+        let current: BTreeSet<u64> = voters().map(|voter| voter.node).collect_btree();
         let Some(desired) = self.desired.get(&group.id) else { return false };
-        let desired: BTreeSet<u64> = desired.iter().copied().collect();
+        let desired: BTreeSet<u64> = desired.iter().copied().collect_btree();
         let works =
             |id: &&u64| **id != node && voters().all(|it| it.node != **id || is_healthy(it));
         let needs = |others: &BTreeSet<u64>| {
@@ -292,7 +293,7 @@ fn recovery_advice(groups: &[GroupHealth]) -> Option<String> {
 /// group's voters.
 fn zone_advice(nodes: &[NodeHealth], groups: &[GroupHealth]) -> Option<String> {
     let labelled = nodes.iter().filter(|node| !node.zone.is_empty());
-    let zones: BTreeMap<u64, &str> = labelled.map(|node| (node.id, &*node.zone)).collect();
+    let zones: BTreeMap<u64, &str> = labelled.map(|node| (node.id, &*node.zone)).collect_btree();
     let unlabelled =
         |node: &&NodeHealth| node.zone.is_empty() && node.condition() != Condition::Down;
     if let Some(node) = nodes.iter().find(unlabelled) {

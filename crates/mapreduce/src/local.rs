@@ -21,7 +21,7 @@ use kontiki_schedule::{
     JobSpec, NoJournal, Outcome, Output, Phase, Registration, Report, Scheduler, Verdict, Work,
     WorkerEpoch, WorkerId, persist,
 };
-use kontiki_types::Instant;
+use kontiki_types::{CollectBTree, Instant};
 
 use crate::error::TaskError;
 use crate::input::{InputFiles, MapTask};
@@ -443,7 +443,7 @@ impl Runner<'_> {
     fn map_attempts(&self) -> Option<BTreeMap<u32, AttemptId>> {
         let state = self.lock();
         let (outputs, _) = state.scheduler.map_outputs(state.job, 0)?;
-        Some(outputs.into_iter().map(|output| (output.map, output.attempt)).collect())
+        Some(outputs.into_iter().map(|output| (output.map, output.attempt)).collect_btree())
     }
 
     fn paths(&self, attempts: &BTreeMap<u32, AttemptId>) -> Vec<PathBuf> {

@@ -22,7 +22,7 @@ use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::{Engine as _, GroupStore};
 use kontiki_storage::log::{self, LogConfig};
 use kontiki_storage::snapshot::Snapshots as SnapshotFiles;
-use kontiki_types::{ClusterVersion, GroupMap, Incarnation, Member, NodeId};
+use kontiki_types::{ClusterVersion, CollectBTree, GroupMap, Incarnation, Member, NodeId};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -733,7 +733,7 @@ fn known_peers(
         (initial_members.collect(), notes::bootstrap_version(&directory))
     };
     let mut known: BTreeMap<_, _> =
-        peers_file::read(&settings.dir)?.into_iter().map(|peer| (peer.id, peer)).collect();
+        peers_file::read(&settings.dir)?.into_iter().map(|peer| (peer.id, peer)).collect_btree();
     for Member { node: id, incarnation, .. } in initial_members {
         let initial_peer = || NodeInfo { id, incarnation, ..NodeInfo::default() };
         let peer = known.entry(id).or_insert_with(initial_peer);
@@ -824,7 +824,7 @@ pub fn initial_layout(dir: &Path) -> Result<Option<Bootstrapped>, StartError> {
     let data = || initials.iter().filter(|(group, _)| *group != CONTROLLER);
     let members = || initials.iter().flat_map(|(_, members)| members);
     Ok((!initials.is_empty()).then(|| Bootstrapped {
-        nodes: members().map(|member| member.node).collect(),
+        nodes: members().map(|member| member.node).collect_btree(),
         groups: data().count(),
         replicas: data().map(|(_, members)| members.len()).max().unwrap_or_default(),
     }))

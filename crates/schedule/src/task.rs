@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kontiki_types::Instant;
+use kontiki_types::{CollectBTree, Instant};
 
 use crate::bisect::{Bisect, Step};
 use crate::durations::Durations;
@@ -94,7 +94,7 @@ impl Tasks {
     pub(crate) fn new(count: u32) -> Self {
         Self {
             list: (0..count).map(|_| Task::default()).collect(),
-            runnable: (0..count).collect(),
+            runnable: (0..count).collect_btree(),
             delayed: BTreeSet::new(),
             isolated: BTreeSet::new(),
             retries: BTreeMap::new(),

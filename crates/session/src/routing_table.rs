@@ -11,7 +11,7 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::{Parsed, Write, scripts};
 use kontiki_shard::Configuration;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, Epoch, GroupId, NodeId, Slot};
+use kontiki_types::{ClusterVersion, CollectBTree, Epoch, GroupId, NodeId, Slot};
 
 use crate::types::{CONTROLLER, FIRST_GROUP, NodeInfo};
 
@@ -178,7 +178,7 @@ impl RoutingTable {
     pub fn owners(&self) -> Vec<GroupId> {
         let Some(configuration) = &self.configuration else { return vec![FIRST_GROUP] };
         let owners: BTreeSet<GroupId> =
-            configuration.runs().filter_map(|(.., owner)| owner).collect();
+            configuration.runs().filter_map(|(.., owner)| owner).collect_btree();
         owners.into_iter().collect()
     }
 
@@ -206,7 +206,7 @@ impl RoutingTable {
             Some((group, keys.find(|key| configuration.owner(Slot::of(key)) == Some(group))?))
         };
         // Not `data_groups`, which lacks a group without a local replica until its leader gossips.
-        self.owners().into_iter().filter_map(key).collect()
+        self.owners().into_iter().filter_map(key).collect_btree()
     }
 
     /// Returns the first reason why some slots may be unavailable. Returns `None` if every slot's

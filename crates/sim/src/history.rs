@@ -17,6 +17,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use kontiki_resp::Reply;
+use kontiki_types::IndirectSort;
 
 /// A set of client operations.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -139,7 +140,7 @@ impl History {
     /// Encodes the history as JSON lines, in invocation order.
     pub fn to_json_lines(&self) -> String {
         let mut by_call: Vec<&Operation> = self.operations.iter().collect();
-        by_call.sort_by_key(|operation| operation.call);
+        by_call.sort_indirect_by_key(|operation| operation.call);
         let mut lines = String::new();
         for operation in by_call {
             json::write(operation, &mut lines);

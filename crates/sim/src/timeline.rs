@@ -12,6 +12,8 @@ mod text;
 
 use std::fmt::Write;
 
+use kontiki_types::IndirectSort;
+
 use crate::history::{History, Operation, Outcome};
 use crate::linearizability::Violation;
 use layout::Layout;
@@ -147,7 +149,7 @@ impl Page<'_> {
             (operation.returned().unwrap_or(operation.call).min(self.violation.until), *index)
         };
         let mut all = self.violation.operations.clone();
-        all.sort_by_key(|index| std::cmp::Reverse(recent(index)));
+        all.sort_indirect_by_key(|index| std::cmp::Reverse(recent(index)));
         let mut drawn: Vec<usize> = all.into_iter().take(DRAWN_MAX).collect();
         drawn.extend(self.violation.order.iter().rev().take(DRAWN_MAX / 2));
         drawn.extend(&self.violation.stuck);

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use kontiki_raft::Recovered;
-use kontiki_types::{GroupId, Index, LogId};
+use kontiki_types::{GroupId, Index, IndirectSort, LogId};
 use kontiki_wal::directory::{Directory, DirectoryError, Format};
 use kontiki_wal::disk::{Disk, ReadOnlyDisk, RealDisk};
 use kontiki_wal::log::{Corruption, LogReport, OpenError, inspect_log};
@@ -276,7 +276,7 @@ impl Report {
         fs::remove_dir_all(&scratch)?;
         let mut states = states?;
         // A group's last completed installation sorts last, and wins.
-        states.sort_by_key(|state| (state.group, state.applied.is_some(), state.number));
+        states.sort_indirect_by_key(|state| (state.group, state.applied.is_some(), state.number));
         for state in states {
             let GroupState { group, applied, tables, bytes, damage, unread, .. } = state;
             let report = self.groups.entry(group).or_default();

@@ -15,6 +15,7 @@ mod database;
 mod group_map;
 mod ids;
 pub mod injection;
+mod ordering;
 mod page_key;
 mod sliding_map;
 mod slot;
@@ -28,6 +29,8 @@ pub use group_map::GroupMap;
 pub use ids::{
     ClientId, Epoch, GroupId, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Seq, Term,
 };
+#[doc(hidden)]
+pub use ordering::{CollectBTree, IndirectSort};
 pub use page_key::PAGE_MARK;
 pub use sliding_map::SlidingMap;
 pub use slot::{SLOTS, Slot, crc16, hash_tag};

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_raft::{Membership, SnapshotMeta};
 use kontiki_types::{
-    ByteReader, GroupId, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Term,
+    ByteReader, GroupId, Incarnation, Index, IndirectSort, LogId, Member, NodeId, ReplicaId, Term,
 };
 use xxhash_rust::xxh3::Xxh3;
 
@@ -255,7 +255,7 @@ impl<D: Disk> Snapshots<D> {
                 snapshots.push(reader.meta);
             }
         }
-        snapshots.sort_by_key(|meta: &SnapshotMeta| meta.id.index);
+        snapshots.sort_indirect_by_key(|meta: &SnapshotMeta| meta.id.index);
         Ok(snapshots)
     }
 

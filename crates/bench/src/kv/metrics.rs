@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use kontiki_types::CollectBTree;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -94,7 +95,7 @@ impl Counters {
             let subtract = |(bound, count): (&u64, &f64)| {
                 (*bound, count - earlier.and_then(|all| all.get(bound)).unwrap_or(&0.0))
             };
-            let buckets: BTreeMap<u64, f64> = buckets.iter().map(subtract).collect();
+            let buckets: BTreeMap<u64, f64> = buckets.iter().map(subtract).collect_btree();
             let count = *buckets.get(&UNBOUNDED)?;
             let seconds = |all: &Self| all.stage_seconds.get(stage).copied().unwrap_or_default();
             let quantile_us = |quantile: f64| {

@@ -10,6 +10,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use kontiki_types::{CollectBTree, IndirectSort};
+
 use super::file::Header;
 
 /// The contents of a backup, in order of value.
@@ -61,7 +63,7 @@ pub(super) enum Choice<'a> {
 pub(super) fn choose(backups: &[Candidate]) -> Option<Choice<'_>> {
     let most = backups.iter().map(|it| it.contents).max()?;
     let eligible: BTreeSet<u64> =
-        backups.iter().filter(|it| it.contents == most).map(|it| it.header.cluster).collect();
+        backups.iter().filter(|it| it.contents == most).map(|it| it.header.cluster).collect_btree();
     let mut clusters: BTreeMap<u64, Vec<&Candidate>> = BTreeMap::new();
     for backup in backups.iter().filter(|it| eligible.contains(&it.header.cluster)) {
         clusters.entry(backup.header.cluster).or_default().push(backup);
@@ -73,7 +75,7 @@ pub(super) fn choose(backups: &[Candidate]) -> Option<Choice<'_>> {
         .filter_map(|backups| best(backups))
         .partition(|it| it.header.lineage.is_some() && most > Contents::Nothing);
     heads.extend(best(&unrecorded));
-    heads.sort_by_key(|it| Reverse(it.header.taken_at_ms));
+    heads.sort_indirect_by_key(|it| Reverse(it.header.taken_at_ms));
 
     let is_superseded = |head: &Candidate| {
         let cluster = head.header.cluster;

@@ -9,6 +9,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use kontiki_types::{CollectBTree, IndirectSort};
+
 use super::file::{Header, Summary};
 
 /// The outcome of the policy.
@@ -66,13 +68,13 @@ fn sharp_drops(
     let mut drops: Vec<_> =
         pairs.filter(|((_, keys), (_, next))| *keys > next.saturating_mul(2)).collect();
     let latest = drops.pop();
-    drops.sort_by_key(|&((index, keys), (_, next))| Reverse((keys - next, index)));
+    drops.sort_indirect_by_key(|&((index, keys), (_, next))| Reverse((keys - next, index)));
     drops
         .into_iter()
         .take(keep.max(1))
         .chain(latest)
         .map(|((index, _), next)| (index, next))
-        .collect()
+        .collect_btree()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_types::{ClusterVersion, CollectBTree, LogTime, Slot};
 use kontiki_values::{BadBytes, Value};
 
 use super::steps::{Change, Decision};
@@ -31,7 +31,7 @@ impl<'a> TxnView<'a> {
         let foreign = decision.records()?.into_iter();
         let foreign =
             foreign.map(|(key, record)| (key, ParticipantKey { record, is_changed: false }));
-        Ok(Self { local, participant_keys: foreign.collect() })
+        Ok(Self { local, participant_keys: foreign.collect_btree() })
     }
 
     /// Returns the bytes of the values written to the participants' keys.

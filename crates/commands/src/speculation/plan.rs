@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, ClusterVersion, GroupId, Index, LogTime, Slot};
+use kontiki_types::{ClientId, ClusterVersion, CollectBTree, GroupId, Index, LogTime, Slot};
 use kontiki_values::Reply;
 use kontiki_values::codec::Field;
 
@@ -155,7 +155,7 @@ impl Batch {
             stamp: source.horizon.get(),
             own,
             keyspace,
-            participants: participants.collect(),
+            participants: participants.collect_btree(),
             needs_memory: self.needs_memory,
             is_legacy,
         })

@@ -5,6 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::{fs, io};
 
+use kontiki_types::CollectBTree;
+
 use super::descriptor::{
     Descriptor, INCOMPLETE_FILE, Inherited, LOCK_FILE, check_complete, explain_empty,
 };
@@ -71,9 +73,24 @@ pub fn check<T>(
     files: &mut Vec<T>,
     name_of: impl Fn(&T) -> &[u8],
 ) -> io::Result<(Vec<String>, Inherited)> {
-    let parts = files.iter().map(&name_of).filter(|name| is_part(name) && !is_store(name));
+    let mut is_data = Vec::new();
+    let checked = check_names(inputs, output, files.iter().map(name_of).collect(), &mut is_data)?;
+    let mut is_data = is_data.into_iter();
+    files.retain(|_| is_data.next() == Some(true));
+    Ok(checked)
+}
+
+/// The body of [`check`], which is not generic, so that it is optimised even if the caller is not.
+/// Appends a flag for each name to `is_data`.
+fn check_names(
+    inputs: &[&[u8]],
+    output: &Path,
+    mut names: Vec<&[u8]>,
+    is_data: &mut Vec<bool>,
+) -> io::Result<(Vec<String>, Inherited)> {
+    let parts = names.iter().filter(|name| is_part(name) && !is_store(name));
     let mut with_parts: BTreeMap<Vec<u8>, bool> =
-        parts.map(|name| (split_path(name).0.to_vec(), is_native_part(name))).collect();
+        parts.map(|name| (split_path(name).0.to_vec(), is_native_part(name))).collect_btree();
     // Other programs also use Hadoop's names.
     with_parts.retain(|dir, is_native| {
         *is_native
@@ -82,11 +99,13 @@ pub fn check<T>(
     });
 
     // An unfinished output may have no part yet, and then the listing does not show it.
-    let mut unlisted =
-        Unlisted { outputs: with_parts.keys().cloned().collect(), underscored: BTreeSet::new() };
-    let mut containers: BTreeSet<&[u8]> = inputs.iter().copied().collect();
-    for file in &*files {
-        containers.remove(name_of(file));
+    let mut unlisted = Unlisted {
+        outputs: with_parts.keys().cloned().collect_btree(),
+        underscored: BTreeSet::new(),
+    };
+    let mut containers: BTreeSet<&[u8]> = inputs.iter().copied().collect_btree();
+    for &name in &names {
+        containers.remove(name);
     }
     containers.into_iter().for_each(|input| find_unlisted(input, &mut unlisted));
     let Unlisted { outputs, mut underscored } = unlisted;
@@ -99,8 +118,8 @@ pub fn check<T>(
             inherit(dir, &mut inherited);
         }
     }
-    for file in &*files {
-        underscored.remove(name_of(file));
+    for &name in &names {
+        underscored.remove(name);
     }
     underscored.retain(|file| !outputs.contains(split_path(file).0));
     if let Some(first) = underscored.first() {
@@ -110,13 +129,13 @@ pub fn check<T>(
             path_of(first).display()
         ));
     }
-    files.retain(|file| {
-        let name = name_of(file);
+    names.retain(|name| {
         let starts = std::iter::once(0).chain(memchr::memchr_iter(b'/', name).map(|at| at + 1));
         let found = starts.map(|start| name.split_at(start)).find(|(dir, rest)| {
             BOOKKEEPING.iter().any(|prefix| rest.starts_with(prefix))
                 && with_parts.contains_key(*dir)
         });
+        is_data.push(found.is_none());
         let Some((dir, rest)) = found else { return true };
         let kind = if rest.starts_with(SKIPPED) { "skipped records" } else { "`_` files" };
         let dir = directory_path(dir).display();
@@ -124,7 +143,7 @@ pub fn check<T>(
         false
     });
     if inputs.len() > 1
-        && let Some(name) = first_repeated(files.iter().map(&name_of))
+        && let Some(name) = first_repeated(names.into_iter())
     {
         warnings
             .insert(format!("the inputs overlap, so {} is read more than once", name.display()));

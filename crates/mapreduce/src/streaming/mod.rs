@@ -43,6 +43,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use kontiki_types::IndirectSort;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Batch, Output, Record, Records};
@@ -636,7 +637,7 @@ impl Program for Streaming {
             }
             Ok(())
         })?;
-        pairs.sort_by(|a, b| a.0.cmp(&b.0));
+        pairs.sort_indirect_by(|a, b| a.0.cmp(&b.0));
         let task = ReduceTask { number: 0, maps: 1 };
         let env = TaskEnv::for_reduce(task, &sequential_attempt(), &self.commands)?;
         let mut feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kontiki_types::CollectBTree;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The time between SIGTERM and SIGKILL. It is well within the time that an interrupted job gets.
@@ -56,7 +57,7 @@ fn update(groups: &mut BTreeSet<i32>, pipes: [u64; 2]) {
     others.retain(|process| process.group > 1 && process.group != own_group);
     let is_member =
         |process: &&LiveProcess| groups.contains(&process.group) || writes_to(process.id, pipes);
-    *groups = others.iter().filter(is_member).map(|process| process.group).collect();
+    *groups = others.iter().filter(is_member).map(|process| process.group).collect_btree();
     let mut members = BTreeSet::new();
     while let Some(index) = others
         .iter()

@@ -8,6 +8,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use kontiki_types::IndirectSort;
+
 use super::csv::write_inert_cell;
 use super::location::RowLocation;
 use crate::error::UserError;
@@ -115,7 +117,7 @@ pub fn collect_bad_rows(output: &Path) -> io::Result<()> {
     if names.is_empty() {
         return Ok(());
     }
-    names.sort_by_key(|name| task(name));
+    names.sort_indirect_by_key(|name| task(name));
     let mut text = b"file,line,reason,row\n".to_vec();
     for name in &names {
         text.extend(destination.read_file(name)?);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 
+use kontiki_types::IndirectSort;
 use serde::{Deserialize, Serialize};
 
 use super::bare_parts::{BareParts, FirstLine};
@@ -190,7 +191,7 @@ impl Tables {
             }
         }
         let mut groups: Vec<_> = by_description.into_iter().collect();
-        groups.sort_by_key(|(_, (first, _))| *first);
+        groups.sort_indirect_by_key(|(_, (first, _))| *first);
         let line = |(description, (first, count)): (&str, (usize, usize))| {
             let name = String::from_utf8_lossy(&files.get(first)?.name);
             let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };

@@ -10,7 +10,7 @@ use kontiki_schedule::{
     AttemptRef, Counters, Heartbeat, HeldOutput, JobId, Running, STATUS_BYTES_MAX, WorkerEpoch,
     WorkerId, truncate,
 };
-use kontiki_types::Instant;
+use kontiki_types::{CollectBTree, Instant};
 
 use crate::task::Monitor;
 
@@ -155,7 +155,7 @@ impl AttemptTracker {
     pub(super) fn idle_jobs(&self, known: impl IntoIterator<Item = JobId>) -> Vec<JobId> {
         let inner = self.lock();
         let is_running = |job| inner.running.keys().any(|id| id.job == job);
-        let mut jobs: BTreeSet<_> = inner.held.keys().map(|id| id.job).collect();
+        let mut jobs: BTreeSet<_> = inner.held.keys().map(|id| id.job).collect_btree();
         jobs.extend(known);
         jobs.retain(|job| !is_running(*job));
         jobs.into_iter().collect()

@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_types::{Incarnation, NodeId};
+use kontiki_types::{CollectBTree, Incarnation, NodeId};
 use tokio::runtime::Handle;
 use tonic::{Request, Status};
 
@@ -226,7 +226,7 @@ impl PeerTransport {
     /// Sets the list of removed nodes, whose new connections are rejected. Existing connections
     /// stay open.
     pub fn refuse(&self, removed: impl IntoIterator<Item = (NodeId, Incarnation)>) {
-        let removed = removed.into_iter().collect();
+        let removed = removed.into_iter().collect_btree();
         *self.0.removed.write().unwrap_or_else(PoisonError::into_inner) = removed;
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kontiki_net::proto::ReportRequest;
 use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_replica::NodeInfo;
-use kontiki_types::NodeId;
+use kontiki_types::{CollectBTree, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::Code;
@@ -41,7 +41,11 @@ pub(crate) async fn poll(
     is_selected: impl Fn(NodeId) -> bool,
 ) -> BTreeMap<NodeId, BackupStatus> {
     let peers = call(node, Duration::from_secs(1), is_selected).join_all().await;
-    peers.into_iter().flatten().chain([(node.local.id, node.backups.borrow().clone())]).collect()
+    peers
+        .into_iter()
+        .flatten()
+        .chain([(node.local.id, node.backups.borrow().clone())])
+        .collect_btree()
 }
 
 async fn fetch(node: &ControlPlane, peer: &NodeInfo, limit: Duration) -> Option<BackupStatus> {

@@ -22,7 +22,7 @@ use kontiki_apply::notes;
 use kontiki_client::Lineage;
 use kontiki_storage::directory::{Directory, DirectoryError};
 use kontiki_storage::disk::RealDisk;
-use kontiki_types::NodeId;
+use kontiki_types::{CollectBTree, NodeId};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
@@ -80,7 +80,7 @@ pub(crate) fn initial_status(
 }
 
 fn initial_voters(directory: &Directory<RealDisk>) -> BTreeSet<NodeId> {
-    directory.initials().flat_map(|(_, members)| members).map(|it| it.node).collect()
+    directory.initials().flat_map(|(_, members)| members).map(|it| it.node).collect_btree()
 }
 
 /// Restores the backup or waits for another node to do so, and then admits clients.

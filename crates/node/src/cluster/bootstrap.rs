@@ -20,7 +20,7 @@ use kontiki_replica::discovery::{Discovery, DiscoveryStep, InitialLayout};
 use kontiki_replica::{NodeInfo, Readiness};
 use kontiki_storage::directory::{Directory, DirectoryError, Expected, Format};
 use kontiki_storage::disk::{RealDisk, replace_file};
-use kontiki_types::{ClusterVersion, Incarnation, NodeId};
+use kontiki_types::{ClusterVersion, CollectBTree, Incarnation, NodeId};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
@@ -162,8 +162,8 @@ async fn discover(
     let me = local_node_info(settings, addresses, load_or_create_incarnation(settings)?);
     let layout = InitialLayout {
         nodes: match management.cluster_size {
-            Some(size) => (1..=size).map(NodeId).collect(),
-            None => settings.peers.iter().map(|(id, _)| *id).chain([me.id]).collect(),
+            Some(size) => (1..=size).map(NodeId).collect_btree(),
+            None => settings.peers.iter().map(|(id, _)| *id).chain([me.id]).collect_btree(),
         },
         groups: settings.groups.max(1),
         replicas: *management.replicas.borrow(),

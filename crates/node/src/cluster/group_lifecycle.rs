@@ -23,7 +23,7 @@ use kontiki_replica::placement::{first_replica, generation_of};
 use kontiki_shard::{Call, Configuration, GroupEntry, GroupRef, Observed, Op, Told};
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::RealDisk;
-use kontiki_types::{GroupId, Member};
+use kontiki_types::{CollectBTree, GroupId, Member};
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
@@ -87,7 +87,7 @@ impl GroupLifecycle {
         };
         let mut has_converged = true;
         let local: BTreeMap<GroupId, Member> =
-            report.groups.iter().map(|status| (status.group, status.raft.me)).collect();
+            report.groups.iter().map(|status| (status.group, status.raft.me)).collect_btree();
         for (id, entry) in configuration.groups() {
             if !local.contains_key(&id) && self.should_bootstrap(id, entry) {
                 let group = GroupRef { id, joined: entry.joined };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kontiki_replica::membership::{ClusterSettings, NodeSettings};
 use kontiki_storage::disk::RealDisk;
-use kontiki_types::{Incarnation, NodeId};
+use kontiki_types::{CollectBTree, Incarnation, NodeId};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -23,7 +23,7 @@ pub(crate) async fn feed_settings(node: Arc<ControlPlane>) {
             let (incarnation, cluster_size) = (Incarnation(it.incarnation), it.cluster_size);
             (NodeId(it.node), NodeSettings { incarnation, zone: it.zone, cluster_size })
         });
-        let settings = ClusterSettings { nodes: nodes.collect(), replicas };
+        let settings = ClusterSettings { nodes: nodes.collect_btree(), replicas };
         node.local.events.send(Input::ClusterSettings(settings));
         if changes.changed().await.is_err() {
             return;

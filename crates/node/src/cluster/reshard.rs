@@ -18,7 +18,7 @@ use kontiki_shard::{
     Answer, Call, Configuration, GroupRef, Move, Observed, Op, Phase, Query, Refusal, Reply,
     SlotSet, Then, Told, Why,
 };
-use kontiki_types::{ClusterVersion, Epoch, GroupId, NodeId, Seq, Slot};
+use kontiki_types::{ClusterVersion, CollectBTree, Epoch, GroupId, NodeId, Seq, Slot};
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -302,7 +302,7 @@ fn plan_drain(
     let mut without = policy.clone();
     without.retired.insert(drained);
     let planned = without.plan(&placements(configuration));
-    let mut after: BTreeMap<_, _> = placements(configuration).into_iter().collect();
+    let mut after: BTreeMap<_, _> = placements(configuration).into_iter().collect_btree();
     after.extend(planned.clone());
     let next = policy.plan(&after.into_iter().collect());
     match next.iter().find(|(_, nodes)| nodes.contains(&drained)) {
@@ -517,7 +517,7 @@ async fn rebalance(node: &ControlPlane) -> Result<proto::ReshapeResponse, Status
     let loads = read_loads(node).await;
     let opened = balance_slots(node, &loads).await?;
     set_placement(node, |state, nodes| {
-        let live = nodes.iter().copied().collect();
+        let live = nodes.iter().copied().collect_btree();
         Ok(balance::balance_leaders_by_load(
             &state.configuration,
             state.migrations.iter(),

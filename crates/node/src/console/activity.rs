@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use kontiki_console::ApiError;
+use kontiki_types::IndirectSort;
 use serde_json::{Value, json};
 
 use super::gather::{Gathered, Part};
@@ -25,7 +26,7 @@ pub(super) async fn events(view: View) -> Result<Value, ApiError> {
             events.push(JournalEntry { time: time.saturating_add_signed(skew as i64), kind, text });
         }
     }
-    events.sort_by_key(|event| Reverse(event.time));
+    events.sort_indirect_by_key(|event| Reverse(event.time));
     Ok(json!({ "events": events, "missing": missing }))
 }
 
@@ -37,7 +38,7 @@ pub(super) async fn audit(view: View) -> Result<Value, ApiError> {
     let without_file: Vec<u64> = without_file.map(|part| part.node).collect();
     let mut records: Vec<Value> =
         parts.into_iter().filter_map(|part| part.report).flatten().collect();
-    records.sort_by(|left, right| left["time"].as_str().cmp(&right["time"].as_str()));
+    records.sort_indirect_by(|left, right| left["time"].as_str().cmp(&right["time"].as_str()));
     records.reverse();
     records.iter_mut().for_each(escape_strings);
     Ok(json!({ "records": records, "without_file": without_file, "missing": missing }))
@@ -58,7 +59,9 @@ pub(super) async fn clients(view: View) -> Result<Value, ApiError> {
     let Gathered { mut parts, missing } = view.gather::<Value>(Query::Clients).await;
     let mut merge = |field| parts.iter_mut().flat_map(|part| part.take_list(field)).collect();
     let (mut slow, mut clients): (Vec<Value>, Vec<Value>) = (merge("slow"), merge("clients"));
-    slow.sort_by_key(|call| Reverse(call["time"].as_f64().map(|time| time as u64)));
-    clients.sort_by_key(|client| (client["idle_seconds"].as_u64(), client["address"].to_string()));
+    slow.sort_indirect_by_key(|call| Reverse(call["time"].as_f64().map(|time| time as u64)));
+    clients.sort_indirect_by_key(|client| {
+        (client["idle_seconds"].as_u64(), client["address"].to_string())
+    });
     Ok(json!({ "slow": slow, "clients": clients, "missing": missing }))
 }

@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use kontiki_console::ApiError;
 use kontiki_health::render::health_json;
 use kontiki_replica::FIRST_GROUP;
-use kontiki_types::GroupId;
+use kontiki_types::{GroupId, IndirectSort};
 use serde_json::{Value, json};
 
 use super::gather::Gathered;
@@ -58,7 +58,7 @@ pub(super) async fn raft(view: View) -> Result<Value, ApiError> {
     let mut events: Vec<Value> =
         parts.iter_mut().flat_map(|part| part.take_list("events")).collect();
     let time = |event: &Value| event["time"].as_f64().unwrap_or_default();
-    events.sort_by(|left, right| time(left).total_cmp(&time(right)));
+    events.sort_indirect_by(|left, right| time(left).total_cmp(&time(right)));
     let isolated = parts.iter().filter(|part| part.report["isolated"] == true);
     let replicas = parts.iter().map(|part| &part.report["replica"]).filter(|it| it.is_object());
     let replicas: Vec<&Value> = replicas.collect();

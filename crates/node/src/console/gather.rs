@@ -8,7 +8,7 @@ use kontiki_net::Authenticated;
 use kontiki_net::proto::ReportRequest;
 use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_replica::NodeInfo;
-use kontiki_types::NodeId;
+use kontiki_types::{CollectBTree, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -113,7 +113,7 @@ impl Peers {
             });
         }
         let mut gathered = Gathered { parts: Vec::new(), missing: BTreeMap::new() };
-        for (node, result) in calls.join_all().await.into_iter().collect::<BTreeMap<_, _>>() {
+        for (node, result) in calls.join_all().await.into_iter().collect_btree::<BTreeMap<_, _>>() {
             match result {
                 Ok((skew, report)) => gathered.parts.push(Part { node, skew, report }),
                 Err(absence) => drop(gathered.missing.insert(node, absence)),

@@ -10,7 +10,7 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::users::Denied;
 use kontiki_kv::command::{Parsed, ScanPosition, parse_in};
 use kontiki_replica::{Answer, Target};
-use kontiki_types::{DATABASES, Slot};
+use kontiki_types::{DATABASES, IndirectSort, Slot};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -92,7 +92,7 @@ async fn describe_all(view: View, keys: &[Bytes]) -> Result<Vec<Value>, ApiError
             results.extend(details?.map(|details| (key, details)));
         }
     }
-    results.sort_by(|left, right| left.0.cmp(&right.0));
+    results.sort_indirect_by(|left, right| left.0.cmp(&right.0));
     Ok(results.into_iter().map(|(_, details)| details).collect())
 }
 

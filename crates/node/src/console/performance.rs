@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_console::ApiError;
+use kontiki_types::IndirectSort;
 use serde_json::{Value, json};
 
 use super::gather::{Gathered, Part};
@@ -38,7 +39,7 @@ pub(super) async fn performance(view: View) -> Result<Value, ApiError> {
         marks.extend(report.marks);
         connections += report.connections;
     }
-    marks.sort_by_key(|mark| mark.time);
+    marks.sort_indirect_by_key(|mark| mark.time);
 
     let point = |(end, latencies): (&u64, &Latencies)| {
         summarize(("time", json!(1000 * end)), latencies, step)

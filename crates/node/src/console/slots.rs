@@ -6,7 +6,7 @@ use std::time::Duration;
 use kontiki_console::ApiError;
 use kontiki_replica::FIRST_GROUP;
 use kontiki_shard::{Move, Phase};
-use kontiki_types::{SLOTS, Slot};
+use kontiki_types::{IndirectSort, SLOTS, Slot};
 use serde_json::{Value, json};
 
 use super::gather::Gathered;
@@ -79,7 +79,7 @@ pub(super) async fn hot_keys(view: View) -> Result<Value, ApiError> {
     }
     let mut rates: Vec<_> = rates.into_iter().collect();
     rates.retain(|((.., name), _)| view.viewer.may_see(&unescape(name).into()));
-    rates.sort_by(|left, right| right.1.total_cmp(&left.1));
+    rates.sort_indirect_by(|left, right| right.1.total_cmp(&left.1));
     let routing = view.node.local.routing_table();
     let keys = rates.into_iter().take(HOT_KEYS_MAX).map(|((database, slot, name), rate)| {
         let group = Slot::new(slot).and_then(|slot| routing.owner(slot)).map(|group| group.0);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_types::GroupId;
+use kontiki_types::{CollectBTree, GroupId};
 
 use crate::recorder::history::{Activity, Latencies, SAMPLE_SECONDS};
 use crate::runtime::clock;
@@ -55,7 +55,7 @@ impl Readings {
         let stages = metrics.stages.totals().into_iter().flat_map(|(stage, batches, nanos)| {
             [(format!("{stage}_batches"), batches), (format!("{stage}_nanos"), nanos)]
         });
-        activity.counters = increases(&mut self.stages, stages.collect());
+        activity.counters = increases(&mut self.stages, stages.collect_btree());
         for (&group, placement) in &node.routing_table().groups {
             let old = self.transactions.entry(group).or_default().iter_mut();
             let new = metrics.transactions(group);
@@ -82,5 +82,5 @@ fn increases(old: &mut BTreeMap<String, u64>, new: BTreeMap<String, u64>) -> BTr
         let added = increase(&mut old.remove(&name).unwrap_or(0), new);
         (name, added)
     });
-    added.filter(|(_, added)| *added > 0).collect()
+    added.filter(|(_, added)| *added > 0).collect_btree()
 }

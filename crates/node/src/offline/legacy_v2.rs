@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_kv::command::Write;
 use kontiki_kv::legacy_v2::{Decided, Held, TxnStep, Unresolved};
 use kontiki_kv::{BadBytes, TxnId, decode_field};
-use kontiki_types::{GroupId, Slot};
+use kontiki_types::{CollectBTree, GroupId, Slot};
 
 /// The locks and commit records of all groups.
 #[derive(Default)]
@@ -33,7 +33,7 @@ impl Unfinished {
     ) -> impl Iterator<Item = (TxnId, Slot, &[Bytes], Option<Write>)> {
         self.locks[&group].iter().map(|(id, held)| {
             let release = self.decisions.get(id).map(|decided| {
-                let locked: BTreeSet<&Bytes> = held.keys.iter().collect();
+                let locked: BTreeSet<&Bytes> = held.keys.iter().collect_btree();
                 let keys = decided.keys.iter().filter(|(key, _)| locked.contains(key));
                 TxnStep::Release { id: *id, keys: keys.cloned().collect(), record: None }.into()
             });

@@ -13,7 +13,7 @@ use kontiki_shard::{
     Call, Gate, GroupRef, Import, ImportStage, Move, OwnedSlots, Phase, SlotSet, Told, Verdict,
     activation,
 };
-use kontiki_types::{GroupId, LogTime, Slot};
+use kontiki_types::{CollectBTree, GroupId, LogTime, Slot};
 
 use super::replay::ReplayedGroup;
 
@@ -38,7 +38,7 @@ pub(super) fn assign_slots(groups: &BTreeMap<GroupId, OwnedSlots>) -> BTreeMap<S
             *best = (incarnation, group).max(*best);
         }
     }
-    latest.into_iter().map(|(slot, (_, group))| (slot, group)).collect()
+    latest.into_iter().map(|(slot, (_, group))| (slot, group)).collect_btree()
 }
 
 /// Returns the slots that their owner was not serving, because they were in cutover.

@@ -18,7 +18,7 @@ use kontiki_replica::placement::generation_of;
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::ReadOnlyDisk;
 use kontiki_storage::engine::{Engine, FjallEngine, FjallStore};
-use kontiki_types::{ClientId, GroupId, LogId, LogTime, Member, Seq};
+use kontiki_types::{ClientId, GroupId, IndirectSort, LogId, LogTime, Member, Seq};
 
 /// The number of entries applied per commit.
 const BATCH_ENTRIES: usize = 1024;
@@ -57,8 +57,8 @@ impl<S: Store> ReplayedGroup<S> {
             states.extend(state.map(|state| (path, state)));
             logs.extend(log.map(|log| (member, log)));
         }
-        states.sort_by_key(|(_, state)| Reverse(state.applied()));
-        logs.sort_by_key(|(_, log)| Reverse(log.last()));
+        states.sort_indirect_by_key(|(_, state)| Reverse(state.applied()));
+        logs.sort_indirect_by_key(|(_, log)| Reverse(log.last()));
         for (path, mut machine) in states {
             // A compacted log may connect only to a state that a shorter log has advanced.
             let applied = machine.applied();

@@ -29,7 +29,7 @@ use kontiki_storage::engine::{
 };
 use kontiki_storage::log::{OpenError, inspect_log};
 use kontiki_storage::verify::{VerifyError, lock};
-use kontiki_types::{GroupId, LogId, Slot};
+use kontiki_types::{CollectBTree, GroupId, LogId, Slot};
 use thiserror::Error;
 
 use super::replay::{ReplayedGroup, SurvivingReplica, open_state};
@@ -337,7 +337,7 @@ impl Salvage {
 
         // Drop the stale replicas of groups that have left. A commit record pins a slot, so they
         // have none that matters.
-        let mut needed: BTreeSet<GroupId> = self.owners.values().copied().collect();
+        let mut needed: BTreeSet<GroupId> = self.owners.values().copied().collect_btree();
         self.groups.retain(|id, it| {
             needed.contains(id) || it.has_majority && owned_slots.contains_key(id)
         });

@@ -16,7 +16,7 @@ use kontiki_kv::{
     Body, Control, InDoubt, LockSet, Proposal, QueryAnswer, Reply, Step, Store, TxnId, decode_field,
 };
 use kontiki_raft::EntryData;
-use kontiki_types::{GroupId, Slot, split_key};
+use kontiki_types::{CollectBTree, GroupId, Slot, split_key};
 
 use super::legacy_v2;
 use super::replay::ReplayedGroup;
@@ -58,7 +58,7 @@ pub(super) fn resolve<S: Store>(
     let records = || unfinished.values().flat_map(|it| &it.committed);
     steps.committed.extend(records().map(|record| record.txn.id));
     let complete: BTreeSet<GroupId> =
-        groups.iter().filter(|(_, group)| group.has_majority).map(|(id, _)| *id).collect();
+        groups.iter().filter(|(_, group)| group.has_majority).map(|(id, _)| *id).collect_btree();
     let is_complete = |slot: Slot| owners.get(&slot).is_some_and(|it| complete.contains(it));
 
     // Finish each participant's prepared transactions. Their locks are disjoint, so any order works.

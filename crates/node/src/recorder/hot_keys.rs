@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kontiki_kv::table;
-use kontiki_types::{Slot, SplitMix64};
+use kontiki_types::{IndirectSort, Slot, SplitMix64};
 
 /// The number of commands to sample per second.
 const SAMPLES_PER_SECOND: u64 = 1000;
@@ -123,7 +123,7 @@ fn smooth<K: Ord>(
     }
     let mut rates: Vec<(K, f64)> =
         rates.into_iter().filter(|(_, rate)| *rate >= RATE_MIN).collect();
-    rates.sort_by(|left, right| right.1.total_cmp(&left.1));
+    rates.sort_indirect_by(|left, right| right.1.total_cmp(&left.1));
     rates.truncate(count);
     rates
 }

@@ -11,7 +11,7 @@ use kontiki_kv::command::glob;
 use kontiki_kv::{Limit, Policy};
 use kontiki_replica::host::{PipelineOrder, PubSub};
 use kontiki_shard::NODES_PER_GROUP_MAX;
-use kontiki_types::DATABASES;
+use kontiki_types::{DATABASES, IndirectSort};
 
 use crate::metadata::value;
 use crate::metrics::slow_log::SLOWLOG_LEN_MAX;
@@ -26,7 +26,7 @@ fn settings(node: &Shared) -> Vec<Setting> {
     let mut settings = inert::settings(node);
     settings.extend(immutable_settings(node));
     settings.extend(mutable_settings(node));
-    settings.sort_by_key(|setting| setting.name);
+    settings.sort_indirect_by_key(|setting| setting.name);
     settings
 }
 

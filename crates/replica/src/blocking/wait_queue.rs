@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kv::command::{Parsed, Read};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, Instant, LogTime, NodeId};
+use kontiki_types::{ClientId, CollectBTree, Instant, LogTime, NodeId};
 
 use crate::peer::Asker;
 
@@ -178,7 +178,7 @@ impl WaitQueue {
         let expired = std::mem::take(&mut self.unrefreshed);
         let keys = expired.into_iter().filter_map(|target| self.remove(target)).collect();
         let is_remote = |target: &WakeTarget| matches!(target, WakeTarget::Remote(..));
-        self.unrefreshed = self.positions.keys().copied().filter(is_remote).collect();
+        self.unrefreshed = self.positions.keys().copied().filter(is_remote).collect_btree();
         self.sweep_at = now + LEASE;
         keys
     }
@@ -311,7 +311,7 @@ impl WaitQueue {
         let is_new = |position: &QueuePosition| {
             self.waiters.get(position).is_some_and(|(waiter, _)| waiter.is_new)
         };
-        let woken_on_error: BTreeSet<_> = newcomers.iter().copied().filter(is_new).collect();
+        let woken_on_error: BTreeSet<_> = newcomers.iter().copied().filter(is_new).collect_btree();
         let mut wakeups = Vec::new();
         // Wake the longest-waiting client that can be served, until there is none. A count of -1
         // means that the attempt would fail, and `i64::MAX` that it consumes no element.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_kv::{ChangedKeys, TxnId};
-use kontiki_types::{GroupId, Index, Instant, NodeId};
+use kontiki_types::{CollectBTree, GroupId, Index, Instant, NodeId};
 
 use super::FEED_TIMEOUT;
 use crate::peer::{ChangeReport, FeedMessage, Frames};
@@ -33,7 +33,7 @@ impl Publisher {
 
     /// Starts or renews a peer's subscription.
     pub(crate) fn subscribe(&mut self, peer: NodeId, groups: &[GroupId], now: Instant) {
-        let groups = groups.iter().copied().collect();
+        let groups = groups.iter().copied().collect_btree();
         self.subscriptions.insert(peer, Subscription { groups, expires_at: now + FEED_TIMEOUT });
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_kv::{ChangedKeys, TxnId};
-use kontiki_types::{GroupId, Index, Instant};
+use kontiki_types::{CollectBTree, GroupId, Index, Instant};
 
 use super::{FEED_TIMEOUT, RENEWAL_INTERVAL};
 use crate::peer::ChangeReport;
@@ -83,7 +83,7 @@ impl Subscriber {
         let before = self.live.len();
         self.live.retain(|group, feed| self.groups.contains(group) && feed.expires_at > now);
         if self.live.len() < before {
-            self.output.live = Some(self.live_groups().collect());
+            self.output.live = Some(self.live_groups().collect_btree());
         }
         let is_complete = self.live.len() == self.groups.len();
         if is_complete || now.since(self.complete_at) >= INCOMPLETE_INTERVAL {
@@ -99,7 +99,7 @@ impl Subscriber {
         let Some(feed) = self.live.get_mut(&group) else {
             if self.groups.contains(&group) {
                 self.live.insert(group, LiveFeed { received: upto, expires_at });
-                self.output.live = Some(self.live_groups().collect());
+                self.output.live = Some(self.live_groups().collect_btree());
             }
             return;
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_session::types::{NodeInfo, Readiness};
-use kontiki_types::{ClusterVersion, Instant, LogTime, NodeId};
+use kontiki_types::{ClusterVersion, CollectBTree, Instant, LogTime, NodeId};
 
 use crate::clock::WallClocks;
 use crate::peer::{BootId, Frames};
@@ -36,7 +36,7 @@ pub(crate) struct Nodes {
 impl Nodes {
     pub(crate) fn new(me: NodeInfo, peers: impl IntoIterator<Item = NodeInfo>) -> Self {
         let peers = peers.into_iter().filter(|peer| peer.id != me.id);
-        let peers = peers.map(|peer| (peer.id, peer)).collect();
+        let peers = peers.map(|peer| (peer.id, peer)).collect_btree();
         Self { me, peers, clocks: WallClocks::default(), announce_at: Instant(0) }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kontiki_kv::{ChangedKeys, TxnId};
 use kontiki_session::types::FIRST_GROUP;
-use kontiki_types::{ClusterVersion, GroupId, Index, NodeId};
+use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, NodeId};
 
 use super::Core;
 use crate::change_feed::FeedOutput;
@@ -39,7 +39,7 @@ impl Core {
 
     fn renew_subscription(&mut self) {
         let mut groups: BTreeSet<GroupId> = match self.gossip.configuration() {
-            Some(known) => known.groups().map(|(group, _)| group).collect(),
+            Some(known) => known.groups().map(|(group, _)| group).collect_btree(),
             None => [FIRST_GROUP].into(),
         };
         groups.retain(|group| !self.replicas.serves(*group));

@@ -5,7 +5,7 @@
 //! that it is forgotten.
 
 use kontiki_session::types::{ClientKind, NodeInfo, Readiness};
-use kontiki_types::{ClusterVersion, GroupId, Incarnation, NodeId};
+use kontiki_types::{ClusterVersion, GroupId, Incarnation, IndirectSort, NodeId};
 
 use super::Core;
 use crate::cluster::{InfoUpdate, VersionView, drain};
@@ -27,7 +27,7 @@ impl Core {
         let others = self.nodes.peers().filter(|info| !self.has_left(info));
         let others = others.map(|info| (info.clone(), self.nodes.is_alive(info.id, self.now)));
         let mut nodes: Vec<_> = others.chain([(self.nodes.me().clone(), true)]).collect();
-        nodes.sort_by_key(|(info, _)| info.id);
+        nodes.sort_indirect_by_key(|(info, _)| info.id);
         nodes
     }
 

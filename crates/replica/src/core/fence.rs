@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, Member, NodeId};
+use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Incarnation, Instant, Member, NodeId};
 
 use crate::cluster::Nodes;
 use crate::membership::evidence::{Attestation, BootTokens, DurablePosition};
@@ -35,7 +35,7 @@ pub(crate) struct Fence {
 
 impl Fence {
     pub(crate) fn new(tokens: BootTokens, replicas: &Replicas) -> Self {
-        let groups = replicas.ids().into_iter().chain(replicas.withheld()).collect();
+        let groups = replicas.ids().into_iter().chain(replicas.withheld()).collect_btree();
         Self { tokens, groups, ..Self::default() }
     }
 

@@ -8,7 +8,7 @@ use kontiki_session::routing_table::RoutingTable;
 use kontiki_session::types::FIRST_GROUP;
 use kontiki_shard::Configuration;
 use kontiki_shard::balance::Loads;
-use kontiki_types::{GroupId, LogTime, Member, NodeId};
+use kontiki_types::{CollectBTree, GroupId, LogTime, Member, NodeId};
 
 use super::Core;
 use crate::effect::Effect;
@@ -45,7 +45,7 @@ impl Core {
         RoutingTable {
             configuration: self.gossip.shared_configuration(),
             groups: self.gossip.group_locations(&self.replicas),
-            nodes: nodes.collect(),
+            nodes: nodes.collect_btree(),
             laggard: self.versions().laggard(self.now),
             ..RoutingTable::default()
         }

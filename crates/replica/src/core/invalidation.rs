@@ -14,7 +14,7 @@ use kontiki_kv::command::txn::resolved::AwaitResolved;
 use kontiki_kv::{Body, Proposal};
 use kontiki_session::types::{Answer, Ask, Caller, Target};
 use kontiki_shard::Configuration;
-use kontiki_types::{ClusterVersion, GroupId, Slot};
+use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Slot};
 
 use super::Core;
 use super::internal::InternalCaller;
@@ -61,7 +61,7 @@ impl Core {
     ) {
         let runs = self.gossip.configuration().into_iter().flat_map(|known| known.runs());
         let mut slots: BTreeMap<GroupId, Slot> =
-            runs.filter_map(|(first, _, owner)| Some((owner?, first))).collect();
+            runs.filter_map(|(first, _, owner)| Some((owner?, first))).collect_btree();
         // A group without a feed is probably down, unless there is no subscription yet.
         let awaits_all = !self.held_replies.has_tracking_clients
             && self.nodes.has_promised(self.nodes.id(), ClusterVersion::FIFTH);

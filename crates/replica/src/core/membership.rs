@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_session::types::{CONTROLLER, FIRST_GROUP};
 use kontiki_shard::wire;
-use kontiki_types::{ClusterVersion, GroupId, Instant, NodeId, Term};
+use kontiki_types::{ClusterVersion, GroupId, IndirectSort, Instant, NodeId, Term};
 
 use super::Core;
 use super::fence::Fence;
@@ -92,7 +92,7 @@ impl Core {
         let local = self.replicas.voters(group).filter(|voters| !voters.is_empty());
         let (mut voters, leader) =
             (local.or_else(gossiped).unwrap_or_default(), self.metadata_leader());
-        voters.sort_by_key(|voter| Some(*voter) != leader);
+        voters.sort_indirect_by_key(|voter| Some(*voter) != leader);
         let is_long_down = |node| {
             let contact = self.nodes.clocks().last_contact(node);
             let silence = self.now.since(contact.unwrap_or(self.membership.enabled_at));

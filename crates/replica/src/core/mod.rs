@@ -34,7 +34,9 @@ use kontiki_raft::{Config, ElectionEvent, Recovered};
 use kontiki_session::types::{Answer, Caller, NodeInfo};
 #[cfg(feature = "plants")]
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, GroupId, Instant, LogId, LogTime, NodeId, ReplicaId};
+use kontiki_types::{
+    ClusterVersion, CollectBTree, GroupId, Instant, LogId, LogTime, NodeId, ReplicaId,
+};
 
 use crate::blocking::{BlockedClients, WaitQueues};
 use crate::change_feed::{Publisher, Subscriber};
@@ -427,7 +429,7 @@ impl Core {
             return;
         }
         // Handle them in one batch: a failed node may have led a thousand groups.
-        self.leaders_changed(&self.queues.leader_changes.iter().copied().collect());
+        self.leaders_changed(&self.queues.leader_changes.iter().copied().collect_btree());
         while let Some(group) = self.queues.leader_changes.pop() {
             self.on_leadership_change(group);
         }

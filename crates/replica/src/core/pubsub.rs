@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kontiki_kv::command::txn::publish::{Publication, Publish};
 use kontiki_kv::{Emitted, EventFlags, KeyEvent};
 use kontiki_session::subscriptions::Message;
-use kontiki_types::{GroupId, NodeId};
+use kontiki_types::{CollectBTree, GroupId, NodeId};
 
 use super::Core;
 use crate::effect::Effect;
@@ -76,7 +76,7 @@ impl Core {
     /// crashes, they miss those of committed entries that it has not applied, and no count would
     /// show that.
     pub fn messages_sent(&self) -> Vec<(NodeId, u64)> {
-        let mut peers: BTreeSet<NodeId> = self.nodes.peer_ids().collect();
+        let mut peers: BTreeSet<NodeId> = self.nodes.peer_ids().collect_btree();
         let notifies = self.pubsub.events().flags != EventFlags::NONE;
         let groups = self
             .replicas

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_kv::{Limit, Policy};
 use kontiki_shard::Configuration;
-use kontiki_types::{ClusterVersion, GroupId};
+use kontiki_types::{ClusterVersion, CollectBTree, GroupId};
 
 use crate::cluster::Nodes;
 use crate::peer::{Frames, GroupUsage, LimitSetting};
@@ -178,7 +178,8 @@ impl MaxMemory {
             return;
         }
         if let Some(configuration) = configuration {
-            let groups: BTreeSet<_> = configuration.groups().map(|(group, _)| group).collect();
+            let groups: BTreeSet<_> =
+                configuration.groups().map(|(group, _)| group).collect_btree();
             self.usage.retain(|group| groups.contains(&group));
             self.reported.retain(|group, _| groups.contains(group));
             // An older leader reports nothing, and keeps its group within an equal share.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kontiki_session::types::{CONTROLLER, FIRST_GROUP, NodeInfo, Readiness};
 use kontiki_shard::balance::{PlacementPolicy, Placements};
 use kontiki_shard::{Configuration, REMOVED_NODES_MAX};
-use kontiki_types::{GroupId, Incarnation, NodeId};
+use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId};
 
 use super::roster::{NodeState, Roster, RosterChange, RosterEntry};
 use crate::placement::controller_nodes_in_zones;
@@ -73,8 +73,8 @@ impl Planner {
             entry.state == NodeState::Leaving || self.roster.has_left(**id) && !has_returned
         });
         let mut policy = PlacementPolicy {
-            nodes: available.clone().map(|(id, it)| (id, it.zone.clone())).collect(),
-            retired: inactive.map(|(id, _)| *id).collect(),
+            nodes: available.clone().map(|(id, it)| (id, it.zone.clone())).collect_btree(),
+            retired: inactive.map(|(id, _)| *id).collect_btree(),
             replicas: settings.replicas,
             balances: settings.is_automatic(me),
         };
@@ -120,7 +120,7 @@ impl Planner {
     pub fn planned(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
         let own = (self.metadata_group(), self.plan_metadata_group());
         let all = self.data_placements().into_iter().chain(self.plan_data_groups()).chain([own]);
-        all.filter(|(_, nodes)| !nodes.is_empty()).collect()
+        all.filter(|(_, nodes)| !nodes.is_empty()).collect_btree()
     }
 
     /// Checks that the other nodes can take over a node's replicas.
@@ -168,7 +168,7 @@ impl Planner {
             next.nodes.insert(info.id, RosterEntry::new(state, info));
         }
         let placed = self.data_placements().into_iter().flat_map(|(_, nodes)| nodes);
-        let placed: BTreeSet<NodeId> = placed.chain(next.placement.iter().copied()).collect();
+        let placed: BTreeSet<NodeId> = placed.chain(next.placement.iter().copied()).collect_btree();
         for (&id, entry) in &mut next.nodes {
             let is_drained =
                 || self.policy.retired.contains(&id) && !placed.contains(&id) && !has_replica(id);
@@ -231,7 +231,8 @@ impl Planner {
             return Vec::new();
         }
         let possible = self.staying().count().min(self.policy.replicas.unwrap_or(usize::MAX));
-        let sizes: BTreeMap<_, _> = current.iter().map(|(id, nodes)| (*id, nodes.len())).collect();
+        let sizes: BTreeMap<_, _> =
+            current.iter().map(|(id, nodes)| (*id, nodes.len())).collect_btree();
         let mut changes = self.policy.plan(current);
         changes.retain(|(id, nodes)| nodes.len() >= sizes[id].min(possible));
         changes

@@ -17,7 +17,7 @@ use kontiki_raft::{PeerState, Status};
 use kontiki_session::types::{ChangeKind, NodeInfo, Readiness};
 use kontiki_shard::balance::PlacementPolicy;
 use kontiki_shard::{Configuration, balance};
-use kontiki_types::{GroupId, NodeId, ReplicaId};
+use kontiki_types::{CollectBTree, GroupId, NodeId, ReplicaId};
 
 use crate::ownership::CONTROLLER;
 
@@ -134,7 +134,8 @@ pub fn controller_nodes_in_zones(
     members: &[NodeId],
     policy: &PlacementPolicy,
 ) -> Vec<NodeId> {
-    let hosts: BTreeSet<&NodeId> = configuration.groups().flat_map(|(_, it)| &it.nodes).collect();
+    let hosts: BTreeSet<&NodeId> =
+        configuration.groups().flat_map(|(_, it)| &it.nodes).collect_btree();
     let mut nodes = policy.nodes.clone();
     nodes.retain(|node, _| hosts.contains(node));
     let count = controller_nodes(configuration, members).len();
@@ -159,7 +160,7 @@ pub fn leaders(
         .iter()
         .filter(|(info, alive)| *alive && info.readiness == Readiness::Ready)
         .map(|(info, _)| info.id);
-    let up: BTreeSet<NodeId> = up.collect();
+    let up: BTreeSet<NodeId> = up.collect_btree();
     let mut leaders = balance::leaders(configuration, &up);
     let mut controller = controller_nodes(configuration, controller).into_iter();
     if let Some(node) = controller.find(|node| up.contains(node)) {

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_raft::Message;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{GroupId, GroupMap, Instant, NodeId, ReplicaId};
+use kontiki_types::{CollectBTree, GroupId, GroupMap, Instant, NodeId, ReplicaId};
 
 use crate::group::Group;
 use timers::Timers;
@@ -89,7 +89,7 @@ impl Replicas {
             dirty: Vec::new(),
             timers: Timers::default(),
             pending_writes: 0,
-            tombstones: tombstones.into_iter().collect(),
+            tombstones: tombstones.into_iter().collect_btree(),
             creating: BTreeSet::new(),
             withheld: BTreeSet::new(),
         }

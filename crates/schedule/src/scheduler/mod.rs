@@ -11,7 +11,7 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{Instant, SplitMix64};
+use kontiki_types::{CollectBTree, Instant, SplitMix64};
 
 use crate::config::{SLOTS_MAX, TASKS_MAX};
 use crate::ids::ATTEMPT_BITS;
@@ -311,7 +311,7 @@ impl Scheduler {
         // verdict arrives.
         let running = heartbeat.running.iter().map(|running| running.attempt.attempt);
         let retained: BTreeSet<_> =
-            held.iter().map(|held| held.attempt.attempt).chain(running).collect();
+            held.iter().map(|held| held.attempt.attempt).chain(running).collect_btree();
         self.lose_outputs(id, &retained);
         if has_moved {
             self.republish_outputs(id);

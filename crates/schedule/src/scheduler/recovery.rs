@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use kontiki_types::Instant;
 use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{CollectBTree, Instant};
 
 use crate::job::Job;
 use crate::{
@@ -137,7 +137,7 @@ impl Scheduler {
             }
         }
         let until = now + self.config.lease;
-        self.absent = holders.into_iter().map(|worker| (worker, until)).collect();
+        self.absent = holders.into_iter().map(|worker| (worker, until)).collect_btree();
         if !self.live.is_empty() {
             self.hold_until = now + self.config.reattach;
         }

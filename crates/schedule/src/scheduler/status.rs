@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_types::Instant;
+use kontiki_types::{IndirectSort, Instant};
 
 use crate::counters::FAILED_ITEMS;
 use crate::job::Job;
@@ -199,7 +199,7 @@ impl Scheduler {
                 is_backup: attempt.is_backup,
             })
             .collect();
-        running.sort_by_key(|attempt| (std::cmp::Reverse(attempt.age), attempt.attempt));
+        running.sort_indirect_by_key(|attempt| (std::cmp::Reverse(attempt.age), attempt.attempt));
         let until = job.ended.as_ref().map_or(now, |(_, ended_at)| *ended_at);
         JobStatus {
             job: job.id,

@@ -16,7 +16,7 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::streams::{XReadGroup, combine_xreads};
 use kontiki_kv::command::{Blocking, Parsed, Read};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, Instant, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, IndirectSort, Instant, LogTime, Seq, Slot};
 
 use super::cluster::CROSS_SLOT;
 use super::pause::PauseState;
@@ -660,7 +660,7 @@ impl Connection {
             return self.start_spanning_attempt(blocked, 0, whole, host, requests);
         }
         let may_combine = blocked.combined.is_some() || blocked.parts.len() == 1;
-        replies.sort_by_key(|(attempt, _)| *attempt);
+        replies.sort_indirect_by_key(|(attempt, _)| *attempt);
         let mut attempts = Vec::new();
         for (_, results) in replies {
             match results {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_types::CollectBTree;
+
 use crate::MoveId;
 use crate::controller::{Move, Phase};
 
@@ -16,5 +18,5 @@ pub fn runnable_moves<'a>(active: impl Iterator<Item = &'a Move>) -> BTreeSet<Mo
             migration.phase != Phase::Planned || pairs.insert((migration.from, migration.to))
         })
         .map(|migration| migration.tag.id)
-        .collect()
+        .collect_btree()
 }

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use kontiki_types::{GroupId, NodeId};
+use kontiki_types::{GroupId, IndirectSort, NodeId};
 
 use crate::controller::Configuration;
 
@@ -74,7 +74,7 @@ impl Plan {
     /// at least two fewer groups. Returns `false` if there is no such chain.
     fn improve(&mut self) -> bool {
         let mut busiest: Vec<NodeId> = self.led.keys().copied().collect();
-        busiest.sort_by_key(|node| (usize::MAX - self.count(*node), *node));
+        busiest.sort_indirect_by_key(|node| (usize::MAX - self.count(*node), *node));
         for from in busiest {
             if let Some(steps) = self.find_chain(from) {
                 steps.into_iter().for_each(|(group, to)| self.assign(group, to));

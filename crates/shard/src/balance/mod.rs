@@ -17,7 +17,7 @@ mod policy;
 
 use std::collections::BTreeMap;
 
-use kontiki_types::{GroupId, SLOTS, Slot};
+use kontiki_types::{CollectBTree, GroupId, IndirectSort, SLOTS, Slot};
 
 pub use batch::{BatchLimits, split_into_batches};
 pub use by_load::balance_leaders_by_load;
@@ -150,11 +150,11 @@ fn quotas(
 ) -> BTreeMap<GroupId, usize> {
     let count = |id: GroupId| accounts.get(&Some(id)).map_or(0, |account| account.count);
     let mut by_count = staying.to_vec();
-    by_count.sort_by_key(|id| (usize::MAX - count(*id), *id));
+    by_count.sort_indirect_by_key(|id| (usize::MAX - count(*id), *id));
     let (share, remainder) =
         (usize::from(SLOTS) / staying.len(), usize::from(SLOTS) % staying.len());
     let quotas = by_count.into_iter().enumerate();
-    quotas.map(|(index, id)| (id, share + usize::from(index < remainder))).collect()
+    quotas.map(|(index, id)| (id, share + usize::from(index < remainder))).collect_btree()
 }
 
 /// Removes a window of `count` consecutive elements from `slots` whose total load is closest to

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_types::{GroupId, NodeId};
+use kontiki_types::{CollectBTree, GroupId, NodeId};
 
 use crate::controller::Configuration;
 
@@ -14,7 +14,7 @@ pub type Placements = Vec<(GroupId, Vec<NodeId>)>;
 
 /// Counts the desired replicas on each of `nodes`.
 fn counts(configuration: &Configuration, nodes: &[NodeId]) -> BTreeMap<NodeId, usize> {
-    let mut counts: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
+    let mut counts: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect_btree();
     for node in configuration.groups().flat_map(|(_, group)| &group.nodes) {
         if let Some(count) = counts.get_mut(node) {
             *count += 1;

@@ -21,7 +21,9 @@ mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use kontiki_types::{Epoch, GroupId, Incarnation, Index, LogTime, NodeId, SLOTS, Slot};
+use kontiki_types::{
+    CollectBTree, Epoch, GroupId, Incarnation, Index, LogTime, NodeId, SLOTS, Slot,
+};
 
 pub use command::{Command, Op, Refusal, Reply, Session, Then, What};
 pub use configuration::{Configuration, GroupEntry, Observed, REMOVED_NODES_MAX};
@@ -280,7 +282,7 @@ impl Controller {
     }
 
     fn join(&mut self, index: Index, groups: &[(GroupId, Vec<NodeId>)]) -> Result<(), Refusal> {
-        let ids: BTreeSet<GroupId> = groups.iter().map(|(id, _)| *id).collect();
+        let ids: BTreeSet<GroupId> = groups.iter().map(|(id, _)| *id).collect_btree();
         if groups.is_empty() || ids.len() < groups.len() || ids.contains(&GroupId(0)) {
             return Err(Refusal::Malformed);
         }
@@ -306,7 +308,7 @@ impl Controller {
     }
 
     fn leave(&mut self, groups: &[GroupId]) -> Result<(), Refusal> {
-        let ids: BTreeSet<GroupId> = groups.iter().copied().collect();
+        let ids: BTreeSet<GroupId> = groups.iter().copied().collect_btree();
         if groups.is_empty() || ids.len() < groups.len() {
             return Err(Refusal::Malformed);
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kontiki_kv::Reply;
 use kontiki_resp::Reply as Redis;
 use kontiki_storage::disk::Crash;
-use kontiki_types::NodeId;
+use kontiki_types::{CollectBTree, NodeId};
 
 use super::store::{Clerk, Event, SMALL_LOG, Service, compacting, config};
 use super::{Lab, fails, lab};
@@ -87,7 +87,7 @@ fn concurrent(seed: u64) -> Checked {
             break;
         }
     }
-    let expected = (1..=50).map(|value| format!("{:?}", Reply::Integer(value))).collect();
+    let expected = (1..=50).map(|value| format!("{:?}", Reply::Integer(value))).collect_btree();
     demand_eq!(results, expected, "the set of results");
     check_all(&mut service, 50)
 }

@@ -7,7 +7,7 @@ use kontiki_schedule::{
     AttemptRef, Config, JobId, JobLimits, JobSpec, Journal, Outcome, Output, Phase, Record,
     Scheduler, TaskId, Verdict, WorkerEpoch, WorkerId, WriteBatch, persist,
 };
-use kontiki_types::{Instant, NodeId};
+use kontiki_types::{CollectBTree, Instant, NodeId};
 
 use super::JOB_TIMEOUT;
 use super::message::{Fetch, Request, Response};
@@ -202,7 +202,7 @@ impl World {
         let sound_workers = random.between(2, 4);
         let mut workers: BTreeMap<_, _> = (1..=sound_workers + u64::from(faults.broken_workers))
             .map(|number| (WorkerId(number), Worker::new(WorkerId(number), random.fork())))
-            .collect();
+            .collect_btree();
         for worker in workers.values_mut() {
             worker.user_fails = faults.failures;
             (worker.is_broken, worker.poison) = (worker.id.0 > sound_workers, poison);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_net::proto::{Condition, GroupHealth, HealthResponse};
-use kontiki_types::NodeId;
+use kontiki_types::{CollectBTree, NodeId};
 
 use super::Fleet;
 use crate::invariants::{Checked, Violation};
@@ -36,7 +36,7 @@ pub struct Operator<F: Fleet> {
 impl<F: Fleet> Operator<F> {
     /// Takes over the running nodes 1 to `nodes`, whose groups have up to `replicas` replicas.
     pub fn new(nodes: u64, nodes_max: u64, replicas: usize, random: Random) -> Self {
-        let members = (1..=nodes).map(|id| (NodeId(id), nodes)).collect();
+        let members = (1..=nodes).map(|id| (NodeId(id), nodes)).collect_btree();
         let (leaving, removed_disks, copies, log) = Default::default();
         Self { random, nodes_max, members, leaving, replicas, removed_disks, copies, log }
     }

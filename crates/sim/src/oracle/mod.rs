@@ -30,8 +30,8 @@ mod templates;
 
 use std::collections::BTreeSet;
 
-use kontiki_types::ClusterVersion;
 use kontiki_types::injection::InjectedBug;
+use kontiki_types::{ClusterVersion, CollectBTree};
 
 use crate::invariants::{Checked, Violation};
 use crate::labs::Lab;
@@ -128,7 +128,7 @@ pub struct OracleConfig {
 impl OracleConfig {
     /// Creates a configuration with the newest cluster version.
     pub fn new(groups: u32, features: impl IntoIterator<Item = Feature>) -> Self {
-        let features = features.into_iter().collect();
+        let features = features.into_iter().collect_btree();
         Self {
             groups,
             is_spread: false,
@@ -185,7 +185,7 @@ pub fn run(seed: u64, config: &OracleConfig) -> Result<Coverage, Violation> {
         let features = config.features.iter().copied();
         let is_legacy = upgrade.is_some() && config.version < ClusterVersion::FOURTH;
         let allowed = features.filter(|feature| !is_legacy || feature.works_in_version_2());
-        let features = allowed.filter(|_| random.chance(600)).collect();
+        let features = allowed.filter(|_| random.chance(600)).collect_btree();
         let Coverage { operations, unknown } =
             oracle.run_upgrading(features, upgrade, random.fork())?;
         coverage.operations += operations;

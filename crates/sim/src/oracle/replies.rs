@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kontiki_kv::command::format_f64;
 use kontiki_resp::Reply;
+use kontiki_types::IndirectSort;
 
 use super::program::Command;
 
@@ -80,7 +81,7 @@ pub(super) fn canonical(command: &Command, reply: Reply) -> Reply {
 /// Sorts records of `width` items by their first item.
 fn sorted(items: &[Reply], width: usize) -> Reply {
     let mut records: Vec<_> = items.chunks(width).collect();
-    records.sort_by_key(|record| match &record[0] {
+    records.sort_indirect_by_key(|record| match &record[0] {
         Reply::Bulk(text) => text.clone(),
         _ => Bytes::new(),
     });

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_resp::Reply;
+use kontiki_types::CollectBTree;
 
 use super::{Answer, Store, Value, bulk_array, count, error, number, ok, text};
 
@@ -121,7 +122,7 @@ impl Store {
                 let exists = |id: &Id| stream.entries.contains_key(id);
                 let (claimed, deleted): (Vec<Id>, Vec<Id>) =
                     state.pending.keys().copied().partition(exists);
-                state.pending = claimed.iter().map(|id| (*id, consumer.clone())).collect();
+                state.pending = claimed.iter().map(|id| (*id, consumer.clone())).collect_btree();
                 stream.groups.insert(group.clone(), state);
                 let names = |ids: Vec<Id>| bulk_array(ids.into_iter().map(name));
                 let end = Reply::Bulk(Bytes::from_static(b"0-0"));

@@ -14,7 +14,7 @@ use kontiki_replica::placement::{Placing, place, readmission, unsharded_nodes};
 use kontiki_replica::{ChangeKind, GroupConfig};
 use kontiki_shard::balance::PlacementPolicy;
 use kontiki_storage::disk::Crash;
-use kontiki_types::{GroupId, Incarnation, NodeId};
+use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId};
 
 use super::Load;
 use crate::invariants::{Checked, Violation};
@@ -105,7 +105,7 @@ impl World {
     }
 
     fn discovery(&self, node: NodeId) -> Discovery {
-        let nodes = self.members.iter().copied().collect();
+        let nodes = self.members.iter().copied().collect_btree();
         Discovery::new(node, Incarnation(0), InitialLayout { nodes, groups: 1, replicas: None })
     }
 
@@ -193,7 +193,7 @@ impl World {
             None if self.empty.contains_key(&peer) => PeerStatus::Empty {
                 incarnation: Incarnation(0),
                 layout: InitialLayout {
-                    nodes: self.members.iter().copied().collect(),
+                    nodes: self.members.iter().copied().collect_btree(),
                     groups: 1,
                     replicas: None,
                 },
@@ -201,7 +201,7 @@ impl World {
             None => PeerStatus::Unreachable(String::new()),
         };
         let peers = self.members.iter().filter(|peer| **peer != node);
-        discovery.step(peers.map(|&peer| (peer, answer(peer))).collect())
+        discovery.step(peers.map(|&peer| (peer, answer(peer))).collect_btree())
     }
 
     /// Starts the next change of a group, as its leader's placement task would.
@@ -211,7 +211,7 @@ impl World {
         let Some((status, nodes)) = status.zip(self.cluster.known_nodes(leader)) else { return };
         let alive = nodes.iter().filter(|(_, is_alive)| *is_alive);
         let policy = PlacementPolicy {
-            nodes: alive.map(|(info, _)| (info.id, String::new())).collect(),
+            nodes: alive.map(|(info, _)| (info.id, String::new())).collect_btree(),
             replicas: Some(self.members.len()),
             ..PlacementPolicy::default()
         };

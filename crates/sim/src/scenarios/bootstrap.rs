@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_replica::discovery::{
     Discovery, DiscoveryStep, InitialLayout, PeerStatus, Registration, Round,
 };
-use kontiki_types::{Incarnation, NodeId};
+use kontiki_types::{CollectBTree, Incarnation, NodeId};
 
 use crate::invariants::{Checked, Violation};
 use crate::random::{Random, mix};
@@ -53,7 +53,7 @@ impl Bootstrap {
         let ids: Vec<NodeId> = (1..=self.nodes).map(NodeId).collect();
         let mut world = World {
             layout: InitialLayout {
-                nodes: ids.iter().copied().collect(),
+                nodes: ids.iter().copied().collect_btree(),
                 groups: 1,
                 replicas: None,
             },
@@ -76,7 +76,7 @@ impl Bootstrap {
             }
         }
         ids.iter().cycle().take(QUIET_STEPS).try_for_each(|&id| world.step(id))?;
-        let clusters: BTreeSet<_> = world.nodes.values().map(|node| &node.cluster).collect();
+        let clusters: BTreeSet<_> = world.nodes.values().map(|node| &node.cluster).collect_btree();
         if !loses_disks && (clusters.len() != 1 || clusters.contains(&None)) {
             return Err(Violation::new("All nodes end up in one cluster", format!("{clusters:?}")));
         }
@@ -143,7 +143,7 @@ impl World {
             PeerStatus::Empty { incarnation, .. } => Some((*id, *incarnation)),
             _ => None,
         });
-        let cluster: Cluster = peers.chain([me]).collect();
+        let cluster: Cluster = peers.chain([me]).collect_btree();
         let mut surviving = self.nodes.values().filter_map(|node| node.cluster.as_ref());
         // A cluster that can never reach a majority is harmless.
         match surviving.find(|old| **old != cluster && self.established.contains(*old)) {

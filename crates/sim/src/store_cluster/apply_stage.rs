@@ -19,7 +19,7 @@ use kontiki_replica::{
 use kontiki_script::Engine;
 use kontiki_storage::disk::SimDisk;
 use kontiki_storage::engine::{GroupStore, MemoryEngine, MemoryStore, Persist};
-use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, Term};
+use kontiki_types::{ClusterVersion, CollectBTree, GroupId, LogId, LogTime, Term};
 
 use super::execution::{Job, Lent, SimBase, SimGroups};
 use crate::random::{Random, mix};
@@ -240,7 +240,7 @@ impl ApplyStage {
         let machines = self.stage.machines_mut();
         let groups: Vec<GroupId> = machines.iter_mut().map(|(group, _)| group).collect();
         let lent = groups.into_iter().filter_map(|group| Some((group, machines.remove(group)?)));
-        let lent = Mutex::new(Lent { machines: lent.collect(), ..Lent::default() });
+        let lent = Mutex::new(Lent { machines: lent.collect_btree(), ..Lent::default() });
         let base = SimBase(Arc::new(SimGroups { job, lent }));
         let engine = match &mut self.scripts {
             Some(engine) => engine,

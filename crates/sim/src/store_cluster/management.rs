@@ -17,7 +17,7 @@ use kontiki_replica::{Core, NodeInfo};
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::{Crash, SimDisk};
 use kontiki_storage::engine::MemoryEngine;
-use kontiki_types::{Incarnation, NodeId};
+use kontiki_types::{CollectBTree, Incarnation, NodeId};
 
 use super::node::Input;
 use super::{StoreCluster, StoreConfig, startup};
@@ -239,7 +239,8 @@ impl StoreCluster {
         let calls = |peer: NodeId| self.core(peer).is_some_and(|core| core.node(id).is_some());
         let polled =
             self.node_ids().into_iter().filter(|it| *it != id && (it.0 <= size || calls(*it)));
-        let round: BTreeMap<_, _> = polled.map(|peer| (peer, self.describe(peer, id))).collect();
+        let round: BTreeMap<_, _> =
+            polled.map(|peer| (peer, self.describe(peer, id))).collect_btree();
         let survey = round.keys().find_map(|peer| self.survey(*peer));
         let health = survey.map(|survey| survey.verdict(&survey.commit_indexes()));
         let Some(discovery) = &mut self.managed.entry(id).or_default().discovery else {
@@ -298,5 +299,9 @@ impl StoreCluster {
 }
 
 fn layout(cluster_size: u64) -> InitialLayout {
-    InitialLayout { nodes: (1..=cluster_size).map(NodeId).collect(), groups: 1, replicas: None }
+    InitialLayout {
+        nodes: (1..=cluster_size).map(NodeId).collect_btree(),
+        groups: 1,
+        replicas: None,
+    }
 }

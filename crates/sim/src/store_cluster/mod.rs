@@ -43,7 +43,8 @@ use kontiki_shard::Why;
 use kontiki_storage::disk::SimDisk;
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{
-    ClusterVersion, GroupId, Incarnation, Index, Instant, LogTime, Member, NodeId, ReplicaId,
+    ClusterVersion, CollectBTree, GroupId, Incarnation, Index, Instant, LogTime, Member, NodeId,
+    ReplicaId,
 };
 
 pub use client::{Call, ClientId, CompletedCall, CompletedRequest};
@@ -260,7 +261,7 @@ impl StoreCluster {
             groups.iter().enumerate().map(|(index, &group)| (group, members_of(index))).collect();
         let base = if config.shards > 0 { BEGINS_AFTER.index } else { Index(0) };
         let checks =
-            groups.into_iter().map(|group| (group, Checks::beginning_after(base))).collect();
+            groups.into_iter().map(|group| (group, Checks::beginning_after(base))).collect_btree();
         let mut nodes = BTreeMap::new();
         for (id, incarnation) in all() {
             let disk = SimDisk::new();

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_replica::FIRST_GROUP;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_shard::GroupRef;
-use kontiki_types::{GroupId, Incarnation, Instant, NodeId};
+use kontiki_types::{CollectBTree, GroupId, Incarnation, Instant, NodeId};
 
 use super::Swarm;
 use super::operator::Goal;
@@ -79,7 +79,7 @@ impl Swarm {
     /// Returns an id for a new group: one that is unused and has no replicas left.
     pub(super) fn free_group(&self) -> Option<GroupId> {
         let configuration = self.cluster.configuration()?;
-        let groups: BTreeSet<GroupId> = configuration.groups().map(|(id, _)| id).collect();
+        let groups: BTreeSet<GroupId> = configuration.groups().map(|(id, _)| id).collect_btree();
         if groups.len() >= GROUPS_MAX || !self.cluster.all_running() {
             return None;
         }
@@ -146,7 +146,13 @@ impl Swarm {
         let voters = |target| {
             let leader = self.cluster.leader_of(target)?;
             let membership = self.cluster.membership_of(target, leader)?;
-            Some(membership.voters.iter().map(|voter| voter.node).collect::<BTreeSet<NodeId>>())
+            Some(
+                membership
+                    .voters
+                    .iter()
+                    .map(|voter| voter.node)
+                    .collect_btree::<BTreeSet<NodeId>>(),
+            )
         };
         let Some(current) = voters(group) else { return false };
         // The reference group may have left.
@@ -155,7 +161,7 @@ impl Swarm {
             false => Some(BTreeSet::new()),
         };
         let Some(all) = all else { return false };
-        let leaving: BTreeSet<NodeId> = self.operator.leaving().collect();
+        let leaving: BTreeSet<NodeId> = self.operator.leaving().collect_btree();
         let missing = all.into_iter().filter(|node| !current.contains(node));
         let missing: Vec<_> = missing.filter(|node| !leaving.contains(node)).collect();
         for &node in &missing {

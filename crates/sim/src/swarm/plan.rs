@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kontiki_raft::Lease;
 use kontiki_replica::GroupConfig;
+use kontiki_types::IndirectSort;
 
 use super::nemesis::combinations;
 use super::nemesis::planned::{FAULTS_FROM, FAULTS_UNTIL, Fault, FaultTarget};
@@ -85,7 +86,7 @@ impl Plan {
         if !overrides.is_calm {
             faults.extend(combinations::faults(&config.raft, &mut random));
         }
-        faults.sort_by_key(|fault| fault.at);
+        faults.sort_indirect_by_key(|fault| fault.at);
         let clients = (random.between(3, 5) as usize, random.between(1, 2) as usize);
         // With few writes, a partitioned node's log stays up to date, so it can win an election.
         // That is when leases matter.

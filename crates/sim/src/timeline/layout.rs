@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_types::CollectBTree;
+
 use crate::history::History;
 
 pub(super) const BAR_HEIGHT: u32 = 21;
@@ -111,7 +113,8 @@ impl Layout {
             lanes.push(Lane { client, y, height });
             y += height;
         }
-        let tops: BTreeMap<u64, u32> = lanes.iter().map(|lane| (lane.client, lane.y)).collect();
+        let tops: BTreeMap<u64, u32> =
+            lanes.iter().map(|lane| (lane.client, lane.y)).collect_btree();
         let bars = started.into_iter().map(|(index, started)| {
             let end = ended.get(&index).copied();
             Bar {

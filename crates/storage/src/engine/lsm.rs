@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kontiki_types::{GroupId, LogId};
+use kontiki_types::{CollectBTree, GroupId, LogId};
 use kontiki_values::layer::{KeyedRow, Layer, RowHasher};
 use kontiki_values::store::{TableLimits, TableUsage};
 use kontiki_values::{PageRows, Row, Store, StoreError, StoreView, WriteSet};
@@ -322,7 +322,7 @@ impl Engine for FjallEngine {
 
     fn applied(&self) -> BTreeMap<GroupId, LogId> {
         let applied = |(&group, tree): (&GroupId, &Tree)| Some((group, tree.applied().ok()??));
-        self.groups.iter().filter_map(applied).collect()
+        self.groups.iter().filter_map(applied).collect_btree()
     }
 
     fn proof_of_damage(&self, group: GroupId) -> Result<Option<String>, EngineError> {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use kontiki_types::{GroupId, LogId};
+use kontiki_types::{CollectBTree, GroupId, LogId};
 use kontiki_values::store::{TableLimits, TableUsage};
 use kontiki_values::{PageRows, Row, Store, StoreError, StoreView, WriteSet};
 
@@ -114,7 +114,7 @@ fn clone_state(state: &MemoryState) -> Arc<Mutex<MemoryState>> {
 fn clone_states(
     states: &BTreeMap<GroupId, Arc<Mutex<MemoryState>>>,
 ) -> BTreeMap<GroupId, Arc<Mutex<MemoryState>>> {
-    states.iter().map(|(&group, state)| (group, clone_state(&lock(state)))).collect()
+    states.iter().map(|(&group, state)| (group, clone_state(&lock(state)))).collect_btree()
 }
 
 fn mark_removed(state: Option<Arc<Mutex<MemoryState>>>) {
@@ -195,7 +195,7 @@ impl Engine for MemoryEngine {
 
     fn applied(&self) -> BTreeMap<GroupId, LogId> {
         let applied = self.groups.iter().map(|(&group, state)| (group, lock(state).applied));
-        applied.filter(|(_, applied)| *applied != LogId::ZERO).collect()
+        applied.filter(|(_, applied)| *applied != LogId::ZERO).collect_btree()
     }
 
     fn proof_of_damage(&self, group: GroupId) -> Result<Option<String>, EngineError> {

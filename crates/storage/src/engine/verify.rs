@@ -10,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kontiki_types::{GroupId, LogId};
+use kontiki_types::{GroupId, IndirectSort, LogId};
 
 use super::corruption::{self, Problem};
 use super::layout::{QUARANTINE_SUFFIX, parse_tree_name};
@@ -45,7 +45,7 @@ pub struct GroupState {
 pub fn verify_states(state: &Path, scratch: &Path) -> io::Result<Vec<GroupState>> {
     let mut states = Vec::new();
     let mut entries: Vec<_> = fs::read_dir(state)?.collect::<io::Result<Vec<_>>>()?;
-    entries.sort_by_key(fs::DirEntry::file_name);
+    entries.sort_indirect_by_key(fs::DirEntry::file_name);
     for entry in entries {
         let name = entry.file_name();
         let Some((group, number)) = name.to_str().and_then(parse_tree_name) else { continue };

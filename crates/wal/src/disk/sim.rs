@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kontiki_types::SplitMix64;
+use kontiki_types::{CollectBTree, SplitMix64};
 
 use super::{Disk, File};
 
@@ -331,7 +331,7 @@ impl DiskState {
             NameChange::Rename(..) | NameChange::Remove(_) => None,
         });
         let named = self.names.values().chain(self.durable_names.values()).copied();
-        let reachable: BTreeSet<u64> = named.chain(created).collect();
+        let reachable: BTreeSet<u64> = named.chain(created).collect_btree();
         self.files.retain(|id, _| reachable.contains(id));
     }
 
@@ -436,7 +436,7 @@ impl Disk for SimDisk {
         let names: BTreeSet<String> = children
             .filter(|name| name.parent() == Some(path))
             .filter_map(|name| Some(name.file_name()?.to_string_lossy().into_owned()))
-            .collect();
+            .collect_btree();
         Ok(names.into_iter().collect())
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_raft::{Base, Entry, EntryData, HardState, Membership, Recovered, Stored, StoredRun};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{GroupId, GroupMap, Index, LogId, Term};
+use kontiki_types::{CollectBTree, GroupId, GroupMap, Index, LogId, Term};
 
 use super::record::{Body, Decoder, Record};
 
@@ -327,7 +327,7 @@ impl Groups {
 
     /// Returns each group's last index.
     pub(super) fn last_indexes(&self) -> BTreeMap<GroupId, Index> {
-        self.groups.iter().map(|(id, group)| (id, group.last_index())).collect()
+        self.groups.iter().map(|(id, group)| (id, group.last_index())).collect_btree()
     }
 
     /// Checks every group's invariants after replay.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kontiki_raft::Recovered;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{GroupId, LogId};
+use kontiki_types::{CollectBTree, GroupId, LogId};
 
 use super::counters::Counters;
 use super::error::{Corruption, LogError, OpenError};
@@ -222,7 +222,7 @@ fn finish_scan<D: Disk>(
         let header = &segment.header;
         (header.number, (header.generation, segment.end))
     });
-    let segments: BTreeMap<_, _> = segments.collect();
+    let segments: BTreeMap<_, _> = segments.collect_btree();
     let unreadable = |error| match error {
         LogError::Io { action, path, source } => OpenError::Io { action, path, source },
         LogError::Corrupt(corruption) => OpenError::Corrupt(corruption),

@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use kontiki_types::CollectBTree;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -186,7 +187,7 @@ impl ObjectUrl {
                 let key = keys::unescape_key(object.location.as_ref());
                 (format!("{root}/{key}").into_bytes(), object.last_modified.into())
             });
-        Ok(times.collect())
+        Ok(times.collect_btree())
     }
 
     /// Returns the object's length, or `None` if it does not exist.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_types::{SLOTS, Slot};
+use kontiki_types::{CollectBTree, SLOTS, Slot};
 
 /// The prefix of a mark's value once its output is complete.
 pub(super) const DONE: &[u8] = b"done";
@@ -47,7 +47,7 @@ impl CommitMark {
         Self {
             is_done: state.starts_with(DONE),
             is_takeover: state.ends_with(TAKEOVER_SUFFIX),
-            slots: (0..SLOTS).filter_map(Slot::new).filter(is_set).collect(),
+            slots: (0..SLOTS).filter_map(Slot::new).filter(is_set).collect_btree(),
         }
     }
 }

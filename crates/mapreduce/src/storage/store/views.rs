@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kontiki_client::{Error, Reason, ViewId};
+use kontiki_types::CollectBTree;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -31,7 +32,8 @@ pub struct ViewKeepAlive {
 pub fn keep_views_alive(maps: &[MapTask], close: bool) -> ViewKeepAlive {
     let parts = maps.iter().flat_map(|map| &map.parts);
     let ranges = parts.filter_map(|part| part.keys.as_ref());
-    let views: BTreeSet<_> = ranges.map(|range| (range.address.clone(), range.view)).collect();
+    let views: BTreeSet<_> =
+        ranges.map(|range| (range.address.clone(), range.view)).collect_btree();
     let has_views = !views.is_empty();
     let renewal = storage_runtime()
         .ok()

@@ -8,6 +8,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kontiki_types::CollectBTree;
+
 use crate::streaming::files::{ShippedFile, WorkingDirectory};
 use crate::task::Attempt;
 
@@ -51,7 +53,8 @@ pub fn collect_written_files(code: &[ShippedFile], output: &Path) -> io::Result<
     if !copies_dir.exists() {
         return Ok(None);
     }
-    let shipped: BTreeMap<_, _> = code.iter().map(|file| (file.relative_path(), file)).collect();
+    let shipped: BTreeMap<_, _> =
+        code.iter().map(|file| (file.relative_path(), file)).collect_btree();
     let mut has_written = false;
     // Names start with the run's time, so the latest file gets the plain name.
     for copy in sorted_entries(&copies_dir)? {

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kontiki_types::{CollectBTree, IndirectSort};
+
 use super::escape;
 use crate::input::path_of;
 
@@ -14,7 +16,7 @@ pub(super) fn respell(
     recorded: impl Iterator<Item = io::Result<(u64, Vec<u8>)>>,
     has_output: impl Fn(u64) -> bool,
 ) -> io::Result<BTreeMap<u64, String>> {
-    let listed: BTreeSet<&[u8]> = names.iter().map(Vec::as_slice).collect();
+    let listed: BTreeSet<&[u8]> = names.iter().map(Vec::as_slice).collect_btree();
     let mut unmatched = listed.clone();
     let mut candidates = Vec::new();
     for item in recorded {
@@ -35,9 +37,9 @@ pub(super) fn respell(
         }
     }
     // Release 0.3.0 recorded a file once per spelling. Prefer a finished one.
-    candidates.sort_by_key(|(number, _)| !has_output(*number));
+    candidates.sort_indirect_by_key(|(number, _)| !has_output(*number));
     let rename = |(number, path)| Some((number, escape(current.get_mut(&path)?.pop()?)));
-    Ok(candidates.into_iter().filter_map(rename).collect())
+    Ok(candidates.into_iter().filter_map(rename).collect_btree())
 }
 
 /// Resolves a file's directory. Two links to one file remain different items.

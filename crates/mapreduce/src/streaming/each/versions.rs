@@ -17,6 +17,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use kontiki_types::CollectBTree;
+
 use crate::input::path_of;
 use crate::storage::objects::{ObjectUrl, is_url};
 use crate::task::Attempt;
@@ -134,7 +136,7 @@ impl Versions {
             versions.logs.push(path);
         }
         let edits = versions.records.values().filter(|record| record.before != record.after);
-        versions.own_edits = edits.map(|record| record.after).collect();
+        versions.own_edits = edits.map(|record| record.after).collect_btree();
         versions.own_edits.remove(&NO_FILES);
         Ok(versions)
     }

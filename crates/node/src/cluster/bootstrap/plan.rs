@@ -8,7 +8,9 @@ use kontiki_net::proto::{self, DescribeResponse};
 use kontiki_replica::NodeInfo;
 use kontiki_replica::discovery::InitialLayout;
 use kontiki_replica::membership::SHARDED_REPLICAS;
-use kontiki_types::{ClusterVersion, GroupId, Incarnation, Member, NodeId, ReplicaId};
+use kontiki_types::{
+    ClusterVersion, GroupId, Incarnation, IndirectSort, Member, NodeId, ReplicaId,
+};
 
 use crate::cluster::handshake::from_proto;
 
@@ -93,7 +95,7 @@ fn interleave_zones(nodes: Vec<DescribeResponse>) -> Vec<DescribeResponse> {
         (earlier.clone().count(), earlier.next().unwrap_or(at))
     };
     let mut order: Vec<usize> = (0..nodes.len()).collect();
-    order.sort_by_key(|&at| position(at));
+    order.sort_indirect_by_key(|&at| position(at));
     order.into_iter().map(|at| nodes[at].clone()).collect()
 }
 

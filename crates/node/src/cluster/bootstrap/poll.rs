@@ -10,7 +10,7 @@ use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_net::proto::{self, DescribeRequest, DescribeResponse, InitialGroup, StateMember};
 use kontiki_replica::NodeInfo;
 use kontiki_replica::discovery::{InitialLayout, PeerStatus, Registration, Round};
-use kontiki_types::{Incarnation, Member, NodeId};
+use kontiki_types::{CollectBTree, Incarnation, Member, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -109,7 +109,7 @@ impl Poller {
 
     fn addresses(&self) -> BTreeMap<NodeId, String> {
         let hints = self.hints.lock().clone().into_iter().filter(|(id, _)| *id != self.me.id);
-        hints.chain(self.settings.peers.iter().cloned()).collect()
+        hints.chain(self.settings.peers.iter().cloned()).collect_btree()
     }
 
     async fn describe(&self, address: &str) -> Result<DescribeResponse, Status> {
@@ -164,7 +164,7 @@ impl Poller {
             return PeerStatus::Empty {
                 incarnation: Incarnation(answer.node.as_ref().map_or(0, |node| node.incarnation)),
                 layout: InitialLayout {
-                    nodes: answer.initial_nodes.iter().copied().map(NodeId).collect(),
+                    nodes: answer.initial_nodes.iter().copied().map(NodeId).collect_btree(),
                     groups: answer.groups as usize,
                     replicas: Some(answer.replicas as usize).filter(|replicas| *replicas > 0),
                 },

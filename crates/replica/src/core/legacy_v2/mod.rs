@@ -15,7 +15,7 @@ use kontiki_kv::legacy_v2::{Change, Decided, Held, TxnStep, Unresolved};
 use kontiki_kv::{Reply, TxnId, WITHDRAWN};
 use kontiki_session::types::{Answer, Ask, PendingRead, SessionWrite, Target};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, ClusterVersion, GroupId, Instant, Seq, Slot};
+use kontiki_types::{ClientId, ClusterVersion, CollectBTree, GroupId, Instant, Seq, Slot};
 
 use super::Core;
 use super::internal::InternalCaller;
@@ -163,9 +163,9 @@ impl Core {
             participants.entry(owner).or_default().push((key, change));
         }
         if injected(InjectedBug::DecisionHalfTold) {
-            participants = participants.into_iter().take(1).collect();
+            participants = participants.into_iter().take(1).collect_btree();
         }
-        let pending = participants.keys().copied().collect();
+        let pending = participants.keys().copied().collect_btree();
         self.legacy_v2.in_progress.insert((coordinator, id), RecoveryPhase::Delivering(pending));
         for (participant, keys) in participants {
             // The completion record goes to the participant that owns its slot.

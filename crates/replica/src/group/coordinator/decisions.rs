@@ -14,7 +14,7 @@ use kontiki_kv::{
     BarrierStatus, CommitRecord, Control, Footprint, InDoubt, Reply, Step, Txn, TxnId, decode_field,
 };
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, GroupId, Instant, Slot};
+use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Instant, Slot};
 
 use crate::group::{Group, Node};
 use crate::txn::messages::{Purpose, StepResult};
@@ -101,7 +101,8 @@ impl Group {
         node: &mut Node<'_>,
     ) {
         let told = if injected(InjectedBug::DecisionHalfTold) { 1 } else { usize::MAX };
-        let pending = record.participants.iter().take(told).map(|group| (*group, false)).collect();
+        let pending =
+            record.participants.iter().take(told).map(|group| (*group, false)).collect_btree();
         let deliveries = &mut self.coordinator.decisions.deliveries;
         deliveries.entry(record.txn.id).or_insert(Delivery { record, footprint, pending });
         self.retry_decisions(node);

@@ -30,7 +30,8 @@ use kontiki_kv::{
 };
 use kontiki_session::types::{Ask, Failure, RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{
-    ClientId, ClusterVersion, GroupId, Incarnation, Index, Instant, LogTime, Seq, Slot, Term,
+    ClientId, ClusterVersion, CollectBTree, GroupId, Incarnation, Index, Instant, LogTime, Seq,
+    Slot, Term,
 };
 
 use super::admission::decode;
@@ -313,7 +314,7 @@ impl Group {
             return self.keep(batch);
         }
         batch.phase = Phase::Syncing;
-        batch.awaited = batch.footprint.others(self.id).collect();
+        batch.awaited = batch.footprint.others(self.id).collect_btree();
         if batch.awaited.is_empty() {
             return self.execute(batch, node);
         }

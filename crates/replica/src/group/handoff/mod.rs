@@ -21,7 +21,7 @@ use kontiki_kv::command::keyspace::SwapDb;
 use kontiki_kv::command::txn::protocol::Part;
 use kontiki_kv::command::{QueueUse, Write};
 use kontiki_kv::{Payload, Plan, Run, ScriptEffects, decode_field};
-use kontiki_types::{ClientId, Index, Instant, Seq};
+use kontiki_types::{ClientId, CollectBTree, Index, Instant, Seq};
 
 use super::{Group, Node};
 use crate::blocking::{WaitQueue, WakeTarget};
@@ -80,7 +80,7 @@ impl Handoff {
         if queue.is_querying(key) {
             return false;
         }
-        self.phase = Phase::Popping(queue.claimants(key).collect());
+        self.phase = Phase::Popping(queue.claimants(key).collect_btree());
         queue.claimants(key).next().is_none()
     }
 }

@@ -22,7 +22,7 @@ use kontiki_kv::command::{Read, Write};
 use kontiki_kv::legacy_v2::{Decision, RequestId, TxnStep, is_missing_slots_error};
 use kontiki_kv::{Reply, TransferredValue, TxnId, Values, WITHDRAWN};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, GroupId, LogTime, Seq, Slot};
+use kontiki_types::{ClusterVersion, CollectBTree, GroupId, LogTime, Seq, Slot};
 
 use crate::connection::pipeline::request_ids::retry_deadline;
 use crate::connection::txn::coordinated::{CoordinatedTxn, TxnAction};
@@ -96,7 +96,7 @@ impl Gateway {
     pub(crate) fn new(write: &Write, request_id: Option<RequestId>) -> Box<Self> {
         let watched = match (write, write.data::<ExecScripts>()) {
             (Write::Exec { watched, .. }, _) | (_, Some(ExecScripts { watched, .. })) => {
-                watched.iter().cloned().collect()
+                watched.iter().cloned().collect_btree()
             }
             _ => BTreeMap::new(),
         };
@@ -135,7 +135,7 @@ impl Gateway {
     /// Returns one key per slot.
     fn one_key_per_slot(&self) -> Vec<Bytes> {
         let slots: BTreeMap<Slot, &Bytes> =
-            self.keys.iter().map(|key| (Slot::of(key), key)).collect();
+            self.keys.iter().map(|key| (Slot::of(key), key)).collect_btree();
         slots.into_values().cloned().collect()
     }
 }

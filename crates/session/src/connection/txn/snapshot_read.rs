@@ -17,7 +17,7 @@ use bytes::Bytes;
 use kontiki_kv::command::{Gather, Parsed, Read, Spread, scripts};
 use kontiki_kv::{OffloadedRead, Reply, TransferredValue, Values};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{LogTime, Slot};
+use kontiki_types::{CollectBTree, LogTime, Slot};
 
 use super::coordinated::CoordinatedTxn;
 use super::read_window::ReadWindow;
@@ -359,7 +359,7 @@ impl SnapshotRead {
     /// Returns whether the version of a watched key has changed.
     fn has_changed(&self) -> bool {
         let expected: BTreeMap<&Bytes, u64> =
-            self.watched.iter().flatten().map(|(key, version)| (key, *version)).collect();
+            self.watched.iter().flatten().map(|(key, version)| (key, *version)).collect_btree();
         self.parts.iter().any(|part| {
             let versions = part.versions.iter().flatten().rev();
             part.watched.iter().rev().zip(versions).any(|(key, version)| {

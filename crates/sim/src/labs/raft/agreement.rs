@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::raft_cluster::RaftCluster;
-use kontiki_types::NodeId;
+use kontiki_types::{CollectBTree, NodeId};
 
 use super::{ELECTION, cluster, propose, random_command, ring_node};
 use crate::invariants::{Checked, Violation};
@@ -124,7 +124,7 @@ pub(super) fn concurrent_starts(seed: u64) -> Checked {
                 None => return Ok(false),
             };
         }
-        let expected = (0..5).map(|index| format!("{}", 100 + index).into_bytes()).collect();
+        let expected = (0..5).map(|index| format!("{}", 100 + index).into_bytes()).collect_btree();
         demand_eq!(commands, expected, "the commands");
         Ok(true)
     })

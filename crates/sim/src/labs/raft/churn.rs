@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::network::Quality;
 use crate::raft_cluster::RaftCluster;
-use kontiki_types::Instant;
+use kontiki_types::{CollectBTree, Instant};
 
 use super::{cluster, random_command, random_millis, unreliable};
 use crate::invariants::Checked;
@@ -85,7 +85,8 @@ fn churn(mut cluster: RaftCluster) -> Checked {
     }
     let last = random_command(&mut cluster);
     let last = cluster.agree(&last, 5, true)?;
-    let log: BTreeSet<_> = (1..=last).filter_map(|position| cluster.command(position)).collect();
+    let log: BTreeSet<_> =
+        (1..=last).filter_map(|position| cluster.command(position)).collect_btree();
     let mut committed_count = 0;
     for command in clients.into_iter().flat_map(|client| client.committed) {
         demand!(log.contains(command.as_bytes()), "{command} was committed and is gone");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_kv::Reply;
-use kontiki_types::Instant;
+use kontiki_types::{CollectBTree, Instant};
 
 use super::recorder::HistoryRecorder;
 use super::{Clerk, Done, Event, SMALL_LOG, Service, compacting, config};
@@ -252,7 +252,7 @@ impl Load {
             }
         }
         let counts: BTreeMap<_, _> =
-            self.values.iter().map(|value| value.matches('x').count()).enumerate().collect();
+            self.values.iter().map(|value| value.matches('x').count()).enumerate().collect_btree();
         let idle = counts.iter().find(|&(_, &count)| count == 0 && !self.generic.random_keys);
         demand!(idle.is_none(), "a clerk has written nothing: {idle:?}");
         Ok(())

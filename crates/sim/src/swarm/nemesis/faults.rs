@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kontiki_storage::disk::{Crash, Fault as DiskFault};
-use kontiki_types::{GroupId, NodeId};
+use kontiki_types::{GroupId, IndirectSort, NodeId};
 
 use super::bit_rot;
 use super::planned::FaultTarget;
@@ -387,7 +387,7 @@ impl Swarm {
                 // fault starts first.
                 self.roles = shuffled(nodes, &mut Random::new(!self.plan.seed));
                 let leader = self.cluster.leader_of(group);
-                self.roles.sort_by_key(|&node| Some(node) != leader);
+                self.roles.sort_indirect_by_key(|&node| Some(node) != leader);
             }
             return self.roles.get(role % self.roles.len()).copied();
         }

@@ -15,6 +15,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use kontiki_types::CollectBTree;
 use kontiki_wal::disk::{RealDisk, replace_file};
 use lsm_tree::{AbstractTree, AnyTree, TableId};
 use xxhash_rust::xxh3::xxh3_128;
@@ -83,7 +84,7 @@ impl TableWriters {
 impl WriterState {
     fn remove_orphans(&self, tree: &AnyTree, path: &Path) -> io::Result<()> {
         let version = tree.current_version();
-        let live: BTreeSet<TableId> = version.iter_tables().map(|table| table.id()).collect();
+        let live: BTreeSet<TableId> = version.iter_tables().map(|table| table.id()).collect_btree();
         for entry in fs::read_dir(path.join(TABLES_DIR))? {
             let name = entry?.file_name();
             let Some(id) = name.to_str().and_then(|name| name.parse().ok()) else { continue };

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use kontiki_types::CollectBTree;
 use kontiki_wal::disk::write_out;
 use lsm_tree::{AbstractTree, AnyTree, Table};
 
@@ -96,7 +97,7 @@ pub(crate) struct ObsoleteFiles(Vec<fs::File>);
 
 impl ObsoleteFiles {
     pub(crate) fn open(tables: &[Table], (tree, path): (&AnyTree, &Path)) -> Self {
-        let live: BTreeSet<_> = tree.current_version().iter_tables().map(Table::id).collect();
+        let live: BTreeSet<_> = tree.current_version().iter_tables().map(Table::id).collect_btree();
         let is_obsolete = |table: &&Table| {
             table.metadata.file_size >= PACED_BYTES_MIN && !live.contains(&table.id())
         };

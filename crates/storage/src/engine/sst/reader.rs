@@ -11,6 +11,8 @@ use std::time::Duration;
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{AbstractTree, AnyTree, InternalValue, KvPair, SeqNo, Slice, TableId, Tree};
 
+use kontiki_types::CollectBTree;
+
 use super::lookup_cache::VersionId;
 use super::row_index::{AbbreviatedKeys, FirstBlock, IndexedTable, Location, RowIndexes};
 use super::space_sample::SpaceSample;
@@ -71,7 +73,7 @@ impl Reader {
         let tables = tree.current_version();
         let existing = previous.into_iter().flat_map(|previous| all_tables(&previous.runs));
         let existing: BTreeMap<TableId, &Arc<IndexedTable>> =
-            existing.map(|indexed| (indexed.table.id(), indexed)).collect();
+            existing.map(|indexed| (indexed.table.id(), indexed)).collect_btree();
         let indexed = |table: &lsm_tree::Table| match existing.get(&table.id()) {
             Some(&indexed) => Arc::clone(indexed),
             None => Arc::new(IndexedTable::new(tree.id(), table.clone())),

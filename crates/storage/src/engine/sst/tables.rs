@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use kontiki_types::{Index, LogId, Term};
+use kontiki_types::{CollectBTree, Index, LogId, Term};
 use kontiki_values::StoreError;
 use kontiki_wal::disk::{Disk, RealDisk};
 use lsm_tree::config::{BlockSizePolicy, PartitioningPolicy, PinningPolicy};
@@ -116,7 +116,7 @@ impl Trees {
         next.fetch_max(after);
         visible.fetch_max(after);
         let tables = tree.current_version();
-        let counted = tables.iter_tables().map(|table| table.metadata.id).collect();
+        let counted = tables.iter_tables().map(|table| table.metadata.id).collect_btree();
         let published = Published::new(&tree, Arc::clone(&self.row_indexes));
         let writers = TableWriters::default();
         Ok(Tables { tree, published, writers, visible, counted: Mutex::new(counted) })

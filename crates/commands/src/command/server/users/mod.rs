@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
+use kontiki_types::{ClusterVersion, CollectBTree};
 use kontiki_values::codec::{DecodeError, Field, Reader};
 use kontiki_values::{BadBytes, Reply};
 
@@ -258,7 +258,10 @@ impl Users {
         // Nodes ignore announcements of a version lower than their own. Tracking log time keeps the
         // version increasing even if the stored one was lost, or restored from a backup.
         let version = version.saturating_add(1).max(state.now().millis());
-        (Self { version, all: all.into_iter().filter_map(user).collect(), source: None }, origin)
+        (
+            Self { version, all: all.into_iter().filter_map(user).collect_btree(), source: None },
+            origin,
+        )
     }
 
     /// Stores the updated users, and returns them together with `reply`.
