@@ -1,7 +1,7 @@
 //! Free port selection for child processes.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -23,7 +23,8 @@ pub struct FreePorts {
 }
 
 impl FreePorts {
-    /// Returns a free port for which `suitable` is true.
+    /// Returns a free port for which `suitable` is true. No other allocator returns it until this
+    /// process exits.
     ///
     /// # Errors
     /// The last bind error, if no port is found after many attempts.
@@ -33,10 +34,15 @@ impl FreePorts {
             let next = PROBED.fetch_add(1, Ordering::Relaxed);
             let offset = std::process::id().wrapping_mul(PORTS_PER_PROCESS).wrapping_add(next);
             let port = PORTS.start + (offset % PORTS.len() as u32) as u16;
-            match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-                Ok(probe) => {
+            let address = (Ipv4Addr::LOCALHOST, port);
+            // The UDP port is an advisory lock. It keeps other allocators off the TCP port before the
+            // child binds it, and while the child is down.
+            match UdpSocket::bind(address).and_then(|lock| Ok((lock, TcpListener::bind(address)?)))
+            {
+                Ok((lock, probe)) => {
                     self.listeners.push(probe);
                     if suitable(port) {
+                        std::mem::forget(lock);
                         return Ok(port);
                     }
                 }
@@ -65,6 +71,12 @@ mod tests {
         for port in chosen {
             assert!(TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err(), "{port} is not held");
         }
+    }
+
+    #[test]
+    fn port_stays_locked_after_its_allocator_is_dropped() {
+        let port = FreePorts::default().choose(|_| true).expect("a free port");
+        assert!(UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_err());
     }
 
     #[test]
