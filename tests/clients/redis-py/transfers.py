@@ -14,7 +14,8 @@ import redis
 
 ACCOUNTS = [f"account:{number}" for number in range(12)]
 BEGIN = 1000
-WAIT_MAX = 2.0
+# Only catches a hang. The goal for the longest wait is in bench/acceptance.toml.
+WAIT_MAX = 30.0
 
 TRANSFER = """
 local amount = tonumber(ARGV[1])
