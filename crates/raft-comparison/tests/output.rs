@@ -13,5 +13,9 @@ fn prints_row_per_library_and_depth() {
     assert_eq!(rows.len(), if cfg!(target_os = "linux") { 9 } else { 3 });
     for row in rows {
         assert!(row["ns_best"].as_f64() > Some(0.0) && row["allocations"].is_number(), "{row}");
+        if row["name"] == kontiki_bench::raft::OURS {
+            let limit = if row["depth"] == 1 { 4.0 } else { 1.1 };
+            assert!(row["allocations"].as_f64() <= Some(limit), "too many allocations: {row}");
+        }
     }
 }
