@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::tree::Tree;
 use crate::{python, rules, tables};
 use kontiki_testkit::program::{Program, is_installed};
+use kontiki_testkit::skip::report_skip;
 
 /// One check of the gate.
 struct Step {
@@ -167,7 +168,7 @@ fn list_dir(dir: &Path) -> Vec<PathBuf> {
 /// so the nightly workflow checks those.
 pub fn dependencies(root: &Path) -> Result<bool> {
     if !is_installed("cargo-deny") {
-        println!("SKIPPED: the licence check needs `cargo install --locked cargo-deny`");
+        report_skip("the licence check needs `cargo install --locked cargo-deny`");
         return Ok(true);
     }
     Ok(cargo(root).args(["deny", "--locked", "check", "licenses", "sources"]).succeeds()?)

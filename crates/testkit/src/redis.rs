@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::process::Process;
-use crate::skip::skipped;
+use crate::skip::{report_skip, skipped};
 use crate::{ports, wait};
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -27,7 +27,8 @@ impl Reference {
     /// All reference servers.
     pub const ALL: [Self; 3] = [Self::Redis7, Self::Redis8, Self::Valkey];
 
-    /// Returns the server's program. If its variable is not set, reports the test as [skipped].
+    /// Returns the server's program. If its variable is not set, reports the test as skipped, even
+    /// in CI, which can install these servers only where it has micromamba.
     pub fn program(self) -> Option<OsString> {
         let variable = match self {
             Self::Redis7 => return Some("redis-server".into()),
@@ -36,7 +37,7 @@ impl Reference {
         };
         let program = std::env::var_os(variable).filter(|program| !program.is_empty());
         if program.is_none() {
-            skipped(&format!("{variable} does not name a server program"));
+            report_skip(&format!("{variable} does not name a server program"));
         }
         program
     }

@@ -13,6 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use build::Build;
 use kontiki_testkit::program::Program;
+use kontiki_testkit::skip::report_skip;
 
 /// Builds all packages into `packages/` in the target directory.
 pub fn run(root: &Path, arguments: &[String]) -> Result<bool> {
@@ -39,7 +40,7 @@ pub fn run(root: &Path, arguments: &[String]) -> Result<bool> {
     smoke::run_tarball(&tarball(&build)?)?;
     match debian::package(&build)? {
         Some(package) => smoke::run_debian_package(&package)?,
-        None => println!("no Debian package: dpkg-deb and dpkg-shlibdeps are not installed"),
+        None => report_skip("no Debian package: dpkg-deb and dpkg-shlibdeps are not installed"),
     }
     chart(&build)?;
     for file in ["Dockerfile", "dist/compose.yaml"] {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use kontiki_testkit::ports;
 use kontiki_testkit::process::{Process, tail};
-use kontiki_testkit::skip::skipped;
+use kontiki_testkit::skip::{report_skip, skipped};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -68,7 +68,7 @@ impl Release {
             return None;
         }
         if run(Command::new("helm").arg("version")).is_none() {
-            skipped("helm is not installed");
+            report_skip("helm is not installed");
             return None;
         }
         let Some(python) = python("chart-python", "../chart/requirements.txt") else {
@@ -321,7 +321,7 @@ fn invalid_values_are_rejected() {
         ("tls.required=true", "needs tls.existingSecret"),
     ] {
         let Some((passes, output)) = run(helm_template().args(["--set", value])) else {
-            return skipped("helm is not installed");
+            return report_skip("helm is not installed");
         };
         assert!(!passes && output.contains(expected), "{value}: {output}");
     }
