@@ -17,17 +17,10 @@ jobs:
         with:
           # The upgrade tests build the released commits.
           fetch-depth: 0
+      - uses: ./.github/actions/setup
+        with:
+          cache: ci
       - run: bash .ci/run
-        env:
-          # Ubuntu packages Chromium only as a snap.
-          CHROMIUM: /usr/bin/google-chrome
-
-  licences:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v4
-      - run: cargo install --locked cargo-deny && cargo xtask deps
 
   minimum-rust:
     runs-on: ubuntu-24.04
@@ -36,6 +29,7 @@ jobs:
       - uses: actions/checkout@v4
       - name: Install the `rust-version` of Cargo.toml
         run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
+      - uses: Swatinem/rust-cache@v2
       - run: cargo check --workspace --all-targets --locked
 
   macos:
@@ -43,6 +37,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
       - run: brew install redis
       - run: cargo test --workspace --locked --no-run
       - run: bash .ci/portability example target/debug/kontiki

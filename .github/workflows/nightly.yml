@@ -14,7 +14,7 @@ jobs:
       fail-fast: false
       matrix:
         # The CI workflow covers the minimum Rust version and macOS.
-        part: [library, mutations, seeds, chaos, upgrades, failover, simulation, mapreduce, moves, disks, operation, redis, instructions]
+        parts: [docs library mutations, seeds, chaos races, upgrades, failover moves disks mapreduce redis operation]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
@@ -22,16 +22,20 @@ jobs:
         with:
           # The upgrade tests build the released commits.
           fetch-depth: 0
-      - run: bash .ci/full ${{ matrix.part }}
+      - uses: ./.github/actions/setup
+        with:
+          cache: ${{ matrix.parts }}
+      - run: bash .ci/full ${{ matrix.parts }}
         env:
-          # Ubuntu packages Chromium only as a snap.
-          CHROMIUM: /usr/bin/google-chrome
+          SEEDS_SECONDS: 7200
+          CHAOS_SECONDS: 7200
 
   arm:
     runs-on: ubuntu-24.04-arm
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && sudo apt-get install -y redis-server
       - run: cargo test --workspace --locked
 
@@ -40,5 +44,6 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
       - run: cargo install --locked cargo-deny
       - run: cargo deny --exclude-dev --exclude kontiki-raft-comparison check

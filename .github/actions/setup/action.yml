@@ -1,0 +1,34 @@
+name: Set up
+description: Installs micromamba and restores the caches, for the scripts in .ci
+
+inputs:
+  cache:
+    description: The name of the caches, which jobs with the same builds share
+    required: true
+
+runs:
+  using: composite
+  steps:
+    # The scripts install Redis 8, Valkey, Helm and cargo-deny with it.
+    - uses: mamba-org/setup-micromamba@v2
+      with:
+        init-shell: none
+    - shell: bash
+      run: |
+        # Without micromamba on the PATH, the tests against these programs would be skipped.
+        micromamba --version
+        # Ubuntu packages Chromium only as a snap.
+        echo CHROMIUM=/usr/bin/google-chrome >>"$GITHUB_ENV"
+    - uses: Swatinem/rust-cache@v2
+      with:
+        shared-key: ${{ inputs.cache }}
+        cache-on-failure: true
+    - name: Cache the releases' binaries and the client libraries
+      uses: actions/cache@v4
+      with:
+        path: |
+          ~/.cache/kontiki
+          ~/.cache/pip
+          ~/.npm
+        key: programs-${{ inputs.cache }}-${{ hashFiles('xtask/src/released/mod.rs', 'tests/**/requirements.txt', 'tests/**/package-lock.json') }}
+        restore-keys: programs-${{ inputs.cache }}-
