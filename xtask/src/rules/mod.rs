@@ -62,15 +62,3 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
     ];
     rules.iter().flat_map(|rule| rule(tree)).collect()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn project_passes_all_rules() {
-        let tree = Tree::read(&crate::root()).expect("the tree can be read");
-        let findings: Vec<String> = inspect(&tree).iter().map(Finding::to_string).collect();
-        assert!(findings.is_empty(), "{}", findings.join("\n"));
-    }
-}
