@@ -25,7 +25,6 @@ fn readme() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn tutorial() {
     run_page("docs/guide/getting-started.md");
 }
