@@ -22,6 +22,7 @@ fn client(cluster: &Cluster) -> Client {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transaction_applies_exactly_once_across_crash() {
     const CLIENTS: usize = 3;
     const EACH: usize = 150;
@@ -146,6 +147,7 @@ fn commands_return_typed_replies_and_errors() {
 
 /// Backups and MapReduce jobs read these views.
 #[test]
+#[ignore = "slow"]
 fn views_are_transactionally_consistent() {
     const ATTEMPTS: usize = 15;
     let (_root, dir) = temp_dir();

@@ -72,6 +72,7 @@ fn sharded_seeds_pass() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn cross_group_transactions_are_atomic() {
     let config = SwarmConfig { has_ledgers: true, is_sharded: true, ..SwarmConfig::default() };
     for seed in 1..=scaled(4, 2) {
@@ -82,6 +83,7 @@ fn cross_group_transactions_are_atomic() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn jobs_are_delivered_once() {
     let config = SwarmConfig { has_types: true, ..SwarmConfig::default() };
     for seed in 1..=scaled(4, 1) {

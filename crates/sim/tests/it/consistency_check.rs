@@ -5,6 +5,7 @@ use std::time::Duration;
 use kontiki_replica::GroupConfig;
 use kontiki_sim::scenarios::Load;
 use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
+use kontiki_testkit::form::scaled;
 use kontiki_types::{GroupId, NodeId};
 
 use crate::each_seed;
@@ -28,7 +29,7 @@ fn checking_cluster(seed: u64) -> (StoreCluster, NodeId) {
 
 #[test]
 fn diverged_replica_is_detected() {
-    each_seed("diverged_replica_is_detected", 3, |seed| {
+    each_seed("diverged_replica_is_detected", scaled(3, 1), |seed| {
         let (mut cluster, leader) = checking_cluster(seed);
         let mut load = Load::new(&mut cluster, 4);
         load.run(&mut cluster, 2 * SECOND).expect("no difference yet");
@@ -45,7 +46,7 @@ fn diverged_replica_is_detected() {
 
 #[test]
 fn identical_replicas_pass() {
-    each_seed("identical_replicas_pass", 2, |seed| {
+    each_seed("identical_replicas_pass", scaled(2, 1), |seed| {
         let (mut cluster, _) = checking_cluster(seed);
         let mut load = Load::new(&mut cluster, 8);
         load.run(&mut cluster, 3 * SECOND).expect("no difference");

@@ -1,5 +1,5 @@
-//! The course suites' scenarios, with a few seeds each. The longest suites run nightly here, but
-//! the acceptance tests run every scenario with the release binary.
+//! The course suites' scenarios, with a few seeds each. The longest suites run nightly here, with
+//! debug assertions. The acceptance tests run them with the release binary.
 
 use kontiki_sim::labs::{LABS, find};
 
@@ -63,16 +63,19 @@ fn rsm() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn lock() {
     suite("lab-lock-", 3);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn diskv() {
     suite("lab-diskv-", 1);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn shardctrler() {
     suite("lab-shardctrler-", 1);
 }

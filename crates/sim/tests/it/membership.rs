@@ -18,6 +18,7 @@ fn one_configuration_bootstraps_one_cluster() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn emptied_and_new_nodes_become_voters() {
     each_seed("emptied_and_new_nodes_become_voters", 4, |seed| {
         let shards = [0, 2][seed as usize % 2];
@@ -26,6 +27,7 @@ fn emptied_and_new_nodes_become_voters() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn generated_operator_actions_lose_nothing() {
     each_seed("generated_operator_actions_lose_nothing", 10, |seed| {
         let scenario = &kontiki_sim::operations::SCENARIOS[seed as usize % 2];

@@ -26,12 +26,14 @@ fn three_groups_are_serializable() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn groups_on_separate_nodes_are_serializable() {
     let config = OracleConfig { is_spread: true, ..OracleConfig::all(3) };
     passes("groups_on_separate_nodes_are_serializable", &config);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn rolling_upgrade_is_serializable() {
     passes("rolling_upgrade_is_serializable", &OracleConfig::upgrade(3));
 }

@@ -94,6 +94,7 @@ fn follower_replies_on_commit() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn repeated_leader_crashes_under_load() {
     run("repeated_leader_crashes_under_load", 1, |seed| {
         let mut cluster = cluster(seed);
@@ -152,6 +153,7 @@ fn paused_leader_is_replaced() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn random_faults_keep_writes_exactly_once() {
     run("random_faults_keep_writes_exactly_once", 3, |seed| {
         let mut cluster = compacting_cluster(0, seed);
@@ -295,6 +297,7 @@ fn change(cluster: &mut StoreCluster, kind: ChangeKind) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn membership_changes_under_load() {
     run("membership_changes_under_load", 2, |seed| {
         let mut cluster = compacting_cluster(1, seed);
@@ -552,7 +555,7 @@ fn unreadable_state_is_kept() {
 
 #[test]
 fn leadership_transfer_causes_no_errors() {
-    run("leadership_transfer_causes_no_errors", 2, |seed| {
+    run("leadership_transfer_causes_no_errors", scaled(2, 1), |seed| {
         let mut cluster = cluster(seed);
         leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 6);
@@ -574,7 +577,7 @@ fn leadership_transfer_causes_no_errors() {
 
 #[test]
 fn writes_succeed_after_long_downtime() {
-    run("writes_succeed_after_long_downtime", 2, |seed| {
+    run("writes_succeed_after_long_downtime", scaled(2, 1), |seed| {
         let mut cluster = cluster(seed);
         leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 6);

@@ -18,6 +18,7 @@ fn run_upgrade(name: &str, old: ClusterVersion, shards: u32) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn rolling_upgrade() {
     run_upgrade("rolling_upgrade", ClusterVersion::FIRST, 0);
 }

@@ -155,6 +155,7 @@ fn with_random_input(cases: u32, test: impl Fn(&Directory, u32)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_job_reads_the_output_of_every_other() {
     with_random_input(scaled(4, 1), |dir, reduces| {
         for first in KINDS {

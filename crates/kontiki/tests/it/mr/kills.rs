@@ -47,6 +47,7 @@ fn nightly_survives_killing_workers_in_turn() {
 
 /// Map tasks that completed before a kill are not re-executed.
 #[test]
+#[ignore = "slow"]
 fn coordinator_restart_reruns_no_finished_map() {
     let mut cluster = MrCluster::start(2, Duration::from_secs(10));
     let slow_job = SlowJob::new(cluster.root.path());

@@ -56,6 +56,7 @@ fn run(app: &str, files: &[PathBuf], mode: &[&str], output: &Path) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_split_size_matches_reference() {
     let dir = tempfile::tempdir().expect("a directory");
     let files = inputs(dir.path());

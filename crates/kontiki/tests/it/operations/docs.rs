@@ -25,6 +25,7 @@ fn readme() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tutorial() {
     run_page("docs/guide/getting-started.md");
 }

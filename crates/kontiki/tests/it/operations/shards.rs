@@ -56,6 +56,7 @@ impl Load {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sharded_store_survives_killing_all_nodes() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
@@ -78,6 +79,7 @@ fn sharded_store_survives_killing_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn migration_survives_source_leader_crash() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(3, &dir, 3, &[]);

@@ -413,6 +413,7 @@ fn explore(budget: [u8; 4], disabled_rule: Option<Rule>) -> Result<usize, &'stat
 }
 
 #[test]
+#[ignore = "nightly"]
 fn transactions_are_atomic_in_every_interleaving() {
     let budgets = [[1, 1, 1, 1], [1, 0, 2, 0], [2, 0, 2, 0], [2, 1, 1, 1]];
     for &budget in &budgets[..scaled(budgets.len(), 2)] {

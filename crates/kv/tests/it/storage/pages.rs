@@ -6,6 +6,7 @@ use kontiki_kv::{
     Asked, Check, Import, KeyRow, KeyView, Limit, MemStore, Policy, Proposal, QueryAnswer, Reply,
     Row, Store, Verdict, WriteSet,
 };
+use kontiki_testkit::form::scaled;
 use kontiki_types::{LogTime, PAGE_MARK, Slot};
 
 use crate::support::group::{Group, Write, parsed, read};
@@ -174,7 +175,7 @@ fn run(seed: u64) {
 
 #[test]
 fn paged_collections_match_model() {
-    (0..2).for_each(run);
+    (0..scaled(2, 1)).for_each(run);
 }
 
 #[test]

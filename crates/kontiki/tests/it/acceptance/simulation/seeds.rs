@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use kontiki_sim::labs::LABS;
 use kontiki_testkit::program::Program;
 
 use crate::acceptance::{Context, Measurements};
@@ -23,6 +24,27 @@ fn seeds_pass_deterministically() {
             measurements.insert(format!("{scenario} seeds"), seeds.into());
         }
         Ok(measurements)
+    });
+}
+
+/// The simulator's own tests are unoptimised, and a seed costs them ten times as much.
+#[test]
+#[ignore = "slow"]
+fn generated_scenarios_and_short_labs_pass() {
+    const GENERATED: [(&str, u64); 5] = [
+        ("swarm", 300),
+        ("types", 4),
+        ("transactions", 4),
+        ("operations", 10),
+        ("operations-shards", 10),
+    ];
+    const SUITES: [&str; 3] = ["lab-lock-", "lab-diskv-", "lab-shardctrler-"];
+    crate::acceptance::check(|context| {
+        let labs = LABS.iter().filter(|lab| SUITES.iter().any(|suite| lab.name.starts_with(suite)));
+        for (scenario, seeds) in labs.map(|lab| (lab.name, 1)).chain(GENERATED) {
+            run_seeds(context, scenario, 1, seeds)?;
+        }
+        Ok(Measurements::new())
     });
 }
 

@@ -229,6 +229,7 @@ fn check_rounds(rounds: &[Round], uses_list: bool, edits_input: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn second_run_equals_a_fresh_one_or_reports_the_difference() {
     let config = Config {
         cases: scaled(60, 12),
