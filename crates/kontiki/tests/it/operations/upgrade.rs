@@ -23,7 +23,9 @@ use kontiki_testkit::procfs::{self, Launch};
 use kontiki_testkit::resp;
 use kontiki_types::ClusterVersion;
 
-use crate::support::{Client, Cluster, Release, kontiki, run, scaled, temp_dir, until};
+use crate::support::{
+    Client, Cluster, Release, await_probe, kontiki, run, scaled, temp_dir, until,
+};
 
 /// Keeps other writes away from a cross-group transaction while 97f334e2 may coordinate it. That
 /// release can lose half of a transaction if its group applies another entry right behind it.
@@ -218,6 +220,14 @@ impl UpgradedNode {
     }
 }
 
+/// Waits until a restarted node has applied its whole log. It serves requests from 1,024 entries
+/// before the end, and the releases are built without optimisation: on a busy machine, they can need
+/// longer than `request-timeout` for the rest.
+fn await_replay(node: &Node) {
+    await_probe(&node.http, "/readyz", 200, "ready");
+    until("a read of every group", || Client::try_new(&node.resp)?.run(&["DBSIZE"]).ok());
+}
+
 /// Runs HSET through a node.
 fn write_hash(cluster: &Cluster, node: usize) -> Result<Option<String>, String> {
     cluster.client(node).run(&["HSET", "hash", "field", "value"])
@@ -356,6 +366,10 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
         command.envs(version_max.map(|version| ("KONTIKI_CLUSTER_VERSION_MAX", version)));
         command.stderr(File::options().append(true).open(dir.join("log")).expect("the log"));
         nodes[at].restart_with(command, &mut started);
+        if binary == old {
+            let _paused_writers = exclusion.lock.write();
+            await_replay(&cluster.nodes[at]);
+        }
         // Its client and all others must be served again, in any mix of versions.
         writer.await_writes(1);
         writer.is_down.store(false, Ordering::Release);
