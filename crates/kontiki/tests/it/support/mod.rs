@@ -27,10 +27,10 @@ pub(crate) use release::Release;
 /// A generous timeout, since the machine may be busy.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Polls `probe` without sleeping until it returns a value. Panics after [`TIMEOUT`].
+/// Polls `probe` every millisecond until it returns a value. Panics after [`TIMEOUT`].
 #[track_caller]
 pub(crate) fn until<T>(condition: &str, probe: impl FnMut() -> Option<T>) -> T {
-    match wait::poll(TIMEOUT, Duration::ZERO, probe) {
+    match wait::poll(TIMEOUT, Duration::from_millis(1), probe) {
         Some(value) => value,
         None => panic!("timed out waiting for {condition}"),
     }
