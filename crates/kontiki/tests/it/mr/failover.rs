@@ -37,10 +37,11 @@ impl Candidate {
 }
 
 struct Setup {
-    root: tempfile::TempDir,
     store: Store,
     candidates: Vec<Candidate>,
     workers: Vec<Process>,
+    /// Dropped after the processes that write to it.
+    root: tempfile::TempDir,
 }
 
 impl Setup {

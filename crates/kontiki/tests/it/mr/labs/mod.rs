@@ -47,10 +47,11 @@ fn command(arguments: &[String]) -> Command {
 /// One test case: a directory, a driver and workers.
 struct Trial {
     name: &'static str,
-    root: tempfile::TempDir,
     inputs: Vec<String>,
     driver: Process,
     url: String,
+    /// Dropped after the processes that write to it.
+    root: tempfile::TempDir,
 }
 
 impl Trial {

@@ -15,13 +15,14 @@ use crate::mr::{kontiki, until};
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(crate) struct MrCluster {
-    pub(crate) root: tempfile::TempDir,
     pub(crate) coordinator: Process,
     pub(crate) workers: Vec<Process>,
     address: String,
     lease: String,
     memory: &'static str,
     slots: u32,
+    /// Dropped after the processes that write to it.
+    pub(crate) root: tempfile::TempDir,
 }
 
 fn start_coordinator(root: &Path, listen: &str, lease: &str) -> Process {
