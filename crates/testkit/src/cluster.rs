@@ -122,8 +122,12 @@ impl Drop for LocalCluster {
         // The test's directory is about to be deleted, and the log with it.
         if std::thread::panicking() {
             let log = self.up.stderr();
+            // Every node warns about the variables that configure the tests.
+            let is_noise = |line: &str| {
+                line.contains(" INFO ") || line.contains("unknown environment variable")
+            };
             let warnings: String =
-                log.split_inclusive('\n').filter(|line| !line.contains(" INFO ")).collect();
+                log.split_inclusive('\n').filter(|line| !is_noise(line)).collect();
             eprintln!("nodes: {:?}\nwarnings:\n{}", self.nodes, tail(&warnings, LOG_LINES));
             eprintln!("last lines:\n{}", tail(&log, LOG_LINES));
         }
