@@ -369,7 +369,7 @@ fn script_matches_transaction() {
     let (mut scripted, mut plain) = (Group::new(), Group::new());
     let mut now = 1_000_000;
     for round in 1..kontiki_testkit::form::scaled(3_000, 500) {
-        now += random.below(3) * 500;
+        now += random.below(3) * 500_000;
         // Tick, as the leader does when a key expires.
         scripted.tick(now);
         plain.tick(now);

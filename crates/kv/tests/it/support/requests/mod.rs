@@ -106,11 +106,12 @@ const SCORES: [&str; 20] = [
 const LEX_BOUNDS: [&str; 12] =
     ["-", "+", "-", "+", "[f1", "(f1", "[f3", "(f30", "[f9", "(", "[", "f1"];
 
-/// Relative expiries, chosen so that two of them set at different times never coincide.
+/// Relative expiries, chosen so that two of them set at different times never coincide. Even in
+/// milliseconds they outlast a test, since Redis' clock and ours would reach them at different commands.
 const TTLS: [&str; 9] = [
-    "1000",
-    "20000",
-    "50000",
+    "1000000",
+    "20000000",
+    "50000000",
     "0",
     "-1",
     "x",
