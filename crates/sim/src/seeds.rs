@@ -31,7 +31,11 @@ impl Drop for Replay<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let Self { name, seed } = self;
-            println!("replay: KONTIKI_SEED={seed} cargo test -p kontiki-sim --test it {name}");
+            let form = env::var("KONTIKI_ACCEPTANCE").unwrap_or_else(|_| "small".to_owned());
+            println!(
+                "replay: KONTIKI_ACCEPTANCE={form} KONTIKI_SEED={seed} \
+                 cargo test -p kontiki-sim --test it -- --include-ignored {name}"
+            );
         }
     }
 }

@@ -243,7 +243,8 @@ fn assert_same(before: &BTreeMap<String, String>, after: &BTreeMap<String, Strin
 
 fn round(watchdog: &Watchdog, seed: u64, count: u64) {
     println!(
-        "replay: KONTIKI_FUZZ_SEED={seed} KONTIKI_FUZZ_REQUESTS={count} cargo test -p kontiki fuzz::"
+        "replay: KONTIKI_FUZZ_SEED={seed} KONTIKI_FUZZ_REQUESTS={count} \
+         cargo test -p kontiki -- --include-ignored fuzz::"
     );
     let (_root, dir) = temp_dir();
     let (data, backup, restored) = (dir.join("data"), dir.join("backup"), dir.join("restored"));
