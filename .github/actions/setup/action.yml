@@ -1,5 +1,5 @@
 name: Set up
-description: Installs micromamba and restores the caches, for the scripts in .ci
+description: Installs Rust and micromamba, and restores the caches, for the scripts in .ci
 
 inputs:
   cache:
@@ -15,6 +15,9 @@ runs:
         init-shell: none
     - shell: bash
       run: |
+        # Lints and instruction counts change with the compiler.
+        rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
+        rustup default 1.95.0
         # Without micromamba on the PATH, the tests against these programs would be skipped.
         micromamba --version
         # Ubuntu packages Chromium only as a snap.
