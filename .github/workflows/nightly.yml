@@ -29,6 +29,13 @@ jobs:
         env:
           SEEDS_SECONDS: 7200
           CHAOS_SECONDS: 7200
+      - name: Keep the evidence of a failed chaos run, which its seed does not repeat
+        if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.parts }}
+          path: /tmp/kontiki-chaos-*
+          if-no-files-found: ignore
 
   arm:
     runs-on: ubuntu-24.04-arm
