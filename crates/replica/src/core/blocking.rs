@@ -38,6 +38,11 @@ impl Core {
     /// Registers a client with the leader of the group that owns its keys.
     fn register_with_leader(&mut self, number: u64) {
         let Some((target, tries)) = self.blocked_clients.target(number) else { return };
+        if tries > 0 {
+            // The announcement of a new leader may have been lost, and only that node can repeat it.
+            let peers: Vec<NodeId> = self.nodes.peer_ids().collect();
+            peers.into_iter().for_each(|peer| self.request_gossip(peer));
+        }
         let group = self.gossip.owner(target);
         let leader = group.and_then(|group| Some((group, self.presumed_leader(group, tries)?)));
         let timeout = match leader {

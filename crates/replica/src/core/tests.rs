@@ -143,6 +143,28 @@ fn blocked_client_tries_suspected_leader() {
     assert_eq!(take_forwarded(&mut core).0, NodeId(2));
 }
 
+/// The new leader was elected behind a partition, so it is neither known nor believed to be alive.
+#[test]
+fn rejected_blocked_client_requests_gossip_from_suspected_peer() {
+    let mut core = gateway();
+    core.on_node_info(NodeId(2), NodeInfo { id: NodeId(4), ..NodeInfo::default() });
+    core.tick();
+    block_on_key(&mut core);
+    let (stale_leader, asker) = take_forwarded(&mut core);
+    core.on_forwarded_answer(stale_leader, asker, ForwardedAnswer::NotHere(None));
+    core.set_time(Instant(0) + GroupConfig::default().retry_interval, LogTime(0));
+    core.tick();
+    effects(&mut core);
+    let mut recipients = Vec::new();
+    for (to, frame) in core.take_frames() {
+        let (_, mut frame) = Frame::open(frame).unwrap();
+        while let Some(message) = frame.next_message().unwrap() {
+            recipients.extend(matches!(message, PeerMessage::News(_)).then_some(to));
+        }
+    }
+    assert_eq!(recipients, [NodeId(4)]);
+}
+
 #[test]
 fn blocked_client_retries_full_local_queue() {
     let mut core = node();
