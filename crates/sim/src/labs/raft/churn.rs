@@ -52,6 +52,13 @@ fn churn(mut cluster: RaftCluster) -> Checked {
     let idle = |_| Client { pending: None, paused_until: Instant(0), committed: Vec::new() };
     let mut clients: Vec<Client> = (0..3).map(idle).collect();
     let nodes = cluster.node_ids();
+    // The churn may never leave a majority, so first commit something that it could lose.
+    let deadline = cluster.now() + Duration::from_secs(10);
+    while clients.iter().all(|client| client.committed.is_empty()) {
+        demand!(cluster.now() < deadline, "nothing was committed at all");
+        clients.iter_mut().for_each(|client| client.step(&mut cluster));
+        cluster.run(Duration::from_millis(1))?;
+    }
     for _ in 0..20 {
         let random_node = |cluster: &mut RaftCluster| nodes[cluster.random().below(5) as usize];
         if cluster.random().chance(200) {
@@ -87,12 +94,9 @@ fn churn(mut cluster: RaftCluster) -> Checked {
     let last = cluster.agree(&last, 5, true)?;
     let log: BTreeSet<_> =
         (1..=last).filter_map(|position| cluster.command(position)).collect_btree();
-    let mut committed_count = 0;
     for command in clients.into_iter().flat_map(|client| client.committed) {
         demand!(log.contains(command.as_bytes()), "{command} was committed and is gone");
-        committed_count += 1;
     }
-    demand!(committed_count > 0, "nothing was committed at all");
     Ok(())
 }
 
