@@ -57,12 +57,12 @@ fn run(context: &Context) -> Result<Measurements> {
                 total += seeds;
             }
             Err(error) => {
-                println!("{scenario}: FAILED");
-                failures.push(format!("{scenario}: {error:#}"));
+                println!("{scenario}: FAILED\n{error:#}");
+                failures.push(scenario);
             }
         }
     }
-    ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
+    ensure!(failures.is_empty(), "failed: {}", failures.join(", "));
     Ok(Measurements::from_iter([
         ("scenarios".to_owned(), scenarios.len().into()),
         ("seeds".to_owned(), total.into()),
