@@ -127,6 +127,9 @@ impl Scheduler {
             return Some(Verdict::Superseded);
         }
         attempt.ready = true;
+        // The worker trusts a grant until its own lease ends, which heartbeats may have renewed
+        // before the assignment arrived. The attempt's lease must not end earlier.
+        attempt.lease_until = attempt.lease_until.max(now + self.config.lease);
         let job = self.jobs.get_mut(&attempt_ref.job)?;
         let old = job.old_grants.get(&attempt_ref.task).map(|(attempt, _)| *attempt);
         // A grant from before a restart may still be in use, so wait for it to end.

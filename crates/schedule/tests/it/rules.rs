@@ -282,6 +282,22 @@ fn grant_passes_only_after_holder_is_lost() {
 }
 
 #[test]
+fn grant_of_a_late_assignment_lasts_as_long_as_the_workers_lease() {
+    let mut harness = Harness::new();
+    harness.submit(0, 1);
+    harness.register(1);
+    harness.register(2);
+    let first = harness.take(1);
+    // The assignment is delayed, so no heartbeat lists the attempt.
+    harness.advance(8 * SECOND, &[(1, &[]), (2, &[])]);
+    assert_eq!(harness.report(1, first, Report::Ready), Some(Verdict::Granted));
+    harness.advance(9 * SECOND, &[(2, &[])]);
+    assert_eq!(harness.pull(2, 1, &[]), [], "the first attempt may still commit");
+    let verdict = harness.report(1, first, Report::Committed(counters(1)));
+    assert_eq!(verdict, Some(Verdict::Accepted));
+}
+
+#[test]
 fn late_commit_counts_without_other_grant() {
     let mut harness = Harness::new();
     harness.submit(0, 1);
