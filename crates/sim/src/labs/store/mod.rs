@@ -25,5 +25,9 @@ pub(super) fn config(nodes: u64) -> StoreConfig {
 /// Configures a cluster that compacts its log above `log_keep_bytes`.
 pub(super) fn compacting(nodes: u64, log_keep_bytes: u64) -> StoreConfig {
     let group = GroupConfig { log_keep_bytes, ..GroupConfig::default() };
-    StoreConfig { group, ..config(nodes) }
+    let mut config = StoreConfig { group, ..config(nodes) };
+    // A follower retains its last append whole, so appends must scale down with the log.
+    let append_bytes = log_keep_bytes.max(SMALL_LOG).saturating_mul(2) as usize;
+    config.raft.max_append_bytes = config.raft.max_append_bytes.min(append_bytes);
+    config
 }
