@@ -4,8 +4,7 @@
 //! behaviour with [`injected`], which is a constant `false` and compiles away unless the `plants`
 //! feature is enabled. With the feature, `plant` injects at most one bug at a time, process-wide.
 //!
-//! The simulator's README lists the checker that detects each bug, and the number of seeds it
-//! takes.
+//! `.ci/full mutations` prints the checker that detects each bug, and the number of seeds it takes.
 
 mod handover;
 
@@ -21,7 +20,7 @@ macro_rules! injected_bugs {
         }
 
         impl InjectedBug {
-            /// All bugs, in the order of the simulator's README.
+            /// All bugs.
             pub const ALL: &'static [Self] = &[$(Self::$variant),+];
 
             /// Returns the bug's name, as used on the command line and in tables.
