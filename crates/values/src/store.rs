@@ -53,6 +53,21 @@ pub trait Store {
     /// See [`StoreError`].
     fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError>;
 
+    /// Like [`Store::range`], but also returns the tombstones that the engine steps over, so that
+    /// the work per call is bounded. They may exceed `limit`. Fewer than `limit` items means that
+    /// no more follow.
+    ///
+    /// # Errors
+    /// See [`StoreError`].
+    fn range_with_tombstones(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+    ) -> Result<WriteSet, StoreError> {
+        Ok(self.range(from, to, limit)?.into_iter().map(|(key, row)| (key, Some(row))).collect())
+    }
+
     /// Atomically applies the changes in `batch` together with `applied`, and drains `batch`.
     ///
     /// The commit is not durable on return. A crash may lose the latest commits, but only whole

@@ -609,6 +609,22 @@ fn check_key(key: &[u8]) -> Result<(), StoreError> {
 }
 
 impl FjallStore {
+    /// Passes the rows and tombstones in `from..to` to `collect`.
+    fn read_range<T>(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        collect: impl FnOnce(Merge<'_>) -> Result<Vec<T>, StoreError>,
+    ) -> Result<Vec<T>, StoreError> {
+        if from >= to {
+            return Ok(Vec::new());
+        }
+        let (mut overlay, tree) = (self.shared.overlay(), &self.shared.tree);
+        let mut sources = overlay.sources(from, to);
+        sources.push(tree.range(tree.reader(), from, to, SeqNo::MAX));
+        collect(Merge::new(sources)?)
+    }
+
     /// Commits the rows that `insert` adds, and stalls if they exceed the budget.
     fn commit_with(
         &self,
@@ -671,14 +687,16 @@ impl Store for FjallStore {
     }
 
     fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
-        if from >= to {
-            return Ok(Vec::new());
-        }
-        let mut overlay = self.shared.overlay();
-        let mut sources = overlay.sources(from, to);
-        let tree = &self.shared.tree;
-        sources.push(tree.range(tree.reader().as_deref(), from, to, SeqNo::MAX));
-        Merge::new(sources)?.collect_live(limit)
+        self.read_range(from, to, |rows| rows.collect_live(limit))
+    }
+
+    fn range_with_tombstones(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+    ) -> Result<WriteSet, StoreError> {
+        self.read_range(from, to, |rows| rows.collect_with_tombstones(limit))
     }
 
     fn commit(&mut self, batch: &mut WriteSet, applied: LogId) -> Result<(), StoreError> {
@@ -788,7 +806,7 @@ impl StoreView for FjallView {
         }
         let mut sources: Vec<Source<'_>> =
             self.layers.iter().map(|layer| source(layer.range(from, to))).collect();
-        sources.push(self.tree.range(self.reader.as_deref(), from, to, self.seqno));
+        sources.push(self.tree.range(self.reader.clone(), from, to, self.seqno));
         Merge::new(sources)?.collect_live(limit)
     }
 }

@@ -63,6 +63,23 @@ impl<'a> Merge<'a> {
         });
         rows.take(limit).collect()
     }
+
+    /// Returns the first `limit` rows or tombstones. The first tombstones do not count, since
+    /// stepping over them is cheaper than another seek.
+    pub(super) fn collect_with_tombstones(
+        mut self,
+        mut limit: usize,
+    ) -> Result<Vec<Row>, StoreError> {
+        const FREE_TOMBSTONES: usize = 256;
+        let (mut rows, limit_max) = (Vec::new(), limit.saturating_add(FREE_TOMBSTONES));
+        while rows.len() < limit
+            && let Some(row) = self.step()?
+        {
+            limit += usize::from(row.1.is_none() && limit < limit_max);
+            rows.push(row);
+        }
+        Ok(rows)
+    }
 }
 
 impl Iterator for Merge<'_> {

@@ -39,6 +39,12 @@ impl EngineMeter {
         self.counters.read()
     }
 
+    /// Returns the point reads of tables, plus the rows and tombstones that range reads have visited
+    /// in them.
+    pub fn rows_read(&self) -> u64 {
+        self.trees.rows_read.load(Ordering::Relaxed)
+    }
+
     /// Returns the configured memory limits.
     pub fn limits(&self) -> FjallConfig {
         self.config

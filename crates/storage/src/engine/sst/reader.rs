@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
+use lsm_tree::merge::Merger;
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
-use lsm_tree::{AbstractTree, AnyTree, InternalValue, KvPair, SeqNo, Slice, TableId, Tree};
+use lsm_tree::{AbstractTree, AnyTree, InternalValue, SeqNo, Slice, TableId};
 
 use kontiki_types::CollectBTree;
 
@@ -17,9 +18,6 @@ use super::lookup_cache::VersionId;
 use super::row_index::{AbbreviatedKeys, FirstBlock, IndexedTable, Location, RowIndexes};
 use super::space_sample::SpaceSample;
 use crate::engine::corruption::RetryDeadline;
-
-type Pairs = Box<dyn Iterator<Item = lsm_tree::Result<KvPair>>>;
-type Range = dyn Fn(&[u8], &[u8], SeqNo) -> Pairs + Send + Sync;
 
 /// An immutable version of a tree, which keeps its tables alive. A read returns only rows with
 /// sequence numbers below the requested `seqno`.
@@ -30,8 +28,7 @@ pub(crate) struct Reader {
     runs: Vec<Run>,
     /// The number of runs above the bottom level.
     upper_runs: usize,
-    // A closure, because `lsm-tree` does not export its version type.
-    range: Arc<Range>,
+
     /// The total size of the tables.
     pub(crate) disk_bytes: u64,
     /// The number of level 0 runs.
@@ -69,7 +66,6 @@ impl Reader {
     /// Captures the tree's current version, reusing the table handles that it shares with
     /// `previous`.
     fn capture(tree: &AnyTree, row_indexes: &Arc<RowIndexes>, previous: Option<&Self>) -> Self {
-        let super_version = tree.get_version_history_lock().latest_version();
         let tables = tree.current_version();
         let existing = previous.into_iter().flat_map(|previous| all_tables(&previous.runs));
         let existing: BTreeMap<TableId, &Arc<IndexedTable>> =
@@ -85,17 +81,12 @@ impl Reader {
             .collect();
         let bottom = levels.last().map_or(0, Vec::len);
         let runs: Vec<Run> = levels.into_iter().flatten().collect();
-        let range = move |from: &[u8], to: &[u8], seqno| -> Pairs {
-            let pairs =
-                Tree::create_internal_range(super_version.clone(), &(from..to), seqno, None);
-            Box::new(pairs.map(|pair| pair.map(|pair| (pair.key.user_key, pair.value))))
-        };
         Self {
             version: row_indexes.lookups.next_version(),
             row_indexes: Arc::clone(row_indexes),
             upper_runs: runs.len() - bottom,
             runs,
-            range: Arc::new(range),
+
             disk_bytes: tree.disk_space(),
             unmerged_runs: tree.l0_run_count(),
             space_sample: OnceLock::new(),
@@ -190,36 +181,50 @@ impl Reader {
         self.runs.iter().flat_map(|run| run.tables(key))
     }
 
-    /// Returns the rows in `from..to`, retrying transient read errors.
+    /// Returns the newest value or tombstone of each key in `from..to`, retrying transient read
+    /// errors. The tree's own iterator would step over any number of tombstones in one call.
     pub(crate) fn range_with_retries(
-        &self,
-        from: Vec<u8>,
-        to: Vec<u8>,
+        self: Arc<Self>,
+        from: Slice,
+        to: Slice,
         seqno: SeqNo,
-    ) -> impl Iterator<Item = lsm_tree::Result<KvPair>> + use<> {
-        let range = Arc::clone(&self.range);
-        let mut pairs = range(&from, &to, seqno);
+    ) -> impl Iterator<Item = lsm_tree::Result<InternalValue>> {
+        let mut items = self.versions(&from, &to);
         let (mut last, mut deadline) = (None::<Slice>, None);
         std::iter::from_fn(move || {
             loop {
-                match pairs.next() {
-                    Some(Err(error))
+                match items.next()? {
+                    Err(error)
                         if deadline.get_or_insert_with(RetryDeadline::new).should_retry(&error) =>
                     {
-                        // A failed iterator's state is undefined, so start a new one after the last
-                        // key.
-                        let next = last.as_ref().map(|last| [&last[..], &[0]].concat());
-                        pairs = range(next.as_ref().unwrap_or(&from), &to, seqno);
+                        // A failed iterator's state is undefined, so start a new one.
+                        items = self.versions(last.as_ref().unwrap_or(&from), &to);
                     }
-                    Some(Ok(pair)) => {
-                        last = Some(pair.0.clone());
-                        deadline = None;
-                        return Some(Ok(pair));
+                    Err(error) => return Some(Err(error)),
+                    Ok(InternalValue { key, .. })
+                        if key.seqno >= seqno || last.as_ref() == Some(&key.user_key) => {}
+                    Ok(item) => {
+                        (last, deadline) = (Some(item.key.user_key.clone()), None);
+                        return Some(Ok(item));
                     }
-                    other => return other,
                 }
             }
         })
+    }
+
+    /// Returns all versions of the keys in `from..to`: by key, and then newest first.
+    fn versions(
+        self: &Arc<Self>,
+        from: &Slice,
+        to: &Slice,
+    ) -> impl Iterator<Item = lsm_tree::Result<InternalValue>> + use<> {
+        let runs = self.runs.iter().enumerate().map(|(run, Run { tables, .. })| {
+            let first = tables.partition_point(|it| it.last_key() < &from[..]);
+            let end = tables.partition_point(|it| it.table.metadata.key_range.min() < to);
+            let (reader, keys) = (Arc::clone(self), from.clone()..to.clone());
+            (first..end).flat_map(move |at| reader.runs[run].tables[at].table.range(keys.clone()))
+        });
+        Merger::new(runs.collect())
     }
 
     /// Returns the ids of all tables.

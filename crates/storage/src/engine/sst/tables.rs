@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
@@ -41,6 +41,8 @@ pub(crate) struct Trees {
     pub(crate) row_indexes: Arc<RowIndexes>,
     /// Whether the disk is full. Compactions then run only to reclaim space.
     pub(crate) is_disk_full: AtomicBool,
+    /// The point reads of tables, plus the rows and tombstones that range reads have visited.
+    pub(crate) rows_read: AtomicU64,
     descriptors: Arc<DescriptorTable>,
 }
 
@@ -90,6 +92,7 @@ impl Trees {
             )),
             descriptors,
             is_disk_full: AtomicBool::new(false),
+            rows_read: AtomicU64::new(0),
             pause: Arc::new(IoPause::new()),
         }
     }
@@ -258,6 +261,7 @@ impl Tree {
         seqno: SeqNo,
     ) -> Result<Option<Bytes>, StoreError> {
         let Some(reader) = reader else { return Ok(None) };
+        self.trees.rows_read.fetch_add(1, Ordering::Relaxed);
         let key = row_key(key);
         let row =
             with_retries(|| reader.get(&key, seqno)).map_err(|error| self.read_error(&error))?;
@@ -269,18 +273,21 @@ impl Tree {
         self.reader().is_some_and(|reader| reader.prefetch(row_key(key)))
     }
 
-    /// Reads the rows in `from..to` from a version of the tables.
+    /// Reads the rows and tombstones in `from..to` from a version of the tables.
     pub(crate) fn range(
         &self,
-        reader: Option<&Reader>,
+        reader: Option<Arc<Reader>>,
         from: &[u8],
         to: &[u8],
         seqno: SeqNo,
     ) -> Source<'_> {
         let Some(reader) = reader else { return Box::new(std::iter::empty()) };
-        Box::new(reader.range_with_retries(row_key(from), row_key(to), seqno).map(|row| {
-            let (key, value) = row.map_err(|error| self.read_error(&error))?;
-            Ok((Bytes::copy_from_slice(&key[1..]), Some(Bytes::copy_from_slice(&value).into())))
+        let items = reader.range_with_retries(row_key(from).into(), row_key(to).into(), seqno);
+        Box::new(items.map(|item| {
+            self.trees.rows_read.fetch_add(1, Ordering::Relaxed);
+            let item = item.map_err(|error| self.read_error(&error))?;
+            let row = (!item.is_tombstone()).then(|| Bytes::copy_from_slice(&item.value).into());
+            Ok((Bytes::copy_from_slice(&item.key.user_key[1..]), row))
         }))
     }
 
