@@ -355,6 +355,9 @@ impl<S: Store> Batch<'_, S> {
         if !PageKey::is_page_key(key) {
             slots.expiry_totals.add(&row, (slot, incarnation), Expiring::single(expiry.0), is_live);
         }
+        if !is_live {
+            *self.first_skipped = expiry.0.min(*self.first_skipped);
+        }
         self.expiry_cursor.note_insert(&row);
         self.overlay.put(row, Bytes::new());
     }

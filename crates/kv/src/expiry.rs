@@ -39,6 +39,10 @@ const PAGES_PER_KEY: usize = 4;
 /// delay the following entries.
 const PAGES_MAX: usize = 256;
 
+/// The most cancelled deadlines that a search for the next expiry steps over. An idle group needs
+/// a tick for this many of them.
+pub(crate) const LOOKAHEAD_TOMBSTONES: usize = 256;
+
 impl<S: Store> Batch<'_, S> {
     /// Deletes up to `limit` keys that have expired by log time.
     pub(crate) fn expire(&mut self, limit: usize) -> Result<(), MachineError> {
@@ -141,31 +145,40 @@ impl<S: Store> Batch<'_, S> {
             if is_last {
                 // Tombstones written in this pass are due immediately.
                 let is_due = self.expiry_cursor.has_new_tombstone;
-                *self.next_due = if is_due { now } else { self.first_expiry_after(now)? };
+                let merged = Merged { store: self.store, overlay: self.overlay };
+                *self.next_due = if is_due {
+                    now
+                } else {
+                    next_due_after(&merged, self.tables.generation, now)?
+                };
             }
         }
         Ok(())
     }
-
-    /// Returns the earliest expiry after `now`, or `u64::MAX` if there is none.
-    fn first_expiry_after(&self, now: u64) -> Result<u64, MachineError> {
-        let Some(from) = now.checked_add(1) else { return Ok(u64::MAX) };
-        let merged = Merged { store: self.store, overlay: self.overlay };
-        first_expiry(&merged, self.tables.generation, from)
-    }
 }
 
-/// Returns the earliest expiry at or after `from`, or `u64::MAX` if there is none.
+/// Returns a lower bound on the earliest expiry after `now`, or `u64::MAX` if there is none.
+pub(crate) fn next_due_after<S: Store>(
+    rows: &Merged<'_, S>,
+    generation: u64,
+    now: u64,
+) -> Result<u64, MachineError> {
+    let Some(from) = now.checked_add(1) else { return Ok(u64::MAX) };
+    let (from, to) = layout::expiry_range(generation, from, u64::MAX);
+    let mut read = rows.bounded_range((&from, &to), 1, LOOKAHEAD_TOMBSTONES)?;
+    let first = read.rows.pop().map(|(row, _)| row).or(read.stopped_at);
+    first.map_or(Ok(u64::MAX), |row| Ok(read_expiry_key(&row)?.expires_at))
+}
+
+/// Returns the earliest expiry within `times`.
 pub(crate) fn first_expiry(
     rows: &impl Rows,
     generation: u64,
-    from: u64,
-) -> Result<u64, MachineError> {
-    let (from, to) = layout::expiry_range(generation, from, u64::MAX);
-    match rows.range(&from, &to, 1)?.as_slice() {
-        [(row, _), ..] => Ok(read_expiry_key(row)?.expires_at),
-        [] => Ok(u64::MAX),
-    }
+    times: RangeInclusive<u64>,
+) -> Result<Option<u64>, MachineError> {
+    let (from, to) = layout::expiry_range(generation, *times.start(), *times.end());
+    let first = rows.range(&from, &to, 1)?.pop();
+    first.map(|(row, _)| Ok(read_expiry_key(&row)?.expires_at)).transpose()
 }
 
 /// Returns whether a live incarnation has an expiry within `times`. All replicas agree on that,

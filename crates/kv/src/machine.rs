@@ -131,7 +131,12 @@ impl<S: Store> Machine<S> {
         let rows = Stored(&store);
         let (delta_log, mut tables) = DeltaLog::open(&rows)?;
         let garbage = GarbageCollector::new(&tables);
-        let next_due = first_expiry(&rows, tables.generation, 0)?;
+        let mut overlay = Overlay::new(store.row_hasher());
+        let (merged, now) = (Merged { store: &store, overlay: &overlay }, tables.log_time.0);
+        let next_due = match first_expiry(&merged, tables.generation, 0..=now)? {
+            Some(overdue) => overdue,
+            None => expiry::next_due_after(&merged, tables.generation, now)?,
+        };
         let locks = Locks::open(&rows)?;
         let progress = EntryProgress::open(&store)?;
         tables.markers = WatchMarkers::open(&rows)?;
@@ -142,7 +147,7 @@ impl<S: Store> Machine<S> {
         if next_due == u64::MAX {
             tables.slots.expiry_totals.reset();
         }
-        let mut overlay = Overlay::new(store.row_hasher());
+
         overlay.report_usage(&store, 0);
         Ok(Self {
             applied: store.applied(),
@@ -771,10 +776,15 @@ impl<S: Store> Machine<S> {
             self.garbage.rescan(&self.tables);
         }
         if slots_changed || was_frozen {
-            // Activated or unfrozen slots may contain expired keys, so rescan the expiry index.
-            (self.next_due, self.first_skipped) = (0, u64::MAX);
+            self.revisit_skipped_expiries();
         }
         Ok(result)
+    }
+
+    /// Makes the sweep return to the keys that were locked, frozen or staged.
+    fn revisit_skipped_expiries(&mut self) {
+        self.next_due = self.next_due.min(std::mem::replace(&mut self.first_skipped, u64::MAX));
+        self.expiry_cursor = ExpiryCursor::default();
     }
 
     pub(crate) fn batch(&mut self) -> Batch<'_, S> {

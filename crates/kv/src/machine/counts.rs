@@ -8,7 +8,6 @@ use super::Machine;
 use crate::MachineError;
 use crate::state::expiry_stats::{Expiring, KeyCounts};
 use crate::state::field_index::is_field_row;
-use crate::state::overlay::Rows;
 use crate::state::row_totals::RowTotals;
 
 /// Rows of the expiry index that [`Machine::apply`] counts per commit, until the initial scan is
@@ -56,9 +55,9 @@ impl<S: Store> Machine<S> {
         let Some(cursor) = self.tables().slots.expiry_totals.cursor() else { return Ok(false) };
         let (start, end) = layout::expiry_range(self.tables().generation, 0, u64::MAX);
         let from = if cursor.is_empty() { start } else { layout::successor(cursor) };
-        let rows = self.merged().range(&from, &end, limit)?;
+        let read = self.merged().bounded_range((&from, &end), limit, limit)?;
         let slots = &mut self.tables_mut().slots;
-        for (row, value) in &rows {
+        for (row, value) in &read.rows {
             let due = read_expiry_key(row)?;
             if PageKey::is_page_key(&due.key) || is_field_row(value) {
                 continue;
@@ -70,7 +69,8 @@ impl<S: Store> Machine<S> {
                 is_live,
             );
         }
-        slots.expiry_totals.set_cursor(rows.into_iter().nth(limit - 1).map(|(last, _)| last));
+        let last = read.rows.into_iter().nth(limit - 1).map(|(last, _)| last);
+        slots.expiry_totals.set_cursor(last.or(read.stopped_at));
         Ok(slots.expiry_totals.cursor().is_some())
     }
 }

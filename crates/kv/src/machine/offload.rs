@@ -12,9 +12,9 @@ use kontiki_commands::budget::{Budget, Scope, Usage};
 use kontiki_types::LogTime;
 
 use super::Machine;
+use crate::expiry::LOOKAHEAD_TOMBSTONES;
 use crate::query::QueryView;
 use crate::state::field_index::is_field_row;
-use crate::state::overlay::Rows;
 use crate::{MachineError, QueryAnswer};
 use kontiki_commands::TransferredValue;
 use kontiki_commands::command::{LARGE, Read, ScanPosition, Write};
@@ -115,15 +115,20 @@ impl<S: Store> Machine<S> {
         }
         let (from, to) = layout::expiry_range(self.tables.generation, self.next_due, now);
         // A store error is reported when the entry is applied.
-        let due = self.merged().range(&self.expiry_cursor.resume(from), &to, MASS_EXPIRY_KEYS);
+        let due = self.merged().bounded_range(
+            (&self.expiry_cursor.resume(from), &to),
+            MASS_EXPIRY_KEYS,
+            LOOKAHEAD_TOMBSTONES,
+        );
         let view = self.view(self.tables.log_time);
         let fields = |(row, _): &(Bytes, _)| {
             let hash = view.get(&layout::read_expiry_key(row).ok()?.key)?;
             Some(hash.value.expired_fields(LogTime(now)))
         };
         due.is_ok_and(|due| {
-            let hashes = due.iter().filter(|(_, value)| is_field_row(value));
-            due.len() == MASS_EXPIRY_KEYS
+            let hashes = due.rows.iter().filter(|(_, value)| is_field_row(value));
+            due.stopped_at.is_some()
+                || due.rows.len() == MASS_EXPIRY_KEYS
                 || hashes.filter_map(fields).sum::<usize>() >= MASS_EXPIRY_KEYS
         })
     }

@@ -20,7 +20,6 @@ use crate::MachineError;
 use crate::expiry::{first_expiry, has_live_expiry};
 use crate::locks::prepared::Prepared;
 use crate::ownership::first_closed;
-use crate::state::expiry_cursor::ExpiryCursor;
 
 impl<S: Store> Machine<S> {
     /// Returns the transaction that has made all the changes which [`Machine::take_changed_keys`]
@@ -109,8 +108,7 @@ impl<S: Store> Machine<S> {
         }
         self.locks.changes += u64::from(self.locks.prepared.release(id, &mut self.overlay));
         if self.locks.prepared.has_skipped_expiry.take() {
-            (self.next_due, self.first_skipped) = (0, u64::MAX);
-            self.expiry_cursor = ExpiryCursor::default();
+            self.revisit_skipped_expiries();
         }
         Ok(())
     }
@@ -218,7 +216,9 @@ impl<S: Store> Machine<S> {
     fn has_expiry_since(&self, time: LogTime) -> Result<bool, MachineError> {
         let (rows, tables) = (self.merged(), &self.tables);
         if self.cluster_version < ClusterVersion::FOURTH {
-            return Ok(first_expiry(&rows, tables.generation, time.0 + 1)? <= tables.log_time.0);
+            return Ok(
+                first_expiry(&rows, tables.generation, time.0 + 1..=tables.log_time.0)?.is_some()
+            );
         }
         has_live_expiry(&rows, tables, time.0 + 1..=tables.log_time.0)
     }

@@ -10,6 +10,7 @@ use kontiki_values::page_key::PageKey;
 use kontiki_values::{BadBytes, Row, layout};
 
 use super::deferred_pages::DeferredPages;
+use super::empty_ranges::EmptyRanges;
 use super::key_table::KeyTable;
 
 /// The assumed size of a page that has not been read or written.
@@ -21,6 +22,7 @@ pub(super) struct MemoryRows {
     /// The changes since the last commit.
     pub(super) dirty: Layer,
     pub(super) deferred: DeferredPages,
+    pub(super) empty: EmptyRanges,
     /// The row last read, with its hash. Commands read a key before they write it, and the budgets
     /// assume that reading it again is free, even if the table has no room for it.
     pub(super) last_read: Option<(u64, KeyedRow)>,
@@ -82,6 +84,7 @@ impl MemoryRows {
     pub(super) fn set(&mut self, row: KeyedRow) {
         let (key, weight, is_decoded) = (row.key(), row.weight(), row.is_decoded());
         let (hash, old_weight) = self.before_write(key);
+        self.empty.update(key, row.is_tombstone());
         self.bytes_put += (key.len() + weight) as u64;
         self.has_freed |= row.is_tombstone() || old_weight > Some(weight);
         if !layout::is_page(key) {
@@ -113,6 +116,7 @@ impl MemoryRows {
         for undone in changed {
             let (hash, _) = self.before_write(undone.key());
             self.table.remove(hash, undone.key());
+            self.empty.update(undone.key(), false);
             // The pages that were written meanwhile are dirty again.
             if self.dirty.find(hash, undone.key()).is_some_and(KeyedRow::is_decoded) {
                 self.deferred.insert(undone.key());

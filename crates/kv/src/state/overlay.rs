@@ -9,6 +9,7 @@ use kontiki_values::store::TableUsage;
 use kontiki_values::{BadBytes, KeyMeta, Row, Store, StoreError, StoreView};
 
 use super::memory_rows::MemoryRows;
+use super::range_read::RangeRead;
 use crate::MachineError;
 
 /// A source of ordered rows: a store, a store view, or a store with an overlay.
@@ -206,9 +207,6 @@ pub(crate) struct Merged<'a, S> {
     pub(crate) overlay: &'a Overlay,
 }
 
-/// The size of a range read up to which the next one, for the same request, is twice as long.
-const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
-
 impl<S: Store> Merged<'_, S> {
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
         self.overlay.rows.borrow_mut().refresh_page(key).map_err(StoreError::damage)?;
@@ -222,39 +220,29 @@ impl<S: Store> Merged<'_, S> {
         rows.get(key).or_else(|hash| Ok(rows.cache(hash, KeyedRow::new(key, self.store.get(key)?))))
     }
 
-    /// Merges the stored rows in a range with its changes, which are in key order.
-    fn merge<'r>(
+    /// Like [`Rows::range`], but gives up after `tombstones_max` tombstones.
+    pub(crate) fn bounded_range(
         &self,
-        changes: impl Iterator<Item = &'r KeyedRow>,
         (from, to): (&[u8], &[u8]),
         limit: usize,
-    ) -> Result<Vec<(Bytes, Row)>, StoreError> {
-        let (mut changes, mut stored) = (changes.peekable(), self.store.range(from, to, limit)?);
-        if changes.peek().is_none() {
-            return Ok(stored);
-        }
-        let (mut merged, mut requested) = (Vec::new(), limit);
-        // Deletions may hide stored rows, so one read from the store may not be enough.
+        tombstones_max: usize,
+    ) -> Result<RangeRead, StoreError> {
+        let rows = &mut *self.overlay.rows.borrow_mut();
         loop {
-            let next =
-                stored.last().filter(|_| stored.len() == requested).map(|it| successor(&it.0));
-            let bytes: usize = stored.iter().map(|(key, row)| key.len() + row.weight()).sum();
-            let mut rows = stored.into_iter().peekable();
-            while merged.len() < limit {
-                let is_next = |change: &&KeyedRow| {
-                    rows.peek().map_or(next.is_none(), |(key, _)| change.key() <= &key[..])
-                };
-                if let Some(change) = changes.next_if(is_next) {
-                    rows.next_if(|(key, _)| key == change.key());
-                    merged.extend(change.to_row().map(|row| (change.to_key(), row)));
-                } else {
-                    let Some(row) = rows.next() else { break };
-                    merged.push(row);
-                }
+            rows.dirty.sort(from, to, usize::MAX);
+            let read = RangeRead::new(limit, tombstones_max).execute(
+                self.store,
+                &rows.dirty,
+                &mut rows.empty,
+                (from, to),
+            )?;
+            let mut is_outdated = false;
+            for (key, _) in &read.rows {
+                is_outdated |= rows.refresh_page(key).map_err(StoreError::damage)?;
             }
-            let Some(next) = next.filter(|_| merged.len() < limit) else { return Ok(merged) };
-            requested = if bytes < READ_AHEAD_BYTES_MAX { 2 * requested } else { requested };
-            stored = self.store.range(&next, to, requested)?;
+            if !is_outdated {
+                return Ok(read);
+            }
         }
     }
 }
@@ -263,21 +251,7 @@ impl<S: Store> Rows for Merged<'_, S> {
     /// Reads a range as if the overlay were committed. Fewer than `limit` rows means that no more
     /// follow.
     fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
-        if from >= to || limit == 0 {
-            return Ok(Vec::new());
-        }
-        let mut rows = self.overlay.rows.borrow_mut();
-        loop {
-            rows.dirty.sort(from, to, usize::MAX);
-            let merged = self.merge(rows.dirty.range(from, to), (from, to), limit)?;
-            let mut is_outdated = false;
-            for (key, _) in &merged {
-                is_outdated |= rows.refresh_page(key).map_err(StoreError::damage)?;
-            }
-            if !is_outdated {
-                return Ok(merged);
-            }
-        }
+        Ok(self.bounded_range((from, to), limit, usize::MAX)?.rows)
     }
 }
 
@@ -351,6 +325,54 @@ mod tests {
             for (limit, answers) in answers.chunks(2).enumerate() {
                 assert_eq!(answers[0], store.range(b"a", b"z", limit).unwrap(), "case {case}");
                 assert_eq!(answers[1], store.range(b"b", b"z", limit).unwrap(), "case {case}");
+            }
+        }
+    }
+
+    #[test]
+    fn range_reads_match_a_model() {
+        let (mut store, mut overlay) = (MemStore::new(), Overlay::default());
+        let (mut model, mut saved) = (std::collections::BTreeSet::<Vec<u8>>::new(), None);
+        for step in 0..60_000 {
+            let draw = |name: u8, count: u64| (kontiki_values::hash64(step, &[name]) % count) as u8;
+            // Half of the keys are the successors of others.
+            let key = |name| {
+                [draw(name, 2), draw(name + 1, 12), 0][..2 + draw(name + 2, 2) as usize].to_vec()
+            };
+            match draw(0, 200) {
+                0 => {
+                    overlay.release();
+                    saved = None;
+                    store.commit_layer(overlay.take_dirty().unwrap(), LogId::ZERO).unwrap();
+                }
+                1..10 => match saved.take() {
+                    Some(saved) => {
+                        overlay.roll_back();
+                        model = saved;
+                    }
+                    None => {
+                        overlay.begin(true);
+                        saved = Some(model.clone());
+                    }
+                },
+                10..35 => {
+                    overlay.put(key(1), Bytes::new());
+                    model.insert(key(1));
+                }
+                35..130 => {
+                    overlay.delete(key(1));
+                    model.remove(&key(1));
+                }
+                _ => {
+                    let (from, to, limit) = (key(1), key(4), draw(7, 8).into());
+                    let merged = Merged { store: &store, overlay: &overlay };
+                    let read = merged
+                        .bounded_range((&from, &to), limit, 1 + draw(8, 20) as usize)
+                        .unwrap();
+                    let end = read.stopped_at.map_or(to, Vec::from);
+                    let expected = model.range(from..).filter(|key| **key < end).take(limit);
+                    assert!(read.rows.iter().map(|(key, _)| key).eq(expected), "step {step}");
+                }
             }
         }
     }
