@@ -6,6 +6,7 @@
 mod databases;
 mod dirty_keys;
 mod fields;
+mod flush;
 mod pages;
 mod script_cache;
 
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use kontiki_types::{ClusterVersion, Index, LogTime, SLOTS, Slot};
 
 pub(crate) use self::fields::{Reclaimed, version_after};
+pub(crate) use self::flush::next_marker;
 pub(crate) use self::pages::PageGcCursor;
 
 use crate::locks::Locks;
@@ -96,7 +98,14 @@ type HeaderAndRow = (KeyMeta, KeyedRow);
 
 impl<S: Store> Batch<'_, S> {
     /// Returns the key's row in the live incarnation, even if it has expired.
+    #[inline]
     fn row(&self, position: ScanPosition, key: &[u8]) -> Option<HeaderAndRow> {
+        self.stored_row(position, key)
+            .filter(|(header, _)| !self.tables.slots.flushed().hides(key, header.version))
+    }
+
+    /// Like [`Batch::row`], even if the key has been flushed.
+    fn stored_row(&self, position: ScanPosition, key: &[u8]) -> Option<HeaderAndRow> {
         if PageKey::is_page_key(key) {
             return None;
         }
@@ -172,7 +181,7 @@ impl<S: Store> Batch<'_, S> {
         self.ownership.is_some_and(|ownership| ownership.is_tracked(slot))
     }
 
-    fn scanner(&self) -> KeyScanner<'_, Merged<'_, S>> {
+    fn scanner(&self) -> KeyScanner<'_, S> {
         KeyScanner {
             rows: self.merged(),
             slots: &self.tables.slots,
@@ -238,6 +247,8 @@ impl<S: Store> Batch<'_, S> {
             old => {
                 if let Some(old) = &old {
                     self.tell_expired(key, old);
+                } else {
+                    self.reclaim_if_flushed(key);
                 }
                 self.tell(EventClass::New, "new", key);
             }
@@ -287,7 +298,7 @@ impl<S: Store> Batch<'_, S> {
         if self.tables.slots.sizes.is_none() {
             return 0;
         }
-        let row = self.row(position, key);
+        let row = self.stored_row(position, key);
         row.and_then(|(_, row)| self.check(key_size(key, &row))).unwrap_or_default()
     }
 
@@ -315,6 +326,19 @@ impl<S: Store> Batch<'_, S> {
         home: Option<PageLocation>,
     ) {
         let position = ScanPosition::of(key);
+        self.watched_keys.record_change(key);
+        self.tables.slots.record_delete(position.slot());
+        self.delete_row(position, key, expiry, home);
+    }
+
+    /// Like [`Batch::remove_row`], but changes nothing that a client can observe.
+    fn delete_row(
+        &mut self,
+        position: ScanPosition,
+        key: &[u8],
+        expiry: Option<LogTime>,
+        home: Option<PageLocation>,
+    ) {
         let slot = position.slot();
         let incarnation = self.tables.slots.get(slot).incarnation;
         let row_key = layout::data(position, incarnation, key);
@@ -322,8 +346,7 @@ impl<S: Store> Batch<'_, S> {
         self.update_size_totals(&row_key, (slot, incarnation), size, Ok(0));
         self.tombstone_pages((slot, &row_key), home, None);
         dirty_keys::mark_dirty(self, slot, key);
-        self.watched_keys.record_change(key);
-        self.tables.slots.record_delete(slot);
+        self.tables.slots.record_reclaim(slot);
         self.remove_expiry(expiry, slot, incarnation, key);
         self.update_key_counts((slot, incarnation), key, -1, 0);
         self.overlay.delete(&*row_key);
@@ -568,7 +591,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         }
         self.watched_keys.record_flush();
         if self.other_databases_have_keys() {
-            return self.delete_keys_individually(None);
+            return self.flush_database(None);
         }
         let system_keys = self.system_keys();
         let slots = self.tables.slots.used();
@@ -623,7 +646,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     fn clear_in(&mut self, slots: &[Slot]) {
         self.watched_keys.record_flush();
         if self.other_databases_have_keys() {
-            return self.delete_keys_individually(Some(slots));
+            return self.flush_database(Some(slots));
         }
         let system_keys = self.system_keys();
         for &slot in slots {

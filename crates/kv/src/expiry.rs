@@ -67,7 +67,7 @@ impl<S: Store> Batch<'_, S> {
             let rows = merged.range(&from, &to, batch_size)?;
             let is_last = rows.len() < batch_size;
             self.expiry_cursor.has_new_tombstone = false;
-            // The hashes deleted at a field row, whose later rows may have been read already.
+            // The deleted keys whose later rows may have been read already.
             let mut deleted = BTreeSet::new();
             for (row, value) in rows {
                 let due = read_expiry_key(&row)?;
@@ -110,6 +110,9 @@ impl<S: Store> Batch<'_, S> {
                     remaining -= collected / PAGES_PER_KEY;
                 } else if live == due.incarnation && deleted.contains(&due.key) {
                     // The row went with its key.
+                } else if live == due.incarnation && self.reclaim_if_flushed(&due.key) {
+                    deleted.insert(due.key);
+                    remaining -= 1;
                 } else if live == due.incarnation && is_field_row(&value) {
                     match self.reclaim_fields(&due.key, LogTime(now), remaining) {
                         Reclaimed::Key => {

@@ -14,6 +14,7 @@ mod participant;
 mod register;
 mod run;
 mod savepoint;
+mod tick;
 mod write;
 mod write_back;
 
@@ -144,6 +145,7 @@ impl<S: Store> Machine<S> {
         tables.slots.has_databases = databases::has_counters(&rows)?;
         let totals = databases::count(&rows, &tables.slots, None)?;
         tables.slots.database_totals.set(totals);
+        databases::load_markers(&mut tables.slots, |key| store.get(key))?;
         if next_due == u64::MAX {
             tables.slots.expiry_totals.reset();
         }
@@ -600,16 +602,6 @@ impl<S: Store> Machine<S> {
         self.tables.log_time
     }
 
-    /// Returns a lower bound on the earliest expiry, or `None` if no key expires.
-    ///
-    /// The leader proposes a tick when its clock passes this time. A time in the past means that
-    /// more keys have expired than one tick deletes.
-    pub fn next_due(&self) -> Option<LogTime> {
-        let is_following = self.tables.import.is_following();
-        let due = if is_following { self.next_due_in_import() } else { self.next_due };
-        Some(LogTime(due)).filter(|due| due.0 != u64::MAX)
-    }
-
     /// Returns the underlying store, which lacks the changes that await [`Machine::commit`].
     pub fn store(&self) -> &S {
         &self.store
@@ -703,7 +695,7 @@ impl<S: Store> Machine<S> {
             self.batch().expire(expiry::PER_WRITE)?;
         }
         match body {
-            Body::Tick => self.batch().expire(expiry::PER_TICK),
+            Body::Tick => self.tick(),
             Body::Slots(payload) => self.apply_slots(index, &payload),
             Body::Check(check) => self.apply_consistency_check(index, check),
             Body::Evict(victims) => self.evict(&victims),
@@ -779,12 +771,6 @@ impl<S: Store> Machine<S> {
             self.revisit_skipped_expiries();
         }
         Ok(result)
-    }
-
-    /// Makes the sweep return to the keys that were locked, frozen or staged.
-    fn revisit_skipped_expiries(&mut self) {
-        self.next_due = self.next_due.min(std::mem::replace(&mut self.first_skipped, u64::MAX));
-        self.expiry_cursor = ExpiryCursor::default();
     }
 
     pub(crate) fn batch(&mut self) -> Batch<'_, S> {

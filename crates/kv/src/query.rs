@@ -59,6 +59,9 @@ impl<S: Store> QueryView<'_, S> {
         let incarnation = self.tables.slots.incarnation_of(key);
         let row = self.overlay.cached(incarnation, key).or_else(|| self.load(incarnation, key))?;
         let header = self.check(row.meta())?;
+        if self.tables.slots.flushed().hides(key, header.version) {
+            return None;
+        }
         self.depend_on(header.end());
         Some((header, row))
     }
@@ -137,7 +140,7 @@ impl<S: Store> QueryView<'_, S> {
 
     /// Returns a keyspace scanner, or `None` if any key has expired only by the clock. The reply is
     /// then discarded.
-    fn scanner(&self) -> Option<KeyScanner<'_, Merged<'_, S>>> {
+    fn scanner(&self) -> Option<KeyScanner<'_, S>> {
         let rows = self.merged();
         // `next_due` is only this replica's lower bound. The leader's may be later, so it is certain to
         // propose a tick only for a key that exists.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kontiki_commands::command::SYSTEM_KEYS;
 use kontiki_commands::command::import::IMPORT_KEY;
 use kontiki_commands::{Access, AccessMut, Record};
+use kontiki_types::ClusterVersion;
 use kontiki_types::{PAGE_MARK, SYSTEM_DATABASE, Slot, split_key};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Store, layout};
@@ -85,6 +86,14 @@ impl<S: Store> Batch<'_, S> {
             self.delete_keys_individually(Some(&[slot]));
         }
         self.database.set(selected);
+    }
+
+    /// Removes the keys of the selected database, beside those of others.
+    pub(super) fn flush_database(&mut self, only: Option<&[Slot]>) {
+        match self.cluster_version < ClusterVersion::FIFTH {
+            true => self.delete_keys_individually(only),
+            false => self.flush_lazily(only),
+        }
     }
 
     /// Deletes the keys of the selected database one by one, restricted to the sorted slots in

@@ -9,6 +9,7 @@ use kontiki_values::{KeyMeta, Store, Value, layout};
 
 use super::{ABSENT_VERSION, Batch};
 use crate::state::field_index::FieldRow;
+use crate::state::flush_markers::COUNTER_BITS;
 
 /// Returns a hash's version after `expired` more of its fields have expired.
 ///
@@ -16,7 +17,7 @@ use crate::state::field_index::FieldRow;
 /// Its high bits therefore count the expired fields, and reclamation stores the count. The result
 /// can equal an earlier version only after a multiple of 2^39 writes to the slot.
 pub(crate) fn version_after(version: u64, expired: usize) -> u64 {
-    version.wrapping_add((expired as u64) << 39) % ABSENT_VERSION
+    version.wrapping_add((expired as u64) << COUNTER_BITS) % ABSENT_VERSION
 }
 
 /// The result of [`Batch::reclaim_fields`].
@@ -83,6 +84,11 @@ impl<S: Store> Batch<'_, S> {
 
     /// Deletes an existing key with its field rows.
     pub(crate) fn remove_key(&mut self, key: &[u8], meta: &KeyMeta) {
+        self.delete_field_rows_of(key, meta);
+        self.remove_row(key, meta.expires, meta.location);
+    }
+
+    pub(super) fn delete_field_rows_of(&mut self, key: &[u8], meta: &KeyMeta) {
         if meta.fields != FieldExpiry::NONE {
             let slot = Slot::of(key);
             let incarnation = self.tables.slots.get(slot).incarnation;
@@ -92,7 +98,6 @@ impl<S: Store> Batch<'_, S> {
                 key,
             );
         }
-        self.remove_row(key, meta.expires, meta.location);
     }
 
     /// Replaces a key's stored version by the one that clients observe at `now`.

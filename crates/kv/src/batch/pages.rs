@@ -58,7 +58,7 @@ impl<S: Store> Batch<'_, S> {
         (paged.value, paged.location)
     }
 
-    fn put_page(&mut self, page: PageKey, row: Option<Row>, is_new: bool) {
+    pub(super) fn put_page(&mut self, page: PageKey, row: Option<Row>, is_new: bool) {
         if !injected(InjectedBug::PageUntracked) {
             dirty_keys::mark_dirty(self, page.slot, &page.to_bytes());
         }

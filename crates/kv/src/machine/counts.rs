@@ -29,7 +29,12 @@ impl<S: Store> Machine<S> {
         let slots = &self.tables().slots;
         let (keys, expiring) = (slots.keys(), slots.expiry_totals.live());
         let others = *slots.database_totals.get();
-        Ok(KeyCounts { keys, expiring, others, size: self.size().unwrap_or_default() })
+        let counts = KeyCounts { keys, expiring, others, size: self.size().unwrap_or_default() };
+        Ok(if slots.flushed().is_empty() {
+            counts
+        } else {
+            counts.without(slots.flushed().totals())
+        })
     }
 
     /// Advances the initial scan that counts expiring keys, and key sizes if they are tracked.

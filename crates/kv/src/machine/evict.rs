@@ -80,7 +80,11 @@ impl<S: Store> Machine<S> {
     /// Returns the total size of all keys, measured as `MEMORY USAGE` does for strings. Returns
     /// `None` if there is no limit, or until the initial scan after opening is complete.
     pub fn size(&self) -> Option<u64> {
-        self.tables.slots.sizes.as_ref()?.live()
+        let slots = &self.tables.slots;
+        let stored = slots.sizes.as_ref()?.live()?;
+        // Flushed keys must not cause evictions. They count as keys of the mean size.
+        let flushed = u128::from(stored) * u128::from(slots.flushed().total().keys);
+        Some(stored - (flushed / u128::from(slots.keys().max(1))) as u64)
     }
 
     /// Returns the number of keys evicted since the machine was opened.
@@ -223,6 +227,7 @@ impl<S: Store> Machine<S> {
         if only_expiring && header.expires.is_none()
             || header.is_expired(self.tables.log_time)
             || PageKey::is_page_key(&key)
+            || self.tables.slots.flushed().hides(&key, header.version)
             || SYSTEM_KEYS.iter().any(|system_key| **system_key == key)
             || !self.locks.may_evict(&key, position.slot())
         {

@@ -12,14 +12,11 @@ use kontiki_commands::budget::{Budget, Scope, Usage};
 use kontiki_types::LogTime;
 
 use super::Machine;
-use crate::expiry::LOOKAHEAD_TOMBSTONES;
 use crate::query::QueryView;
-use crate::state::field_index::is_field_row;
 use crate::{MachineError, QueryAnswer};
 use kontiki_commands::TransferredValue;
 use kontiki_commands::command::{LARGE, Read, ScanPosition, Write};
 use kontiki_commands::{Access, Body, Meter, Proposal, Record};
-use kontiki_values::layout;
 use kontiki_values::{BadBytes, Reply, Store, Value};
 
 /// The result of [`Machine::query_or_offload`].
@@ -102,35 +99,6 @@ impl<S: Store> Machine<S> {
         let mut weight = |key: &Bytes| view.get(key).map_or(0, |record| record.value.weight());
         let efforts = writes.map(|write| write.effort(&mut weight));
         efforts.fold(0, usize::saturating_add) >= LARGE
-    }
-
-    /// Returns whether an entry is a tick that expires so many keys or fields that it should not run
-    /// on a thread which also sends heartbeats.
-    pub fn expires_many(&self, payload: &[u8]) -> bool {
-        const MASS_EXPIRY_KEYS: usize = 64;
-        let Some(timestamp) = Proposal::tick_stamp(payload) else { return false };
-        let now = self.tables.log_time.max(timestamp).0;
-        if self.next_due > now {
-            return false;
-        }
-        let (from, to) = layout::expiry_range(self.tables.generation, self.next_due, now);
-        // A store error is reported when the entry is applied.
-        let due = self.merged().bounded_range(
-            (&self.expiry_cursor.resume(from), &to),
-            MASS_EXPIRY_KEYS,
-            LOOKAHEAD_TOMBSTONES,
-        );
-        let view = self.view(self.tables.log_time);
-        let fields = |(row, _): &(Bytes, _)| {
-            let hash = view.get(&layout::read_expiry_key(row).ok()?.key)?;
-            Some(hash.value.expired_fields(LogTime(now)))
-        };
-        due.is_ok_and(|due| {
-            let hashes = due.rows.iter().filter(|(_, value)| is_field_row(value));
-            due.stopped_at.is_some()
-                || due.rows.len() == MASS_EXPIRY_KEYS
-                || hashes.filter_map(fields).sum::<usize>() >= MASS_EXPIRY_KEYS
-        })
     }
 
     /// Executes a read like [`Machine::query`], but returns a long read for offloading instead of

@@ -15,9 +15,11 @@ use super::checksums::{add_counters, add_pinned, for_each_dirty, for_each_pinned
 use super::item::{Item, for_each_item, put_low, put_record, read_low, read_record};
 use super::stored_incarnation;
 use crate::batch::Batch;
+use crate::state::databases;
 use crate::state::delta_log::free_reply;
 use crate::state::export_cache::row_checksum;
 use crate::state::field_index::FieldRow;
+use crate::state::flush_markers::FlushMarker;
 use crate::state::overlay::{Merged, for_each_row};
 use crate::state::slots::SlotState;
 use crate::{MachineError, SlotRows, SlotSums};
@@ -130,6 +132,7 @@ impl<S: Store> Batch<'_, S> {
         }
         self.overlay.delete(Bytes::copy_from_slice(&row_key));
         self.update_key_counts((position.slot(), state.incarnation), key, -1, 0);
+        state.flushed &= !FlushMarker::database_bit(key);
         *state.counter_for(key) = state.counter_for(key).saturating_sub(1);
         *checksum = checksum.wrapping_sub(row_checksum(key, &old));
         Ok(())
@@ -158,6 +161,7 @@ impl<S: Store> Batch<'_, S> {
                 self.unstage(&mut staged, key)?;
                 self.update_key_counts((slot, incarnation), key, 1, 0);
                 *staged.state.counter_for(key) += 1;
+                staged.state.flushed |= FlushMarker::database_bit(key);
                 staged.checksum = staged.checksum.wrapping_add(row_checksum(key, row));
                 let KeyMeta { expires, fields, .. } = KeyMeta::read(row)?;
                 self.put_field_rows(FieldRow::all(expires, fields), (slot, incarnation), key);
@@ -264,6 +268,8 @@ impl<S: Store> Batch<'_, S> {
             self.tables.slots.install(slot, SlotState { has_garbage, ..state });
             self.overlay.delete(layout::staged(slot));
         }
+        let merged = Merged { store: self.store, overlay: self.overlay };
+        databases::load_markers(&mut self.tables.slots, |key| merged.get(key))?;
         self.merge_pinned(slots, incarnation)?;
         self.delete_pinned(slots, |_, _| incarnation)
     }
@@ -275,7 +281,8 @@ impl<S: Store> Batch<'_, S> {
         } else if load_staged(self, slot, incarnation)?.is_some() {
             self.overlay.delete(layout::staged(slot));
             // Advance past the staged incarnation, which turns its rows into garbage.
-            let state = SlotState { incarnation: incarnation + 1, has_garbage: true, ..live };
+            let state =
+                SlotState { incarnation: incarnation + 1, has_garbage: true, flushed: 0, ..live };
             self.tables.slots.install(slot, state);
         }
         Ok(())

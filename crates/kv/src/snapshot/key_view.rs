@@ -75,6 +75,7 @@ impl<V: StoreView> KeyView<V> {
     pub fn open(view: V, applied: LogId) -> Result<Self, MachineError> {
         let (_, mut tables) = DeltaLog::open(&Viewed(&view))?;
         tables.slots.has_databases = databases::has_counters(&Viewed(&view))?;
+        databases::load_markers(&mut tables.slots, |key| view.get(key))?;
         let collection = Mutex::default();
         Ok(Self {
             view,
@@ -106,7 +107,7 @@ impl<V: StoreView> KeyView<V> {
     pub fn keys(&self) -> u64 {
         let counts = databases::count(&Viewed(&self.view), &self.slots, None);
         let system_keys = counts.map_or(0, |counts| counts[usize::from(SYSTEM_DATABASE)].keys);
-        self.slots.keys().saturating_sub(system_keys)
+        self.slots.keys().saturating_sub(system_keys + self.slots.flushed().total().keys)
     }
 
     /// Splits the position range that can contain keys with `prefix` into at most `parts` parts
@@ -214,6 +215,7 @@ impl<V: StoreView> KeyView<V> {
                 // A store that is restored from a backup follows no source.
                 let is_wanted = key.starts_with(prefix)
                     && key != IMPORT_KEY
+                    && !self.slots.flushed().hides(&key, header.version)
                     && (any_kind || header.kind == Kind::String);
                 if is_wanted && !header.is_expired(self.log_time) {
                     let offset = within.take().filter(|(_, cached_key)| *cached_key == key);

@@ -12,9 +12,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use kontiki_types::Slot;
 use kontiki_values::layout;
+use kontiki_values::{BadBytes, Row, StoreError};
 
 use crate::MachineError;
 use crate::state::database_keys::{DatabaseKeys, EachDatabase};
+use crate::state::flush_markers::FlushMarker;
 use crate::state::overlay::{Rows, for_each_row};
 use crate::state::slots::Slots;
 
@@ -35,8 +37,23 @@ pub(crate) fn count(
     only: Option<&[Slot]>,
 ) -> Result<EachDatabase, MachineError> {
     let mut totals = EachDatabase::default();
+    for_each_counter(rows, slots, only, |_, database, counts| {
+        if let Some(total) = totals.get_mut(usize::from(database)) {
+            *total = total.and(counts);
+        }
+    })?;
+    Ok(totals)
+}
+
+/// Calls `visit` with the slot, database and counts of each live counter row; see [`count`].
+pub(crate) fn for_each_counter(
+    rows: &impl Rows,
+    slots: &Slots,
+    only: Option<&[Slot]>,
+    mut visit: impl FnMut(Slot, u8, DatabaseKeys),
+) -> Result<(), MachineError> {
     if !slots.has_databases {
-        return Ok(totals);
+        return Ok(());
     }
     let (mut from, mut to) = layout::all_database_keys();
     if let Some((first, last)) = only.and_then(|only| only.first().zip(only.last())) {
@@ -47,14 +64,25 @@ pub(crate) fn count(
         let (slot, incarnation, database) = layout::read_database_keys(row_key)?;
         let is_selected = only.is_none_or(|only| only.binary_search(&slot).is_ok());
         if is_selected && slots.get(slot).incarnation == incarnation {
-            let counts = DatabaseKeys::decode(row)?;
-            if let Some(total) = totals.get_mut(usize::from(database)) {
-                *total = total.and(counts);
-            }
+            visit(slot, database, DatabaseKeys::decode(row)?);
         }
         Ok(())
-    })?;
-    Ok(totals)
+    })
+}
+
+/// Loads the flush markers that `slots` lacks, after it was opened or slots were activated.
+pub(crate) fn load_markers(
+    slots: &mut Slots,
+    get: impl Fn(&[u8]) -> Result<Option<Row>, StoreError>,
+) -> Result<(), MachineError> {
+    let ids =
+        slots.used().flat_map(|(slot, state)| state.flushed_databases().map(move |it| (slot, it)));
+    for id in ids.filter(|id| slots.flushed().get(*id).is_none()).collect::<Vec<_>>() {
+        let row = get(&layout::page(FlushMarker::page(id), slots.get(id.0).incarnation))?;
+        let row = row.ok_or_else(|| BadBytes::new("flush marker: missing"))?;
+        slots.set_marker(id, Some(FlushMarker::decode(&row.into_bytes())?));
+    }
+    Ok(())
 }
 
 /// Returns the first slot at or after `first` that has keys of `database`, including expired ones.
@@ -88,7 +116,8 @@ pub(crate) fn next_slot_with_keys(
             }
             counters.pop_front();
         }
-        if own > 0 || database == 0 && state.keys > counted {
+        let stored = if database == 0 { state.keys.saturating_sub(counted) } else { own };
+        if stored > slots.flushed().keys((slot, database)) {
             return Ok(Some(slot));
         }
     }

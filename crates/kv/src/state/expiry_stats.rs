@@ -4,7 +4,7 @@
 
 use kontiki_types::LogTime;
 
-use crate::state::database_keys::EachDatabase;
+use crate::state::database_keys::{DatabaseKeys, EachDatabase};
 use crate::state::row_totals::{Amount, RowTotals};
 
 /// The counts of a machine's live keys.
@@ -32,6 +32,25 @@ impl KeyCounts {
             }),
             size: self.size + other.size,
         }
+    }
+
+    /// Subtracts flushed keys, of which the number with an expiry is a lower bound.
+    pub(crate) fn without(mut self, flushed: &EachDatabase) -> Self {
+        let sum =
+            |all: EachDatabase| all.into_iter().fold(DatabaseKeys::default(), DatabaseKeys::and);
+        let (others, stored) = (sum(self.others), self.expiring.unwrap_or_default());
+        self.others[0] = DatabaseKeys {
+            keys: self.keys.saturating_sub(others.keys),
+            expiring: stored.keys.saturating_sub(others.expiring),
+        };
+        for (counts, flushed) in self.others.iter_mut().zip(flushed) {
+            counts.keys = counts.keys.saturating_sub(flushed.keys);
+            counts.expiring = counts.expiring.saturating_sub(flushed.expiring).min(counts.keys);
+        }
+        let DatabaseKeys { keys, expiring } = sum(self.others);
+        let due_sum = stored.due_sum / u128::from(stored.keys.max(1)) * u128::from(expiring);
+        self.others[0] = DatabaseKeys::default();
+        Self { keys, expiring: self.expiring.map(|_| Expiring { keys: expiring, due_sum }), ..self }
     }
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod expiry_cursor;
 pub(crate) mod expiry_stats;
 pub(crate) mod export_cache;
 pub(crate) mod field_index;
+pub(crate) mod flush_markers;
 pub(crate) mod import_epoch;
 mod key_table;
 pub(crate) mod lookup_stats;

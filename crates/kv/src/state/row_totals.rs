@@ -115,8 +115,7 @@ impl<A: Amount> RowTotals<A> {
 
     /// Updates the live total when a slot's incarnation changes from `old` to `new`.
     pub(crate) fn replace(&mut self, slot: Slot, old: u64, new: u64) {
-        let key = |incarnation| self.slots.get(&(slot, incarnation)).copied().unwrap_or_default();
-        self.live = self.live.without(key(old)).and(key(new));
+        self.live = self.live.without(self.of(slot, old)).and(self.of(slot, new));
     }
 
     /// Drops the slot's totals for incarnations below `incarnation`.
@@ -129,6 +128,11 @@ impl<A: Amount> RowTotals<A> {
     /// Returns the total over live incarnations, or `None` until the scan is complete.
     pub(crate) fn live(&self) -> Option<A> {
         (self.progress == ScanProgress::Complete).then_some(self.live)
+    }
+
+    /// Returns the total of one slot incarnation, as far as it is scanned.
+    pub(crate) fn of(&self, slot: Slot, incarnation: u64) -> A {
+        self.slots.get(&(slot, incarnation)).copied().unwrap_or_default()
     }
 
     /// Returns the last row key scanned, which is empty at the start, or `None` once the scan is

@@ -7,11 +7,12 @@ use kontiki_values::checksum::hash64;
 use kontiki_values::layout::{self, read_data_key, read_expiry_key};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
+use kontiki_values::{KeyMeta, Store};
 
 use crate::MachineError;
 use crate::state::databases;
 use crate::state::field_index::counts_as_expired_key;
-use crate::state::overlay::Rows;
+use crate::state::overlay::{Merged, Rows};
 use crate::state::slots::Slots;
 
 /// The maximum number of rows per range read.
@@ -104,6 +105,11 @@ impl LiveRows {
         Self { with_pages: false, ..self }
     }
 
+    /// Ends the scan with the slot `last`.
+    pub(crate) fn up_to(self, last: Slot) -> Self {
+        Self { last, ..self }
+    }
+
     /// Returns up to `limit` rows, or `None` at the end. A chunk may be empty before the end.
     pub(crate) fn chunk(
         &mut self,
@@ -178,7 +184,10 @@ impl DatabaseRows {
         let limit = wanted.saturating_add(self.skipped);
         let Some(mut chunk) = self.rows.chunk(rows, slots, limit)? else { return Ok(None) };
         let (read, last) = (chunk.len(), chunk.last().map(|row| row.slot));
-        chunk.retain(|row| split_key(&row.key).0 == self.database);
+        let is_flushed = |it: &LiveRow| {
+            it.row.header().is_ok_and(|header| slots.flushed().hides(&it.key, header.version))
+        };
+        chunk.retain(|row| split_key(&row.key).0 == self.database && !is_flushed(row));
         self.skipped += read - chunk.len();
         if let Some(last) = last.filter(|_| chunk.is_empty() && last != self.occupied) {
             self.occupied = databases::next_slot_with_keys(rows, slots, self.database, last)?;
@@ -190,8 +199,8 @@ impl DatabaseRows {
 }
 
 /// A scanner over the keys of one database that are live at `now`.
-pub(crate) struct KeyScanner<'a, R> {
-    pub(crate) rows: R,
+pub(crate) struct KeyScanner<'a, S> {
+    pub(crate) rows: Merged<'a, S>,
     pub(crate) slots: &'a Slots,
     pub(crate) now: LogTime,
     pub(crate) generation: u64,
@@ -201,7 +210,18 @@ pub(crate) struct KeyScanner<'a, R> {
     pub(crate) database: u8,
 }
 
-impl<R: Rows> KeyScanner<'_, R> {
+impl<S: Store> KeyScanner<'_, S> {
+    /// Returns the metadata of a key, unless it is absent or flushed.
+    fn meta(&self, key: &[u8]) -> Result<Option<KeyMeta>, MachineError> {
+        let row = self.rows.keyed(&layout::data(
+            ScanPosition::of(key),
+            self.slots.incarnation_of(key),
+            key,
+        ))?;
+        let meta = (!row.is_tombstone()).then(|| row.meta()).transpose()?;
+        Ok(meta.filter(|meta| !self.slots.flushed().hides(key, meta.version)))
+    }
+
     /// Returns up to `limit` live keys at or after `from`.
     pub(crate) fn keys(
         &self,
@@ -250,14 +270,16 @@ impl<R: Rows> KeyScanner<'_, R> {
     /// databases.
     fn database_key_count(&self, total: u64, only: Option<&[Slot]>) -> Result<u64, MachineError> {
         // The served slots have all keys, except during a migration.
-        let others = match total == self.slots.keys() {
-            true => *self.slots.database_totals.get(),
-            false => databases::count(&self.rows, self.slots, only)?,
+        let Some(only) = only.filter(|_| total != self.slots.keys()) else {
+            return Ok(self.slots.keys_of(self.database));
         };
-        Ok(match self.database {
+        let others = databases::count(&self.rows, self.slots, Some(only))?;
+        let stored = match self.database {
             0 => total.saturating_sub(others.iter().map(|counts| counts.keys).sum()),
             database => others.get(usize::from(database)).map_or(0, |counts| counts.keys),
-        })
+        };
+        let flushed = only.iter().map(|slot| self.slots.flushed().keys((*slot, self.database)));
+        Ok(stored.saturating_sub(flushed.sum()))
     }
 
     /// Returns a roughly uniformly random live key. Picks a slot weighted by key count, then the
@@ -293,6 +315,8 @@ impl<R: Rows> KeyScanner<'_, R> {
                 if is_live
                     && !PageKey::is_page_key(&due.key)
                     && counts_as_expired_key(value, self.now)
+                    && (self.slots.flushed().of_key(&due.key).is_none()
+                        || self.meta(&due.key)?.is_some())
                 {
                     visit(due.slot, &due.key);
                 }

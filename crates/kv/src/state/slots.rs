@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_types::SYSTEM_DATABASE;
 use kontiki_types::{SLOTS, Slot};
 use kontiki_values::encoding::{BadBytes, Cursor, put_varint};
 use kontiki_values::layout::read_slot;
@@ -9,6 +10,7 @@ use kontiki_values::page_key::PageKey;
 
 use crate::state::database_keys::DatabaseTotals;
 use crate::state::expiry_stats::ExpiryTotals;
+use crate::state::flush_markers::{FlushMarker, FlushMarkers, MarkerId};
 use crate::state::row_totals::RowTotals;
 
 /// Slots per checkpoint [page](crate::state::delta_log).
@@ -20,6 +22,7 @@ pub(crate) const SLOT_PAGES: u8 = (SLOTS / SLOTS_PER_PAGE) as u8;
 const HAS_INCARNATION: u8 = 1;
 const HAS_GARBAGE: u8 = 2;
 const HAS_PAGES: u8 = 4;
+const HAS_FLUSHED: u8 = 8;
 
 /// The metadata of one slot. All zero if the slot was never written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +41,8 @@ pub(crate) struct SlotState {
     pub(crate) keys: u64,
     /// The number of collection pages in the live incarnation.
     pub(crate) pages: u64,
+    /// A bit for each database that has a [`FlushMarker`] among those pages.
+    pub(crate) flushed: u32,
     /// Whether dead incarnations may still have rows. Not part of the logical state.
     pub(crate) has_garbage: bool,
 }
@@ -53,6 +58,13 @@ impl SlotState {
         self.keys + self.pages
     }
 
+    /// Returns the databases that have a flush marker.
+    pub(crate) fn flushed_databases(self) -> impl Iterator<Item = u8> {
+        (0..=SYSTEM_DATABASE)
+            .take_while(move |it| self.flushed >> it > 0)
+            .filter(move |it| self.flushed >> it & 1 == 1)
+    }
+
     /// Returns the counter for the kind of row that `key` names: pages or keys.
     pub(crate) fn counter_for(&mut self, key: &[u8]) -> &mut u64 {
         if PageKey::is_page_key(key) { &mut self.pages } else { &mut self.keys }
@@ -63,7 +75,10 @@ impl SlotState {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         let incarnation = flag(self.incarnation > 0, HAS_INCARNATION);
         out.push(
-            incarnation | flag(self.has_garbage, HAS_GARBAGE) | flag(self.pages > 0, HAS_PAGES),
+            incarnation
+                | flag(self.has_garbage, HAS_GARBAGE)
+                | flag(self.pages > 0, HAS_PAGES)
+                | flag(self.flushed > 0, HAS_FLUSHED),
         );
         put_varint(out, self.version);
         put_varint(out, self.version - self.deleted);
@@ -74,12 +89,15 @@ impl SlotState {
         if self.pages > 0 {
             put_varint(out, self.pages);
         }
+        if self.flushed > 0 {
+            out.extend_from_slice(&self.flushed.to_be_bytes());
+        }
     }
 
     pub(crate) fn decode(cursor: &mut Cursor<'_>) -> Result<(Slot, Self), BadBytes> {
         let slot = read_slot(cursor)?;
         let flags = cursor.u8()?;
-        if flags & !(HAS_INCARNATION | HAS_GARBAGE | HAS_PAGES) != 0 {
+        if flags & !(HAS_INCARNATION | HAS_GARBAGE | HAS_PAGES | HAS_FLUSHED) != 0 {
             return Err(BadBytes::new("slot: unknown flags"));
         }
         let version = cursor.varint()?;
@@ -88,8 +106,10 @@ impl SlotState {
         let keys = cursor.varint()?;
         let incarnation = if flags & HAS_INCARNATION > 0 { cursor.u64()? } else { 0 };
         let pages = if flags & HAS_PAGES > 0 { cursor.varint()? } else { 0 };
+        let flushed =
+            if flags & HAS_FLUSHED > 0 { u32::from_be_bytes(*cursor.array()?) } else { 0 };
         let has_garbage = flags & HAS_GARBAGE > 0;
-        Ok((slot, Self { incarnation, version, deleted, keys, pages, has_garbage }))
+        Ok((slot, Self { incarnation, version, deleted, keys, pages, flushed, has_garbage }))
     }
 }
 
@@ -115,6 +135,7 @@ const UNWRITTEN: Chunk = Chunk {
         deleted: 0,
         keys: 0,
         pages: 0,
+        flushed: 0,
         has_garbage: false,
     }; SLOTS_PER_CHUNK],
     changed: 0,
@@ -139,9 +160,11 @@ pub(crate) struct Slots {
     pub(crate) has_databases: bool,
     /// Running totals of their keys. A change of incarnations must be followed by a recount.
     pub(crate) database_totals: DatabaseTotals,
+    flushed: FlushMarkers,
     has_savepoint: bool,
     /// The states replaced since the savepoint, oldest first.
     undo: Vec<(Slot, SlotState)>,
+    marker_undo: Vec<(MarkerId, Option<FlushMarker>)>,
 }
 
 impl Slots {
@@ -158,6 +181,8 @@ impl Slots {
             database_totals: DatabaseTotals::default(),
             has_savepoint: false,
             undo: Vec::new(),
+            flushed: FlushMarkers::default(),
+            marker_undo: Vec::new(),
         }
     }
 
@@ -173,6 +198,7 @@ impl Slots {
     pub(crate) fn release(&mut self) {
         self.has_savepoint = false;
         self.undo.clear();
+        self.marker_undo.clear();
         self.expiry_totals.release();
         self.database_totals.release();
         self.sizes.iter_mut().for_each(RowTotals::release);
@@ -184,6 +210,9 @@ impl Slots {
         while let Some((slot, state)) = self.undo.pop() {
             self.restore(slot, state);
         }
+        while let Some((id, marker)) = self.marker_undo.pop() {
+            self.flushed.replace(id, marker);
+        }
         self.expiry_totals.roll_back();
         self.database_totals.roll_back();
         self.sizes.iter_mut().for_each(RowTotals::roll_back);
@@ -192,6 +221,49 @@ impl Slots {
     /// Returns the number of keys in live incarnations.
     pub(crate) fn keys(&self) -> u64 {
         self.keys
+    }
+
+    /// Returns the number of a database's keys, including expired ones but not flushed ones.
+    pub(crate) fn keys_of(&self, database: u8) -> u64 {
+        let (counted, database) = (self.database_totals.get(), usize::from(database));
+        let Some(flushed) = self.flushed.totals().get(database) else { return 0 };
+        let stored = match database {
+            0 => self.keys.saturating_sub(counted.iter().map(|counts| counts.keys).sum()),
+            _ => counted[database].keys,
+        };
+        stored.saturating_sub(flushed.keys)
+    }
+
+    #[inline]
+    pub(crate) fn flushed(&self) -> &FlushMarkers {
+        &self.flushed
+    }
+
+    /// Sets or removes a flush marker, and returns whether there was one.
+    pub(crate) fn set_marker(&mut self, id: MarkerId, marker: Option<FlushMarker>) -> bool {
+        let (slot, database) = id;
+        if (self.get(slot).flushed >> database & 1 == 1) != marker.is_some() {
+            self.modify(slot).flushed ^= 1 << database;
+        }
+        let old = self.flushed.replace(id, marker);
+        if self.has_savepoint {
+            self.marker_undo.push((id, old));
+        }
+        old.is_some()
+    }
+
+    fn drop_markers(&mut self, slot: Slot) {
+        for database in self.get(slot).flushed_databases() {
+            self.set_marker((slot, database), None);
+        }
+    }
+
+    /// Records that a key's row is gone.
+    pub(crate) fn record_reclaim(&mut self, slot: Slot) {
+        let state = self.modify(slot);
+        assert!(state.keys > 0, "key count of slot {slot} underflowed");
+        state.keys -= 1;
+        self.keys -= 1;
     }
 
     /// Returns the live incarnation of a key's slot.
@@ -277,6 +349,7 @@ impl Slots {
 
     /// Replaces a slot's state when an import is activated or dropped.
     pub(crate) fn install(&mut self, slot: Slot, state: SlotState) {
+        self.drop_markers(slot);
         let before = self.modify(slot);
         let old = core::mem::replace(before, state);
         self.keys = self.keys.saturating_sub(old.keys).saturating_add(state.keys);
@@ -302,14 +375,12 @@ impl Slots {
         version
     }
 
-    /// Records the deletion of a key in `slot`.
-    pub(crate) fn record_delete(&mut self, slot: Slot) {
+    /// Records that keys of `slot` have disappeared, and returns its new version counter.
+    pub(crate) fn record_delete(&mut self, slot: Slot) -> u64 {
         let state = self.modify(slot);
         state.version += 1;
         state.deleted = state.version;
-        assert!(state.keys > 0, "key count of slot {slot} underflowed");
-        state.keys -= 1;
-        self.keys -= 1;
+        state.version
     }
 
     /// Adjusts the page count of `slot` by `delta`.
@@ -325,6 +396,7 @@ impl Slots {
 
     /// Removes all keys of `slot` by advancing its incarnation.
     pub(crate) fn flush(&mut self, slot: Slot) {
+        self.drop_markers(slot);
         let state = self.modify(slot);
         assert!(state.incarnation as u32 != u32::MAX, "{slot} was flushed 2^32 times");
         state.incarnation += 1;
