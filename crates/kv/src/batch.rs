@@ -249,6 +249,11 @@ impl<S: Store> Batch<'_, S> {
                     self.tell_expired(key, old);
                 } else {
                     self.reclaim_if_flushed(key);
+                    self.overlay.key_lists.get_mut().record_creation(
+                        &self.tables.slots,
+                        position,
+                        key,
+                    );
                 }
                 self.tell(EventClass::New, "new", key);
             }
@@ -347,6 +352,7 @@ impl<S: Store> Batch<'_, S> {
         self.tombstone_pages((slot, &row_key), home, None);
         dirty_keys::mark_dirty(self, slot, key);
         self.tables.slots.record_reclaim(slot);
+        self.overlay.key_lists.get_mut().record_deletion(position, key);
         self.remove_expiry(expiry, slot, incarnation, key);
         self.update_key_counts((slot, incarnation), key, -1, 0);
         self.overlay.delete(&*row_key);

@@ -270,6 +270,7 @@ impl<S: Store> Batch<'_, S> {
         }
         let merged = Merged { store: self.store, overlay: self.overlay };
         databases::load_markers(&mut self.tables.slots, |key| merged.get(key))?;
+        self.overlay.key_lists.get_mut().clear();
         self.merge_pinned(slots, incarnation)?;
         self.delete_pinned(slots, |_, _| incarnation)
     }

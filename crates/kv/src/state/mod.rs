@@ -12,6 +12,7 @@ pub(crate) mod export_cache;
 pub(crate) mod field_index;
 pub(crate) mod flush_markers;
 pub(crate) mod import_epoch;
+mod key_lists;
 mod key_table;
 pub(crate) mod lookup_stats;
 mod memory_rows;

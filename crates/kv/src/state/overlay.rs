@@ -8,6 +8,7 @@ use kontiki_values::layout::{self, successor};
 use kontiki_values::store::TableUsage;
 use kontiki_values::{BadBytes, KeyMeta, Row, Store, StoreError, StoreView};
 
+use super::key_lists::KeyLists;
 use super::memory_rows::MemoryRows;
 use super::range_read::RangeRead;
 use crate::MachineError;
@@ -35,12 +36,16 @@ impl<V: StoreView> Rows for Viewed<'_, V> {
     }
 }
 
+/// The room for key lists under an engine that grants no cache.
+const KEY_LIST_BYTES_MIN: usize = 1 << 10;
+
 /// The key table and the uncommitted changes.
 ///
 /// Reads need mutable access too: they fill the table, sort the changes, and write deferred pages.
 #[derive(Debug, Default)]
 pub(crate) struct Overlay {
     rows: RefCell<MemoryRows>,
+    pub(crate) key_lists: RefCell<KeyLists>,
     /// Whether [`Overlay::take_for_update`] saves the row to the undo log, which costs a copy
     /// instead of an in-place update.
     saves_borrowed: bool,
@@ -57,7 +62,7 @@ pub(crate) struct MemoryStatus {
 impl Overlay {
     pub(crate) fn new(hasher: RowHasher) -> Self {
         let rows = MemoryRows { dirty: Layer::new(hasher), ..MemoryRows::default() };
-        Self { rows: rows.into(), saves_borrowed: false }
+        Self { rows: rows.into(), ..Self::default() }
     }
 
     pub(crate) fn put(&mut self, key: impl AsRef<[u8]>, row: impl Into<Row>) {
@@ -105,6 +110,7 @@ impl Overlay {
     /// Undoes the changes since the savepoint, and drops it.
     pub(crate) fn roll_back(&mut self) {
         self.rows.get_mut().roll_back();
+        self.key_lists.get_mut().clear();
     }
 
     /// Returns the length of the longest row key that has changed since the savepoint.
@@ -193,10 +199,12 @@ impl Overlay {
         rows.last_read = None;
         rows.table.trim(rows_max);
         rows.table.discarded.drain(..).for_each(|row| store.discard(row));
-        let (dirty_bytes, cached_bytes) = (rows.dirty_bytes(), rows.table.bytes());
+        let lists = self.key_lists.get_mut();
+        let (dirty_bytes, cached_bytes) = (rows.dirty_bytes(), rows.table.bytes() + lists.bytes());
         let hits = std::mem::take(&mut rows.hits);
         let limits = store.report_usage(TableUsage { dirty_bytes, cached_bytes, hits });
-        rows.table.bytes_max = limits.cached_bytes_max;
+        lists.bytes_max = (limits.cached_bytes_max / 16).max(KEY_LIST_BYTES_MIN);
+        rows.table.bytes_max = limits.cached_bytes_max.saturating_sub(lists.bytes());
         MemoryStatus { may_defer: limits.may_defer, is_oversized: rows.table.trim(0) }
     }
 }

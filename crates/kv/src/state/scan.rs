@@ -225,15 +225,36 @@ impl<S: Store> KeyScanner<'_, S> {
     /// Returns up to `limit` live keys at or after `from`.
     pub(crate) fn keys(
         &self,
-        from: ScanPosition,
+        mut from: ScanPosition,
         limit: usize,
     ) -> Result<Vec<Bytes>, MachineError> {
         let mut keys = Vec::new();
+        if self.slots.keys_of(self.database) == 0 {
+            return Ok(keys);
+        }
+        let (mut lists, mut extends_list) = (self.rows.overlay.key_lists.borrow_mut(), false);
+        if let Some(list) = lists.for_scan(self.slots, self.database) {
+            let mut listed = list.keys_from(from);
+            while keys.len() < limit
+                && let Some(key) = listed.next()
+            {
+                keys.extend(
+                    self.meta(key)?.filter(|meta| !meta.is_expired(self.now)).map(|_| key.clone()),
+                );
+            }
+            let Some(end) = list.end else { return Ok(keys) };
+            (extends_list, from) = (from <= end, from.max(end));
+        }
         let mut live_rows = DatabaseRows::from(from, self.database, self.slots);
         while keys.len() < limit {
-            let remaining = limit - keys.len();
-            let Some(chunk) = live_rows.chunk(&self.rows, self.slots, remaining)? else { break };
+            let Some(chunk) = live_rows.chunk(&self.rows, self.slots, limit - keys.len())? else {
+                if extends_list {
+                    lists.extend(self.database, None);
+                }
+                break;
+            };
             for LiveRow { key, row, .. } in chunk {
+                extends_list = extends_list && lists.extend(self.database, Some(&key));
                 if keys.len() < limit && !row.meta()?.is_expired(self.now) {
                     keys.push(key);
                 }
