@@ -187,6 +187,12 @@ pub trait Access {
         false
     }
 
+    /// Returns whether `SCRIPT LOAD` of this script stays within its limit.
+    fn may_load_script(&self, text: &[u8]) -> bool {
+        let _ = text;
+        true
+    }
+
     /// Returns a number that changes whenever a key is written or deleted, or the set of served
     /// slots changes.
     fn keyspace_version(&self) -> u64 {

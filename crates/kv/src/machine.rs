@@ -55,6 +55,7 @@ use crate::state::export_cache::ExportCache;
 use crate::state::import_epoch::ImportEpoch;
 use crate::state::lookup_stats::Lookups;
 use crate::state::overlay::{Merged, Overlay, Stored};
+use crate::state::script_rows::ScriptCache;
 use crate::state::watch_markers::WatchMarkers;
 use crate::watched_keys::WatchedKeys;
 use crate::{
@@ -142,6 +143,7 @@ impl<S: Store> Machine<S> {
         let progress = EntryProgress::open(&store)?;
         tables.markers = WatchMarkers::open(&rows)?;
         tables.import = ImportEpoch::open(&store)?;
+        tables.scripts = ScriptCache::decode(store.get(&layout::SCRIPT_CACHE)?)?;
         tables.slots.has_databases = databases::has_counters(&rows)?;
         let totals = databases::count(&rows, &tables.slots, None)?;
         tables.slots.database_totals.set(totals);

@@ -3,7 +3,9 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use kontiki_commands::command::scripts::LOADED_BYTES_MAX;
 use kontiki_commands::key_usage::AccessTable;
+use kontiki_commands::sha1::sha1_hex;
 use kontiki_commands::{Access, Lookup, Meter, Record, Used};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
@@ -282,12 +284,19 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn script(&self, sha1: &[u8]) -> Option<Bytes> {
-        script_rows::text(self.check(self.merged().get(&layout::script(sha1))).flatten())
+        script_rows::text(self.check(self.merged().get(&self.tables.scripts.key(sha1))).flatten())
+    }
+
+    fn may_load_script(&self, text: &[u8]) -> bool {
+        let row =
+            || self.check(self.merged().get(&self.tables.scripts.key(sha1_hex(text).as_ref())));
+        self.tables.scripts.loaded_bytes + script_rows::charge(text) <= LOADED_BYTES_MAX
+            || row().flatten().is_some_and(|row| !script_rows::is_evictable(&row.into_bytes()))
     }
 
     fn is_script_cold(&self, sha1: &[u8]) -> bool {
         let row = |key: &[u8]| self.check(self.merged().get(key)).flatten().map(Row::into_bytes);
-        row(&layout::script(sha1)).is_some_and(|row| script_rows::is_evictable(&row))
+        row(&self.tables.scripts.key(sha1)).is_some_and(|row| script_rows::is_evictable(&row))
             && !script_rows::is_recent(&row(&layout::SCRIPT_LRU).unwrap_or_default(), sha1)
     }
 

@@ -32,6 +32,8 @@ const CLEARED: u8 = 0x44;
 const SCRIPT: u8 = 0x45;
 /// The key of the LRU list of the scripts cached by `EVAL`.
 pub const SCRIPT_LRU: [u8; 2] = [SCRIPT, 2];
+/// The key of the script cache's generation and size.
+pub const SCRIPT_CACHE: [u8; 2] = [SCRIPT, 3];
 const TXN_LOCKS: u8 = 0x46;
 const TXN_COMMITS: u8 = 0x47;
 /// The key of the checkpoint within an entry that is committed in parts.
@@ -335,6 +337,15 @@ pub fn read_txn_key(key: &[u8]) -> Result<(bool, ClientId, Seq), BadBytes> {
 /// Returns the key of a cached script, given its SHA-1 in hex.
 pub fn script(sha1: &[u8]) -> Bytes {
     [&[SCRIPT, 1], sha1].concat().into()
+}
+
+/// Like [`script`], in a generation of the cache. Later generations sort after earlier ones.
+pub fn script_in(generation: u64, sha1: &[u8]) -> Bytes {
+    match generation {
+        0 => script(sha1),
+        // The marker byte sorts after all hexadecimal digits.
+        _ => [&[SCRIPT, 1, 0xff][..], &generation.to_be_bytes(), sha1].concat().into(),
+    }
 }
 
 /// Returns the key of a position in the ring of scripts cached by `EVAL`.

@@ -10,6 +10,7 @@ use crate::command::scripting::functions::{
     self, Fcall, FunctionKill, FunctionLoad, FunctionRestore, FunctionStats, KeepLibraries, Library,
 };
 use crate::command::scripting::scripts::{Eval, KeepScript, ScriptKill, ScriptLoad};
+use crate::command::scripts::LOADED_BYTES_MAX;
 
 /// The distance between the microseconds at which consecutive groups start counting, so that the
 /// scripts of different coordinators rarely meet within a millisecond.
@@ -28,6 +29,13 @@ impl Speculation<'_> {
         self.script_micros.unwrap_or(earliest)
     }
 
+    /// Returns whether a script may be loaded. The scripts of entries in flight do not count.
+    fn has_room_for(&self, text: &[u8]) -> bool {
+        // No script has an empty name, so only a flush changes that one.
+        self.changed_script(b"").is_some()
+            || self.read_base(|state| state.may_load_script(text)).unwrap_or(true)
+    }
+
     /// Executes a write that needs the interpreter. Returns `None` for any other write.
     pub(super) fn run_scripting_write(&mut self, write: &Write) -> Option<Reply> {
         // The interpreter is taken while a script runs, so scripts cannot nest.
@@ -37,7 +45,8 @@ impl Speculation<'_> {
             Some(interpreter.run(script, self))
         } else if let Some(ScriptLoad { text }) = write.data() {
             Some(match interpreter.compile(text, self) {
-                Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into()),
+                Ok(()) if !self.has_room_for(text) => Reply::Error(format!("ERR the script cache is full ({} MiB); SCRIPT FLUSH empties it, and EVAL needs no room in it", LOADED_BYTES_MAX >> 20).into()),
+Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into()),
                 Err(error) => error,
             })
         } else if let Some(call) = write.data::<Fcall>() {

@@ -10,15 +10,21 @@ use kontiki_types::ClusterVersion;
 use kontiki_values::{Row, Store, layout};
 
 use super::Batch;
+use crate::outcome::MachineError;
 use crate::state::overlay::{Merged, Rows as _};
+use crate::state::scan::ReadPacer;
+use crate::state::script_rows::ScriptCache;
 use crate::state::script_rows::{self, EVALUATED_MAX, SHA1_BYTES, is_evictable};
 
 /// The ring position whose row stores the total count of evaluated scripts.
 const COUNTER_POSITION: u16 = u16::MAX;
 
+/// The charges of the flushed scripts that a tick deletes. Must be the same on all replicas.
+const RECLAIMED_BYTES_PER_TICK: u64 = 64 << 10;
+
 impl<S: Store> Batch<'_, S> {
     pub(super) fn script_row(&self, sha1: &[u8]) -> Option<Row> {
-        self.auxiliary_row(&layout::script(sha1))
+        self.auxiliary_row(&self.tables.scripts.key(sha1))
     }
 
     fn is_script_evictable(&self, sha1: &[u8]) -> bool {
@@ -34,6 +40,44 @@ impl<S: Store> Batch<'_, S> {
     fn auxiliary_row(&self, key: &[u8]) -> Option<Row> {
         self.check(Merged { store: self.store, overlay: self.overlay }.get(key)).flatten()
     }
+
+    fn set_script_cache(&mut self, cache: ScriptCache) {
+        self.tables.scripts = cache;
+        self.overlay.put(layout::SCRIPT_CACHE, cache.encode());
+    }
+
+    /// Deletes some of the scripts that have been flushed.
+    pub(crate) fn reclaim_scripts(&mut self) -> Result<(), MachineError> {
+        let cache = self.tables.scripts;
+        if cache.has_garbage
+            && self.delete_scripts_before(&cache.key(&[]), RECLAIMED_BYTES_PER_TICK)?
+        {
+            self.set_script_cache(ScriptCache { has_garbage: false, ..cache });
+        }
+        Ok(())
+    }
+
+    /// Deletes about `bytes_max` of the cache's rows before `end`. Returns whether none remain.
+    fn delete_scripts_before(
+        &mut self,
+        end: &[u8],
+        mut bytes_max: u64,
+    ) -> Result<bool, MachineError> {
+        let (mut from, mut pacer) = (layout::scripts().0, ReadPacer::START);
+        loop {
+            let rows = self.merged().range(&from, end, pacer.rows())?;
+            let Some((last, _)) = rows.last() else { return Ok(true) };
+            from = layout::successor(last);
+            pacer.observe(&rows);
+            for (key, row) in rows {
+                self.overlay.delete(key);
+                bytes_max = bytes_max.saturating_sub(script_rows::charge(&row.into_bytes()));
+                if bytes_max == 0 {
+                    return Ok(false);
+                }
+            }
+        }
+    }
 }
 
 pub(super) use script_rows::text;
@@ -44,7 +88,11 @@ pub(super) fn insert<S: Store>(batch: &mut Batch<'_, S>, text: &Bytes, is_loaded
     if existing.is_some_and(|row| !is_loaded || !is_evictable(&row)) {
         return;
     }
-    batch.overlay.put(layout::script(&sha1), script_rows::row(text, is_loaded));
+    batch.overlay.put(batch.tables.scripts.key(&sha1), script_rows::row(text, is_loaded));
+    if is_loaded && batch.cluster_version >= ClusterVersion::FIFTH {
+        let loaded_bytes = batch.tables.scripts.loaded_bytes + script_rows::charge(text);
+        batch.set_script_cache(ScriptCache { loaded_bytes, ..batch.tables.scripts });
+    }
     if batch.cluster_version >= ClusterVersion::FOURTH {
         touch(batch, &sha1);
     } else if !is_loaded {
@@ -60,7 +108,7 @@ pub(super) fn touch<S: Store>(batch: &mut Batch<'_, S>, sha1: &[u8]) {
     let front = batch.is_script_evictable(sha1).then_some(sha1);
     let mut scripts = front.into_iter().chain(stored.chunks(SHA1_BYTES).filter(|it| *it != sha1));
     let kept: Vec<&[u8]> = scripts.by_ref().take(EVALUATED_MAX).collect();
-    scripts.for_each(|evicted| batch.overlay.delete(layout::script(evicted)));
+    scripts.for_each(|evicted| batch.overlay.delete(batch.tables.scripts.key(evicted)));
     batch.overlay.put(layout::SCRIPT_LRU, kept.concat());
 }
 
@@ -88,7 +136,7 @@ fn insert_into_ring<S: Store>(batch: &mut Batch<'_, S>, sha1: Bytes) {
         && oldest != sha1
         && batch.is_script_evictable(&oldest)
     {
-        batch.overlay.delete(layout::script(&oldest));
+        batch.overlay.delete(batch.tables.scripts.key(&oldest));
     }
     batch.overlay.put(ring_key, sha1);
     let count = Bytes::copy_from_slice(&(count + 1).to_be_bytes());
@@ -96,9 +144,12 @@ fn insert_into_ring<S: Store>(batch: &mut Batch<'_, S>, sha1: Bytes) {
 }
 
 pub(super) fn flush<S: Store>(batch: &mut Batch<'_, S>) {
-    let (from, to) = layout::scripts();
-    let rows = Merged { store: batch.store, overlay: batch.overlay }.range(&from, &to, usize::MAX);
-    for (key, _) in batch.check(rows).unwrap_or_default() {
-        batch.overlay.delete(key);
+    if batch.cluster_version < ClusterVersion::FIFTH {
+        let result = batch.delete_scripts_before(&layout::scripts().1, u64::MAX);
+        batch.check(result);
+        return;
     }
+    let generation = batch.tables.scripts.generation + 1;
+    batch.set_script_cache(ScriptCache { generation, loaded_bytes: 0, has_garbage: true });
+    batch.overlay.put(layout::SCRIPT_LRU, Bytes::new());
 }

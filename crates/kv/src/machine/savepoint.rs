@@ -15,6 +15,7 @@ use crate::MachineError;
 use crate::batch::Batch;
 use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::export_cache::ExportCache;
+use crate::state::script_rows::ScriptCache;
 
 /// The state that has no undo log of its own.
 pub(crate) struct Savepoint {
@@ -22,6 +23,7 @@ pub(crate) struct Savepoint {
     next_due: u64,
     events: usize,
     markers: usize,
+    scripts: ScriptCache,
 }
 
 impl<S: Store> Machine<S> {
@@ -66,6 +68,7 @@ impl<S: Store> Machine<S> {
         Savepoint {
             generation: self.tables.generation,
             next_due: self.next_due,
+            scripts: self.tables.scripts,
             events: self.events.queue.len(),
             markers: self.tables.markers.savepoint(),
         }
@@ -77,6 +80,7 @@ impl<S: Store> Machine<S> {
         self.tables.markers.roll_back(savepoint.markers);
         self.tables.generation = savepoint.generation;
         self.next_due = savepoint.next_due;
+        self.tables.scripts = savepoint.scripts;
         self.events.queue.truncate(savepoint.events);
         // These caches are rebuilt from the store on demand.
         self.export_cache = ExportCache::default();

@@ -17,11 +17,13 @@ impl<S: Store> Machine<S> {
     pub(super) fn tick(&mut self) -> Result<(), MachineError> {
         let mut batch = self.batch();
         batch.expire(PER_TICK)?;
+        batch.reclaim_scripts()?;
         batch.reclaim_flushed(PER_TICK)
     }
 
     fn has_flushed_data(&self) -> bool {
-        next_marker(&self.tables.slots, self.ownership.as_deref()).is_some()
+        self.tables.scripts.has_garbage
+            || next_marker(&self.tables.slots, self.ownership.as_deref()).is_some()
     }
 
     /// Returns a lower bound on the earliest expiry, or `None` if no key expires.

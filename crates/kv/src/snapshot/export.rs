@@ -16,7 +16,7 @@ use super::{
 use crate::machine::stored_cluster_version;
 use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::digest::StateDigest;
-use crate::state::overlay::{Viewed, for_each_row};
+use crate::state::overlay::Viewed;
 use crate::state::scan::{LiveRow, LiveRows};
 use crate::state::slots::SlotState;
 use crate::{Machine, MachineError};
@@ -42,6 +42,8 @@ pub struct Export<V> {
 #[derive(Debug)]
 enum Stage {
     Tables,
+    /// Exporting the auxiliary tables from this key on, with the ranges of the staged rows so far.
+    Auxiliary(Box<Tables>, Vec<u8>, Vec<Bounds>),
     /// Exporting staged rows, with the remaining ranges in reverse order.
     Staged(Box<Tables>, Vec<Bounds>),
     Rows(Box<Tables>, LiveRows),
@@ -84,12 +86,21 @@ impl<V: StoreView> Export<V> {
                 Stage::Tables => {
                     let (_, tables) = DeltaLog::open(&Viewed(&self.view))?;
                     self.put_tables(&tables)?;
-                    let ranges = self.put_auxiliary()?;
-                    self.stage = Stage::Staged(Box::new(tables), ranges);
+                    self.stage = Stage::Auxiliary(
+                        Box::new(tables),
+                        layout::auxiliary_tables().0,
+                        Vec::new(),
+                    );
+                }
+                Stage::Auxiliary(tables, from, mut ranges) => {
+                    self.stage = match self.put_auxiliary(&from, &mut ranges)? {
+                        Some(next) => Stage::Auxiliary(tables, next, ranges),
+                        None => Stage::Staged(tables, ranges.into_iter().rev().collect()),
+                    };
                 }
                 Stage::Staged(tables, mut ranges) => match ranges.pop() {
                     Some((from, to)) => {
-                        let rows = self.view.range(&from, &to, STAGED_ROWS)?;
+                        let rows = self.view.range(&from, &to, ROWS_PER_READ)?;
                         for (key, row) in &rows {
                             let row = row.to_bytes();
                             self.digest.add_staged(key, &row);
@@ -163,23 +174,25 @@ impl<V: StoreView> Export<V> {
         Ok(())
     }
 
-    /// Encodes the auxiliary tables (migrations, scripts, transactions), and returns the ranges of
-    /// staged data rows in reverse order.
-    fn put_auxiliary(&mut self) -> Result<Vec<Bounds>, MachineError> {
-        let mut ranges = Vec::new();
-        let (from, to) = layout::auxiliary_tables();
+    /// Encodes the next rows of the auxiliary tables (migrations, scripts, transactions), and collects
+    /// the ranges of staged data rows. Returns where to continue.
+    fn put_auxiliary(
+        &mut self,
+        from: &[u8],
+        ranges: &mut Vec<Bounds>,
+    ) -> Result<Option<Vec<u8>>, MachineError> {
+        let rows = self.view.range(from, &layout::auxiliary_tables().1, ROWS_PER_READ)?;
         let staged = layout::all_staged().1;
-        for_each_row(&Viewed(&self.view), from, &to, |key, row| {
-            self.digest.add_auxiliary(key, row);
-            put_pair(&mut self.items, AUXILIARY, key, row);
+        for (key, row) in &rows {
+            let row = row.to_bytes();
+            self.digest.add_auxiliary(key, &row);
+            put_pair(&mut self.items, AUXILIARY, key, &row);
             if key[..] < staged[..] {
-                let (slot, state) = SlotState::decode(&mut Cursor::new(row))?;
+                let (slot, state) = SlotState::decode(&mut Cursor::new(&row))?;
                 ranges.push(layout::data_of(slot, state.incarnation));
             }
-            Ok(())
-        })?;
-        ranges.reverse();
-        Ok(ranges)
+        }
+        Ok(rows.last().map(|(last, _)| layout::successor(last)))
     }
 
     fn put_rows(&mut self, rows: &[LiveRow]) {
@@ -194,8 +207,8 @@ impl<V: StoreView> Export<V> {
     }
 }
 
-/// Staged rows per range read. Kept small, because a row may be megabytes.
-const STAGED_ROWS: usize = 16;
+/// Staged or auxiliary rows per range read. Kept small, because a row may be megabytes.
+const ROWS_PER_READ: usize = 16;
 
 fn put_pair(out: &mut Vec<u8>, tag: u8, key: &[u8], row: &[u8]) {
     let mut body = Vec::with_capacity(key.len() + row.len() + 4);

@@ -391,6 +391,9 @@ impl WriteCommand for ScriptKill {
     }
 }
 
+/// The limit on the scripts that `SCRIPT LOAD` adds to a group's cache.
+pub const LOADED_BYTES_MAX: u64 = 64 << 20;
+
 impl WriteCommand for KeepScript {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         state.keep_script(&self.text, self.is_loaded);
