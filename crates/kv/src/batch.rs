@@ -89,6 +89,8 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) borrowed_header: Option<KeyMeta>,
     /// The size of the borrowed key before its modification.
     pub(crate) borrowed_size: Option<u64>,
+    /// Where an eager flush resumes, if it may stop early. It is `None` once the flush is complete.
+    pub(crate) flush_cursor: Option<ScanPosition>,
     /// The first error. Later results are irrelevant, because a failed batch is not committed.
     pub(crate) error: Cell<Option<MachineError>>,
 }

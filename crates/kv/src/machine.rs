@@ -803,6 +803,7 @@ impl<S: Store> Machine<S> {
             expiry_cursor: &mut self.expiry_cursor,
             borrowed_header: None,
             borrowed_size: None,
+            flush_cursor: None,
             error: Cell::new(None),
         }
     }

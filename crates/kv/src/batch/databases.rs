@@ -15,6 +15,9 @@ use crate::state::database_keys::{DatabaseKeys, EachDatabase};
 use crate::state::overlay::{Merged, for_each_row};
 use crate::state::scan::DatabaseRows;
 
+/// The uncommitted bytes at which an eager flush stops, if it may.
+const FLUSH_PART_BYTES: usize = 1 << 20;
+
 impl<S: Store> Batch<'_, S> {
     /// Adjusts the key count and expiring-key count of the database of `key`. Database 0 has no
     /// counters.
@@ -106,17 +109,21 @@ impl<S: Store> Batch<'_, S> {
             return;
         }
         let is_selected = |slot: Slot| only.is_none_or(|only| only.binary_search(&slot).is_ok());
-        let mut live = DatabaseRows::from(ScanPosition::START, selected, &self.tables.slots);
-        let mut keys = Vec::new();
+        let start = self.flush_cursor.take();
+        let mut live = DatabaseRows::from(start.unwrap_or_default(), selected, &self.tables.slots);
         loop {
             let merged = Merged { store: self.store, overlay: self.overlay };
             let chunk = self.check(live.chunk(&merged, &self.tables.slots, usize::MAX));
             let Some(chunk) = chunk.flatten() else { break };
-            let matching = chunk.into_iter().filter(|row| is_selected(row.slot));
-            keys.extend(matching.map(|row| row.key));
-        }
-        for key in keys {
-            self.remove(&key);
+            for row in chunk.into_iter().filter(|row| is_selected(row.slot)) {
+                if self.remove(&row.key)
+                    && start.is_some()
+                    && self.overlay.dirty_bytes() > FLUSH_PART_BYTES
+                {
+                    self.flush_cursor = Some(ScanPosition::of(&row.key));
+                    return;
+                }
+            }
         }
     }
 

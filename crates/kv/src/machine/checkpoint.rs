@@ -1,5 +1,5 @@
-//! Checkpoints within an entry, for applying huge transactions of old cluster versions in bounded
-//! memory.
+//! Checkpoints within an entry, for applying huge transactions and flushes of old cluster versions
+//! in bounded memory.
 //!
 //! A transaction or script that was logged without a [budget](kontiki_commands::budget) may write
 //! gigabytes, and its effects must be preserved. The machine commits such an entry in parts, each
@@ -13,7 +13,9 @@ use bytes::Bytes;
 use kontiki_commands::budget::{Budget, Scope, Usage};
 use kontiki_commands::command::{Parsed, Write};
 use kontiki_types::{ClientId, Index, LogId, Seq};
+use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::encoding::Cursor;
+use kontiki_values::position::ScanPosition;
 use kontiki_values::{Reply, Store, layout};
 
 use super::Machine;
@@ -94,6 +96,39 @@ impl<S: Store> Machine<S> {
         if self.overlay.bytes_put().min(self.overlay.dirty_bytes() as u64) <= OVERLAY_BYTES_MAX {
             return Ok(());
         }
+        self.checkpoint(completed)
+    }
+
+    /// Executes a `FLUSHDB` that deletes key by key, and commits it in parts. Returns `None` for any
+    /// other write. It must be the first of its entry, which then simply repeats it after a crash.
+    #[inline]
+    pub(super) fn flush_in_parts(
+        &mut self,
+        write: &Write,
+        now: LogTime,
+    ) -> Result<Option<Reply>, MachineError> {
+        let Write::InDatabase { database, write: inner } = write else { return Ok(None) };
+        let is_flush =
+            matches!(**inner, Write::Data(_) | Write::FlushSlots { .. }) && inner.leaves_garbage();
+        if !is_flush || self.cluster_version >= ClusterVersion::FIFTH {
+            return Ok(None);
+        }
+        let mut cursor = ScanPosition::START;
+        loop {
+            let mut batch = self.batch();
+            (batch.now, batch.flush_cursor) = (now, Some(cursor));
+            batch.database.set(Some(*database));
+            let reply = batch.other_databases_have_keys().then(|| inner.execute(&mut batch));
+            batch.error.take().map_or(Ok(()), Err)?;
+            let Some(next) = batch.flush_cursor.filter(|_| reply.is_some()) else {
+                return Ok(reply);
+            };
+            cursor = next;
+            self.checkpoint(0)?;
+        }
+    }
+
+    fn checkpoint(&mut self, completed: u64) -> Result<(), MachineError> {
         if let Some((client, low)) = self.progress.raised_low.take() {
             self.delta_log.log_low_mark(client, low, self.tables.log_time);
         }

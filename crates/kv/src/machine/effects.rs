@@ -193,6 +193,9 @@ impl<S: Store> Machine<S> {
                 self.apply_legacy_v2_step((**step).clone(), now, None)?;
                 continue;
             }
+            if number == 1 && self.flush_in_parts(command, now)?.is_some() {
+                continue;
+            }
             let mut batch = self.batch();
             batch.now = now;
             command.execute(&mut batch);

@@ -116,8 +116,11 @@ impl<S: Store> Machine<S> {
     /// Executes a part's writes at its timestamp. Its locks have kept its keys as they were then.
     fn replay_part(&mut self, part: &Part) -> Result<(), MachineError> {
         let bytes_before = self.overlay.bytes_put();
-        for (client, write) in &part.writes {
+        for (position, (client, write)) in part.writes.iter().enumerate() {
             self.watched_keys.writer = Some(*client);
+            if position == 0 && self.flush_in_parts(write, part.now)?.is_some() {
+                continue;
+            }
             let mut batch = self.batch();
             if !injected(InjectedBug::ResolveAtLogTime) {
                 batch.now = part.now;

@@ -226,6 +226,9 @@ impl<S: Store> Machine<S> {
             return Ok(refusal);
         }
         let creates_garbage = write.leaves_garbage();
+        if creates_garbage && let Some(reply) = self.flush_in_parts(&write, self.tables.log_time)? {
+            return Ok(reply);
+        }
         let reply = match (write, budget) {
             (Write::Exec { watched, commands }, None) => {
                 self.exec_unbudgeted(watched, &commands)?
