@@ -662,7 +662,7 @@ impl<S: Store> Machine<S> {
         for (count, (id, payload)) in entries.iter().enumerate() {
             // End the batch early once it is large, so that a pipeline cannot accumulate many
             // budgets.
-            if count > 0 && self.overlay.bytes_put().max(self.effort) > BATCH_EFFORT_MAX {
+            if count > 0 && self.overlay.batch_bytes().max(self.effort) > BATCH_EFFORT_MAX {
                 return Ok(count);
             }
             let applied = self.progress.previous.index;

@@ -119,6 +119,10 @@ impl Store for MemStore {
 }
 
 impl StoreView for MemView {
+    fn share(&self) -> Option<Arc<dyn StoreView + Sync>> {
+        Some(Arc::new(self.clone()))
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
         Ok(self.0.get(key).cloned())
     }

@@ -148,6 +148,11 @@ pub trait PageRows: std::fmt::Debug + Send + Sync {
 
 /// A consistent view of a [`Store`], readable from another thread concurrently with commits.
 pub trait StoreView: Send {
+    /// Returns another handle to this view. Without one, a collection's pages are all loaded at once.
+    fn share(&self) -> Option<Arc<dyn StoreView + Sync>> {
+        None
+    }
+
     /// Returns the row under `key`.
     ///
     /// # Errors

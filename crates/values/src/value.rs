@@ -11,6 +11,7 @@ use crate::collection::expiring_hash::ExpiringHash;
 use crate::collection::field_expiry::FieldExpiry;
 use crate::collection::hash::Hash;
 use crate::collection::list::List;
+use crate::collection::pages::PageLoader;
 use crate::collection::pages::{Page, PageChange, PageLocation, Paged, Pages, page_number};
 use crate::collection::set::Set;
 use crate::collection::sorted_set::SortedSet;
@@ -119,6 +120,20 @@ impl Value {
         let mut is_loaded = true;
         self.each_tree(&mut |tree| is_loaded &= tree.is_loaded());
         is_loaded
+    }
+
+    /// Returns a copy of a paged collection without its clean pages, which `loader` then provides.
+    #[must_use]
+    pub fn unloaded(&self, loader: &Arc<dyn PageLoader>) -> Self {
+        let Self::Held(collection) = self else { return self.clone() };
+        let (mut copy, mut number) = (collection.copied(), 0);
+        if let Some(copy) = Arc::get_mut(&mut copy) {
+            copy.each_tree(&mut |tree| {
+                tree.unload(loader, number);
+                number += 1;
+            });
+        }
+        Self::Held(copy)
     }
 
     /// Returns the location of a stored collection's pages and its trunk, or `None` if the value is
@@ -396,6 +411,15 @@ impl Row {
         match self {
             Self::Held(held) => held.collection.weight().max(self.weight()),
             _ => self.weight(),
+        }
+    }
+
+    /// Returns the row's collection, if it is decoded and paged.
+    #[inline]
+    pub fn paged(&self) -> Option<&dyn Collection> {
+        match self {
+            Self::Held(held) if held.header.location.is_some() => Some(&*held.collection),
+            _ => None,
         }
     }
 

@@ -16,6 +16,7 @@ use kontiki_values::{Kind, Row, Store, Value};
 use super::{Batch, dirty_keys};
 use crate::MachineError;
 use crate::state::overlay::{Merged, Rows};
+use crate::state::scan::ReadPacer;
 
 /// The page number of a generation's tombstone. No tree node uses it.
 const TOMBSTONE_PAGE: u64 = u64::MAX;
@@ -121,11 +122,12 @@ impl<S: Store> Batch<'_, S> {
         let cursor_id = (tombstone, due.incarnation);
         let cursor = self.page_gc_cursor.take().filter(|(id, _)| *id == cursor_id);
         let mut from = cursor.map_or(first, |(_, row_key)| row_key);
-        let mut dead = Vec::new();
+        let (mut dead, mut pacer) = (Vec::new(), ReadPacer::START);
         while dead.len() < limit {
             let merged = Merged { store: self.store, overlay: self.overlay };
-            let remaining = limit - dead.len();
+            let remaining = pacer.rows().min(limit - dead.len());
             let rows = merged.range(&from, &to, remaining)?;
+            pacer.observe(&rows);
             for (row_key, _) in &rows {
                 let (_, _, key) = layout::read_data_key(row_key)?;
                 // The range may include pages of another collection.

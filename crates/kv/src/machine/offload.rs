@@ -6,18 +6,24 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_commands::budget::{Budget, Scope, Usage};
 use kontiki_types::LogTime;
+use kontiki_values::layout;
 
 use super::Machine;
 use crate::query::QueryView;
+use crate::state::page_loader::{StoredPages, ViewPages};
 use crate::{MachineError, QueryAnswer};
 use kontiki_commands::TransferredValue;
 use kontiki_commands::command::{LARGE, Read, ScanPosition, Write};
 use kontiki_commands::{Access, Body, Meter, Proposal, Record};
 use kontiki_values::{BadBytes, Reply, Store, Value};
+
+/// The size of the values that are loaded before their read is offloaded, and so stay cached.
+const PRELOADED_BYTES_MAX: usize = 2 << 20;
 
 /// The result of [`Machine::query_or_offload`].
 #[derive(Debug)]
@@ -33,6 +39,8 @@ pub enum Asked {
 pub struct OffloadedRead {
     read: Read,
     values: ReadSnapshot,
+    /// The source of the pages that the values lack.
+    pages: Option<Arc<ViewPages>>,
 }
 
 impl OffloadedRead {
@@ -52,7 +60,7 @@ impl OffloadedRead {
         let records =
             values.into_iter().map(|(key, value)| Ok((key, value.map(record).transpose()?)));
         let values = ReadSnapshot::new(records.collect::<Result<_, _>>()?, now, Budget::STANDARD);
-        Ok(Self { read, values })
+        Ok(Self { read, values, pages: None })
     }
 
     /// Executes the read.
@@ -61,6 +69,10 @@ impl OffloadedRead {
     /// Returns an error if a stored value is corrupt.
     pub fn answer(self) -> Result<Reply, MachineError> {
         let reply = self.read.execute(&self.values);
+        // The replica may have been removed meanwhile, so this is no reason to stop the node.
+        if let Some(Err(error)) = self.pages.map(|pages| pages.check()) {
+            return Ok(Reply::Error(format!("TRYAGAIN cannot read the value: {error}").into()));
+        }
         match self.values.corruption.into_inner() {
             Some(error) => Err(error.into()),
             None => Ok(reply),
@@ -141,10 +153,7 @@ impl<S: Store> Machine<S> {
         let is_long = bytes >= offload_threshold && !read.is_short(&values);
         // The estimate is not charged to the command.
         *values.usage = Usage::new(self.read_budget, Scope::Query);
-        if is_long {
-            // Load all pages now: they may have changed in the store by the time the read runs.
-            values.records.values().flatten().for_each(|record| record.value.read_all());
-        }
+        let pages = if is_long { self.detach(&mut values)? } else { None };
         if let Some(error) = view.error.take().or_else(|| self.page_failure()) {
             return Err(error);
         }
@@ -152,12 +161,36 @@ impl<S: Store> Machine<S> {
             self.query_lookups.undo(lookups);
             return Ok(Asked::Answer(QueryAnswer::Due));
         }
-        let offloaded = OffloadedRead { read: read.clone(), values };
+        let offloaded = OffloadedRead { read: read.clone(), values, pages };
         if is_long {
             return Ok(Asked::Aside(offloaded));
         }
         let reply = offloaded.answer()?;
         self.page_failure().map_or(Ok(Asked::Answer(QueryAnswer::Reply(reply))), Err)
+    }
+
+    /// Makes values independent of the store, whose pages may change before the read runs.
+    fn detach(&self, values: &mut ReadSnapshot) -> Result<Option<Arc<ViewPages>>, MachineError> {
+        let (mut pages, mut bytes) = (None, 0);
+        for (key, record) in &mut values.records {
+            let Some(Record { value, .. }) = record.as_mut().filter(|it| !it.value.is_loaded())
+            else {
+                continue;
+            };
+            bytes += value.weight();
+            if bytes > PRELOADED_BYTES_MAX && pages.is_none() {
+                pages = ViewPages::of(&self.store.view()?);
+            }
+            let row_key =
+                layout::data(ScanPosition::of(key), self.tables.slots.incarnation_of(key), key);
+            match pages.clone().zip(self.merged().keyed(&row_key)?.meta()?.location) {
+                Some((pages, home)) => {
+                    *value = self.overlay.snapshot(value, StoredPages::new(pages, &row_key, home)?)
+                }
+                None => value.read_all(),
+            }
+        }
+        Ok(pages)
     }
 }
 

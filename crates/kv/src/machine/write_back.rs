@@ -123,6 +123,7 @@ impl<S: Store> Machine<S> {
             self.put_cluster_version();
         }
         self.tables.markers.commit();
+        self.overlay.unload_collections(&self.store)?;
         let layer = self.overlay.take_dirty()?;
         self.report_usage();
         self.store.commit_layer(layer, applied)?;

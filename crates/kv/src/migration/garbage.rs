@@ -37,7 +37,7 @@ impl<S: Store> Machine<S> {
                 live_generations.insert((slot, home.generation));
                 let slot_incarnation = (slot, incarnation);
                 dead += u64::from(
-                    materialize(&rows, slot_incarnation, &row.clone().into(), |_| None).is_err(),
+                    materialize(&rows, slot_incarnation, &row.clone().into(), None).is_err(),
                 );
             }
             Ok(())

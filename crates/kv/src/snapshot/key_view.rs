@@ -16,6 +16,7 @@ use crate::MachineError;
 use crate::state::databases;
 use crate::state::delta_log::DeltaLog;
 use crate::state::overlay::Viewed;
+use crate::state::page_loader::{StoredPages, ViewPages};
 use crate::state::pages::materialize;
 use crate::state::scan::{LiveRow, LiveRows};
 use crate::state::slots::{SlotState, Slots};
@@ -273,17 +274,25 @@ impl<V: StoreView> KeyView<V> {
     ) -> Result<(Bytes, Option<u64>), MachineError> {
         let mut last = self.cached_collection.lock().unwrap_or_else(PoisonError::into_inner);
         let cached = last.take().filter(|(cached_key, _)| cached_key == key);
-        let collection = match cached {
-            Some((_, collection)) => collection,
-            None => {
-                let slot_incarnation = (slot, self.slots.get(slot).incarnation);
+        let incarnation = self.slots.get(slot).incarnation;
+        let row_key = kontiki_values::layout::data(ScanPosition::of(key), incarnation, key);
+        let pages = ViewPages::of(&self.view);
+        let loader = pages
+            .clone()
+            .zip(row.header()?.location)
+            .map(|(pages, home)| StoredPages::new(pages, &row_key, home));
+        let collection = match (cached, loader.transpose()?.map(StoredPages::shared)) {
+            (Some((_, collection)), Some(loader)) => collection.unloaded(&loader),
+            (Some((_, collection)), None) => collection,
+            (None, loader) => {
                 let decoded =
-                    materialize(&Viewed(&self.view), slot_incarnation, &row.detached(), |_| None)?;
+                    materialize(&Viewed(&self.view), (slot, incarnation), &row.detached(), loader)?;
                 let row = decoded.as_ref().unwrap_or(row);
                 row.value(row.header()?.kind).without_expired_fields(self.log_time)
             }
         };
         let (form, next_offset) = export_part(&collection, offset);
+        pages.map_or(Ok(()), |pages| pages.check())?;
         if next_offset.is_some() {
             *last = Some((key.clone(), collection));
         }

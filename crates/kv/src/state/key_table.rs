@@ -5,6 +5,7 @@
 //! data set would evict the hot rows, and waste time on insertions and evictions.
 
 use hashbrown::HashTable;
+use kontiki_values::Row;
 use kontiki_values::layer::KeyedRow;
 
 /// The number of separate hash tables, which divides the pause for resizing one.
@@ -92,13 +93,16 @@ impl KeyTable {
 
     /// Replaces a key's row. If it has none, adds it if `may_add` is set and there is room.
     pub(super) fn update(&mut self, hash: u64, row: &KeyedRow, may_add: bool) {
-        if row.is_tombstone() {
+        let is_paged = row.unpacked().and_then(Row::paged).is_some();
+        let (cost, bytes) = (self.cost(row), self.bytes);
+        // A queue's backlog must not displace every other row.
+        if row.is_tombstone() || is_paged && cost as usize > self.bytes_max / 4 * 3 {
             let old = self.remove(hash, row.key());
             return self.discard(old);
         }
-        let (cost, bytes) = (self.cost(row), self.bytes);
         let Some(entry) = self.entry(hash, |key| key == row.key()) else {
-            if may_add && self.fits(cost) {
+            // Pages are too costly to reload for a collection to wait for room.
+            if may_add && (is_paged || self.fits(cost)) {
                 self.insert(hash, row, cost);
             }
             return;
@@ -111,7 +115,8 @@ impl KeyTable {
         if self.bytes > bytes.max(self.bytes_max) {
             self.evict(self.bytes_max, EVICTIONS_PER_ROW);
             if self.bytes > bytes && bytes > self.bytes_max {
-                self.remove(hash, row.key());
+                let removed = self.remove(hash, row.key());
+                self.discard(removed);
             }
         }
     }
@@ -141,14 +146,15 @@ impl KeyTable {
         self.bytes + cost as usize <= self.bytes_max
     }
 
-    /// Returns the bytes charged for a row. The pages of a collection count for at most half of the
-    /// limit, which lets it fit at any size.
+    /// Returns the bytes charged for a row, with its loaded pages. A stream's consumer groups count
+    /// for at most a quarter of the limit, since every command would have to decode them again.
     #[inline]
     fn cost(&self, row: &KeyedRow) -> u32 {
         let bytes = row.key().len() + row.weight();
         let unpacked = row.unpacked().map_or(0, |it| {
-            let pages = it.weight_with_pages().saturating_sub(row.weight());
-            UNPACKED_OVERHEAD + pages.min(self.bytes_max / 2)
+            UNPACKED_OVERHEAD
+                + it.paged()
+                    .map_or(0, |it| it.resident_bytes() + it.trunk_bytes().min(self.bytes_max / 4))
         });
         // The allocator rounds sizes up by an eighth on average.
         u32::try_from(ROW_OVERHEAD + bytes + bytes / 8 + unpacked).unwrap_or(u32::MAX) & !REFERENCED

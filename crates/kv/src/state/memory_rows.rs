@@ -4,7 +4,14 @@
 //! - A row in the key table is current: equal to that in the dirty list, or else to the stored one.
 //! - The set of page rows is always current. Their contents are, unless the collection is deferred.
 //! - A deferred collection's row is in the dirty list.
+//! - Loaded pages are charged to the key table, or else to the dirty list, which a commit unloads.
+//!   Evicting a collection thus frees all its pages.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kontiki_values::Store;
 use kontiki_values::layer::{KeyedRow, Layer};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::{BadBytes, Row, layout};
@@ -12,6 +19,7 @@ use kontiki_values::{BadBytes, Row, layout};
 use super::deferred_pages::DeferredPages;
 use super::empty_ranges::EmptyRanges;
 use super::key_table::KeyTable;
+use super::page_loader::{PageLoads, StoredPages};
 
 /// The assumed size of a page that has not been read or written.
 const PAGE_BYTES: usize = 2 << 10;
@@ -23,6 +31,11 @@ pub(super) struct MemoryRows {
     pub(super) dirty: Layer,
     pub(super) deferred: DeferredPages,
     pub(super) empty: EmptyRanges,
+    pub(super) loads: Arc<PageLoads>,
+    /// The paged collections in the dirty list, each with its memory unless the table has it too.
+    collections: BTreeMap<Bytes, usize>,
+    /// The sum of those sizes.
+    pinned_bytes: usize,
     /// The row last read, with its hash. Commands read a key before they write it, and the budgets
     /// assume that reading it again is free, even if the table has no room for it.
     pub(super) last_read: Option<(u64, KeyedRow)>,
@@ -37,6 +50,10 @@ pub(super) struct MemoryRows {
 }
 
 impl MemoryRows {
+    pub(super) fn new(dirty: Layer) -> Self {
+        Self { dirty, ..Self::default() }
+    }
+
     /// Returns a key's row or tombstone, or else the key's hash.
     #[inline]
     pub(super) fn get(&mut self, key: &[u8]) -> Result<KeyedRow, u64> {
@@ -93,8 +110,77 @@ impl MemoryRows {
         } else if row.is_tombstone() {
             self.growth -= PAGE_BYTES as i64;
         }
+        if is_decoded {
+            self.charge_dirty(hash, &row);
+        }
         let old = self.dirty.insert(hash, row);
         self.table.discard(old.filter(|_| !is_decoded));
+    }
+
+    /// Updates the charge for the pages of a row in the dirty list.
+    fn charge_dirty(&mut self, hash: u64, row: &KeyedRow) {
+        let Some(collection) = row.unpacked().and_then(Row::paged) else { return };
+        let is_cached = self.table.get(hash, |key| key == row.key()).is_some();
+        let bytes = if is_cached { 0 } else { collection.resident_bytes() };
+        self.pinned_bytes += bytes;
+        match self.collections.get_mut(row.key()) {
+            Some(charged) => self.pinned_bytes -= std::mem::replace(charged, bytes),
+            None => _ = self.collections.insert(Bytes::copy_from_slice(row.key()), bytes),
+        }
+    }
+
+    fn recharge_dirty(&mut self, key: &[u8]) {
+        let hash = self.dirty.hasher().of_row(key);
+        if let Some(row) = self.dirty.find(hash, key).cloned() {
+            self.charge_dirty(hash, &row);
+        }
+    }
+
+    /// Charges the pages that commands have loaded, and evicts up to `rows_max` excess rows.
+    pub(super) fn charge_pages(&mut self, store: &impl Store, rows_max: usize) {
+        if self.loads.bytes() > 0 {
+            for key in self.loads.take() {
+                let hash = self.dirty.hasher().of_row(&key);
+                if let Some(row) = self.table.get(hash, |other| key == other).cloned() {
+                    self.table.update(hash, &row, true);
+                }
+                self.recharge_dirty(&key);
+            }
+        }
+        self.table.trim(rows_max);
+        while let Some(row) = self.table.discarded.pop() {
+            self.recharge_dirty(row.key());
+            store.discard(row);
+        }
+    }
+
+    /// Returns a copy without pages, if the row is a paged collection and `store` can reload them.
+    pub(super) fn unloaded(
+        &self,
+        store: &impl Store,
+        row: &KeyedRow,
+    ) -> Result<Option<KeyedRow>, BadBytes> {
+        if !row.is_decoded() {
+            return Ok(None);
+        }
+        let header = row.meta()?.header();
+        let Some((home, rows)) = header.location.zip(store.page_rows()) else { return Ok(None) };
+        let loader = StoredPages::new(rows, row.key(), home)?.charged_to(&self.loads).shared();
+        Ok(Some(KeyedRow::of(row.key(), header, &row.value(header.kind).unloaded(&loader))))
+    }
+
+    /// Unloads the collections in the dirty list, which must be committed next.
+    pub(super) fn unload_dirty(&mut self, store: &impl Store) -> Result<(), BadBytes> {
+        self.pinned_bytes = 0;
+        for key in std::mem::take(&mut self.collections).into_keys() {
+            let hash = self.dirty.hasher().of_row(&key);
+            if let Some(row) = self.dirty.find(hash, &key)
+                && let Some(unloaded) = self.unloaded(store, row)?
+            {
+                self.table.discard(self.dirty.insert(hash, unloaded));
+            }
+        }
+        Ok(())
     }
 
     /// Takes out the row of a large collection, if it is dirty. The store may share any other.
@@ -120,13 +206,14 @@ impl MemoryRows {
             // The pages that were written meanwhile are dirty again.
             if self.dirty.find(hash, undone.key()).is_some_and(KeyedRow::is_decoded) {
                 self.deferred.insert(undone.key());
+                self.recharge_dirty(undone.key());
             }
         }
     }
 
-    /// Returns the memory that a commit would hand to the store.
+    /// Returns the memory that a commit would free, or hand to the store.
     pub(super) fn dirty_bytes(&self) -> usize {
-        self.dirty.bytes() + self.deferred.pages() * PAGE_BYTES
+        self.dirty.bytes() + self.deferred.pages() * PAGE_BYTES + self.pinned_bytes
     }
 
     /// Writes the deferred pages of the collection under `row_key`.

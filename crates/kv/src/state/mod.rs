@@ -17,6 +17,7 @@ mod key_table;
 pub(crate) mod lookup_stats;
 mod memory_rows;
 pub(crate) mod overlay;
+pub(crate) mod page_loader;
 pub(crate) mod pages;
 mod range_read;
 pub(crate) mod row_totals;

@@ -1,8 +1,11 @@
 //! The overlay: the rows in memory, layered over the store.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_values::Value;
+use kontiki_values::collection::pages::PageLoader;
 use kontiki_values::layer::{KeyedRow, Layer, RowHasher};
 use kontiki_values::layout::{self, successor};
 use kontiki_values::store::TableUsage;
@@ -10,6 +13,7 @@ use kontiki_values::{BadBytes, KeyMeta, Row, Store, StoreError, StoreView};
 
 use super::key_lists::KeyLists;
 use super::memory_rows::MemoryRows;
+use super::page_loader::StoredPages;
 use super::range_read::RangeRead;
 use crate::MachineError;
 
@@ -61,7 +65,7 @@ pub(crate) struct MemoryStatus {
 
 impl Overlay {
     pub(crate) fn new(hasher: RowHasher) -> Self {
-        let rows = MemoryRows { dirty: Layer::new(hasher), ..MemoryRows::default() };
+        let rows = MemoryRows::new(Layer::new(hasher));
         Self { rows: rows.into(), ..Self::default() }
     }
 
@@ -152,11 +156,28 @@ impl Overlay {
         Ok(())
     }
 
-    /// Returns whether any row with `from <= key < to` is uncommitted.
-    pub(crate) fn has_changes_in(&self, from: &[u8], to: &[u8]) -> bool {
-        let dirty = &mut self.rows.borrow_mut().dirty;
-        dirty.sort(from, to, usize::MAX);
-        dirty.range(from, to).next().is_some()
+    /// Completes the loader of a collection that the key table may cache.
+    pub(super) fn loader(&self, pages: StoredPages) -> Arc<dyn PageLoader> {
+        let rows = &mut *self.rows.borrow_mut();
+        pages.charged_to(&rows.loads).with_uncommitted(&mut rows.dirty).shared()
+    }
+
+    /// Returns a copy of a collection that loads `pages`, which come from a view.
+    pub(crate) fn snapshot(&self, value: &Value, pages: StoredPages) -> Value {
+        value.unloaded(&pages.with_uncommitted(&mut self.rows.borrow_mut().dirty).shared())
+    }
+
+    /// Returns the bytes that this batch has put, or loaded as pages.
+    #[inline]
+    pub(crate) fn batch_bytes(&self) -> u64 {
+        let rows = self.rows.borrow();
+        rows.bytes_put + rows.loads.bytes()
+    }
+
+    /// Prepares the uncommitted collections for `store`, which must not keep their pages alive.
+    pub(crate) fn unload_collections(&mut self, store: &impl Store) -> Result<(), BadBytes> {
+        self.write_all_pages()?;
+        self.rows.get_mut().unload_dirty(store)
     }
 
     /// Returns a key's row if the key table has it. This needs no row key.
@@ -197,8 +218,7 @@ impl Overlay {
     pub(crate) fn report_usage(&mut self, store: &impl Store, rows_max: usize) -> MemoryStatus {
         let rows = self.rows.get_mut();
         rows.last_read = None;
-        rows.table.trim(rows_max);
-        rows.table.discarded.drain(..).for_each(|row| store.discard(row));
+        rows.charge_pages(store, rows_max);
         let lists = self.key_lists.get_mut();
         let (dirty_bytes, cached_bytes) = (rows.dirty_bytes(), rows.table.bytes() + lists.bytes());
         let hits = std::mem::take(&mut rows.hits);
@@ -225,7 +245,12 @@ impl<S: Store> Merged<'_, S> {
     #[inline]
     pub(crate) fn keyed(&self, key: &[u8]) -> Result<KeyedRow, StoreError> {
         let mut rows = self.overlay.rows.borrow_mut();
-        rows.get(key).or_else(|hash| Ok(rows.cache(hash, KeyedRow::new(key, self.store.get(key)?))))
+        rows.get(key).or_else(|hash| {
+            let stored = KeyedRow::new(key, self.store.get(key)?);
+            // Pages that were loaded into the store's copy would be charged to nobody.
+            let own = rows.unloaded(self.store, &stored).map_err(StoreError::damage)?;
+            Ok(rows.cache(hash, own.unwrap_or(stored)))
+        })
     }
 
     /// Like [`Rows::range`], but gives up after `tombstones_max` tombstones.

@@ -3,8 +3,7 @@
 //! Commands get a collection whose pages are loaded on first access, so a single-element command
 //! reads a few pages regardless of the collection's size. A page changes in the store only after
 //! its node has been loaded, so an unloaded node always matches its page. A caller that keeps a
-//! collection while entries are applied must first load all its pages
-//! ([`Value::read_all`](kontiki_values::Value::read_all)).
+//! collection while entries are applied must load all its pages first, or load them from a view.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +13,12 @@ use kontiki_types::Slot;
 
 use crate::MachineError;
 use crate::state::overlay::{Merged, Rows};
+use crate::state::page_loader::StoredPages;
 pub(crate) use kontiki_values::collection::pages::{PageLoader, PageLocation, Pages, Source};
 use kontiki_values::layer::KeyedRow;
 use kontiki_values::layout::{self, read_data_key, successor};
 use kontiki_values::page_key::PageKey;
-use kontiki_values::{BadBytes, KeyMeta, Kind, PageRows, Row, Store, StoreError};
+use kontiki_values::{KeyMeta, Kind, Row, Store};
 
 /// Pages per range read.
 const PAGES_PER_READ: usize = 256;
@@ -37,12 +37,13 @@ impl<S: Store> Merged<'_, S> {
     fn decode_collection(&self, keyed: &mut KeyedRow) -> Result<(), MachineError> {
         let (row_key, Some(row)) = keyed.to_pair() else { return Ok(()) };
         let (slot, incarnation, _) = read_data_key(&row_key)?;
-        // Lazy loading sees only committed pages.
-        let lazy_rows = |home: PageLocation| {
-            let (from, to) = layout::pages_of(slot, incarnation, home.generation);
-            if self.overlay.has_changes_in(&from, &to) { None } else { self.store.page_rows() }
+        let loader = match self.store.page_rows().zip(row.header()?.location) {
+            Some((rows, home)) => {
+                Some(self.overlay.loader(StoredPages::new(rows, &row_key, home)?))
+            }
+            None => None,
         };
-        if let Some(decoded) = materialize(self, (slot, incarnation), &row, lazy_rows)? {
+        if let Some(decoded) = materialize(self, (slot, incarnation), &row, loader)? {
             *keyed = KeyedRow::new(&row_key, Some(decoded.clone()));
             if self.overlay.cache_decoded(keyed) {
                 self.store.unfolded(&row_key, &decoded);
@@ -55,22 +56,16 @@ impl<S: Store> Merged<'_, S> {
 /// Decodes a row of the given slot and incarnation into the in-memory form that commands operate
 /// on. Returns `None` if it is already in that form.
 ///
-/// `lazy_rows` provides a handle for loading pages lazily. If it returns `None`, all pages are
-/// loaded now.
+/// Without a `loader`, all pages are loaded now.
 pub(crate) fn materialize(
     rows: &impl Rows,
     (slot, incarnation): (Slot, u64),
     row: &Row,
-    lazy_rows: impl FnOnce(PageLocation) -> Option<Arc<dyn PageRows>>,
+    loader: Option<Arc<dyn PageLoader>>,
 ) -> Result<Option<Row>, MachineError> {
     row.decode(|home| {
-        let source = match lazy_rows(home) {
-            Some(rows) => Source::Lazy(Arc::new(StoredPages {
-                rows,
-                slot,
-                incarnation,
-                generation: home.generation,
-            })),
+        let source = match loader {
+            Some(loader) => Source::Lazy(loader),
             None => Source::Preloaded(read_pages(rows, (slot, incarnation), home)?),
         };
         Ok(Pages::new(slot, home, source))
@@ -97,36 +92,5 @@ fn read_pages(
             Some((last, _)) if chunk.len() == PAGES_PER_READ => from = successor(last),
             _ => return Ok(pages),
         }
-    }
-}
-
-/// A lazy loader for the pages of one collection.
-#[derive(Debug)]
-struct StoredPages {
-    rows: Arc<dyn PageRows>,
-    slot: Slot,
-    incarnation: u64,
-    generation: u64,
-}
-
-impl PageLoader for StoredPages {
-    fn page(&self, number: u64) -> Option<Bytes> {
-        let page = PageKey { slot: self.slot, generation: self.generation, page: number };
-        let row = layout::page(page, self.incarnation);
-        match self.rows.get(&row) {
-            Ok(Some(row)) => Some(layout::value(&row.to_bytes())),
-            Ok(None) => {
-                self.report_corruption(BadBytes::new("page: missing"));
-                None
-            }
-            Err(error) => {
-                self.rows.has_failed(error);
-                None
-            }
-        }
-    }
-
-    fn report_corruption(&self, error: BadBytes) {
-        self.rows.has_failed(StoreError::damage(error));
     }
 }

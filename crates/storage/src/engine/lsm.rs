@@ -791,6 +791,16 @@ impl Persist for FjallPersister {
 }
 
 impl StoreView for FjallView {
+    fn share(&self) -> Option<Arc<dyn StoreView + Sync>> {
+        self.tree.share_view(self.seqno);
+        Some(Arc::new(Self {
+            layers: self.layers.clone(),
+            tree: self.tree.clone(),
+            reader: self.reader.clone(),
+            seqno: self.seqno,
+        }))
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
         if let Some(row) =
             self.layers.iter().find_map(|layer| layer.find(layer.hasher().of_row(key), key))

@@ -357,6 +357,10 @@ impl Persist for MemoryPersister {
 }
 
 impl StoreView for MemoryView {
+    fn share(&self) -> Option<Arc<dyn StoreView + Sync>> {
+        Some(Arc::new(Self(Arc::clone(&self.0))))
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
         Ok(self.0.get(key).cloned())
     }

@@ -28,6 +28,10 @@ impl Collection for Hash {
         self.0.weight()
     }
 
+    fn resident_bytes(&self) -> usize {
+        self.0.resident_bytes()
+    }
+
     fn bytes(&self) -> usize {
         self.0.bytes()
     }

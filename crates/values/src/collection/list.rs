@@ -1,9 +1,10 @@
 //! The Redis list type.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 
 use super::blob::Blob;
 use super::pages::{Paged, Pages, TreeItem};
@@ -90,8 +91,39 @@ impl List {
 
     /// Removes the elements in `range`, which must be in bounds.
     pub fn remove_range(&mut self, range: Range<usize>) {
-        self.bytes -= self.range(range.clone()).map(|element| element.len()).sum::<usize>();
-        self.elements.remove_range(range);
+        self.remove_range_at(ClusterVersion::FOURTH, range);
+    }
+
+    /// Like [`List::remove_range`], into the page layout of a cluster version.
+    pub fn remove_range_at(&mut self, version: ClusterVersion, range: Range<usize>) {
+        self.bytes = self.elements.size_without(range.clone(), self.bytes, |element| element.len());
+        match version >= ClusterVersion::FIFTH && self.elements.should_cut(range.len(), self.bytes)
+        {
+            true => self.elements.cut(range),
+            false => self.elements.remove_range(range),
+        }
+    }
+
+    /// Compares up to `compared_max` elements from an end with `needle`, and passes the index of each
+    /// match to `wants_more`. Returns the number of comparisons. Retains few of the pages that it loads.
+    pub fn search(
+        &self,
+        needle: &[u8],
+        from: End,
+        compared_max: usize,
+        wants_more: &mut dyn FnMut(usize) -> bool,
+    ) -> usize {
+        let (count, mut compared) = (compared_max.min(self.len()), 0);
+        let first = if from == End::Left { 0 } else { self.len() - count };
+        self.elements.scan(first..first + count, from == End::Right, |at, element| {
+            compared += 1;
+            if **element != *needle || wants_more(at) {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+        compared
     }
 
     /// Removes the elements at the given indexes, which must be in bounds, sorted and unique.
@@ -144,6 +176,10 @@ impl Collection for List {
     fn weight(&self) -> usize {
         let overhead = if self.is_large() { OVERHEAD } else { 2 };
         self.bytes + overhead * self.len()
+    }
+
+    fn resident_bytes(&self) -> usize {
+        self.elements.resident_bytes()
     }
 
     fn bytes(&self) -> usize {

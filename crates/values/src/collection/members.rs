@@ -243,6 +243,13 @@ impl<V: MemberValue> Members<V> {
         }
     }
 
+    pub(crate) fn resident_bytes(&self) -> usize {
+        match self {
+            Self::Small(_) => self.weight(),
+            Self::Large(tree_map) => tree_map.resident_bytes(),
+        }
+    }
+
     /// Returns the approximate number of bytes that [`Members::put`] appends.
     pub(crate) fn bytes(&self) -> usize {
         match self {
@@ -462,6 +469,10 @@ impl<V: MemberValue> LargeMap<V> {
     /// See [`Members::weight`].
     pub(super) fn weight(&self) -> usize {
         self.bytes + OVERHEAD * self.tree.len()
+    }
+
+    pub(super) fn resident_bytes(&self) -> usize {
+        self.tree.resident_bytes()
     }
 }
 

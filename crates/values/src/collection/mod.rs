@@ -106,6 +106,16 @@ pub trait Collection: Any + Debug + Send + Sync {
         self.weight()
     }
 
+    /// Returns the approximate memory of the pages that are loaded.
+    fn resident_bytes(&self) -> usize {
+        self.weight()
+    }
+
+    /// Returns the approximate memory of the part that is never paged.
+    fn trunk_bytes(&self) -> usize {
+        0
+    }
+
     /// Returns whether the collection stays decoded in memory between commands.
     fn is_large(&self) -> bool;
 

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use kontiki_types::Slot;
 use kontiki_types::injection::{InjectedBug, injected};
 
-use super::tree::link::{Link, LoadNode, NodeRef};
+use super::tree::link::{Link, LoadNode, LoadedNodes, NodeRef};
 use super::tree::page_mark::{PageMark, Unwritten};
 use super::tree::{Child, Node, Rank, Tree, WIDTH};
 pub use super::tree::{PageLocation, TreeItem};
@@ -96,6 +96,27 @@ pub trait Paged {
 
     /// Returns whether all nodes are known to be in memory.
     fn is_loaded(&self) -> bool;
+
+    /// Drops the clean nodes from memory. `loader` reloads them, as the collection's tree `number`.
+    fn unload(&mut self, loader: &Arc<dyn PageLoader>, number: u8) {
+        let _ = (loader, number);
+    }
+}
+
+/// The mean size of a leaf's items from which its row shares them with the tree.
+const SHARED_ITEM_BYTES_MIN: usize = 256;
+
+#[derive(Debug)]
+struct EncodedPage(Vec<u8>);
+
+impl Page for EncodedPage {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.0);
+    }
+
+    fn weight(&self) -> usize {
+        self.0.len()
+    }
 }
 
 impl<T: Stored> Page for Node<T> {
@@ -195,7 +216,16 @@ impl<T: Stored> Child<T> {
         if injected(InjectedBug::PathUnwritten) && existing_page.is_some() && !all && is_inner {
             return;
         }
-        let node: Arc<dyn Page> = current.clone();
+        // A row is charged by its encoded size. It must not keep a subtree alive, or short items,
+        // which take many times that size.
+        let node: Arc<dyn Page> = match current.weight() {
+            bytes if !is_inner && bytes >= SHARED_ITEM_BYTES_MIN * self.count => current.clone(),
+            bytes => {
+                let mut encoded = Vec::with_capacity(bytes + 2);
+                current.put(&mut encoded);
+                Arc::new(EncodedPage(encoded))
+            }
+        };
         put(PageChange { page, node: Some(node), is_new: all || existing_page.is_none() });
     }
 
@@ -206,6 +236,25 @@ impl<T: Stored> Child<T> {
             Node::Leaf(_) => None,
         };
         self.mark.page().max(below).unwrap_or_default()
+    }
+
+    /// Returns the memory of this subtree's loaded leaves.
+    fn resident_bytes(&self) -> usize {
+        match self.node.resident().map(Arc::as_ref) {
+            Some(Node::Inner(children)) => children.iter().map(Self::resident_bytes).sum(),
+            leaf => leaf.map_or(0, Node::memory),
+        }
+    }
+
+    /// Replaces the clean subtrees by lazy links, and returns the memory of the other nodes.
+    fn unload(&mut self, reader: &Arc<NodeLoader>, depth: usize) -> usize {
+        if let Some(page) = self.mark.page().filter(|_| !self.mark.is_dirty()) {
+            self.node = Link::lazy(NodeRef { page, count: self.count, depth }, reader.clone());
+            return 0;
+        }
+        let below: usize =
+            self.children_mut().iter_mut().map(|child| child.unload(reader, depth + 1)).sum();
+        below + self.node.get().memory()
     }
 }
 
@@ -266,7 +315,13 @@ impl<T: Stored> Paged for Tree<T> {
     }
 
     fn is_loaded(&self) -> bool {
-        self.is_loaded.as_ref().is_none_or(|is_loaded| is_loaded.load(Ordering::Relaxed))
+        self.loaded.as_ref().is_none_or(|loaded| loaded.is_complete.load(Ordering::Relaxed))
+    }
+
+    fn unload(&mut self, loader: &Arc<dyn PageLoader>, number: u8) {
+        let reader = NodeLoader::new(loader, number);
+        self.loaded = Some(Arc::clone(&reader.loaded));
+        self.growth = self.root.unload(&reader, 0).cast_signed();
     }
 }
 
@@ -303,6 +358,11 @@ pub trait PageLoader: Debug + Send + Sync {
 
     /// Reports a corrupt page.
     fn report_corruption(&self, damage: BadBytes);
+
+    /// Returns whether a page is cheap to load again, so that a scan need not retain it.
+    fn may_reread(&self) -> bool {
+        false
+    }
 }
 
 /// The source of a collection's pages.
@@ -332,17 +392,18 @@ impl Pages {
         let node_ref = NodeRef::take(cursor, 0)?;
         let tree = self.trees;
         self.trees += 1;
-        let (node, is_loaded) = match &mut self.source {
+        let (node, loaded) = match &mut self.source {
             Source::Preloaded(rows) => (load_subtree(rows, tree, node_ref)?, None),
             Source::Lazy(loader) => {
-                let reader = Arc::new(NodeLoader { loader: Arc::clone(loader), tree });
-                (Link::lazy(node_ref, reader), Some(Arc::default()))
+                let reader = NodeLoader::new(loader, tree);
+                (Link::lazy(node_ref, reader.clone()), Some(Arc::clone(&reader.loaded)))
             }
         };
         let root = Child::from_ref(node_ref, node);
         let next_page = cursor.varint()?;
+        let growth = root.resident_bytes().cast_signed();
         let location = Some(self.location);
-        Ok(Tree { root, location, next_page, unwritten: Unwritten::default(), is_loaded })
+        Ok(Tree { root, location, next_page, unwritten: Unwritten::default(), loaded, growth })
     }
 
     /// Fails if a preloaded page is not referenced by any tree.
@@ -364,9 +425,24 @@ fn corrupt_page(problem: &str) -> BadBytes {
 struct NodeLoader {
     loader: Arc<dyn PageLoader>,
     tree: u8,
+    loaded: Arc<LoadedNodes>,
+}
+
+impl NodeLoader {
+    fn new(loader: &Arc<dyn PageLoader>, tree: u8) -> Arc<Self> {
+        Arc::new(Self { loader: Arc::clone(loader), tree, loaded: Arc::default() })
+    }
 }
 
 impl<T: Stored> LoadNode<T> for NodeLoader {
+    fn loaded(&self) -> &LoadedNodes {
+        &self.loaded
+    }
+
+    fn may_reread(&self) -> bool {
+        self.loader.may_reread()
+    }
+
     fn read(self: Arc<Self>, node_ref: NodeRef) -> Node<T> {
         let encoded = self.loader.page(page_number(self.tree, node_ref.page));
         let reader: Arc<dyn LoadNode<T>> = self.clone();

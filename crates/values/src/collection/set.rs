@@ -155,6 +155,13 @@ impl Collection for Set {
         }
     }
 
+    fn resident_bytes(&self) -> usize {
+        match self {
+            Self::Integers(_) => self.weight(),
+            Self::Names(names) => names.resident_bytes(),
+        }
+    }
+
     fn bytes(&self) -> usize {
         match self {
             Self::Integers(_) => self.weight(),

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 
 use super::blob::Blob;
 use super::members::{LargeMap, MemberValue, SMALL_ENTRIES_MAX, SMALL_LENGTH_MAX};
@@ -160,8 +161,28 @@ impl SortedSet {
 
     /// Removes the members with the given ranks, which must be in bounds.
     pub fn remove_range(&mut self, ranks: Range<usize>) {
+        self.remove_range_at(ClusterVersion::FOURTH, ranks);
+    }
+
+    /// Returns how many members a removal of `count` visits: those, or else the few that remain.
+    pub fn visited_by_removal(&self, version: ClusterVersion, count: usize) -> usize {
+        let rest = self.len() - count;
+        if rest == 0 || version >= ClusterVersion::FIFTH && rest <= count / 8 {
+            rest
+        } else {
+            count
+        }
+    }
+
+    /// Like [`SortedSet::remove_range`], into the page layout of a cluster version.
+    pub fn remove_range_at(&mut self, version: ClusterVersion, ranks: Range<usize>) {
         if ranks == (0..self.len()) {
             *self = Self::default();
+            return;
+        }
+        if self.visited_by_removal(version, ranks.len()) < ranks.len() {
+            let rest = self.range(0..ranks.start).chain(self.range(ranks.end..self.len()));
+            *self = Self::from_sorted(rest.cloned().collect(), self.is_large());
             return;
         }
         if let Some(scores) = &mut self.scores {
@@ -169,7 +190,11 @@ impl SortedSet {
                 scores.remove(&member.name);
             }
         }
-        self.order.remove_range(ranks);
+        if version < ClusterVersion::FIFTH {
+            self.order.remove_range(ranks)
+        } else {
+            self.order.cut(ranks)
+        }
     }
 
     /// Returns the member with the given rank.
@@ -276,6 +301,10 @@ impl Collection for SortedSet {
                 self.order.iter().map(|member| member.name.len() + member.score.len() + 1).sum()
             }
         }
+    }
+
+    fn resident_bytes(&self) -> usize {
+        self.order.resident_bytes() + self.scores.as_ref().map_or(0, LargeMap::resident_bytes)
     }
 
     fn bytes(&self) -> usize {

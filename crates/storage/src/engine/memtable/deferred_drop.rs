@@ -13,8 +13,11 @@ const LARGE_ROW_BYTES: usize = 1 << 20;
 
 /// Drops a row that was evicted, deleted or replaced by another type.
 pub(crate) fn drop_row(row: KeyedRow) {
-    let is_large =
-        |row: &Row| matches!(row, Row::Held(_)) && row.weight_with_pages() >= LARGE_ROW_BYTES;
+    let is_large = |row: &Row| {
+        matches!(row, Row::Held(_))
+            && row.paged().map_or(row.weight(), |it| it.resident_bytes() + it.trunk_bytes())
+                >= LARGE_ROW_BYTES
+    };
     if let Some(row) = row.into_unshared().filter(is_large) {
         // If the spawn fails, the row is dropped inline.
         let _ = thread::Builder::new().name("free".into()).spawn(move || drop(row));

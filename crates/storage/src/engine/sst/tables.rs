@@ -237,6 +237,11 @@ impl Tree {
         seqno
     }
 
+    /// Adds a reference to an open view.
+    pub(crate) fn share_view(&self, seqno: SeqNo) {
+        *self.views().entry(seqno).or_default() += 1;
+    }
+
     pub(crate) fn close_view(&self, seqno: SeqNo) {
         let mut views = self.views();
         if let Some(count) = views.get_mut(&seqno) {

@@ -105,6 +105,10 @@ impl Deadlines {
         2 * self.by_name.weight()
     }
 
+    pub(super) fn resident_bytes(&self) -> usize {
+        self.by_name.resident_bytes() + self.by_time.resident_bytes()
+    }
+
     pub(super) fn each_tree(&mut self, visit: &mut dyn FnMut(&mut dyn Paged)) {
         self.by_name.each_tree(visit);
         visit(&mut self.by_time);

@@ -195,6 +195,11 @@ impl Collection for ExpiringHash {
         self.fields.weight() + self.deadlines.as_ref().map_or(0, |index| index.weight())
     }
 
+    fn resident_bytes(&self) -> usize {
+        self.fields.resident_bytes()
+            + self.deadlines.as_ref().map_or(0, |index| index.resident_bytes())
+    }
+
     fn bytes(&self) -> usize {
         self.fields.bytes() + self.deadlines.as_ref().map_or(0, |index| index.bytes())
     }

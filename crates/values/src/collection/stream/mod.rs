@@ -6,10 +6,11 @@ mod id;
 mod lag;
 mod pending_parts;
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 
 use self::block::Block;
 pub use self::group::{Consumer, Group, Pending};
@@ -159,11 +160,38 @@ impl Stream {
     /// With a `limit`, the trim is approximate: it removes only whole blocks, and at most `limit`
     /// entries. A limit of 0 means unlimited.
     pub fn trim(&mut self, keep: Keep, limit: Option<u64>) -> usize {
-        let len = self.len();
-        // Remove whole blocks first.
+        self.trim_at(ClusterVersion::FOURTH, keep, limit)
+    }
+
+    /// Returns the number of entries that an exact trim removes.
+    pub fn excess(&self, keep: Keep) -> usize {
+        match keep {
+            Keep::Last { count } => {
+                self.len().saturating_sub(usize::try_from(count).unwrap_or(usize::MAX))
+            }
+            Keep::From { id } => self.entries.partition_point_at(id.ms(), |entry| entry.id < id),
+        }
+    }
+
+    /// Trims like [`Stream::trim`], into the page layout of a cluster version.
+    pub fn trim_at(&mut self, version: ClusterVersion, keep: Keep, limit: Option<u64>) -> usize {
+        let (blocks, in_blocks) = self.trimmed_blocks(keep, limit);
+        // An exact trim also removes part of the next block.
+        let total = if limit.is_none() { self.excess(keep) } else { in_blocks };
+        self.remove(version, 0..total, blocks);
+        if let part @ 1.. = total - in_blocks {
+            self.blocks.update(0, |block| {
+                (block.live, block.deleted) = (block.live - part, block.deleted + part);
+            });
+        }
+        total
+    }
+
+    /// Returns the number of whole blocks that a trim removes, and of the entries in them.
+    fn trimmed_blocks(&self, keep: Keep, limit: Option<u64>) -> (usize, usize) {
         let is_enough = |left: usize| matches!(keep, Keep::Last { count } if left as u64 <= count);
-        let (mut blocks, mut entries) = (0, 0);
-        for block in self.blocks.iter() {
+        let (len, mut blocks, mut entries) = (self.len(), 0, 0);
+        self.blocks.scan(0..self.blocks.len(), false, |_, block| {
             let removed = entries + block.live;
             let is_old = match keep {
                 Keep::Last { count } => len.saturating_sub(removed) as u64 >= count,
@@ -171,29 +199,25 @@ impl Stream {
             };
             let exceeds_limit = limit.is_some_and(|limit| limit > 0 && removed as u64 > limit);
             if is_enough(len.saturating_sub(entries)) || exceeds_limit || !is_old {
-                break;
+                return ControlFlow::Break(());
             }
             (blocks, entries) = (blocks + 1, removed);
+            ControlFlow::Continue(())
+        });
+        (blocks, entries)
+    }
+
+    /// Removes a range of entries, and the first `blocks` blocks.
+    fn remove(&mut self, version: ClusterVersion, range: Range<usize>, blocks: usize) {
+        self.bytes = self.entries.size_without(range.clone(), self.bytes, |entry| entry.body.len());
+        // Copying either tree would rewrite the pages of both.
+        if version >= ClusterVersion::FIFTH && self.entries.should_cut(range.len(), self.bytes) {
+            self.blocks.cut(0..blocks);
+            self.entries.cut(range);
+        } else {
+            self.blocks.remove_range(0..blocks);
+            self.entries.remove_range(range);
         }
-        self.blocks.remove_range(0..blocks);
-        // An exact trim also removes part of the next block.
-        if limit.is_none() {
-            let total = match keep {
-                Keep::Last { count } => len.saturating_sub(usize::try_from(count).unwrap_or(len)),
-                Keep::From { id } => {
-                    self.entries.partition_point_at(id.ms(), |entry| entry.id < id)
-                }
-            };
-            let part = total - entries;
-            if part > 0 {
-                self.blocks.update(0, |block| {
-                    (block.live, block.deleted) = (block.live - part, block.deleted + part);
-                });
-            }
-            entries = total;
-        }
-        self.remove(0..entries);
-        entries
     }
 
     /// Trims like [`Stream::trim`], but removes an entry only if `release` returns true for it.
@@ -241,7 +265,7 @@ impl Stream {
         if self.entries.get(at).is_none_or(|entry| entry.id != id) {
             return false;
         }
-        self.remove(at..at + 1);
+        self.remove(ClusterVersion::FIRST, at..at + 1, 0);
         let block = self.blocks.partition_point(|block| block.first <= id) - 1;
         let left = self.blocks.update(block, |block| {
             (block.live, block.deleted) = (block.live - 1, block.deleted + 1);
@@ -298,10 +322,27 @@ impl Stream {
         self.groups.iter().for_each(|group| group.put(out));
     }
 
-    fn remove(&mut self, range: Range<usize>) {
-        self.bytes -=
-            self.entries.range(range.clone()).map(|entry| entry.body.len()).sum::<usize>();
-        self.entries.remove_range(range);
+    /// Returns the index of the first block that has `from` entries before it.
+    fn block_at(&self, from: usize) -> usize {
+        let Some(entry) = self.entries.get(from).filter(|_| from > 0) else {
+            return if from == 0 { 0 } else { self.blocks.len() };
+        };
+        let mut at = self.blocks.partition_point(|block| block.first <= entry.id).saturating_sub(1);
+        let starts_there = |block: &Block| {
+            block.live > 0 && self.entries.partition_point(|it| it.id < block.first) == from
+        };
+        if self.blocks.get(at).is_some_and(starts_there)
+            && self.blocks.range(0..at).next_back().is_some_and(|it| it.live > 0)
+        {
+            return at;
+        }
+        // An empty block may be out of order.
+        let mut before = 0;
+        self.blocks.scan(0..self.blocks.len(), false, |index, block| {
+            (at, before) = (index + 1, before + block.live);
+            if before < from { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        at
     }
 }
 
@@ -328,8 +369,15 @@ impl Collection for Stream {
     }
 
     fn weight(&self) -> usize {
-        let groups = self.groups.iter().map(Group::weight).sum::<usize>();
-        self.bytes + OVERHEAD * self.entries.len() + groups
+        self.bytes + OVERHEAD * self.entries.len() + self.trunk_bytes()
+    }
+
+    fn resident_bytes(&self) -> usize {
+        self.entries.resident_bytes() + self.blocks.resident_bytes()
+    }
+
+    fn trunk_bytes(&self) -> usize {
+        self.groups.iter().map(Group::weight).sum()
     }
 
     fn bytes(&self) -> usize {
@@ -378,22 +426,18 @@ impl Collection for Stream {
             part.put(out);
             return next;
         }
-        let (mut at, mut start, mut end, mut bytes) = (0, 0, 0, 0);
-        let blocks = self.blocks.iter().filter(|block| {
-            let first = at;
-            at += block.live;
-            if first < from {
-                start = at;
-                return false;
-            }
-            let entries = self.entries.range(first..at);
-            bytes += entries.map(TreeItem::bytes).sum::<usize>();
-            let fits = first == start || bytes <= bytes_max;
-            end = if fits { at } else { end };
-            fits
-        });
+        let (start, mut bytes) = (from.min(self.len()), 0);
+        let mut end = start;
+        let blocks =
+            self.blocks.range(self.block_at(from)..self.blocks.len()).take_while(|block| {
+                bytes +=
+                    self.entries.range(end..end + block.live).map(TreeItem::bytes).sum::<usize>();
+                let fits = end == start || bytes <= bytes_max;
+                end += if fits { block.live } else { 0 };
+                fits
+            });
         let blocks = blocks.cloned().collect();
-        let entries = self.entries.range(start..end.max(start)).cloned().collect();
+        let entries = self.entries.range(start..end).cloned().collect();
         let has_pending_parts = self.has_pending_parts();
         let groups = match from {
             0 if has_pending_parts => self.groups.iter().map(Group::without_pending).collect(),
@@ -401,7 +445,7 @@ impl Collection for Stream {
             _ => Tree::default(),
         };
         Self { entries, blocks, groups, ..self.clone() }.put(out);
-        (end.max(start) < self.len()).then_some(end).or(has_pending_parts.then_some(PENDING_PARTS))
+        (end < self.len()).then_some(end).or(has_pending_parts.then_some(PENDING_PARTS))
     }
 
     fn copied(&self) -> Arc<dyn Collection> {

@@ -1,9 +1,10 @@
 //! Lazily loaded tree nodes.
 
 use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use super::Node;
+use super::{Node, TreeItem};
 
 /// A pointer to a node, which may still have to be loaded from its page.
 #[derive(Clone, Debug)]
@@ -32,13 +33,37 @@ pub(in crate::collection) struct NodeRef {
     pub(in crate::collection) depth: usize,
 }
 
+/// The lazily loaded nodes of a tree and its copies.
+#[derive(Debug, Default)]
+pub(in crate::collection) struct LoadedNodes {
+    pub(in crate::collection) is_complete: AtomicBool,
+    pub(in crate::collection) bytes: AtomicUsize,
+}
+
+impl<T: TreeItem> LazyNode<T> {
+    fn read(&self) -> Arc<Node<T>> {
+        Arc::new(Arc::clone(&self.reader).read(self.node_ref))
+    }
+
+    fn charge(&self, node: Arc<Node<T>>) -> Arc<Node<T>> {
+        self.reader.loaded().bytes.fetch_add(node.memory(), Ordering::Relaxed);
+        node
+    }
+}
+
 /// A loader of nodes.
 pub(in crate::collection) trait LoadNode<T>: Debug + Send + Sync {
     /// Loads a node. Returns an empty leaf if its page cannot be read.
     fn read(self: Arc<Self>, node_ref: NodeRef) -> Node<T>;
+
+    /// Returns the account to which retained nodes are charged.
+    fn loaded(&self) -> &LoadedNodes;
+
+    /// Returns whether a node is cheap to read again, so that a scan need not retain it.
+    fn may_reread(&self) -> bool;
 }
 
-impl<T: Clone> Link<T> {
+impl<T: TreeItem> Link<T> {
     pub(in crate::collection) fn lazy(node_ref: NodeRef, reader: Arc<dyn LoadNode<T>>) -> Self {
         Self::Lazy(Arc::new(LazyNode { node: OnceLock::new(), node_ref, reader }))
     }
@@ -46,9 +71,30 @@ impl<T: Clone> Link<T> {
     pub(in crate::collection) fn get(&self) -> &Arc<Node<T>> {
         match self {
             Self::Loaded(node) => node,
-            Self::Lazy(unread) => unread
-                .node
-                .get_or_init(|| Arc::new(Arc::clone(&unread.reader).read(unread.node_ref))),
+            Self::Lazy(unread) => unread.node.get_or_init(|| unread.charge(unread.read())),
+        }
+    }
+
+    /// Returns the node if it is in memory.
+    pub(in crate::collection) fn resident(&self) -> Option<&Arc<Node<T>>> {
+        match self {
+            Self::Loaded(node) => Some(node),
+            Self::Lazy(lazy) => lazy.node.get(),
+        }
+    }
+
+    /// Returns the node. If it has to be loaded, the tree retains it only if `retains` agrees.
+    pub(super) fn peek(&self, retains: impl FnOnce(&Node<T>) -> bool) -> Arc<Node<T>> {
+        match self {
+            Self::Lazy(lazy) if lazy.node.get().is_none() && lazy.reader.may_reread() => {
+                let node = lazy.read();
+                if retains(&node) {
+                    Arc::clone(lazy.node.get_or_init(|| lazy.charge(node)))
+                } else {
+                    node
+                }
+            }
+            _ => Arc::clone(self.get()),
         }
     }
 

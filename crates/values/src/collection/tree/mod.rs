@@ -11,14 +11,15 @@
 
 pub(super) mod link;
 pub(super) mod page_mark;
+mod ranges;
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_types::Slot;
-use link::Link;
+use link::{Link, LoadedNodes};
 use page_mark::{PageMark, Unwritten};
 
 /// The maximum number of entries per node.
@@ -58,8 +59,10 @@ pub struct Tree<T> {
     /// The next page number to allocate.
     pub(super) next_page: u64,
     pub(super) unwritten: Unwritten,
-    /// Whether all nodes are loaded, or `None` if the tree was never loaded lazily.
-    pub(super) is_loaded: Option<Arc<AtomicBool>>,
+    /// `None` if the tree was never loaded lazily.
+    pub(super) loaded: Option<Arc<LoadedNodes>>,
+    /// The memory of the items added to the tree, less that of the items removed.
+    pub(super) growth: isize,
 }
 
 #[derive(Clone, Debug)]
@@ -122,7 +125,8 @@ impl<T> Tree<T> {
             location: None,
             next_page: 0,
             unwritten: Unwritten { has_new_nodes: true, ..Unwritten::default() },
-            is_loaded: None,
+            loaded: None,
+            growth: 0,
         }
     }
 }
@@ -186,17 +190,24 @@ impl<T: TreeItem> Tree<T> {
 
     /// Loads all nodes that are not in memory yet.
     pub(super) fn read_all(&self) {
-        if let Some(is_loaded) = &self.is_loaded
-            && !is_loaded.load(Ordering::Relaxed)
+        if let Some(loaded) = &self.loaded
+            && !loaded.is_complete.load(Ordering::Relaxed)
         {
             self.root.read_all();
-            is_loaded.store(true, Ordering::Relaxed);
+            loaded.is_complete.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Returns the approximate size of the nodes in memory.
+    pub(super) fn resident_bytes(&self) -> usize {
+        let loaded = self.loaded.as_ref().map_or(0, |it| it.bytes.load(Ordering::Relaxed));
+        loaded.saturating_add_signed(self.growth)
     }
 
     /// Inserts `item` at index `at`, which may equal the length.
     pub(crate) fn insert(&mut self, at: usize, item: T) {
         debug_assert!(at <= self.len());
+        self.growth += memory(&item);
         self.edit(at, true, |items, index| items.insert(index.min(items.len()), item));
     }
 
@@ -212,7 +223,11 @@ impl<T: TreeItem> Tree<T> {
     /// Calls `change` with the item at `at`, and returns its result, or `None` if the index is out
     /// of bounds.
     pub(crate) fn update<R>(&mut self, at: usize, change: impl FnOnce(&mut T) -> R) -> Option<R> {
-        self.edit(at, false, |items, index| items.get_mut(index).map(change))
+        let change = |item: &mut T| (memory(item), change(item), memory(item));
+        let (before, result, after) =
+            self.edit(at, false, |items, index| items.get_mut(index).map(change))?;
+        self.growth += after - before;
+        Some(result)
     }
 
     fn edit<R>(
@@ -235,7 +250,13 @@ impl<T: TreeItem> Tree<T> {
     pub(crate) fn remove(&mut self, at: usize) -> Option<T> {
         let item =
             self.root.update(&mut self.unwritten, |node, unwritten| node.remove(at, unwritten));
-        // Collapse the root while it has at most one child.
+        self.growth -= item.as_ref().map_or(0, memory);
+        self.collapse_root();
+        item
+    }
+
+    /// Collapses the root while it has at most one child.
+    fn collapse_root(&mut self) {
         while let Node::Inner(children) = &**self.root.node.get() {
             let only = match children.as_slice() {
                 [] => Child::default(),
@@ -245,10 +266,9 @@ impl<T: TreeItem> Tree<T> {
             self.unwritten.free(&self.root.mark);
             self.root = only;
         }
-        item
     }
 
-    /// Removes the items in `range`, which must be in bounds.
+    /// Removes the items in `range`, which must be in bounds. Copies all others if it is long.
     pub(crate) fn remove_range(&mut self, range: Range<usize>) {
         const FEW: usize = 8;
         if range.len() <= self.len() / FEW {
@@ -291,7 +311,11 @@ impl<T: TreeItem> Child<T> {
 
     #[cold]
     fn compute_rank(&self) -> u64 {
-        let rank = self.node.get().first().map_or(Rank::UNKNOWN, TreeItem::rank);
+        // A search probes several leaves for each that it uses.
+        let rank = match &*self.node.peek(|node| !node.is_leaf()) {
+            Node::Leaf(items) => items.first().map_or(Rank::UNKNOWN, TreeItem::rank),
+            Node::Inner(children) => children.first().map_or(Rank::UNKNOWN, Self::rank),
+        };
         self.rank.0.store(rank, Ordering::Relaxed);
         rank
     }
@@ -358,6 +382,15 @@ impl<T: TreeItem> Node<T> {
 
     fn is_leaf(&self) -> bool {
         matches!(self, Self::Leaf(_))
+    }
+
+    /// Returns the approximate memory of the node, without the nodes below it.
+    pub(super) fn memory(&self) -> usize {
+        const LAZY_CHILD_BYTES: usize = 128;
+        match self {
+            Self::Leaf(items) => items.iter().map(memory).sum::<isize>().cast_unsigned(),
+            Self::Inner(children) => LAZY_CHILD_BYTES * children.len(),
+        }
     }
 
     /// Returns whether the node is underfull, and thus a candidate for merging.
@@ -448,6 +481,11 @@ impl<T: TreeItem> Node<T> {
     }
 }
 
+/// Returns the approximate memory of an item, in a leaf that is two thirds full.
+fn memory<T: TreeItem>(item: &T) -> isize {
+    (item.bytes() + size_of::<T>() * 3 / 2).cast_signed()
+}
+
 /// Returns the child that contains index `at`, or else the last child, and the offset in it.
 fn locate_child<T>(children: &[Child<T>], mut at: usize) -> (usize, usize) {
     for (index, child) in children[..children.len() - 1].iter().enumerate() {
@@ -510,7 +548,7 @@ fn merge_siblings<T: TreeItem>(
 impl<T: TreeItem> FromIterator<T> for Tree<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
         let mut items = items.into_iter().peekable();
-        let mut nodes = Vec::new();
+        let (mut nodes, mut growth) = (Vec::new(), 0);
         // Bulk load: fill the leaves, then build the interior levels bottom-up.
         while let Some(first) = items.next() {
             let mut bytes = first.bytes();
@@ -521,6 +559,7 @@ impl<T: TreeItem> FromIterator<T> for Tree<T> {
             }) {
                 leaf.push(item);
             }
+            growth += leaf.iter().map(memory).sum::<isize>();
             nodes.push(Child::from_node(Node::Leaf(leaf)));
         }
         while nodes.len() > 1 {
@@ -531,7 +570,7 @@ impl<T: TreeItem> FromIterator<T> for Tree<T> {
                 nodes.push(Child::from_node(Node::Inner(children)));
             }
         }
-        nodes.pop().map(Self::from_root).unwrap_or_default()
+        Self { growth, ..nodes.pop().map(Self::from_root).unwrap_or_default() }
     }
 }
 

@@ -6,7 +6,6 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
-use kontiki_values::collection::blob::Blob;
 
 use crate::budget::ELEMENT_STEPS;
 use crate::command::Write;
@@ -165,7 +164,7 @@ impl WriteCommand for Pop {
         };
         let reply = match self.count {
             Some(0) => return Ok(Reply::Array(Vec::new())),
-            Some(count) => Reply::Array(pop_elements(state.meter(), &mut list, self.end, count)?),
+            Some(count) => Reply::Array(pop_elements(state, &mut list, self.end, count)?),
             None => list.pop(self.end).map_or(Reply::Nil, Reply::Bulk),
         };
         state.tell(EventClass::List, pop_event(self.end), &self.key);
@@ -180,12 +179,13 @@ impl WriteCommand for Pop {
 
 /// Pops up to `count` elements from `end`, outermost first.
 fn pop_elements(
-    meter: Meter<'_>,
+    state: &dyn Access,
     list: &mut List,
     end: End,
     count: u64,
 ) -> Result<Vec<Reply>, Reply> {
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(list.len());
+    let meter = state.meter();
     let (range, elements) = match end {
         End::Left => (0..count, meter.collect(list.range(0..count).map(bulk))?),
         End::Right => {
@@ -193,7 +193,7 @@ fn pop_elements(
             (range.clone(), meter.collect(list.range(range).rev().map(bulk))?)
         }
     };
-    list.remove_range(range);
+    list.remove_range_at(state.level(), range);
     Ok(elements)
 }
 
@@ -375,7 +375,11 @@ impl WriteCommand for LInsert {
         let Some((mut list, expires)) = get_collection::<List>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let position = list.iter().position(|element| *element == self.pivot);
+        let mut position = None;
+        list.search(&self.pivot, End::Left, usize::MAX, &mut |at| {
+            position = Some(at);
+            false
+        });
         charge_search(state.meter(), &self.key, position.unwrap_or(list.len()), &self.pivot)?;
         let Some(at) = position else {
             return Ok(Reply::Integer(-1));
@@ -417,20 +421,12 @@ impl WriteCommand for LRem {
             0 => usize::MAX,
             count => usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX),
         };
-        let is_equal = |(_, element): &(usize, &Blob)| **element == self.element;
-        let matches = list.iter().enumerate().filter(is_equal).map(|(at, _)| at);
-        let indexes: Vec<usize> = if self.count < 0 {
-            let mut last: Vec<usize> = matches.rev().take(count).collect();
-            last.reverse();
-            last
-        } else {
-            matches.take(count).collect()
-        };
-        let compared = match (indexes.first(), indexes.last()) {
-            (Some(first), _) if indexes.len() == count && self.count < 0 => list.len() - first,
-            (_, Some(last)) if indexes.len() == count => last + 1,
-            _ => list.len(),
-        };
+        let (from, mut indexes) = (if self.count < 0 { End::Right } else { End::Left }, Vec::new());
+        let compared = list.search(&self.element, from, usize::MAX, &mut |at| {
+            indexes.push(at);
+            indexes.len() < count
+        });
+        indexes.sort_unstable();
         charge_search(state.meter(), &self.key, compared, &self.element)?;
         if !indexes.is_empty() {
             list.remove_all(&indexes);
@@ -464,8 +460,8 @@ impl WriteCommand for LTrim {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         if let Some((mut list, expires)) = get_collection::<List>(state, &self.key)? {
             let range = resolve_range(self.start, self.stop, list.len());
-            list.remove_range(range.end..list.len());
-            list.remove_range(0..range.start);
+            list.remove_range_at(state.level(), range.end..list.len());
+            list.remove_range_at(state.level(), 0..range.start);
             state.tell(EventClass::List, "ltrim", &self.key);
             write_back(state, &self.key, &list, expires);
         }
@@ -534,23 +530,21 @@ fn zero_as_unlimited(count: u64) -> usize {
 }
 
 impl LPos {
-    /// Returns the elements that may be compared, with their positions, in the direction of the
-    /// search.
-    fn candidates<'a>(&self, list: &'a List) -> impl Iterator<Item = (usize, &'a Blob)> + use<'a> {
-        let elements = list.iter().enumerate();
-        let elements: Box<dyn Iterator<Item = (usize, &Blob)>> =
-            if self.rank < 0 { Box::new(elements.rev()) } else { Box::new(elements) };
-        elements.take(zero_as_unlimited(self.compared_max))
-    }
-
-    /// Returns the requested positions among `candidates`.
-    fn positions<'a>(
-        &self,
-        candidates: impl Iterator<Item = (usize, &'a Blob)>,
-    ) -> impl Iterator<Item = usize> {
-        let skipped = usize::try_from(self.rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
-        let matches = candidates.filter(|(_, element)| **element == self.element);
-        matches.map(|(at, _)| at).skip(skipped).take(self.match_limit())
+    /// Returns the requested positions among `compared_max` elements, and the number of comparisons.
+    fn search(&self, meter: Meter<'_>, list: &List, compared_max: usize) -> (Vec<Reply>, usize) {
+        let from = if self.rank < 0 { End::Right } else { End::Left };
+        let (mut positions, mut matches) = (Vec::new(), 0);
+        let compared = list.search(&self.element, from, compared_max, &mut |at| {
+            matches += 1;
+            if matches < self.rank.unsigned_abs() {
+                return true;
+            }
+            // The meter retains its error.
+            let Ok(position) = meter.element(length(at)) else { return false };
+            positions.push(position);
+            positions.len() < self.match_limit()
+        });
+        (positions, compared)
     }
 
     fn match_limit(&self) -> usize {
@@ -561,14 +555,13 @@ impl LPos {
 impl ReadCommand for LPos {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let list = look_up::<List>(state, &self.key)?.unwrap_or_default();
-        let mut compared = 0;
-        let candidates = self.candidates(&list).inspect(|_| compared += 1);
-        let mut positions = self.positions(candidates).map(length);
+        let meter = if self.count.is_some() { state.meter() } else { Meter::UNLIMITED };
+        let (mut positions, compared) =
+            self.search(meter, &list, zero_as_unlimited(self.compared_max));
         let reply = match self.count {
-            None => positions.next().unwrap_or(Reply::Nil),
-            Some(_) => Reply::Array(state.meter().collect(positions.by_ref())?),
+            None => positions.pop().unwrap_or(Reply::Nil),
+            Some(_) => Reply::Array(positions),
         };
-        drop(positions);
         charge_search(state.meter(), &self.key, compared, &self.element)?;
         Ok(reply)
     }
@@ -577,8 +570,7 @@ impl ReadCommand for LPos {
         let Ok(Some(list)) = look_up::<List>(state, &self.key) else { return true };
         let (limit, wanted) = (short_search_max(list.len()), self.match_limit());
         zero_as_unlimited(self.compared_max).min(list.len()) <= limit
-            || wanted <= limit
-                && self.positions(self.candidates(&list).take(limit)).count() == wanted
+            || wanted <= limit && self.search(Meter::UNLIMITED, &list, limit).0.len() == wanted
     }
 
     fn long_from(&self) -> usize {
@@ -726,9 +718,7 @@ impl WriteCommand for PopFirst {
         for key in &self.keys {
             let Some((mut list, expires)) = get_collection::<List>(state, key)? else { continue };
             let taken = match self.count {
-                Some(count) => {
-                    Reply::Array(pop_elements(state.meter(), &mut list, self.end, count)?)
-                }
+                Some(count) => Reply::Array(pop_elements(state, &mut list, self.end, count)?),
                 None => list.pop(self.end).map_or(Reply::Nil, Reply::Bulk),
             };
             state.tell(EventClass::List, pop_event(self.end), key);

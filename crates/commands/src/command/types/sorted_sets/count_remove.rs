@@ -94,7 +94,7 @@ impl WriteCommand for ZRemRange {
         let ranks = self.range.resolve(&set, false, state.level());
         let removed = ranks.len();
         if removed > 0 {
-            set.remove_range(ranks);
+            set.remove_range_at(state.level(), ranks);
             let event = match self.range {
                 Range::Ranks { .. } => "zremrangebyrank",
                 Range::Scores { .. } => "zremrangebyscore",

@@ -15,7 +15,7 @@ use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::framework::typed::{get_collection, write_back};
 use crate::command::{Parsed, Read};
-use crate::{AccessMut, EventClass, Meter};
+use crate::{Access, AccessMut, EventClass};
 
 pub(super) const XADD: Entry = Entry::new("xadd", -5, Group::Stream, "5.0.0")
     .flags(&[Flag::Write, Flag::Denyoom, Flag::Fast])
@@ -92,15 +92,16 @@ impl Trim {
     /// Trims a stream, and returns the number of entries removed.
     fn apply(
         self,
-        meter: Meter<'_>,
+        state: &dyn Access,
         stream: &mut Stream,
         policy: RemovalPolicy,
     ) -> Result<usize, Reply> {
         if policy == RemovalPolicy::KeepReferences {
-            return Ok(stream.trim(self.keep, self.limit));
+            return Ok(stream.trim_at(state.level(), self.keep, self.limit));
         }
-        stream
-            .trim_selectively(self.keep, self.limit, |stream, id| policy.release(meter, stream, id))
+        stream.trim_selectively(self.keep, self.limit, |stream, id| {
+            policy.release(state.meter(), stream, id)
+        })
     }
 }
 
@@ -254,8 +255,7 @@ impl XAdd {
             stream.release_ids_from(id);
         }
         stream.append(id, &self.pairs);
-        let trimmed =
-            self.trim.map_or(Ok(0), |trim| trim.apply(state.meter(), &mut stream, policy))?;
+        let trimmed = self.trim.map_or(Ok(0), |trim| trim.apply(state, &mut stream, policy))?;
         write_back(state, &self.key, &stream, expires);
         state.tell(EventClass::Stream, "xadd", &self.key);
         if trimmed > 0 {
@@ -316,7 +316,7 @@ impl WriteCommand for XTrimWithPolicy {
         let Some((mut stream, expires)) = get_collection::<Stream>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let removed = self.trim.apply(state.meter(), &mut stream, self.policy)?;
+        let removed = self.trim.apply(state, &mut stream, self.policy)?;
         if removed > 0 {
             write_back(state, &self.key, &stream, expires);
             state.tell(EventClass::Stream, "xtrim", &self.key);
