@@ -6,6 +6,7 @@ use kontiki_values::page_key::PageKey;
 
 use super::Machine;
 use crate::MachineError;
+use crate::expiry::LOOKAHEAD_TOMBSTONES;
 use crate::state::expiry_stats::{Expiring, KeyCounts};
 use crate::state::field_index::is_field_row;
 use crate::state::row_totals::RowTotals;
@@ -60,7 +61,7 @@ impl<S: Store> Machine<S> {
         let Some(cursor) = self.tables().slots.expiry_totals.cursor() else { return Ok(false) };
         let (start, end) = layout::expiry_range(self.tables().generation, 0, u64::MAX);
         let from = if cursor.is_empty() { start } else { layout::successor(cursor) };
-        let read = self.merged().bounded_range((&from, &end), limit, limit)?;
+        let read = self.merged().bounded_range((&from, &end), limit, LOOKAHEAD_TOMBSTONES)?;
         let slots = &mut self.tables_mut().slots;
         for (row, value) in &read.rows {
             let due = read_expiry_key(row)?;

@@ -117,6 +117,9 @@ impl SlotState {
 /// are not worth a seek.
 const EMPTY_SLOTS_TO_SEEK: usize = 16;
 
+/// The number of possible tombstones that count as another emptied slot.
+const TOMBSTONES_PER_SLOT: u64 = 16;
+
 /// Slots per chunk. A chunk is allocated when one of its slots is first written.
 const SLOTS_PER_CHUNK: usize = 64;
 
@@ -310,7 +313,7 @@ impl Slots {
         let (mut non_empty, mut emptied) = (1, 0);
         for (slot, state) in used {
             if non_empty == limit
-                || emptied == EMPTY_SLOTS_TO_SEEK
+                || emptied >= EMPTY_SLOTS_TO_SEEK
                 || state.has_garbage
                 || self.is_swept(slot)
             {
@@ -319,7 +322,8 @@ impl Slots {
             if state.rows() > 0 {
                 (last, non_empty, emptied) = (slot, non_empty + 1, 0);
             } else {
-                emptied += 1;
+                // Each write to the slot may have left a tombstone.
+                emptied += 1 + (state.version / TOMBSTONES_PER_SLOT) as usize;
             }
         }
         Some((start, last))
