@@ -91,7 +91,8 @@ impl<S: Store> Machine<S> {
         if commits { self.commit().map(|()| true) } else { Ok(false) }
     }
 
-    /// Reports the key table's size to the store, which sets its limit. Call it after a batch of reads.
+    /// Reports the key table's size to the store, which sets its limit. Call it after a batch of
+    /// reads, and then [`Machine::commit_if_needed`] if the write buffer is nearly full.
     pub fn report_usage(&mut self) {
         self.overlay.report_usage(&self.store, TRIM_ROWS_PER_BATCH);
     }

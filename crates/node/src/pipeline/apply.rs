@@ -278,6 +278,8 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
         }
         self.node.local.metrics.queries.inc_by((count - rest.len()) as u64);
         registry.deliver(answers);
+        // The pages that reads load into an uncommitted collection stay until its commit.
+        self.relieve_write_buffer()?;
         Ok(rest.collect())
     }
 
