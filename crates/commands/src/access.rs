@@ -101,6 +101,11 @@ pub trait Access {
         self.look_up(key)
     }
 
+    /// Returns the value of a live key for a cost estimate, which is neither charged nor an access.
+    fn peek(&self, key: &[u8]) -> Option<Value> {
+        self.get_partial(key, Lookup::UNCOUNTED).map(|record| record.value)
+    }
+
     /// Looks up `key` for a command that needs only its metadata or part of a string. The value may
     /// be a [`PatchedString`], which the other lookups assemble.
     fn get_partial(&self, key: &[u8], lookup: Lookup) -> Option<Record> {
@@ -240,6 +245,12 @@ pub trait AccessMut: Access {
     /// Puts back an unmodified value taken with [`AccessMut::borrow`].
     fn give_back(&mut self, key: &[u8], value: Value) {
         let _ = (key, value);
+    }
+
+    /// Renames a paged collection without copying its pages, and returns whether that was possible.
+    fn relink(&mut self, from: &[u8], to: &[u8]) -> bool {
+        let _ = (from, to);
+        false
     }
 
     /// Sets `key` to a string. See [`AccessMut::put_value`].

@@ -339,6 +339,11 @@ impl<'a> Meter<'a> {
         self.charged().is_some()
     }
 
+    /// Returns the budget's bytes, if the running command is charged.
+    pub(crate) fn bytes_max(self) -> Option<u64> {
+        self.charged().map(|usage| usage.budget.bytes)
+    }
+
     /// Starts metering a command. Pass the result to [`Meter::finish`].
     #[inline]
     pub fn begin(self, is_write: bool) -> Option<Mark> {

@@ -457,6 +457,14 @@ impl<S: Store> Access for Batch<'_, S> {
         self.find(key, Lookup::NO_TOUCH, Extent::Whole)
     }
 
+    fn peek(&self, key: &[u8]) -> Option<Value> {
+        let (header, mut row) = self
+            .row(ScanPosition::of(key), key)
+            .filter(|(header, _)| !header.is_expired(self.now))?;
+        self.check(self.merged().decode(&header, &mut row))?;
+        Some(row.value(header.kind))
+    }
+
     fn get_partial(&self, key: &[u8], lookup: Lookup) -> Option<Record> {
         self.find(key, lookup, Extent::Partial)
     }
@@ -541,6 +549,10 @@ impl<S: Store> AccessMut for Batch<'_, S> {
                 &value,
             ));
         }
+    }
+
+    fn relink(&mut self, from: &[u8], to: &[u8]) -> bool {
+        self.cluster_version >= ClusterVersion::FIFTH && self.move_trunk(from, to).is_some()
     }
 
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {

@@ -9,6 +9,7 @@ use kontiki_commands::sha1::sha1_hex;
 use kontiki_commands::{Access, Lookup, Meter, Record, Used};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_values::Value;
 use kontiki_values::collection::expiring_hash::ExpiringHash;
 use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::layer::KeyedRow;
@@ -236,6 +237,13 @@ impl<S: Store> Access for QueryView<'_, S> {
 
     fn look_at(&self, key: &[u8]) -> Option<Record> {
         self.find(key, Lookup::NO_TOUCH, Extent::Whole)
+    }
+
+    fn peek(&self, key: &[u8]) -> Option<Value> {
+        let (header, mut row) =
+            self.row(key).filter(|(header, _)| !header.is_expired(self.expired_by))?;
+        self.check(self.merged().decode(&header, &mut row))?;
+        Some(row.value(header.kind))
     }
 
     fn get_partial(&self, key: &[u8], lookup: Lookup) -> Option<Record> {

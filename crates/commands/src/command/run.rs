@@ -131,8 +131,7 @@ pub fn may_be_logged(command: &Parsed) -> bool {
 fn may_be_long(command: &Parsed) -> bool {
     match command {
         Parsed::Read(read) => read.long_from() < usize::MAX || read.cost() == Cost::Long,
-        Parsed::Write(Write::Data(write)) => write.is_long(),
-        Parsed::Write(_) => true,
+        Parsed::Write(write) => !write.is_bounded(),
     }
 }
 

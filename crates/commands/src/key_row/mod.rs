@@ -5,7 +5,7 @@ mod rdb_export;
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
-use kontiki_values::collection::BYTES_MAX;
+use kontiki_values::collection::STORED_BYTES_MAX;
 use kontiki_values::{Kind, Value};
 
 use crate::KEY_BYTES_MAX;
@@ -40,7 +40,7 @@ impl KeyRow {
     pub fn of(key: &Bytes, value: &Value, expires: Option<LogTime>) -> Vec<Self> {
         let (mut rows, mut next) = (Vec::new(), Some(0));
         while let Some(before) = next {
-            let (form, next_part) = export_part(value, before);
+            let (form, next_part) = restorable_part(value, before);
             let (kind, key) = (value.kind(), key.clone());
             rows.push(Self { key, kind, value: form, before, expires });
             next = next_part;
@@ -57,7 +57,9 @@ impl KeyRow {
             Value::Held(collection) if matches!(collection.kind(), Kind::List | Kind::Stream) => {
                 return None;
             }
-            Value::Held(collection) => (collection.kind().name(), collection.bytes(), BYTES_MAX),
+            Value::Held(collection) => {
+                (collection.kind().name(), collection.bytes(), STORED_BYTES_MAX)
+            }
         };
         (bytes > bytes_max)
             .then(|| format!("a {what} of {bytes} bytes; at most {bytes_max} are possible"))
@@ -94,8 +96,25 @@ impl KeyRow {
 /// Returns the part of a value that follows its first `before` elements, and the `before` of the
 /// next part, if there is one.
 pub fn export_part(value: &Value, before: u64) -> (Bytes, Option<u64>) {
+    export_bytes(value, before, PART_BYTES)
+}
+
+/// Like [`export_part`], for a part that is added to a stored collection. Each member of a sorted set
+/// then modifies another page, so its parts are smaller.
+pub fn restorable_part(value: &Value, before: u64) -> (Bytes, Option<u64>) {
+    const MEMBERS_MAX: usize = 1024;
+    let bytes = match value {
+        Value::Held(set) if set.kind() == Kind::SortedSet => {
+            MEMBERS_MAX * set.bytes().div_ceil(set.elements().max(1))
+        }
+        _ => PART_BYTES,
+    };
+    export_bytes(value, before, bytes.min(PART_BYTES))
+}
+
+fn export_bytes(value: &Value, before: u64, bytes_max: usize) -> (Bytes, Option<u64>) {
     let Value::Held(collection) = value else { return (value.to_bytes(), None) };
     let mut form = Vec::new();
-    let next = collection.put_part(before as usize, PART_BYTES, &mut form);
+    let next = collection.put_part(before as usize, bytes_max, &mut form);
     (form.into(), next.map(|next| next as u64))
 }

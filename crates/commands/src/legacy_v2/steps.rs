@@ -195,11 +195,6 @@ impl TxnStep {
         matches!(encoded, [_, Self::TAG, 2 | 6, ..])
     }
 
-    /// Returns whether an encoded write is a [`TxnStep::Hold`].
-    pub(crate) fn is_encoded_prepare(encoded: &[u8]) -> bool {
-        matches!(encoded, [_, Self::TAG, 1, ..])
-    }
-
     /// Returns the commit request of a [`TxnStep::Rehearse`].
     pub(crate) fn speculative_decision(&self) -> Option<&Decision> {
         if let Self::Rehearse(decision) = self { Some(decision) } else { None }

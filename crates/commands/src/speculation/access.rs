@@ -50,6 +50,12 @@ impl Access for Speculation<'_> {
         self.source.level
     }
 
+    fn peek(&self, key: &[u8]) -> Option<Value> {
+        self.current_record(key)
+            .filter(|record| self.is_live(record) && self.load(&record.value))
+            .map(|record| record.value)
+    }
+
     fn meter(&self) -> Meter<'_> {
         self.usage.meter()
     }

@@ -785,9 +785,7 @@ impl<'a> Speculation<'a> {
 
     /// Returns whether a write's commands process large values, or all keys.
     fn is_long(&self, write: &Write) -> bool {
-        let mut weight =
-            |key: &Bytes| self.current_record(key).map_or(0, |record| record.value.weight());
-        write.effort(&mut weight) >= LARGE
+        write.effort_in(self) >= LARGE
     }
 
     /// Executes a write sent directly by the client, alone or in a transaction.

@@ -6,11 +6,14 @@
 //! entry collects some of the pages (see [`expiry`](crate::expiry)). The remaining pages are thus a
 //! function of the log, and migration and consistency checks treat them like any other rows.
 
+use kontiki_commands::{AccessMut, EventClass};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::collection::pages::PageLocation;
+use kontiki_values::layer::KeyedRow;
 use kontiki_values::layout::{self, ExpiryKey, Header, successor};
 use kontiki_values::page_key::PageKey;
+use kontiki_values::position::ScanPosition;
 use kontiki_values::{Kind, Row, Store, Value};
 
 use super::{Batch, dirty_keys};
@@ -76,6 +79,30 @@ impl<S: Store> Batch<'_, S> {
                 self.overlay.delete(row_key);
             }
         }
+    }
+
+    /// Renames a live, paged collection within its slot, to which its pages belong.
+    pub(super) fn move_trunk(&mut self, from: &[u8], to: &[u8]) -> Option<()> {
+        let (source, target) = (ScanPosition::of(from), ScanPosition::of(to));
+        let slot = Some(source.slot()).filter(|slot| *slot == target.slot())?;
+        let (meta, row) = self.row(source, from).filter(|(meta, _)| meta.location.is_some())?;
+        let trunk = layout::value(&row.to_row()?.into_bytes());
+        let written = self.overlay.write_pages(row.key());
+        self.check(written)?;
+        self.delete_field_rows_of(from, &meta);
+        self.remove_row(from, meta.expires, None);
+        let old = self.header(target, to);
+        if old.is_some_and(|old| !old.is_expired(self.now)) {
+            self.tell(EventClass::New, "new", to);
+        }
+        self.write(target, to, (meta.expires, meta.fields), old, |batch, row_key, version| {
+            batch.tombstone_pages((slot, row_key), old.and_then(|old| old.location), None);
+            KeyedRow::new(
+                row_key,
+                Some(layout::data_row(Header { version, ..meta.header() }, &trunk).into()),
+            )
+        });
+        Some(())
     }
 
     /// Writes a tombstone for the page generation `old`, unless the collection under `row_key`

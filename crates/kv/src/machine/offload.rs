@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_commands::budget::{Budget, Scope, Usage};
+use kontiki_commands::command::scripts::ScriptFlush;
+use kontiki_types::ClusterVersion;
 use kontiki_types::LogTime;
 use kontiki_values::layout;
 
@@ -108,8 +110,14 @@ impl<S: Store> Machine<S> {
 
     fn are_long<'a>(&self, writes: impl Iterator<Item = &'a Write>) -> bool {
         let view = self.view(self.tables.log_time);
-        let mut weight = |key: &Bytes| view.get(key).map_or(0, |record| record.value.weight());
-        let efforts = writes.map(|write| write.effort(&mut weight));
+        // A flush visits every slot, or every script.
+        let efforts = writes.map(|write| {
+            if write.leaves_garbage() || write.data::<ScriptFlush>().is_some() {
+                usize::MAX
+            } else {
+                write.effort_in(&view)
+            }
+        });
         efforts.fold(0, usize::saturating_add) >= LARGE
     }
 
@@ -150,6 +158,7 @@ impl<S: Store> Machine<S> {
             return Ok(Asked::Answer(QueryAnswer::Reply(refusal)));
         }
         let mut values = ReadSnapshot::new(records, view.now(), self.read_budget);
+        values.version = self.cluster_version;
         let is_long = bytes >= offload_threshold && !read.is_short(&values);
         // The estimate is not charged to the command.
         *values.usage = Usage::new(self.read_budget, Scope::Query);
@@ -199,6 +208,7 @@ impl<S: Store> Machine<S> {
 struct ReadSnapshot {
     records: BTreeMap<Bytes, Option<Record>>,
     now: LogTime,
+    version: ClusterVersion,
     corruption: RefCell<Option<BadBytes>>,
     usage: Box<Usage>,
 }
@@ -208,6 +218,7 @@ impl ReadSnapshot {
         Self {
             records,
             now,
+            version: ClusterVersion::NEWEST,
             corruption: RefCell::default(),
             usage: Box::new(Usage::new(budget, Scope::Query)),
         }
@@ -225,6 +236,14 @@ impl Access for ReadSnapshot {
 
     fn get(&self, key: &[u8]) -> Option<Record> {
         self.records.get(key)?.clone().filter(|record| self.meter().read(key, &record.value))
+    }
+
+    fn peek(&self, key: &[u8]) -> Option<Value> {
+        Some(self.records.get(key)?.as_ref()?.value.clone())
+    }
+
+    fn level(&self) -> ClusterVersion {
+        self.version
     }
 
     fn version(&self, key: &[u8]) -> u64 {

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use kontiki_commands::command::import::IMPORT_KEY;
-use kontiki_commands::key_row::{KeyRow, export_part};
+use kontiki_commands::key_row::{KeyRow, restorable_part};
 use kontiki_types::{LogId, LogTime, SLOTS, SYSTEM_DATABASE, Slot};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Kind, Row, StoreView, Value};
@@ -291,7 +291,7 @@ impl<V: StoreView> KeyView<V> {
                 row.value(row.header()?.kind).without_expired_fields(self.log_time)
             }
         };
-        let (form, next_offset) = export_part(&collection, offset);
+        let (form, next_offset) = restorable_part(&collection, offset);
         pages.map_or(Ok(()), |pages| pages.check())?;
         if next_offset.is_some() {
             *last = Some((key.clone(), collection));

@@ -10,6 +10,7 @@ mod field_expiry;
 mod import;
 mod keyspace;
 mod large_strings;
+mod lazy_deletion;
 mod legacy_v2;
 mod long_writes;
 mod migration;

@@ -1,6 +1,7 @@
 //! End-to-end slot migration between the machines of two groups, using `OwnedSlots`, a controller
 //! and the migration drivers of `kontiki-shard`.
 
+mod flush;
 mod import;
 mod keyspace;
 mod large;

@@ -32,6 +32,10 @@ impl Collection for Hash {
         self.0.resident_bytes()
     }
 
+    fn elements(&self) -> usize {
+        self.0.len()
+    }
+
     fn bytes(&self) -> usize {
         self.0.bytes()
     }

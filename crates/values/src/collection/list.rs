@@ -182,6 +182,10 @@ impl Collection for List {
         self.elements.resident_bytes()
     }
 
+    fn elements(&self) -> usize {
+        self.len()
+    }
+
     fn bytes(&self) -> usize {
         self.bytes + 2 * self.len()
     }

@@ -106,6 +106,11 @@ pub trait Collection: Any + Debug + Send + Sync {
         self.weight()
     }
 
+    /// Returns the number of stored elements.
+    fn elements(&self) -> usize {
+        1
+    }
+
     /// Returns the approximate memory of the pages that are loaded.
     fn resident_bytes(&self) -> usize {
         self.weight()
@@ -141,9 +146,12 @@ pub trait Collection: Any + Debug + Send + Sync {
     fn copied(&self) -> Arc<dyn Collection>;
 }
 
-/// The maximum size of a collection with random access patterns, which tends to be fully in memory.
-/// Far above typical use.
+/// The maximum size of a collection that is loaded or built whole. Before cluster version 5, it is
+/// also that of a stored hash, set or sorted set.
 pub const BYTES_MAX: usize = 128 << 20;
+
+/// The maximum size of a stored hash, set or sorted set from cluster version 5 on.
+pub const STORED_BYTES_MAX: usize = 4 << 30;
 
 /// A [`Collection`] of a statically known type. Cloning is cheap.
 pub trait Typed: Collection + Clone + Default {
@@ -153,8 +161,8 @@ pub trait Typed: Collection + Clone + Default {
     /// Whether a key may hold an empty collection of this type.
     const MAY_BE_EMPTY: bool = false;
 
-    /// The maximum stored size. Lists and streams are mostly accessed at their ends, so they are
-    /// limited only by disk space.
+    /// The maximum stored size before cluster version 5. Lists and streams are mostly accessed at
+    /// their ends, so they are limited only by disk space.
     const BYTES_MAX: usize = BYTES_MAX;
 
     /// Decodes a collection written by [`Collection::put`].

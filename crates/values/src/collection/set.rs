@@ -162,6 +162,10 @@ impl Collection for Set {
         }
     }
 
+    fn elements(&self) -> usize {
+        self.len()
+    }
+
     fn bytes(&self) -> usize {
         match self {
             Self::Integers(_) => self.weight(),

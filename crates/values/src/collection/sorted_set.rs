@@ -307,6 +307,10 @@ impl Collection for SortedSet {
         self.order.resident_bytes() + self.scores.as_ref().map_or(0, LargeMap::resident_bytes)
     }
 
+    fn elements(&self) -> usize {
+        self.len()
+    }
+
     fn bytes(&self) -> usize {
         self.scores.as_ref().map_or_else(|| self.weight(), LargeMap::bytes)
     }

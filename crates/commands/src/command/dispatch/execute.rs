@@ -9,6 +9,7 @@ use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::{Kind, Reply, Value};
 
+use super::load_limit;
 use crate::budget::logical_bytes;
 use crate::command::framework::{blocking, error};
 use crate::command::import::is_following;
@@ -42,11 +43,13 @@ impl Write {
             Self::Data(command) if command.is_no_touch() => self.dispatch_without_touch(state),
             Self::Data(command) => {
                 let event_count = state.told();
-                command.execute(state).unwrap_or_else(|error| {
-                    // A failed command emits no keyspace notifications.
-                    state.take_back(event_count);
-                    error
-                })
+                load_limit::check_write(command, state)
+                    .and_then(|()| command.execute(state))
+                    .unwrap_or_else(|error| {
+                        // A failed command emits no keyspace notifications.
+                        state.take_back(event_count);
+                        error
+                    })
             }
             Self::FlushSlots { slots } => slot_ranges::flush(state, slots),
             Self::Exec { watched, commands } => exec(state, watched, commands),
@@ -80,8 +83,11 @@ impl Read {
 
     fn dispatch(&self, state: &dyn Access) -> Reply {
         match self {
-            Self::Data(command) => honoring_no_touch(command, state, || command.execute(state))
-                .unwrap_or_else(identity),
+            Self::Data(command) => honoring_no_touch(command, state, || {
+                load_limit::check_read(command, state)?;
+                command.execute(state)
+            })
+            .unwrap_or_else(identity),
             Self::Answer(reply) => reply.clone(),
             Self::IfLive { key, live, absent } => {
                 if state.look_at(key).is_some() {

@@ -1,19 +1,20 @@
-//! Cost estimates for long writes, which process the entire values of their keys.
+//! Cost estimates for writes, from their [access patterns](super::pattern_table).
 //!
-//! `command!` marks these writes as `long`. The state machine's driver can offload them to a
-//! background thread, where they do not block other groups (`Machine::takes_long` in `kontiki-kv`).
+//! The state machine's driver offloads the long ones to a background thread, where they do not block
+//! other groups (`Machine::takes_long` in `kontiki-kv`).
 
 use bytes::Bytes;
 
+use super::pattern_table::{is_bounded_by_request, pattern};
+use crate::Access;
+use crate::command::framework::access_pattern::{Operand, Pattern};
 use crate::command::framework::no_touch::command_tag;
 use crate::command::framework::traits::Cost;
 use crate::command::run::WriteRun;
-use crate::command::table::tags;
-use crate::command::{Parsed, Write};
-use crate::legacy_v2::TxnStep;
+use crate::command::{Parsed, Read, Write};
 
-/// The tags of EXEC and of native transactions.
-const TRANSACTION_TAGS: [u8; 2] = [20, 21];
+/// An estimate of the work on a key, given the command's pattern on its value.
+type Work<'a> = &'a mut dyn FnMut(&Bytes, &dyn Fn(Operand<'_>) -> Pattern) -> usize;
 
 /// A transaction with more commands than this can spend its whole budget on individually small
 /// values.
@@ -22,27 +23,41 @@ const SHORT_TRANSACTION_MAX: usize = 128;
 impl Write {
     /// Returns whether an encoded write may be, or may contain, a long write.
     pub(crate) fn may_take_long(encoded: &[u8]) -> bool {
-        command_tag(encoded)
-            .is_some_and(|tag| tags::is_long(tag) || TRANSACTION_TAGS.contains(&tag))
-            || TxnStep::is_encoded_decision(encoded)
-            || TxnStep::is_encoded_prepare(encoded)
-            || Self::is_txn_step(encoded)
+        !command_tag(encoded).is_some_and(is_bounded_by_request)
             || WriteRun::flags(encoded).is_some_and(|(_, may_be_long)| may_be_long)
+    }
+
+    /// Returns whether the write's work is small in any state.
+    #[inline]
+    pub(crate) fn is_bounded(&self) -> bool {
+        matches!(self, Self::Data(command) if pattern(command, true, None).is_bounded())
+    }
+
+    /// Like [`Write::effort`], but counts only the parts of the values that the write visits.
+    pub fn effort_in(&self, state: &dyn Access) -> usize {
+        self.estimate(&mut |key, pattern| {
+            let Some(value) = &state.peek(key) else { return 0 };
+            pattern(Operand { key, value, version: state.level() }).work(value)
+        })
     }
 
     /// Estimates the bytes of values that the write processes, given each key's size by `weight`.
     /// Returns `usize::MAX` for a long write without keys, which processes the whole keyspace.
     pub fn effort(&self, weight: &mut dyn FnMut(&Bytes) -> usize) -> usize {
+        self.estimate(&mut |key, _| weight(key))
+    }
+
+    fn estimate(&self, work: Work<'_>) -> usize {
         if let Some(WriteRun { commands, .. }) = self.data() {
-            return total_effort(&commands.0, weight);
+            return total_effort(&commands.0, work);
         }
         let mut total = 0usize;
         match self {
-            Self::Data(command) if command.is_long() => {
+            Self::Data(command) if !self.is_bounded() => {
                 let mut has_keys = false;
                 command.each_key(&mut |key| {
                     has_keys = true;
-                    total = total.saturating_add(weight(key));
+                    total = total.saturating_add(work(key, &|on| pattern(command, true, Some(on))));
                 });
                 if !has_keys {
                     return usize::MAX;
@@ -52,23 +67,25 @@ impl Write {
                 return usize::MAX;
             }
             Self::Exec { commands, .. } | Self::Transaction { commands, .. } => {
-                return total_effort(commands, weight);
+                return total_effort(commands, work);
             }
-            Self::Joint { step } => return step.effort(weight),
+            Self::Joint { step } => return step.effort(&mut |key| work(key, &|_| Pattern::Whole)),
             _ => {}
         }
         total
     }
 }
 
-fn total_effort(commands: &[Parsed], weight: &mut dyn FnMut(&Bytes) -> usize) -> usize {
+fn total_effort(commands: &[Parsed], work: Work<'_>) -> usize {
     let mut total = 0usize;
     for command in commands {
         match command {
-            Parsed::Write(write) => total = total.saturating_add(write.effort(weight)),
-            Parsed::Read(read) if read.long_from() < usize::MAX => {
+            Parsed::Write(write) => total = total.saturating_add(write.estimate(work)),
+            Parsed::Read(read @ Read::Data(command)) if read.long_from() < usize::MAX => {
                 let mut bytes = 0usize;
-                read.each_key(&mut |key| bytes = bytes.saturating_add(weight(key)));
+                read.each_key(&mut |key| {
+                    bytes = bytes.saturating_add(work(key, &|on| pattern(command, false, Some(on))))
+                });
                 let is_long = bytes >= read.long_from();
                 total = if is_long { usize::MAX } else { total.saturating_add(bytes) };
             }

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_types::{Index, LogTime, Slot};
 
+use super::pattern_table::pattern;
 use crate::Access;
+use crate::command::framework::access_pattern::{Operand, Pattern};
+use crate::command::framework::traits::LARGE;
 use crate::command::framework::traits::{Cost, Spread, WriteCommand};
 use crate::command::generic::keyspace::SwapDb;
 use crate::command::import::{ImportAction, ImportStep};
@@ -431,14 +434,26 @@ impl Read {
     #[inline]
     pub fn long_from(&self) -> usize {
         match self {
-            Self::Data(command) => command.long_from(),
+            Self::Data(command) if pattern(command, false, None).is_bounded() => usize::MAX,
+            // A long read may need more than its keys, and never runs inline anyway.
+            Self::Data(command) if command.cost() == Cost::Long => command.long_from(),
+            Self::Data(command) => command.long_from().min(LARGE),
             _ => usize::MAX,
         }
     }
 
     /// See [`ReadCommand::is_short`](crate::command::ReadCommand::is_short).
     pub fn is_short(&self, state: &dyn Access) -> bool {
-        matches!(self, Self::Data(command) if command.is_short(state))
+        let Self::Data(command) = self else { return false };
+        let (version, mut work, mut is_search) =
+            (state.level(), 0usize, command.long_from() < LARGE);
+        command.each_key(&mut |key| {
+            let Some(value) = &state.peek(key) else { return };
+            let pattern = pattern(command, false, Some(Operand { key, value, version }));
+            is_search |= matches!(pattern, Pattern::Whole | Pattern::Scan(u64::MAX));
+            work = work.saturating_add(pattern.work(value));
+        });
+        if is_search { command.is_short(state) } else { work <= LARGE }
     }
 
     /// Returns whether the reply depends on the current time, as a remaining TTL does.

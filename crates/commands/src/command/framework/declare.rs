@@ -63,7 +63,8 @@ impl<T> Keys for Vec<(Bytes, T)> {
 ///
 /// The syntax is: `read` or `write`, the log tag, the [`ClusterVersion`] that introduced the tag,
 /// the type's name, the key fields in brackets, and all fields in encoding order. `long` after the
-/// version marks a write that processes the entire values of its keys.
+/// version marks a write that processes the entire values of its keys, and so may wake a blocked
+/// client. A command runs inline on large values only if `dispatch/pattern_table.rs` lists it.
 ///
 /// Tags are permanent. A command whose fields change needs a new tag.
 macro_rules! command {

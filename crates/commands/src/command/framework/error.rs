@@ -55,6 +55,7 @@ pub(crate) const INVALID_CURSOR: &str = "ERR invalid cursor";
 pub(crate) const VALUE_TOO_LARGE: &str = "ERR a value may have at most 8 MiB";
 pub(crate) const COLLECTION_TOO_LARGE: &str =
     "ERR a hash, set, sorted set or sorted list may have at most 128 MiB";
+pub(crate) const COLLECTION_FULL: &str = "ERR a hash, set or sorted set may have at most 4 GiB";
 
 // Sorted sets and sets.
 pub(crate) const NX_AND_XX: &str = "ERR XX and NX options at the same time are not compatible";

@@ -1,5 +1,6 @@
 //! Command infrastructure: declaration, table entries, argument parsing and typed access.
 
+pub(crate) mod access_pattern;
 pub(crate) mod args;
 pub(crate) mod blocking;
 pub(crate) mod declare;

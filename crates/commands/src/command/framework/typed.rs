@@ -4,8 +4,10 @@ use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_values::collection::STORED_BYTES_MAX;
 use kontiki_values::collection::Typed;
 use kontiki_values::collection::blob::Blob;
 use kontiki_values::{Kind, PatchedString, Reply, Value};
@@ -104,7 +106,7 @@ pub(crate) fn write_back_checked<C: Typed>(
     value: &C,
     expires: Option<LogTime>,
 ) -> Result<(), Reply> {
-    check_size(value)?;
+    check_growth(state, value)?;
     write_back(state, key, value, expires);
     Ok(())
 }
@@ -135,7 +137,7 @@ pub(crate) fn update_in_place<C: Typed, T>(
     let (value, expires) = match state.borrow(key) {
         Some(Record { value: Value::Held(shared), expires, .. })
             // From half the limit, no single command is large enough to exceed it.
-            if (&*shared as &dyn Any).is::<C>() && shared.bytes() <= C::BYTES_MAX / 2 =>
+            if (&*shared as &dyn Any).is::<C>() && (shared.bytes() <= C::BYTES_MAX / 2 || shared.bytes() <= STORED_BYTES_MAX / 2 && state.level() >= ClusterVersion::FIFTH) =>
         {
             let is_shared = Arc::strong_count(&shared) > 1;
             let mut owned = if is_shared { shared.copied() } else { shared };
@@ -162,7 +164,17 @@ pub(crate) fn update_in_place<C: Typed, T>(
     Ok(output)
 }
 
-/// Fails if a collection exceeds its size limit.
+/// Fails if a stored collection has outgrown its size limit.
+pub(crate) fn check_growth<C: Typed>(state: &dyn Access, value: &C) -> Result<(), Reply> {
+    match check_size(value) {
+        Err(_) if state.level() >= ClusterVersion::FIFTH => (value.bytes() <= STORED_BYTES_MAX)
+            .then_some(())
+            .ok_or_else(|| error::fixed(error::COLLECTION_FULL)),
+        result => result,
+    }
+}
+
+/// Fails if a collection is too large to be built whole.
 pub(crate) fn check_size<C: Typed>(value: &C) -> Result<(), Reply> {
     if value.bytes() > C::BYTES_MAX {
         return Err(error::fixed(error::COLLECTION_TOO_LARGE));

@@ -113,9 +113,11 @@ impl WriteCommand for Move {
         let Self { from, to } = self;
         let record = state.get(from).filter(|_| state.get(to).is_none());
         let Some(record) = record else { return Ok(Reply::Integer(0)) };
-        state.meter().copy(to, &record.value)?;
-        state.remove(from);
-        state.put_value(to, record.value, record.expires);
+        if !state.relink(from, to) {
+            state.meter().copy(to, &record.value)?;
+            state.remove(from);
+            state.put_value(to, record.value, record.expires);
+        }
         state.tell(EventClass::Generic, "move_from", from);
         state.tell(EventClass::Generic, "move_to", to);
         Ok(Reply::Integer(1))
@@ -299,9 +301,11 @@ impl WriteCommand for Rename {
             return Ok(Reply::Integer(0));
         }
         if from != to {
-            state.meter().copy(to, &record.value)?;
-            state.remove(from);
-            put_as_new(state, to, record);
+            if !state.relink(from, to) {
+                state.meter().copy(to, &record.value)?;
+                state.remove(from);
+                put_as_new(state, to, record);
+            }
             state.tell(EventClass::Generic, "rename_from", from);
             state.tell(EventClass::Generic, "rename_to", to);
         }

@@ -44,11 +44,6 @@ pub(crate) fn write_cluster_version(tag: u8) -> ClusterVersion {
     ENCODINGS[1][usize::from(tag)].map_or(ClusterVersion::NEWEST, |encoding| encoding.since)
 }
 
-/// Returns whether the write with this tag is a long write.
-pub(crate) fn is_long(tag: u8) -> bool {
-    ENCODINGS[1][usize::from(tag)].is_some_and(|encoding| encoding.is_long)
-}
-
 /// Returns whether the write with this tag belongs to a `denyoom` command.
 pub(crate) fn needs_memory(tag: u8) -> bool {
     static DENY_OOM: LazyLock<[bool; 256]> = LazyLock::new(|| {

@@ -352,7 +352,9 @@ fn oversized_collection_is_rejected() {
     run(&mut model, "SET to before");
     assert!(is_rejected(run(&mut model, "ZUNIONSTORE to 2 a b")));
     assert_eq!(run(&mut model, "GET to"), bulk("before"));
-    let mut grow = |number| run(&mut model, &format!("SADD a c{number}{long}"));
-    assert_eq!((0..10).find(|number| is_rejected(grow(*number))), Some(7));
-    assert_eq!(run(&mut model, "SCARD a"), Reply::Integer(17));
+    // A set may grow beyond the size of one that is built whole.
+    for number in 0..10 {
+        run(&mut model, &format!("SADD a c{number}{long}"));
+    }
+    assert_eq!(run(&mut model, "SCARD a"), Reply::Integer(20));
 }

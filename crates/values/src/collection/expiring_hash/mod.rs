@@ -200,6 +200,10 @@ impl Collection for ExpiringHash {
             + self.deadlines.as_ref().map_or(0, |index| index.resident_bytes())
     }
 
+    fn elements(&self) -> usize {
+        self.fields.len()
+    }
+
     fn bytes(&self) -> usize {
         self.fields.bytes() + self.deadlines.as_ref().map_or(0, |index| index.bytes())
     }

@@ -376,6 +376,10 @@ impl Collection for Stream {
         self.entries.resident_bytes() + self.blocks.resident_bytes()
     }
 
+    fn elements(&self) -> usize {
+        self.len()
+    }
+
     fn trunk_bytes(&self) -> usize {
         self.groups.iter().map(Group::weight).sum()
     }

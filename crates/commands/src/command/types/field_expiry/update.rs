@@ -8,7 +8,7 @@ use kontiki_values::collection::expiring_hash::ExpiringHash;
 use kontiki_values::collection::field_expiry::FieldExpiry;
 
 use crate::command::framework::error;
-use crate::command::framework::typed::{check_size, get_collection};
+use crate::command::framework::typed::{check_growth, get_collection};
 use crate::command::generic::deadline::{Expiry, ResolvedExpiry};
 use crate::command::types::hash_access::write_back_hash;
 use crate::{Access, AccessMut};
@@ -80,7 +80,7 @@ pub(super) fn update_fields(
         reply
     }))?;
     if has_grown {
-        check_size(&hash)?;
+        check_growth(state, &hash)?;
     }
     if let Some(event) = event {
         write_back_hash(state, key, (&hash, expires), event);

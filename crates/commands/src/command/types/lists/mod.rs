@@ -5,10 +5,12 @@ pub(crate) mod blocking;
 use std::ops::Range;
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_types::LogTime;
 
 use crate::budget::ELEMENT_STEPS;
 use crate::command::Write;
+use crate::command::framework::access_pattern::Pattern;
 use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Cost, FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
@@ -256,7 +258,7 @@ impl ReadCommand for LRange {
 
 /// Resolves the inclusive range `start..=stop` in a list of `len` elements. Negative indexes count
 /// from the end.
-fn resolve_range(start: i64, stop: i64, len: usize) -> Range<usize> {
+pub(crate) fn resolve_range(start: i64, stop: i64, len: usize) -> Range<usize> {
     let len = i64::try_from(len).unwrap_or(i64::MAX);
     let from_front =
         |position: i64| if position < 0 { position.saturating_add(len) } else { position };
@@ -429,6 +431,9 @@ impl WriteCommand for LRem {
         indexes.sort_unstable();
         charge_search(state.meter(), &self.key, compared, &self.element)?;
         if !indexes.is_empty() {
+            if state.level() >= ClusterVersion::FIFTH {
+                Pattern::Random(indexes.len() as u64).check(&list, 0)?;
+            }
             list.remove_all(&indexes);
             state.tell(EventClass::List, "lrem", &self.key);
             write_back(state, &self.key, &list, expires);

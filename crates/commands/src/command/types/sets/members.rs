@@ -13,7 +13,7 @@ use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::framework::typed::{
-    check_size, get_collection, look_up, update_in_place, write_back,
+    check_growth, get_collection, look_up, update_in_place, write_back,
 };
 use crate::command::types::element_scan::{Walk, parse_scan, scan_reply};
 use crate::command::types::lists::parse_at_least;
@@ -116,7 +116,7 @@ impl WriteCommand for SMove {
             return Ok(Reply::Integer(i64::from(source.contains(member))));
         }
         let is_new = target.insert(member);
-        check_size(&target)?;
+        check_growth(state, &target)?;
         state.tell(EventClass::Set, "srem", from);
         write_back(state, from, &source, expires);
         if is_new {

@@ -103,7 +103,7 @@ impl Range {
 
     /// Returns the ranks of the members in the range. With `is_reversed`, rank bounds count from
     /// the last member.
-    pub(super) fn resolve(
+    pub(crate) fn resolve(
         &self,
         set: &SortedSet,
         is_reversed: bool,

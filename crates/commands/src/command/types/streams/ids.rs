@@ -112,7 +112,7 @@ tagged!(After, "stream position", {
 
 impl After {
     /// Resolves the position to an id in `stream`.
-    pub(super) fn id(&self, stream: &Stream) -> Result<Id, Reply> {
+    pub(crate) fn id(&self, stream: &Stream) -> Result<Id, Reply> {
         match self {
             Self::Id { id } => Ok(*id),
             Self::Last | Self::Given => Ok(stream.last),

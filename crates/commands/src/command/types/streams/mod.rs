@@ -1,13 +1,13 @@
 //! Stream commands.
 
-mod add;
-mod delete;
-mod groups;
-mod ids;
-mod info;
-mod pending;
-mod read;
-mod read_group;
+pub(crate) mod add;
+pub(crate) mod delete;
+pub(crate) mod groups;
+pub(crate) mod ids;
+pub(crate) mod info;
+pub(crate) mod pending;
+pub(crate) mod read;
+pub(crate) mod read_group;
 mod references;
 mod request;
 
