@@ -1,0 +1,114 @@
+//! The cost of every command and background step on an aged store, at one and at ten times the size.
+
+use kontiki_kv::{Check, Limit, Policy, Proposal, Reply};
+
+use crate::calls::{Shape, calls};
+use crate::fixture::{CACHE, SESSIONS, VALUES, aged_store};
+use crate::replica::{Costs, Replica, parse};
+
+const SIZE: usize = 600;
+
+/// The commands that Redis documents as linear in the size of a value.
+const LINEAR: &str = "copy dump sort sort_ro hgetall hkeys hvals lpos lrem smembers sunion sinter sdiff \
+    sunionstore sinterstore sdiffstore sintercard zunion zinter zdiff zunionstore zinterstore \
+    zdiffstore zintercard";
+
+/// An exemption: Redis swaps two pointers, but our keys contain their database.
+const LINEAR_IN_DATABASE: &str = "swapdb";
+
+/// An exemption: after a restart, the first scan of a small database pays for the later ones.
+const AMORTIZED: &str = "keys scan randomkey";
+
+type Step = fn(&mut Replica);
+
+/// The background steps, each after its preparation.
+const STEPS: &[(&str, Step, Step)] = &[
+    ("idle tick", |_| (), |it| it.tick(100)),
+    ("expiry of a key", |it| _ = it.run(SESSIONS, "SET short v PX 20"), |it| it.tick(40)),
+    (
+        "expiry of a field",
+        |it| _ = it.run(VALUES, "HSETEX {1}large:hash PX 20 FIELDS 1 f v"),
+        |it| it.tick(40),
+    ),
+    ("mass expiry", |it| it.tick(86_000_000), |it| it.tick(1_000_000)),
+    ("tick after FLUSHDB", |it| _ = it.run(CACHE, "FLUSHDB"), |it| it.tick(1)),
+    ("SCAN after FLUSHDB", |it| _ = it.run(CACHE, "FLUSHDB"), |it| _ = it.run(CACHE, "SCAN 0")),
+    ("FLUSHDB of a cache", |_| (), |it| _ = it.run(CACHE, "FLUSHDB")),
+    ("FLUSHDB of sessions", |_| (), |it| _ = it.run(SESSIONS, "FLUSHDB")),
+    ("SCAN of a cache", |_| (), |it| _ = it.run(CACHE, "SCAN 0")),
+    ("SCRIPT FLUSH", |_| (), |it| _ = it.run(0, "SCRIPT FLUSH")),
+    ("tick after SCRIPT FLUSH", |it| _ = it.run(0, "SCRIPT FLUSH"), |it| it.tick(1)),
+    (
+        "garbage collection",
+        |it| _ = it.run(0, "FLUSHALL"),
+        |it| _ = it.machine.run_gc_step().unwrap(),
+    ),
+    ("statistics", |_| (), |it| _ = it.machine.key_counts().unwrap()),
+    ("counting after a restart", |_| (), |it| _ = it.machine.count_expiring().unwrap()),
+    (
+        "consistency check",
+        |_| (),
+        |it| _ = it.apply(&Proposal::check(it.machine.log_time(), Check { from: 0, before: None })),
+    ),
+    ("eviction by TTL", exceed_limit, |it| assert!(!it.machine.victims().unwrap().is_empty())),
+];
+
+fn exceed_limit(store: &mut Replica) {
+    store.machine.set_limit(Limit { bytes: 1, policy: Policy::named("volatile-ttl").unwrap() });
+    while store.machine.count_expiring().unwrap() {}
+    store.machine.set_quota(store.machine.size().unwrap() - 100);
+    // An exemption: the first search steps over the cancelled deadlines.
+    store.machine.victims().unwrap();
+}
+
+/// Returns whether a cost has grown by more than `factor`. A deeper tree needs a few more pages.
+fn grows([small, large]: [Costs; 2], factor: u64) -> bool {
+    large.rows > factor * small.rows + 32
+        || large.allocated_bytes > factor * small.allocated_bytes + (128 << 10)
+        || large.peak_bytes > factor * small.peak_bytes + (128 << 10)
+}
+
+#[test]
+fn costs_grow_only_as_redis_documents() {
+    let mut stores = [SIZE, 10 * SIZE].map(aged_store);
+    let mut faults = Vec::new();
+    for (name, prepare, step) in STEPS {
+        stores = stores.map(Replica::restart);
+        stores.iter_mut().for_each(prepare);
+        let costs = stores.each_mut().map(|store| store.measure(step));
+        if grows(costs, 3) {
+            faults.push(format!("{name} grows: {costs:?}"));
+        }
+    }
+    let typical = calls(Shape::LargeValue);
+    assert!(typical.len() > 300, "{}", typical.len());
+    for shape in [Shape::SmallValue, Shape::LargeValue, Shape::AllOfLargeValue] {
+        for call in
+            calls(shape).iter().filter(|call| shape == Shape::LargeValue || !typical.contains(call))
+        {
+            let (name, line) = call;
+            let is_in = |names: &str| names.split(' ').any(|other| other == *name);
+            // A reopened store has no effects of earlier calls, and empty caches.
+            stores = stores.map(Replica::restart);
+            if is_in(AMORTIZED) {
+                stores.iter_mut().for_each(|store| _ = store.run(VALUES, "KEYS *"));
+            }
+            let (command, mut reply) = (parse(VALUES, line), Reply::Nil);
+            let costs =
+                stores.each_mut().map(|store| store.measure(|it| reply = it.execute(&command)));
+            // Only an eviction policy enables the access statistics.
+            if matches!(reply, Reply::Error(_)) && !is_in("object|freq object|idletime") {
+                faults.push(format!("{line:.60} fails: {reply:?}"));
+            }
+            let is_linear = is_in(LINEAR_IN_DATABASE)
+                || shape == Shape::AllOfLargeValue
+                || shape == Shape::LargeValue && is_in(LINEAR);
+            if grows(costs, if is_linear { 20 } else { 3 }) {
+                faults.push(format!("{line:.60} grows: {costs:?}"));
+            } else if grows(costs, 3) && stores[1].was_inline {
+                faults.push(format!("{line:.60} runs inline: {costs:?}"));
+            }
+        }
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}

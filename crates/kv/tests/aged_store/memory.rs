@@ -1,0 +1,136 @@
+//! The memory of work on data that is many times larger than the caches.
+
+use kontiki_kv::{KeyRow, KeyView, Reply, Store};
+use kontiki_storage::engine::FjallConfig;
+use kontiki_types::ClusterVersion;
+
+use crate::replica::{Replica, parse};
+
+const SMALL_CACHES: FjallConfig =
+    FjallConfig { overlay_bytes: 1 << 20, cache_bytes: 512 << 10, block_cache_bytes: 1 << 20 };
+const ELEMENTS: usize = 1000;
+
+/// Returns an element of a collection of 20 MB.
+fn element(n: usize) -> String {
+    format!("{n:05}{}", ".".repeat(20_000))
+}
+
+#[track_caller]
+fn assert_fits(store: &mut Replica, mebibytes: u64, work: impl FnOnce(&mut Replica)) {
+    let costs = store.measure(work);
+    assert!(costs.peak_bytes < mebibytes << 20, "{costs:?}");
+}
+
+fn len(reply: Reply) -> usize {
+    let Reply::Array(items) = reply else { panic!("{reply:?}") };
+    items.len()
+}
+
+/// Copies the only key to `copy`, as a backup and its restore do.
+fn copy_by_parts(store: &mut Replica) {
+    store.machine.commit().unwrap();
+    let view =
+        KeyView::open(store.machine.store().view().unwrap(), store.machine.applied()).unwrap();
+    let mut cursor = None;
+    loop {
+        let page = view.page(b"", 0, u64::MAX, cursor.as_deref(), 1 << 20).unwrap();
+        for (kind, part) in page.rows.iter().map(KeyRow::packed) {
+            assert_eq!(
+                store.write(&KeyRow::unpacked(&"copy".into(), kind, &part, 0).unwrap()),
+                Reply::Ok
+            );
+        }
+        let Some(last) = page.last else { return };
+        cursor = Some(last);
+    }
+}
+
+#[test]
+fn collections_are_written_read_copied_and_trimmed_within_the_caches() {
+    let kinds = [
+        ("RPUSH key", "LRANGE key", "LTRIM key 500 -1", "LLEN key"),
+        ("XADD key # field", "XRANGE key", "XTRIM key MAXLEN 500", "XLEN key"),
+        ("ZADD key #", "ZRANGE key", "ZREMRANGEBYRANK key 0 -11", "ZCARD key"),
+    ];
+    for ((add, range, trim, count), left) in kinds.into_iter().zip([500, 500, 10]) {
+        let mut store = Replica::new(ClusterVersion::NEWEST, SMALL_CACHES);
+        assert_fits(&mut store, 6, |store| {
+            for n in 1..=ELEMENTS {
+                store.run(0, &format!("{} {}", add.replace('#', &n.to_string()), element(n)));
+            }
+            for n in (1..ELEMENTS - 10).step_by(10) {
+                assert_eq!(len(store.run(0, &format!("{range} {n} {}", n + 9))), 10);
+            }
+        });
+        assert_fits(&mut store, 14, copy_by_parts);
+        let all = format!("{range} 0 {ELEMENTS}");
+        assert!(store.run(0, &all) == store.run(0, &all.replace("key", "copy")), "{all}");
+        assert_fits(&mut store, 6, |store| {
+            store.run(0, trim);
+            store.settle();
+        });
+        assert_eq!(store.run(0, count), Reply::Integer(left));
+        assert_eq!(store.machine.dead_rows().unwrap(), 0);
+    }
+}
+
+#[test]
+fn huge_collections_refuse_whole_value_commands_before_loading() {
+    let mut store = Replica::new(
+        ClusterVersion::FOURTH,
+        FjallConfig { overlay_bytes: 1 << 30, ..SMALL_CACHES },
+    );
+    let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
+    let add = |n: usize| {
+        kontiki_kv::command::parse(
+            &["HSET".into(), "{a}".into(), n.to_string().into(), value.clone()],
+            0,
+        )
+        .unwrap()
+    };
+    assert_eq!((0..130).position(|n| store.execute(&add(n)) != Reply::Integer(1)), Some(127));
+    store.apply(&kontiki_kv::Proposal::upgrade(store.machine.log_time(), ClusterVersion::FIFTH));
+    assert!((127..130).all(|n| store.execute(&add(n)) == Reply::Integer(1)));
+    store.machine.commit().unwrap();
+    assert_fits(&mut store, 1, |store| {
+        for line in [
+            "HGETALL {a}",
+            "HKEYS {a}",
+            "DUMP {a}",
+            "COPY {a} {a}2",
+            "RENAME {a} b",
+            "HSCAN {a} 0 COUNT 200",
+        ] {
+            let reply = store.execute(&parse(0, line));
+            assert!(
+                matches!(&reply, Reply::Error(it) if it.starts_with(b"ERR the command would load")),
+                "{line}"
+            );
+        }
+        store.run(0, "RENAME {a} {a}2");
+        store.run(0, "MOVE {a}2 1");
+    });
+    assert_eq!(store.run(1, "HGET {a}2 129"), Reply::Bulk(value));
+}
+
+#[test]
+fn an_old_flush_is_committed_in_parts_and_resumes_after_a_crash() {
+    let [mut whole, mut parts] = [(); 2].map(|()| {
+        let mut store = Replica::new(ClusterVersion::FOURTH, SMALL_CACHES);
+        store.run(0, "SET kept 1");
+        store.load(1, 1000, |n| format!("SET {:.5000} v EX 100", element(n)));
+        store.flush();
+        store
+    });
+    parts.run(1, "FLUSHDB");
+    let mut parts = parts.restart();
+    assert_eq!(parts.machine.applied(), whole.machine.applied());
+    assert!(matches!(parts.run(1, "DBSIZE"), Reply::Integer(1..500)));
+    parts.run(1, "FLUSHDB");
+    // A transaction runs in one piece. The next write drops the differing completion records.
+    whole.load(1, 1, |_| "FLUSHDB".into());
+    for store in [&mut whole, &mut parts] {
+        store.run(0, "INCR kept");
+    }
+    assert_eq!(parts.machine.differences(&whole.machine).unwrap(), [""; 0]);
+}
