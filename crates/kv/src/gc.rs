@@ -7,12 +7,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_types::Slot;
 use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_values::KeyMeta;
 use kontiki_values::{Row, Store, layout};
 
 use crate::MachineError;
 use crate::state::delta_log::Tables;
+use crate::state::expiry_stats::Expiring;
+use crate::state::field_index::{FieldRow, is_field_row};
 use crate::state::overlay::{Merged, Overlay, Rows};
 use crate::state::scan::ReadPacer;
 
@@ -81,6 +85,7 @@ impl GarbageCollector {
         store: &impl Store,
         tables: &mut Tables,
         overlay: &mut Overlay,
+        version: ClusterVersion,
     ) -> Result<(), MachineError> {
         let (mut remaining, mut bytes) = (limit, 0);
         let mut pacer = ReadPacer::START;
@@ -93,6 +98,12 @@ impl GarbageCollector {
                 Some(range) => self.collect_data(range, batch_size, store, tables, overlay)?,
                 None => self.collect_expiries(batch_size, store, tables, overlay)?,
             };
+            // In earlier versions, dead rows of the expiry index affect the results of entries.
+            if version >= ClusterVersion::FOURTH {
+                chunk.iter().try_for_each(|(key, row)| {
+                    delete_deadlines(key, row, store, tables, overlay)
+                })?;
+            }
             pacer.observe(&chunk);
             remaining -= chunk.len();
             bytes += chunk.iter().map(|(_, row)| row.weight()).sum::<usize>();
@@ -182,4 +193,38 @@ impl GarbageCollector {
             chunk.last().filter(|_| self.has_old_expiries).map(|(last, _)| layout::successor(last));
         Ok(chunk)
     }
+}
+
+/// Deletes the index rows of a data row if it is dead. Otherwise the sweep would delete them, all in
+/// one entry if they share a deadline.
+fn delete_deadlines(
+    row_key: &[u8],
+    row: &Row,
+    store: &impl Store,
+    tables: &mut Tables,
+    overlay: &mut Overlay,
+) -> Result<(), MachineError> {
+    let Some(((incarnation, key), slot)) =
+        layout::split_data_key(row_key).zip(layout::data_slot(row_key))
+    else {
+        return Ok(());
+    };
+    if incarnation >= tables.slots.get(slot).incarnation || layout::is_page(row_key) {
+        return Ok(());
+    }
+    let KeyMeta { expires, fields, .. } = row.meta()?;
+    for due in FieldRow::all(expires, fields).map(|row| row.due).chain(expires) {
+        let indexed = layout::expiry_key(tables.generation, due.0, slot, incarnation, key);
+        let Some(value) = Merged { store, overlay }.get(&indexed)? else { continue };
+        if !is_field_row(&value) {
+            tables.slots.expiry_totals.remove(
+                &indexed,
+                (slot, incarnation),
+                Expiring::single(due.0),
+                false,
+            );
+        }
+        overlay.delete(indexed);
+    }
+    Ok(())
 }

@@ -812,7 +812,13 @@ impl<S: Store> Machine<S> {
         if self.garbage.is_empty() {
             return Ok(());
         }
-        self.garbage.collect(limit, &self.store, &mut self.tables, &mut self.overlay)
+        self.garbage.collect(
+            limit,
+            &self.store,
+            &mut self.tables,
+            &mut self.overlay,
+            self.cluster_version,
+        )
     }
 
     fn put_cluster_version(&mut self) {

@@ -8,9 +8,9 @@ use crate::replica::{Replica, parse};
 
 const SMALL_CACHES: FjallConfig =
     FjallConfig { overlay_bytes: 1 << 20, cache_bytes: 512 << 10, block_cache_bytes: 1 << 20 };
-const ELEMENTS: usize = 1000;
+const ELEMENTS: usize = 500;
 
-/// Returns an element of a collection of 20 MB.
+/// Returns an element of a collection of 10 MB.
 fn element(n: usize) -> String {
     format!("{n:05}{}", ".".repeat(20_000))
 }
@@ -26,20 +26,15 @@ fn len(reply: Reply) -> usize {
     items.len()
 }
 
-/// Copies the only key to `copy`, as a backup and its restore do.
-fn copy_by_parts(store: &mut Replica) {
+/// Reads the only key in parts, as a backup does.
+fn for_each_part(store: &mut Replica, visit: fn(&mut Replica, &KeyRow)) {
     store.machine.commit().unwrap();
     let view =
         KeyView::open(store.machine.store().view().unwrap(), store.machine.applied()).unwrap();
     let mut cursor = None;
     loop {
         let page = view.page(b"", 0, u64::MAX, cursor.as_deref(), 1 << 20).unwrap();
-        for (kind, part) in page.rows.iter().map(KeyRow::packed) {
-            assert_eq!(
-                store.write(&KeyRow::unpacked(&"copy".into(), kind, &part, 0).unwrap()),
-                Reply::Ok
-            );
-        }
+        page.rows.iter().for_each(|part| visit(store, part));
         let Some(last) = page.last else { return };
         cursor = Some(last);
     }
@@ -48,13 +43,13 @@ fn copy_by_parts(store: &mut Replica) {
 #[test]
 fn collections_are_written_read_copied_and_trimmed_within_the_caches() {
     let kinds = [
-        ("RPUSH key", "LRANGE key", "LTRIM key 500 -1", "LLEN key"),
-        ("XADD key # field", "XRANGE key", "XTRIM key MAXLEN 500", "XLEN key"),
+        ("RPUSH key", "LRANGE key", "LTRIM key 200 -1", "LLEN key"),
+        ("XADD key # field", "XRANGE key", "XTRIM key MAXLEN 300", "XLEN key"),
         ("ZADD key #", "ZRANGE key", "ZREMRANGEBYRANK key 0 -11", "ZCARD key"),
     ];
-    for ((add, range, trim, count), left) in kinds.into_iter().zip([500, 500, 10]) {
+    for ((add, range, trim, count), left) in kinds.into_iter().zip([300, 300, 10]) {
         let mut store = Replica::new(ClusterVersion::NEWEST, SMALL_CACHES);
-        assert_fits(&mut store, 6, |store| {
+        assert_fits(&mut store, 5, |store| {
             for n in 1..=ELEMENTS {
                 store.run(0, &format!("{} {}", add.replace('#', &n.to_string()), element(n)));
             }
@@ -62,10 +57,18 @@ fn collections_are_written_read_copied_and_trimmed_within_the_caches() {
                 assert_eq!(len(store.run(0, &format!("{range} {n} {}", n + 9))), 10);
             }
         });
-        assert_fits(&mut store, 14, copy_by_parts);
+        assert_fits(&mut store, 8, |store| for_each_part(store, |_, _| ()));
+        // Parts this large are freed on another thread, which the counter would miss.
+        for_each_part(&mut store, |store, part| {
+            let (kind, part) = part.packed();
+            assert_eq!(
+                store.write(&KeyRow::unpacked(&"copy".into(), kind, &part, 0).unwrap()),
+                Reply::Ok
+            );
+        });
         let all = format!("{range} 0 {ELEMENTS}");
         assert!(store.run(0, &all) == store.run(0, &all.replace("key", "copy")), "{all}");
-        assert_fits(&mut store, 6, |store| {
+        assert_fits(&mut store, 5, |store| {
             store.run(0, trim);
             store.settle();
         });
@@ -118,14 +121,14 @@ fn an_old_flush_is_committed_in_parts_and_resumes_after_a_crash() {
     let [mut whole, mut parts] = [(); 2].map(|()| {
         let mut store = Replica::new(ClusterVersion::FOURTH, SMALL_CACHES);
         store.run(0, "SET kept 1");
-        store.load(1, 1000, |n| format!("SET {:.5000} v EX 100", element(n)));
+        store.load(1, 400, |n| format!("SET {:.5000} v EX 100", element(n)));
         store.flush();
         store
     });
     parts.run(1, "FLUSHDB");
     let mut parts = parts.restart();
     assert_eq!(parts.machine.applied(), whole.machine.applied());
-    assert!(matches!(parts.run(1, "DBSIZE"), Reply::Integer(1..500)));
+    assert!(matches!(parts.run(1, "DBSIZE"), Reply::Integer(1..200)));
     parts.run(1, "FLUSHDB");
     // A transaction runs in one piece. The next write drops the differing completion records.
     whole.load(1, 1, |_| "FLUSHDB".into());
@@ -133,4 +136,15 @@ fn an_old_flush_is_committed_in_parts_and_resumes_after_a_crash() {
         store.run(0, "INCR kept");
     }
     assert_eq!(parts.machine.differences(&whole.machine).unwrap(), [""; 0]);
+}
+
+#[test]
+fn the_deadlines_of_migrated_keys_are_collected_with_them() {
+    let mut store = Replica::new(ClusterVersion::NEWEST, FjallConfig::default());
+    store.load(0, 300, |n| format!("SET {{moved}}{n} v EX 100"));
+    store.migrate();
+    store.settle();
+    store.flush();
+    let index = store.machine.store().range(&[0x20], &[0x21], usize::MAX).unwrap();
+    assert_eq!(index.len(), 300);
 }
