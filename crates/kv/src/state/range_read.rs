@@ -49,7 +49,7 @@ impl RangeRead {
         empty: &mut EmptyRanges,
         (from, to): (&[u8], &[u8]),
     ) -> Result<Self, StoreError> {
-        let (mut cursor, mut requested) = (from.to_vec(), self.rows_max);
+        let (mut cursor, mut requested) = (from.to_vec(), self.rows_max.min(self.tombstones_left));
         while !self.is_done() && cursor[..] < *to {
             let end = match empty.next(&cursor) {
                 Some((start, end)) if *start <= cursor[..] => {
