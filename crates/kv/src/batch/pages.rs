@@ -83,6 +83,9 @@ impl<S: Store> Batch<'_, S> {
 
     /// Renames a live, paged collection within its slot, to which its pages belong.
     pub(super) fn move_trunk(&mut self, from: &[u8], to: &[u8]) -> Option<()> {
+        if injected(InjectedBug::DeathForRename) {
+            return None;
+        }
         let (source, target) = (ScanPosition::of(from), ScanPosition::of(to));
         let slot = Some(source.slot()).filter(|slot| *slot == target.slot())?;
         let (meta, row) = self.row(source, from).filter(|(meta, _)| meta.location.is_some())?;
