@@ -92,6 +92,8 @@ pub(crate) enum Input {
     Peer(PeerEvent),
     /// The migration driver's request to throttle writes to slots whose writers outpace the copy.
     ThrottleSlots { group: GroupId, slots: SlotSet },
+    /// The apply stage's request to slow the writes of a group whose compaction is behind.
+    LimitWriteRate { group: GroupId, bytes_per_second: u64 },
     /// A request to bootstrap a group with this replica.
     Bootstrap { group: GroupId, member: Member, initial_state: InitialOwnership },
     /// A request to remove the replica of a departed group.

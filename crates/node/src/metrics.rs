@@ -330,7 +330,7 @@ impl Metrics {
             ),
             throttled_writes: metric!(
                 "held_writes",
-                "Times that a write was throttled because writers were outpacing a slot migration",
+                "Times that a write was throttled because writers were outpacing a migration or compaction",
                 PerGroup::default()
             ),
             migrations: MigrationMetrics::new(&mut registry),

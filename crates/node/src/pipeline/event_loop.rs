@@ -350,6 +350,9 @@ impl EventLoop {
                 self.event_log.record_peer_event(event, clock::now());
             }
             Input::ThrottleSlots { group, slots } => core.throttle(group, slots),
+            Input::LimitWriteRate { group, bytes_per_second } => {
+                core.limit_write_rate(group, bytes_per_second)
+            }
             Input::Loads(sender) => drop(sender.send(core.loads())),
             Input::DescribeReplica { group, reply } => {
                 let (traffic, now) = (core.traffic(group), self.iteration_start);

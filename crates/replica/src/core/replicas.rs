@@ -104,6 +104,13 @@ impl Core {
         }
     }
 
+    /// Limits the clients' writes to a group that this node leads, for the next two seconds.
+    pub fn limit_write_rate(&mut self, group: GroupId, bytes_per_second: u64) {
+        if let Some(group) = self.replicas.get_mut(group) {
+            group.limit_write_rate(bytes_per_second, self.now);
+        }
+    }
+
     /// Proposes a consistency check for the next group in round-robin order, if one is due.
     pub(super) fn check_consistency(&mut self) {
         let interval = self.config.check_interval;

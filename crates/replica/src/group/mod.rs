@@ -130,7 +130,7 @@ pub struct GroupStatus {
     pub pending_writes: usize,
     /// Number of local callers' reads that are waiting.
     pub waiting_reads: usize,
-    /// Number of times that a write was throttled so that a migration could converge.
+    /// Number of times that a write was throttled for a migration or a compaction.
     pub held_writes: u64,
 }
 
@@ -443,6 +443,10 @@ impl Group {
     /// Throttles writes to migrating slots. Has an effect only on the leader.
     pub(crate) fn throttle(&mut self, slots: SlotSet, now: Instant) {
         self.throttle.begin(slots, now);
+    }
+
+    pub(crate) fn limit_write_rate(&mut self, bytes_per_second: u64, now: Instant) {
+        self.throttle.limit_rate(bytes_per_second, now);
     }
 
     /// Returns the timestamp for an entry proposed now.

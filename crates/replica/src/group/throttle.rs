@@ -1,6 +1,6 @@
-//! Throttling of writes to migrating slots when they outpace the copy.
+//! Throttling of writes that outpace a migration's copy, or compaction.
 //!
-//! The source's leader admits a fixed number of bytes per second to such slots. Excess writes are
+//! The leader admits a number of bytes per second to the slots or the group. Excess writes are
 //! retried shortly afterwards, as if there were no leader, so clients see only latency. Throttling
 //! expires unless it is renewed.
 
@@ -31,10 +31,38 @@ struct ThrottledSlots {
     paid_at: Instant,
 }
 
+/// The rate limiter of all clients' writes.
+#[derive(Debug)]
+struct GroupLimiter {
+    bytes_per_second: u64,
+    until: Instant,
+    paid_at: Instant,
+    small_paid_at: Instant,
+}
+
+impl GroupLimiter {
+    /// The size up to which a write need not wait for a large one to be paid off.
+    const SMALL_BYTES: usize = 1 << 10;
+
+    fn admits(&mut self, bytes: usize, now: Instant) -> bool {
+        // The longest delay must stay far below the request timeout.
+        let cost = Duration::from_micros(bytes as u64 * 1_000_000 / self.bytes_per_second)
+            .min(THROTTLE_DURATION);
+        let paid_at =
+            if bytes <= Self::SMALL_BYTES { &mut self.small_paid_at } else { &mut self.paid_at };
+        let is_admitted = *paid_at <= now + BURST;
+        if is_admitted {
+            *paid_at = now.max(*paid_at) + cost;
+        }
+        is_admitted
+    }
+}
+
 /// A group's rate limiters.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     limiters: Vec<ThrottledSlots>,
+    group: Option<GroupLimiter>,
     /// Number of times that a write was deferred.
     deferred_count: u64,
 }
@@ -49,12 +77,31 @@ impl Throttle {
         }
     }
 
+    /// Starts or renews throttling of the whole group.
+    pub(super) fn limit_rate(&mut self, bytes_per_second: u64, now: Instant) {
+        let (paid_at, small_paid_at) =
+            self.group.as_ref().map_or((now, now), |it| (it.paid_at, it.small_paid_at));
+        self.group = Some(GroupLimiter {
+            bytes_per_second: bytes_per_second.max(1),
+            until: now + 2 * THROTTLE_DURATION,
+            paid_at,
+            small_paid_at,
+        });
+    }
+
     pub(super) fn deferred_count(&self) -> u64 {
         self.deferred_count
     }
 
-    /// Returns whether a write may be proposed now. Costs nothing while no slot is throttled.
+    /// Returns whether a write may be proposed now. Costs nothing while nothing is throttled.
     pub(super) fn admits(&mut self, proposal: &Bytes, now: Instant) -> bool {
+        if let Some(group) = self.group.as_mut().filter(|it| it.until > now)
+            && Proposal::is_client_write(proposal)
+            && !group.admits(proposal.len(), now)
+        {
+            self.deferred_count += 1;
+            return false;
+        }
         if self.limiters.is_empty() {
             return true;
         }
@@ -122,6 +169,19 @@ mod tests {
     fn append(slot: Slot, bytes: usize) -> Bytes {
         let value = Bytes::from(vec![0; bytes]);
         proposal(slot, &Append { key: Bytes::from_static(b"k"), value }.into())
+    }
+
+    #[test]
+    fn a_rate_limit_paces_large_writes_without_blocking_small_ones() {
+        let (mut throttle, slot, at) =
+            (Throttle::default(), Slot::default(), |millis: u64| Instant(millis * 1000));
+        let admitted = (0..1000).filter(|millis| {
+            throttle.limit_rate(1 << 20, at(*millis));
+            assert!(throttle.admits(&append(slot, 100), at(*millis)));
+            throttle.admits(&append(slot, 64 << 10), at(*millis))
+        });
+        assert_eq!(admitted.count(), 17);
+        assert!((0..10).all(|_| throttle.admits(&append(slot, 1 << 20), at(3000))));
     }
 
     #[test]

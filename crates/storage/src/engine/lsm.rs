@@ -46,6 +46,7 @@ use super::sst::tables::{
     APPLIED_KEY, OPEN_FILES, ROW_PREFIX, Tables, Tree, Trees, encode_applied,
 };
 use super::table_file::TableFile;
+use super::write_rate;
 use super::{
     Compacted, Effort, Engine, EngineError, GroupStore, Persist, Presence, RestoreOutcome,
     corruption, io_pause,
@@ -57,9 +58,6 @@ pub use recovery::Damage;
 /// Maximum row key length: the tree's limit of 65535 minus the prefix, rounded down. Large enough
 /// for every row of the longest user key.
 const KEY_MAX: usize = 65_500;
-/// Maximum number of overlapping level 0 runs. Every read probes all of them, so above this a
-/// stalled commit also waits for a compaction.
-const RUNS_MAX: usize = 24;
 /// How long commits skip flushing after a flush failed on a full disk.
 const DISK_FULL_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -420,7 +418,8 @@ impl GroupShared {
             }
         }
         let runs = || self.tree.reader().map_or(0, |reader| reader.unmerged_runs);
-        while runs() > RUNS_MAX && self.compact(Effort::Needed)? == Compacted::Merged {}
+        while runs() > write_rate::STOP_RUNS && self.compact(Effort::Needed)? == Compacted::Merged {
+        }
         Ok(())
     }
 
@@ -767,6 +766,13 @@ impl Persist for FjallPersister {
 
     fn is_due(&self) -> bool {
         self.shared.is_due()
+    }
+
+    fn write_rate(&self) -> Option<u64> {
+        // A full disk stops compactions, and only deletions help.
+        let tree =
+            Some(&self.shared.tree).filter(|it| !it.trees.is_disk_full.load(Ordering::Relaxed))?;
+        write_rate::bytes_per_second(tree.reader()?.unmerged_runs)
     }
 
     fn claim_space_check(&self) -> bool {

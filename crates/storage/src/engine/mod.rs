@@ -19,6 +19,7 @@ mod table_file;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod write_rate;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -138,6 +139,11 @@ pub trait Persist: Clone + Send + Sync + 'static {
 
     /// Returns whether [`Persist::persist`] should run soon, to avoid write stalls.
     fn is_due(&self) -> bool;
+
+    /// Returns the bytes per second to which writes should be slowed, if compaction is behind.
+    fn write_rate(&self) -> Option<u64> {
+        None
+    }
 
     /// Returns whether the caller should schedule a call of [`Persist::check_space`], which is the
     /// case unless one is pending. Cheap enough to call after every commit.

@@ -7,6 +7,7 @@ use kontiki_storage::engine::{Engine, GroupStore, Persist};
 use kontiki_types::GroupId;
 
 use super::ApplyStage;
+use crate::input::Input;
 use crate::pipeline::persist::{FlushReason, PersistJob};
 
 /// The interval over which a group must be quiet to be committed.
@@ -22,7 +23,8 @@ impl<E: Engine> ApplyStage<E> {
         Ok(())
     }
 
-    /// Requests a space check unless one is pending, and a flush if memory is short.
+    /// Requests a space check unless one is pending, a flush if memory is short, and slower writes
+    /// if compaction is behind.
     pub(super) fn flush_if_due(&self, group: GroupId) {
         let Some(machine) = self.stage.machines().get(group) else { return };
         let persister = machine.store().persister();
@@ -33,6 +35,9 @@ impl<E: Engine> ApplyStage<E> {
         }
         if persister.is_due() {
             send(FlushReason::Memory);
+        }
+        if let Some(bytes_per_second) = persister.write_rate() {
+            self.node.local.events.send(Input::LimitWriteRate { group, bytes_per_second });
         }
     }
 
