@@ -1,5 +1,6 @@
 //! Authentication middleware, which checks every call before its body is read.
 
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use http::{Request, Response};
@@ -10,6 +11,7 @@ use tonic::metadata::{BinaryMetadataKey, MetadataMap};
 use tower_layer::Layer;
 use tower_service::Service;
 
+use crate::call_memory::CallMemory;
 use crate::caller_certificate::CallerCertificate;
 use crate::failure::{Failure, FailureCode};
 use crate::live_security::LiveSecurity;
@@ -204,6 +206,8 @@ pub(crate) struct AuthLayer {
     pub(crate) security: LiveSecurity,
     /// The known nodes, or `None` if the server has no list of its peers, as in MapReduce.
     pub(crate) nodes: Option<NodeAddresses>,
+    /// The total that admitted calls share, if the server is a store's.
+    pub(crate) memory: Option<Arc<CallMemory>>,
 }
 
 impl<S> Layer<S> for AuthLayer {
@@ -237,7 +241,10 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         match check(&self.layer.security.now(), self.layer.nodes.as_ref(), &request) {
-            Ok(()) => AuthFuture::Admitted(Box::pin(self.inner.call(request))),
+            Ok(()) => AuthFuture::Admitted(Box::pin(self.inner.call(match &self.layer.memory {
+                Some(memory) => memory.meter(request),
+                None => request,
+            }))),
             Err(status) => AuthFuture::Rejected(Some(status.into_http())),
         }
     }

@@ -12,6 +12,7 @@
 //! and decide whether an authenticated peer may vote.
 
 mod auth;
+mod call_memory;
 mod caller_certificate;
 mod certificate;
 mod channel;

@@ -10,7 +10,8 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::auth::AuthLayer;
-use crate::channel::{FRAME_BYTES, WINDOW_BYTES};
+use crate::call_memory::CallMemory;
+use crate::channel::WINDOW_BYTES;
 use crate::connection_limit::{ConnectionLimit, EvictionPolicy};
 use crate::demux::Demux;
 use crate::incoming::Incoming;
@@ -22,6 +23,12 @@ use crate::proto::metadata_server::{Metadata, MetadataServer};
 use crate::proto::monitor_server::{Monitor, MonitorServer};
 use crate::proto::peer_server::PeerServer;
 use crate::security::SecurityError;
+
+/// The number of maximum-size messages that the calls of a store's server may hold.
+const MESSAGES_IN_FLIGHT: usize = 8;
+
+/// The maximum size of an incoming HTTP/2 frame, which any connection may leave incomplete.
+const FRAME_BYTES: u32 = 64 << 10;
 
 /// The interval at which a draining server checks whether connections remain.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -226,10 +233,13 @@ async fn server(
     let first_bytes = limits.first_bytes_timeout;
     let incoming = Incoming::new(listener, limit.clone(), first_bytes, security.clone());
     let nodes = peers.as_ref().map(PeerTransport::addresses);
+    let memory = peers
+        .as_ref()
+        .map(|_| CallMemory::new(limits.message_bytes_max.saturating_mul(MESSAGES_IN_FLIGHT)));
     let incoming = Demux::new(incoming, peers, security.clone());
     let (shutdown_sender, shutdown_started) = oneshot::channel();
     let serving = server
-        .layer(AuthLayer { security, nodes })
+        .layer(AuthLayer { security, nodes, memory })
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, async {
             let _ = shutdown.await;

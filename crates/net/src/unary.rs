@@ -17,6 +17,8 @@ use tonic::codegen::{Body as HttpBody, BoxFuture, StdError};
 use tonic::server::{self, UnaryService};
 use tonic::{GrpcMethod, Request, Response, Status};
 
+use crate::call_memory::CallCharge;
+
 struct Outgoing(Box<dyn Encode>);
 
 struct Incoming(Box<dyn Any + Send + Sync>);
@@ -99,7 +101,14 @@ where
     let mut server = server::Grpc::new(codec)
         .apply_compression_config(compression[0], compression[1])
         .apply_max_message_size_config(bytes_max[0], bytes_max[1]);
-    Box::pin(async move { Ok(server.unary(handler, request).await) })
+    let charge = request.extensions().get::<Arc<CallCharge>>().cloned();
+    Box::pin(async move {
+        let response = server.unary(handler, request).await;
+        Ok(match charge {
+            Some(charge) => response.map(|body| charge.response(body)),
+            None => response,
+        })
+    })
 }
 
 struct Handler(Box<dyn Fn(Request<Incoming>) -> Reply<'static, Outgoing> + Send>);
@@ -109,16 +118,29 @@ impl UnaryService<Incoming> for Handler {
     type Future = Reply<'static, Outgoing>;
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        self.0(request)
+        let Some(charge) = request.extensions().get::<Arc<CallCharge>>().cloned() else {
+            return self.0(request);
+        };
+        let response = self.0(request);
+        Box::pin(async move {
+            let response = response.await?;
+            charge.add(response.get_ref().0.bytes()).map(|()| response)
+        })
     }
 }
 
 /// The dyn-compatible form of [`Message::encode`].
 trait Encode: Send + Sync {
+    fn bytes(&self) -> usize;
+
     fn encode_to(&self, buffer: &mut EncodeBuf<'_>) -> Result<(), EncodeError>;
 }
 
 impl<M: Message> Encode for M {
+    fn bytes(&self) -> usize {
+        self.encoded_len()
+    }
+
     fn encode_to(&self, buffer: &mut EncodeBuf<'_>) -> Result<(), EncodeError> {
         self.encode(buffer)
     }
