@@ -6,10 +6,13 @@
 //! - The end frame holds the total key count, so truncation is detected even at a frame boundary.
 
 use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
+use crc32c::Crc32cReader;
 use kontiki_client::{AnyRow, BARRIER_GROUPS_MAX, Lineage, Row};
 use kontiki_types::ByteReader;
+use tempfile::SpooledData;
 
 /// The extension of scheduled backups.
 pub(super) const EXTENSION: &str = ".backup";
@@ -23,6 +26,9 @@ const VERSION: u8 = 1;
 /// Maximum size of a frame body, which holds one page of a view or a single larger key-value pair.
 /// It fits an incompressible string of 512 MiB, the longest that Redis allows.
 const BODY_MAX: u32 = 520 << 20;
+
+/// The most bytes of a frame that are kept in memory before its checksum vouches for its length.
+const UNVERIFIED_BYTES_MAX: usize = 16 << 20;
 
 const HEADER: u8 = 1;
 const ROWS: u8 = 2;
@@ -297,14 +303,26 @@ impl<R: Read> Reader<R> {
         if length > BODY_MAX {
             return Err(corrupt("exceeds the maximum frame size"));
         }
-        let mut body = Vec::new();
-        (&mut self.file).take(length.into()).read_to_end(&mut body)?;
-        if body.len() as u64 != u64::from(length) {
-            return Err(BackupError::Truncated(self.at + 9 + body.len() as u64));
+        let mut spool = tempfile::spooled_tempfile(UNVERIFIED_BYTES_MAX);
+        let mut input = Crc32cReader::new_with_seed(
+            (&mut self.file).take(length.into()),
+            checksum(self.next, kind, &[]),
+        );
+        let copied = io::copy(&mut input, &mut spool)?;
+        if copied != u64::from(length) {
+            return Err(BackupError::Truncated(self.at + 9 + copied));
         }
-        if checksum(self.next, kind, &body) != crc {
+        if input.crc32c() != crc {
             return Err(corrupt("has a checksum mismatch"));
         }
+        let body = match spool.into_inner() {
+            SpooledData::InMemory(body) => body.into_inner(),
+            SpooledData::OnDisk(file) => {
+                let mut body = vec![0; length as usize];
+                file.read_exact_at(&mut body, 0)?;
+                body
+            }
+        };
         self.at += 9 + u64::from(length);
         self.next += 1;
         Ok((kind, body.into()))
