@@ -396,6 +396,11 @@ impl ClusterView {
         self.reachable_counts().flat_map(move |counts| counts.names(topic))
     }
 
+    /// Returns the memory of the peers' subscription names.
+    pub fn peer_name_bytes(&self) -> usize {
+        self.peers.values().map(|peer| peer.counts.bytes).sum()
+    }
+
     fn reachable_counts(&self) -> impl Iterator<Item = &SubscriberCounts> {
         self.peers.values().filter(|peer| peer.is_reachable()).map(|peer| &peer.counts)
     }

@@ -414,6 +414,11 @@ impl Connection {
         self.queue.is_idle() && !self.awaits_peers()
     }
 
+    /// Returns an upper bound on the accepted commands that have no reply yet.
+    pub fn unanswered(&self) -> usize {
+        if self.is_idle() { 0 } else { self.queue.len() + 1 }
+    }
+
     /// Returns whether the client has an open `MULTI` or `WATCH`, which it would have to redo on
     /// another connection.
     pub fn is_in_transaction(&self) -> bool {

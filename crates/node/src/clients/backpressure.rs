@@ -35,10 +35,6 @@ const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// The same threshold while the node's total of unread replies is high.
 const OUTPUT_PAUSE_BYTES_MIN: usize = 64 << 10;
 
-/// The multiple of their budget at which unread output overloads the node. Pausing reads does not
-/// stop pushes, or the replies to requests in flight.
-const OVERLOAD_FACTOR: usize = 4;
-
 /// A node's flow control state.
 pub(crate) struct FlowControl {
     /// The pool of in-flight write bytes.
@@ -52,8 +48,6 @@ pub(crate) struct FlowControl {
     /// minimum allowance.
     unread: AtomicUsize,
     unread_max: usize,
-    /// The unread bytes above which clients that do not keep up are disconnected.
-    overload_bytes: usize,
 }
 
 /// The adaptive size of the write pool.
@@ -78,7 +72,6 @@ impl FlowControl {
             output_max,
             unread: AtomicUsize::new(0),
             unread_max: outputs / 4,
-            overload_bytes: outputs.max(output_max).saturating_mul(OVERLOAD_FACTOR),
         }
     }
 
@@ -104,11 +97,6 @@ impl FlowControl {
         let is_high = self.unread.load(Ordering::Relaxed) > self.unread_max;
         let pause = if is_high { OUTPUT_PAUSE_BYTES_MIN } else { OUTPUT_PAUSE_BYTES };
         pause.min(self.output_max)
-    }
-
-    /// Returns whether the unread output of all connections endangers the node's memory limit.
-    pub(crate) fn is_overloaded(&self) -> bool {
-        self.unread.load(Ordering::Relaxed) > self.overload_bytes
     }
 
     /// Returns the hard limit on a connection's unread reply bytes.

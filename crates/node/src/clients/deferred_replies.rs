@@ -16,8 +16,7 @@ use kontiki_kv::command::Read;
 use kontiki_replica::{Ask, Request};
 use kontiki_types::SlidingMap;
 
-/// Smaller replies are never deferred: a full pipeline of them takes 16 MiB.
-const DEFERRED_BYTES_MIN: usize = 16 << 10;
+use super::memory::SMALL_BYTES;
 
 /// Bytes of replies that are fetched at a time.
 const FETCH_BYTES: usize = 8 << 20;
@@ -53,7 +52,7 @@ impl DeferredReplies {
     pub(crate) fn admits(&self, ticket: u64, bytes: usize, free_bytes: usize) -> bool {
         // Replies leave in order, so one behind a deferred reply would only wait in memory.
         let is_behind = |first: Option<&u64>| first.is_some_and(|&first| first < ticket);
-        bytes < DEFERRED_BYTES_MIN
+        bytes < SMALL_BYTES
             || bytes <= free_bytes
                 && !is_behind(self.waiting.keys().next())
                 && !is_behind(self.fetching.first())
@@ -74,6 +73,21 @@ impl DeferredReplies {
     pub(crate) fn complete(&mut self, ticket: u64) {
         self.requests.remove(ticket);
         self.fetching.remove(&ticket);
+    }
+
+    /// Returns whether retries are in flight.
+    pub(crate) fn is_fetching(&self) -> bool {
+        !self.fetching.is_empty()
+    }
+
+    /// Returns the size of the next reply to fetch, unless others are in flight.
+    pub(crate) fn next_bytes(&self) -> Option<usize> {
+        self.waiting.values().next().copied().filter(|_| !self.is_fetching())
+    }
+
+    /// Returns the size of the replies that are not being fetched.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.waiting.values().sum()
     }
 
     /// Returns the next requests to retry, whose replies fit into `free_bytes` bytes.

@@ -14,6 +14,7 @@ use kontiki_replica::{Answer, PendingRead, Push, reply_bytes};
 use kontiki_types::Instant;
 use tokio::task::coop;
 
+use super::memory::{Charge, ClientMemory, Purpose, SMALL_BYTES};
 use crate::clients::gauges::Gauges;
 use crate::clients::output_limits::OutputLimit;
 use crate::runtime::clock;
@@ -53,6 +54,10 @@ struct OutboxState {
     message_bytes: usize,
     /// The time at which unread output first exceeded the soft limit.
     over_soft_limit_since: Option<Instant>,
+    /// The charge for the large answers.
+    charge: Charge,
+    /// The room for discarded replies that are being fetched again.
+    reserved: Charge,
     /// The total size of `answers`.
     bytes: usize,
     /// The time at which the oldest answer was queued.
@@ -84,6 +89,16 @@ pub(crate) struct Drained {
 }
 
 impl OutboxState {
+    /// Charges a large answer, if there is room for it.
+    fn charge_answer(&mut self, bytes: usize) -> bool {
+        let fits = self.reserved.bytes() > 0 || self.charge.memory.admits_reply(bytes);
+        if fits {
+            self.reserved.set(self.reserved.bytes().saturating_sub(bytes));
+            self.charge.set(self.charge.bytes() + bytes);
+        }
+        fits
+    }
+
     fn has_room(&self) -> bool {
         self.bytes.saturating_add(self.unread) < self.allowance
     }
@@ -91,7 +106,7 @@ impl OutboxState {
 
 impl Outbox {
     /// Creates an empty outbox. `full_count` is the node-wide count of full outboxes.
-    pub(crate) fn new(full_count: Arc<AtomicUsize>) -> Self {
+    pub(crate) fn new(full_count: Arc<AtomicUsize>, memory: &Arc<ClientMemory>) -> Self {
         let state = OutboxState {
             waker: Waker::noop().clone(),
             answers: Vec::new(),
@@ -99,6 +114,8 @@ impl Outbox {
             monitor_output: Vec::new(),
             message_bytes: 0,
             over_soft_limit_since: None,
+            charge: memory.charge(Purpose::Answers),
+            reserved: memory.charge(Purpose::Answers),
             bytes: 0,
             oldest_at: None,
             killed: false,
@@ -143,14 +160,17 @@ impl Outbox {
         (state.answers.len() + state.messages.len(), state.bytes + state.message_bytes)
     }
 
-    /// Adds an answer, or discards it if the answers would exceed `bytes_max` together.
+    /// Adds an answer, or discards it if the answers would exceed `bytes_max` together, or the node
+    /// has no room.
     pub(crate) fn push_answer(&self, ticket: u64, answer: Answer, bytes_max: usize) {
         let bytes = answer_bytes(&answer);
         let mut state = self.lock();
         if state.killed {
             return;
         }
-        let delivery = if state.bytes.saturating_add(bytes) > bytes_max {
+        let delivery = if state.bytes.saturating_add(bytes) > bytes_max
+            || bytes >= SMALL_BYTES && !state.charge_answer(bytes)
+        {
             Delivery::Discarded(bytes)
         } else {
             state.bytes += bytes;
@@ -163,6 +183,11 @@ impl Outbox {
         }
         self.update_full_count(&mut state);
         self.signal(&state);
+    }
+
+    /// Reserves room for the next large answers.
+    pub(crate) fn reserve(&self, bytes: usize) {
+        self.lock().reserved.set(bytes);
     }
 
     /// Queues a pub/sub message. Returns `false` if this exceeds the output limit, which closes the
@@ -262,6 +287,7 @@ impl Outbox {
         // These messages count as unread until the connection's task reports a new number.
         state.unread += std::mem::take(&mut state.message_bytes);
         state.bytes = 0;
+        state.charge.set(0);
         if state.is_full {
             self.update_full_count(&mut state);
         }
@@ -333,7 +359,8 @@ mod tests {
 
     #[test]
     fn oversized_reply_is_discarded() {
-        let (outbox, mut answers) = (Outbox::new(Arc::default()), Vec::new());
+        let (outbox, mut answers) =
+            (Outbox::new(Arc::default(), &ClientMemory::new(1 << 30)), Vec::new());
         outbox.push_answer(1, bulk(600), 1000);
         outbox.push_answer(2, bulk(2000), 1000);
         outbox.push_answer(3, bulk(400), 1000);
@@ -353,7 +380,8 @@ mod tests {
                 self.0.fetch_add(1, Ordering::Relaxed);
             }
         }
-        let (outbox, wakeups) = (Outbox::new(Arc::default()), Arc::new(Wakeups(0.into())));
+        let (outbox, wakeups) =
+            (Outbox::new(Arc::default(), &ClientMemory::new(1 << 30)), Arc::new(Wakeups(0.into())));
         outbox.wake();
         outbox.set_waker(Arc::clone(&wakeups).into());
         assert!(outbox.is_signalled(), "a signal from before the registration is kept");
@@ -372,8 +400,10 @@ mod tests {
     #[test]
     fn counts_full_outboxes() {
         let full_count = Arc::new(AtomicUsize::new(0));
-        let (first, second) =
-            (Outbox::new(Arc::clone(&full_count)), Outbox::new(Arc::clone(&full_count)));
+        let (first, second) = (
+            Outbox::new(Arc::clone(&full_count), &ClientMemory::new(1 << 30)),
+            Outbox::new(Arc::clone(&full_count), &ClientMemory::new(1 << 30)),
+        );
         first.push_answer(1, bulk(2 << 20), 8 << 20);
         second.push_answer(1, bulk(2 << 20), 8 << 20);
         assert_eq!(full_count.load(Ordering::Relaxed), 2);

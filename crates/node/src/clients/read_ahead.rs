@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Input that any connection may buffer, as it does for one large read.
-const FREE_BYTES: usize = 256 << 10;
+pub(super) const FREE_BYTES: usize = 256 << 10;
 
 /// The budget of all connections of a node.
 pub(crate) struct ReadAheadBudget {

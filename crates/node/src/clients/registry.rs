@@ -12,6 +12,8 @@ use kontiki_types::Instant;
 use tokio::sync::{Notify, oneshot};
 use tracing::warn;
 
+use super::memory::ClientMemory;
+use super::shared_chunks::SharedChunks;
 use crate::clients::outbox::Outbox;
 use crate::clients::output_limits::OutputLimit;
 use crate::runtime::clock;
@@ -38,6 +40,8 @@ pub(crate) struct ClientSummary {
 
 /// All open connections of a node.
 pub(crate) struct Registry {
+    pub(crate) memory: Arc<ClientMemory>,
+    pub(crate) chunks: Arc<SharedChunks>,
     /// The limit on the queued answers of one connection, in bytes.
     output_bytes_max: usize,
     entries: Mutex<BTreeMap<u64, Entry>>,
@@ -58,8 +62,11 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(output_bytes_max: usize) -> Self {
+    pub(crate) fn new(output_bytes_max: usize, client_bytes_max: usize) -> Self {
+        let memory = ClientMemory::new(client_bytes_max);
         Self {
+            chunks: SharedChunks::new(Arc::clone(&memory)),
+            memory,
             output_bytes_max,
             entries: Mutex::default(),
             full_outboxes: Arc::default(),
@@ -108,7 +115,7 @@ impl Registry {
             self.rejected.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        let outbox = Arc::new(Outbox::new(Arc::clone(&self.full_outboxes)));
+        let outbox = Arc::new(Outbox::new(Arc::clone(&self.full_outboxes), &self.memory));
         entries.insert(
             id,
             Entry {

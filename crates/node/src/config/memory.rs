@@ -71,6 +71,12 @@ impl Budgets {
         }
     }
 
+    /// Returns the limit on all Redis clients' requests and replies. It exceeds their share, because
+    /// it must fit several of the largest replies.
+    pub(crate) fn client_bytes(&self, output_bytes_max: usize) -> usize {
+        (self.connections as usize).max(output_bytes_max).saturating_mul(4).min(usize::MAX / 2)
+    }
+
     /// Lowers the configured limits to their shares, but never below what a maximum-size entry
     /// needs.
     pub(crate) fn clamp_settings(&self, settings: &mut Settings) {

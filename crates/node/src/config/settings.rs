@@ -277,6 +277,7 @@ pub(crate) struct LiveSettings {
     tcp_keepalive_seconds: AtomicU64,
     pub(crate) io_threads: usize,
     pub(crate) output_bytes_max: usize,
+    pub(crate) memory_bytes: u64,
     /// The limit on in-flight write bytes across all connections.
     pub(crate) writes_bytes_max: usize,
     entry_bytes_max: usize,
@@ -301,6 +302,7 @@ impl LiveSettings {
             tcp_keepalive_seconds: AtomicU64::new(TCP_KEEPALIVE_SECONDS),
             io_threads: settings.io_threads.max(1),
             output_bytes_max: settings.output_bytes_max,
+            memory_bytes: settings.memory_bytes,
             // All writes may be forwarded to one leader, through a queue that also carries this
             // node's own messages as a leader.
             writes_bytes_max: (settings.peer_transport.queue_bytes_max / 4)

@@ -5,22 +5,25 @@
 //! at a time get a permit for such a large output, and the others queue for one. A permit is
 //! released once the client has read its replies. A client that reads nothing is disconnected if
 //! others are waiting, so that no client waits forever.
-//! While the node is overloaded with unread output, that applies to clients without a permit too.
+//! While the node is short of [memory](crate::clients::memory), that applies to all clients.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::time::Instant;
 
 use crate::clients::backpressure::FlowControl;
+use crate::clients::memory::{self, Charge, Purpose, SMALL_BYTES};
+use crate::clients::registry::Registry;
+use crate::clients::shared_chunks::SharedChunks;
 use crate::redis::stream::ClientStream;
 use crate::runtime::semaphore::Reservation;
 
 /// The approximate size of an output chunk. A single buffer would be copied repeatedly as it grew.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// The bytes written under one permit that prove that the client is reading. No socket buffer is
 /// this large.
@@ -34,7 +37,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Output {
     flow: Arc<FlowControl>,
     /// Output chunks, which precede the connection's own output buffer.
-    chunks: VecDeque<BytesMut>,
+    chunks: VecDeque<Bytes>,
+    shared: Arc<SharedChunks>,
+    /// The charge for the connection's own buffer.
+    charge: Charge,
     bytes: usize,
     /// The large-output permit.
     permit: Reservation,
@@ -48,8 +54,10 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    pub(crate) fn new(flow: Arc<FlowControl>) -> Self {
+    pub(crate) fn new(flow: Arc<FlowControl>, registry: &Registry) -> Self {
         Self {
+            shared: Arc::clone(&registry.chunks),
+            charge: registry.memory.charge(Purpose::Output),
             flow,
             chunks: VecDeque::new(),
             bytes: 0,
@@ -104,7 +112,11 @@ impl Output {
             }
             self.chunks.pop_front();
         }
+        let before = newest.len();
         if !write(stream, newest)? {
+            if newest.len() < before || self.reported == 0 {
+                self.written_at = Instant::now();
+            }
             self.split_off_chunk(newest);
         }
         Ok(())
@@ -112,12 +124,20 @@ impl Output {
 
     fn split_off_chunk(&mut self, newest: &mut BytesMut) {
         if newest.len() >= CHUNK_BYTES {
-            if self.chunks.is_empty() {
-                self.written_at = Instant::now();
-            }
-            self.bytes += newest.len();
-            self.chunks.push_back(newest.split());
+            self.end_chunk(newest);
         }
+    }
+
+    /// Turns the connection's buffer into a chunk, which it shares with the clients that have an equal one.
+    pub(crate) fn end_chunk(&mut self, newest: &mut BytesMut) {
+        if newest.is_empty() {
+            return;
+        }
+        if self.chunks.is_empty() {
+            self.written_at = Instant::now();
+        }
+        self.bytes += newest.len();
+        self.chunks.push_back(self.shared.share(std::mem::take(newest).freeze()));
     }
 
     /// Returns the unread bytes at which the connection stops being read.
@@ -137,6 +157,7 @@ impl Output {
             return false;
         }
         self.flow.unread_changed(before, unread);
+        self.charge.set(unread - self.bytes);
         let pause = self.flow.output_pause();
         if unread < pause / 2 {
             self.permit = Reservation::default();
@@ -174,23 +195,30 @@ impl Output {
 
     /// Returns the time of the next stall check, if the connection has a permit or a backlog.
     pub(crate) fn stall_check_at(&self) -> Option<Instant> {
-        let next =
-            || (self.written_at + STALL_TIMEOUT).max(Instant::now() + Duration::from_secs(1));
-        (self.has_permit() || self.bytes > 0).then(next)
+        let next = || {
+            (self.written_at + memory::STALL_TIMEOUT).max(Instant::now() + Duration::from_secs(1))
+        };
+        (self.has_permit() || self.has_backlog()).then(next)
     }
 
     /// Returns whether the client has stopped reading, and blocks others, has reached its output
     /// limit or overloads the node.
     pub(crate) fn is_stalled(&self) -> bool {
         let is_blocking = || self.has_waiters() || self.reported >= self.flow.output_max();
-        (self.has_permit() || self.bytes > 0)
-            && self.written_at.elapsed() >= STALL_TIMEOUT
-            && (self.adds_to_overload() || self.has_permit() && is_blocking())
+        let (memory, has_waited) = (&self.charge.memory, |time| self.written_at.elapsed() >= time);
+        self.has_permit() && has_waited(STALL_TIMEOUT) && is_blocking()
+            || self.has_backlog()
+                && (memory.is_exhausted()
+                    || has_waited(memory::STALL_TIMEOUT) && memory.is_contended())
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.bytes > 0 || self.reported >= SMALL_BYTES
     }
 
     /// Returns whether the client has a backlog while the node is overloaded with unread output.
     pub(crate) fn adds_to_overload(&self) -> bool {
-        self.bytes > 0 && self.flow.is_overloaded()
+        self.has_backlog() && self.charge.memory.is_overloaded()
     }
 }
 
@@ -201,9 +229,9 @@ impl Drop for Output {
 }
 
 /// Writes as much as the socket accepts. Returns whether everything was written.
-fn write(stream: &mut ClientStream, bytes: &mut BytesMut) -> io::Result<bool> {
-    while !bytes.is_empty() {
-        match stream.try_write(bytes) {
+fn write(stream: &mut ClientStream, bytes: &mut impl Buf) -> io::Result<bool> {
+    while bytes.has_remaining() {
+        match stream.try_write(bytes.chunk()) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => bytes.advance(written),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
@@ -221,8 +249,9 @@ mod tests {
     fn stalled_clients_are_shed_until_the_overload_ends() {
         const MIB: usize = 1 << 20;
         let flow = Arc::new(FlowControl::new(MIB, MIB, MIB as u64));
-        let mut outputs = Vec::from([0, MIB, MIB, MIB, MIB, MIB].map(|bytes| {
-            let mut output = Output::new(Arc::clone(&flow));
+        let registry = Registry::new(MIB, 4 * MIB);
+        let mut outputs = Vec::from([0, MIB - 1, MIB - 2, MIB - 3, MIB - 4, MIB].map(|bytes| {
+            let mut output = Output::new(Arc::clone(&flow), &registry);
             output.split_off_chunk(&mut BytesMut::zeroed(bytes));
             output.report(bytes);
             assert!(!output.is_stalled());

@@ -15,6 +15,7 @@ use crate::audit::AuditLog;
 use crate::clients::ids::ConnectionIds;
 use crate::clients::registry::Registry;
 use crate::config::management::Management;
+use crate::config::memory::Budgets;
 use crate::config::settings::LiveSettings;
 use crate::input::Input;
 use crate::metrics::Metrics;
@@ -93,7 +94,10 @@ impl LocalNode {
             boot,
             audit: AuditLog::new(id, management.audit_log.clone()),
             recorder: Recorder::default(),
-            registry: Registry::new(settings.output_bytes_max),
+            registry: Registry::new(
+                settings.output_bytes_max,
+                Budgets::new(settings.memory_bytes).client_bytes(settings.output_bytes_max),
+            ),
             connection_ids: ConnectionIds::default(),
             settings,
             limit: Mutex::default(),

@@ -1,4 +1,4 @@
-//! The replica of one peer's subscriber counts. That peer's subscription budget bounds its size.
+//! The replica of one peer's subscriber counts. It counts toward this node's subscription budget.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +6,9 @@ use bytes::Bytes;
 use kontiki_kv::command::glob;
 
 use crate::subscriptions::{Message, Subscriptions, Topic};
+
+/// The memory per name, besides its bytes.
+const NAME_OVERHEAD: usize = 64;
 
 /// A name's number of subscribers on one node.
 #[derive(Debug)]
@@ -31,33 +34,39 @@ impl NameCount {
 
 /// The nonzero counts, by topic and name.
 #[derive(Debug, Default)]
-pub(super) struct SubscriberCounts([BTreeMap<Bytes, u32>; 3]);
+pub(super) struct SubscriberCounts {
+    names: [BTreeMap<Bytes, u32>; 3],
+    pub(super) bytes: usize,
+}
 
 impl SubscriberCounts {
     pub(super) fn update(&mut self, counts: Vec<NameCount>) {
         for NameCount { topic, name, count } in counts {
-            let names = &mut self.0[topic as usize];
-            match u32::try_from(count).unwrap_or(u32::MAX) {
+            let names = &mut self.names[topic as usize];
+            let previous = match u32::try_from(count).unwrap_or(u32::MAX) {
                 0 => names.remove(&name),
                 // Copy, since a slice would keep the stream's buffer alive.
                 count => names.insert(Bytes::copy_from_slice(&name), count),
             };
+            let bytes = NAME_OVERHEAD + name.len();
+            self.bytes =
+                self.bytes + usize::from(count > 0) * bytes - previous.map_or(0, |_| bytes);
         }
     }
 
     pub(super) fn count(&self, topic: Topic, name: &[u8]) -> usize {
-        self.0[topic as usize].get(name).map_or(0, |&count| count as usize)
+        self.names[topic as usize].get(name).map_or(0, |&count| count as usize)
     }
 
     pub(super) fn names(&self, topic: Topic) -> impl Iterator<Item = &Bytes> {
-        self.0[topic as usize].keys()
+        self.names[topic as usize].keys()
     }
 
     /// Returns the number of subscriptions that match a message.
     pub(super) fn receivers(&self, message: &Message) -> usize {
         let mut total = self.count(message.topic, &message.channel);
         if message.topic == Topic::Channel {
-            let patterns = self.0[Topic::Pattern as usize].iter();
+            let patterns = self.names[Topic::Pattern as usize].iter();
             let matching = patterns.filter(|(pattern, _)| glob::matches(pattern, &message.channel));
             total += matching.map(|(_, &count)| count as usize).sum::<usize>();
         }

@@ -5,7 +5,7 @@ use std::thread;
 use kontiki_testkit::procfs::peak_rss_bytes;
 use kontiki_testkit::skip::lacks_procfs;
 
-use crate::support::{Client, Cluster, temp_dir};
+use crate::support::{Client, Cluster, temp_dir, until};
 
 /// Runs `load` against a node with little memory, and checks the growth of its peak resident size.
 fn assert_growth_below(mib_max: u64, load: impl FnOnce(&Cluster)) {
@@ -65,6 +65,51 @@ fn slow_subscribers_share_a_limit() {
             publisher.text(&["PUBLISH", "news", &message]);
             assert!(subscribers[0].receive().ends_with(&message), "a reader stays connected");
         }
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn unread_replies_share_their_bytes_and_a_limit() {
+    assert_growth_below(160, |cluster| {
+        let value = "x".repeat(6 << 20);
+        cluster.client(0).text(&["SET", "page", &value]);
+        let ask = |start: usize| {
+            let mut client = cluster.client(0);
+            client.send(format!("GETRANGE page {start} -1\r\n").as_bytes()).expect("sent");
+            client
+        };
+        // Equal replies all fit, so one client may wait for another.
+        let equal: Vec<Client> = (0..50).map(|_| ask(0)).collect();
+        equal.into_iter().rev().for_each(|mut client| assert!(client.receive() == value));
+        // Distinct replies wait for room.
+        let distinct: Vec<Client> = (0..50).map(ask).collect();
+        assert_eq!(cluster.client(0).text(&["STRLEN", "page"]), value.len().to_string());
+        thread::scope(|scope| {
+            for (start, mut client) in distinct.into_iter().enumerate() {
+                let expected = &value[start..];
+                scope.spawn(move || assert!(client.receive() == expected));
+            }
+        });
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn stalled_requests_lose_their_memory_to_other_clients() {
+    assert_growth_below(80, |cluster| {
+        let value = "x".repeat(20_000);
+        let mut stalled: Vec<Client> = (0..250).map(|_| cluster.client(0)).collect();
+        for client in &mut stalled {
+            client
+                .send(format!("*2\r\n$4\r\nECHO\r\n$200000\r\n{value}").as_bytes())
+                .expect("sent");
+        }
+        assert_eq!(cluster.client(0).text(&["PING"]), "PONG");
+        assert!(cluster.client(0).text(&["ECHO", &value]) == value);
+        until("an eviction", || {
+            (cluster.client(0).text(&["CLIENT", "LIST"]).lines().count() < 250).then_some(())
+        });
     });
 }
 

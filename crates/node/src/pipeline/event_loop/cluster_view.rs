@@ -44,6 +44,7 @@ impl EventLoop {
             view.receive(*from, packet, &*self.node, now);
         }
         let mut output = view.poll(&mut clients.pubsub.lock(), now);
+        self.node.connections.subscriptions.set_external(view.peer_name_bytes());
         drop(view);
 
         self.core.set_tracking(!clients.pubsub.tracking().is_off());

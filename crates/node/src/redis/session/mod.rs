@@ -28,6 +28,7 @@ use tracing::debug;
 use crate::clients::backpressure::WriteTracker;
 use crate::clients::buffer_trim::{BufferPeak, TrimTimer};
 use crate::clients::deferred_replies::DeferredReplies;
+use crate::clients::input_charge::InputCharge;
 use crate::clients::large_requests::RequestQuota;
 use crate::clients::outbox::{Delivery, Outbox};
 use crate::clients::read_ahead::ReadAhead;
@@ -69,6 +70,7 @@ pub(super) struct Session {
     is_at_eof: bool,
     input_peak: BufferPeak,
     request_quota: RequestQuota,
+    input_charge: InputCharge,
     read_ahead: ReadAhead,
     output: Output,
     output_peak: BufferPeak,
@@ -91,6 +93,8 @@ pub(super) struct Session {
     closing: Option<(Instant, Instant)>,
     /// The time of the last socket read or write.
     active_at: kontiki_types::Instant,
+    /// The time since which requests have held memory without waiting for the node.
+    awaits_client_since: Option<kontiki_types::Instant>,
     /// The result of [`Session::check_steady`] before the last wait.
     is_steady: bool,
     /// Whether the last event came from the outbox, so that the socket is polled first.
@@ -127,7 +131,8 @@ impl Session {
             input_peak: BufferPeak::default(),
             request_quota: RequestQuota::new(&node.connections.large_requests),
             read_ahead: ReadAhead::new(Arc::clone(&node.connections.read_ahead)),
-            output: Output::new(Arc::clone(&node.connections.flow)),
+            input_charge: InputCharge::new(&node.local.registry.memory),
+            output: Output::new(Arc::clone(&node.connections.flow), &node.local.registry),
             output_peak: BufferPeak::default(),
             trim_timer: TrimTimer::default(),
             outbox,
@@ -142,6 +147,7 @@ impl Session {
             has_messages: false,
             closing: None,
             active_at: clock::now(),
+            awaits_client_since: None,
             is_steady: false,
             prefers_socket: false,
             queue_sampler: Sampler::default(),
@@ -201,6 +207,7 @@ impl Session {
             && self.unread() == 0
             && self.output.is_idle()
             && self.request_quota.is_idle()
+            && self.input_charge.is_idle()
             && !self.read_ahead.is_used()
             && !self.writes.reservation.is_pending()
             && self.deferred.is_empty()

@@ -6,6 +6,7 @@ use tracing::warn;
 use super::Session;
 use crate::clients::outbox::{Delivery, answer_bytes};
 use crate::input::Input;
+use crate::redis::output::CHUNK_BYTES;
 use crate::runtime::clock;
 
 impl Session {
@@ -25,14 +26,21 @@ impl Session {
         self.connection.set_clock(drained.oldest_at.unwrap_or_default());
         self.has_deferred_reads = drained.has_deferred;
         let before = self.requests.len();
+        let was_fetching = self.deferred.is_fetching();
         self.answers.reverse();
         while let Some((ticket, delivery)) = self.answers.pop() {
             self.deliver(ticket, delivery);
         }
+        if was_fetching && !self.deferred.is_fetching() {
+            self.outbox.reserve(0);
+        }
         if has_pushes {
             self.has_messages = true;
             self.connection.output().extend_from_slice(&drained.monitor_output);
-            self.messages.drain(..).for_each(|message| self.connection.write_push(&message));
+            self.messages.reverse();
+            while let Some(message) = self.messages.pop() {
+                self.encode(message.bytes(), |session| session.connection.write_push(&message));
+            }
         }
         if let Some(with_error) = drained.unblocked {
             self.connection.client_unblock(with_error, &*self.node, &mut self.requests);
@@ -78,7 +86,22 @@ impl Session {
         }
         self.deferred.complete(ticket);
         let answer = answer.unwrap_or_else(|| Answer::Reply(reply_too_large(bytes, bytes_max)));
-        self.connection.answer(ticket, answer, &*self.node, &mut self.requests);
+        self.encode(bytes, |it| it.connection.answer(ticket, answer, &*it.node, &mut it.requests));
+    }
+
+    /// Runs `write`, which adds about `bytes` of output. A large reply gets a chunk of its own.
+    #[inline]
+    fn encode(&mut self, bytes: usize, write: impl FnOnce(&mut Self)) {
+        const FRAMING_BYTES: usize = 64;
+        if bytes < CHUNK_BYTES {
+            return write(self);
+        }
+        self.output.end_chunk(self.connection.output());
+        self.connection.output().reserve(bytes + FRAMING_BYTES);
+        write(self);
+        self.output.end_chunk(self.connection.output());
+        // The reply may still be waiting for an earlier one.
+        std::mem::take(self.connection.output());
     }
 
     fn free_reply_bytes(&mut self) -> usize {
@@ -91,8 +114,17 @@ impl Session {
             return;
         }
         let free_bytes = self.free_reply_bytes();
+        if !self
+            .deferred
+            .next_bytes()
+            .is_some_and(|bytes| self.node.local.registry.memory.admits_reply(bytes))
+        {
+            return;
+        }
+        let waiting = self.deferred.waiting_bytes();
         let retries = self.deferred.fetch(free_bytes);
         if !retries.is_empty() {
+            self.outbox.reserve(waiting - self.deferred.waiting_bytes());
             self.node
                 .local
                 .events

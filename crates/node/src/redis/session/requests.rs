@@ -30,9 +30,11 @@ impl Session {
 
     fn parse_all(&mut self) -> bool {
         while self.can_accept() && self.connection.output().len() < OUTPUT_BYTES {
+            let buffered = self.input.len();
             match self.parser.parse(&mut self.input, &mut self.args) {
                 RequestParse::Incomplete => return true,
                 RequestParse::Request => {
+                    self.input_charge.add_request(buffered - self.input.len());
                     let hot_keys = &self.node.local.recorder.hot_keys;
                     if hot_keys.is_sampling() && self.connection.is_authenticated() {
                         hot_keys.observe(self.connection.description().database, &self.args);

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::{Session, SessionEvent};
+use crate::clients::memory::{RETRY_INTERVAL, SMALL_BYTES, STALL_TIMEOUT};
 use crate::redis::rdb_download;
 use crate::redis::stream::Ready;
 use crate::runtime::clock;
@@ -39,6 +40,14 @@ impl Session {
             warn!(id = self.connection.id(), "client disconnected: stalled in a large request");
             return Ok(SessionEvent::Closed);
         }
+        let Some(reads) = self.charge_input((admits_input || reads_ahead) && !self.is_at_eof)
+        else {
+            warn!(
+                id = self.connection.id(),
+                "client disconnected: its requests hold memory that others need"
+            );
+            return Ok(SessionEvent::Closed);
+        };
         let close_at = self.close_at(unread);
         if close_at.is_some_and(|at| at <= Instant::now()) {
             if self.is_socket_empty()? {
@@ -60,13 +69,15 @@ impl Session {
             close_at,
             self.output.stall_check_at(),
             self.request_quota.poll_at(),
+            self.memory_check_at(unread),
             blocked_until,
             idle_at.map(clock::timer_at),
         ];
         let wake_at = deadlines.into_iter().flatten().min();
         let closes_on_input = close_at.is_some() && self.closes_on_next_command();
-        let reads = (admits_input || reads_ahead) && !self.is_at_eof;
-        self.reserve_input();
+        if reads {
+            self.reserve_input();
+        }
         self.outbox.gauges.update(&mut self.connection, &self.input, unread, reads);
         let is_usable = !(self.is_at_eof && self.output.is_broken());
         let input = reads.then_some(&mut self.input);
@@ -98,6 +109,42 @@ impl Session {
     /// Returns whether every accepted command has been answered.
     fn is_drained(&self) -> bool {
         self.connection.is_idle() && self.connection.accepts()
+    }
+
+    /// Accounts for large requests. Returns whether a connection that `wants_input` may read it, or
+    /// `None` if it must close.
+    fn charge_input(&mut self, wants_input: bool) -> Option<bool> {
+        let (charge, memory) = (&mut self.input_charge, &self.node.local.registry.memory);
+        charge.release(self.connection.unanswered());
+        let expected = self.input.len() + self.parser.bytes_missing(&self.input);
+        if expected >= SMALL_BYTES
+            && !self.connection.is_authenticated()
+            && !memory.admits_anonymous_request()
+        {
+            return None;
+        }
+        // A blocked connection must keep reading, in order to notice a disconnect.
+        let is_blocked = self.connection.is_blocked();
+        let reads = wants_input && (charge.admit(expected) || is_blocked);
+        let awaits_client = reads
+            && (charge.is_receiving()
+                || is_blocked && !self.connection.is_paused() && !charge.is_idle());
+        if !awaits_client {
+            self.awaits_client_since = None;
+            return Some(reads);
+        }
+        let since = self.active_at.max(*self.awaits_client_since.get_or_insert_with(clock::now));
+        (clock::now().since(since) < STALL_TIMEOUT || !memory.is_contended()).then_some(true)
+    }
+
+    /// Returns when to check again for room in the node's memory, or for a stall.
+    fn memory_check_at(&self, unread: usize) -> Option<Instant> {
+        let is_waiting = self.input_charge.is_waiting()
+            || self.deferred.next_bytes().is_some() && unread < self.output.allowance();
+        let interval = is_waiting
+            .then_some(RETRY_INTERVAL)
+            .or(self.awaits_client_since.map(|_| STALL_TIMEOUT / 4));
+        interval.map(|interval| Instant::now() + interval)
     }
 
     /// Returns whether to read more of the next request.

@@ -12,12 +12,13 @@ pub struct QueueBudget(Arc<Budget>);
 struct Budget {
     max: usize,
     used: AtomicUsize,
+    external: AtomicUsize,
 }
 
 impl QueueBudget {
     /// Creates a budget of `max` bytes.
     pub fn new(max: usize) -> Self {
-        Self(Arc::new(Budget { max, used: AtomicUsize::new(0) }))
+        Self(Arc::new(Budget { max, used: AtomicUsize::new(0), external: AtomicUsize::new(0) }))
     }
 
     /// Returns the limit, in bytes.
@@ -28,6 +29,12 @@ impl QueueBudget {
     /// Returns the bytes in use.
     pub fn used(&self) -> usize {
         self.0.used.load(Ordering::Relaxed)
+    }
+
+    /// Sets the usage that belongs to no connection, and cannot be refused.
+    pub fn set_external(&self, bytes: usize) {
+        let before = self.0.external.swap(bytes, Ordering::Relaxed);
+        self.0.used.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 }
 
