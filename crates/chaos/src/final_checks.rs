@@ -95,7 +95,7 @@ async fn dump(address: SocketAddr) -> Result<Dump> {
     let (mut connection, mut dump) = (Connection::open_unchecked(address).await?, Dump::new());
     let horizon =
         (SystemTime::now().duration_since(UNIX_EPOCH)? + EXPIRY_MARGIN).as_millis() as i64;
-    for database in ["0", "1"] {
+    for database in ["0", "1", super::sessions::DATABASE] {
         connection.command(&["SELECT", database]).await?;
         for keys in scan(&mut connection).await?.chunks(100) {
             let each =

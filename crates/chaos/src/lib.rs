@@ -23,6 +23,7 @@ mod programs;
 mod proxy;
 mod recovery;
 mod registers;
+mod sessions;
 mod testbed;
 mod traffic;
 

@@ -1,4 +1,4 @@
-//! The mixed workload: registers, lists and background traffic at once, under continuous faults.
+//! The mixed workload: registers, lists, sessions and background traffic, under continuous faults.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,6 +21,7 @@ use super::args::ChaosArgs;
 use super::connection::ClientContext;
 use super::lists::Lists;
 use super::registers::Client;
+use super::sessions;
 use super::testbed::{RECOVERY_TIMEOUT, Testbed};
 use super::traffic::Traffic;
 
@@ -42,6 +43,7 @@ pub(super) fn run(
     for traffic in Traffic::READERS.into_iter().chain(Traffic::WRITERS) {
         traffic.start(runtime, &context, &mut random);
     }
+    let sessions = runtime.spawn(sessions::run_client(context.clone(), random.fork()));
     let result = inject_faults(testbed, period, &lists, &mut list_clients);
     context.stop();
     let result = result.and_then(|()| testbed.heal());
@@ -55,6 +57,8 @@ pub(super) fn run(
     let under_faults = history.operations.len();
     let result = result.and_then(|()| {
         runtime.block_on(list_clients.join_all()).into_iter().collect::<Result<()>>()?;
+        let checked = runtime.block_on(sessions).context("a client has panicked")??;
+        println!("sessions: {checked} renewed or flushed keys checked");
         testbed.await_recovery()?;
         read_all_keys(runtime, &context, args, &mut random, &mut history)?;
         runtime.block_on(lists.read_all(&context.addresses))
