@@ -6,11 +6,15 @@ as many members. Callgrind slows the node down, which would inflate whatever a c
 the slow log, retries and consistency checks are off, and heartbeats are rare. Batches are larger
 than at full speed, and no flush is included. The limits are for x86-64.
 
+With --aged, the store first gets renewed and cancelled deadlines, further databases and deleted
+data. The limits are then a quarter higher.
+
 Needs: cargo build --release; valgrind, cc and redis-benchmark in PATH.
 """
 
 import re
 import statistics
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import runner
@@ -18,7 +22,7 @@ from runner import ROOT, Run, output
 from runner.client import Client
 from runner.load import redis_benchmark
 from runner.ratio import GET, KEYS, SET, ZADD, Workload
-from runner.systems import Kontiki
+from runner.systems import Kontiki, cpu_seconds
 
 # Its keys outlive the run, so that no expiry is counted.
 LIMITER = (
@@ -36,6 +40,25 @@ LIMITS = {
     },
     3: {Workload("pipelined `SET`, on a follower", 64, 16, 20_480, SET): 5_500},
 }
+
+# Commands by database. Those with a `#` run for each of AGED_KEYS numbers.
+AGED_KEYS = 20_000
+AGEING = [
+    (0, "SET session:# v EX 5000"),
+    (0, "EXPIRE session:# 86400"),
+    (0, "SET lock:# v EX 6000"),
+    (0, "DEL lock:#"),
+    (1, "XADD events * n #"),
+    (1, "XTRIM events MAXLEN 1000"),
+    (1, "RPUSH queue #"),
+    (1, "LPOP queue 19999"),
+    (2, "SET page:# v"),
+    (2, "FLUSHDB"),
+    (2, "SET {range}# v"),
+    (2, "DEL {range}#"),
+    (0, "SET short-lived v PX 1"),
+    (0, "KEYS none"),
+]
 
 CONFIG = """\
 memory = "4GiB"
@@ -67,8 +90,29 @@ class Profiled(Kontiki):
         leader = pids.pop(self.ports.index(self.port))
         # The last one is counted. The leader's speed determines the size of a follower's batches.
         self.instrumented = [leader, *pids[:1]]
+        if run.arguments.aged:
+            self.age()
         self.fill()
+        if run.arguments.aged:
+            self.await_compaction()
         self.control("instrumentation", "on")
+
+    def age(self) -> None:
+        client = Client(self.port)
+        for database, template in AGEING:
+            client.call("SELECT", database)
+            for first in range(0, AGED_KEYS if "#" in template else 1, 500):
+                lines = {template.replace("#", str(n)): None for n in range(first, first + 500)}
+                client.pipeline([line.split() for line in lines])
+
+    def await_compaction(self) -> None:
+        """Waits for the flush and the compaction that follow deletions by up to ten seconds."""
+        for _ in range(20):
+            before = cpu_seconds(self.instrumented[-1])
+            time.sleep(12)
+            if cpu_seconds(self.instrumented[-1]) - before < 0.5:
+                return
+        raise SystemExit("error: the node does not become idle")
 
     def fill(self) -> None:
         client = Client(self.port)
@@ -107,6 +151,7 @@ class Profiled(Kontiki):
 def main() -> None:
     parser = runner.parser(__doc__)
     parser.set_defaults(rounds=1)
+    parser.add_argument("--aged", action="store_true", help="count on an aged store")
     exceeded = []
     with runner.start(parser, "valgrind", "vgdb", "cc", "redis-benchmark") as run:
         print("| instructions per command | counted | limit |\n|---|---:|---:|")
@@ -116,7 +161,8 @@ def main() -> None:
                 cluster = Profiled(run, f"{nodes}-nodes-{turn}", nodes)
                 rounds.append({workload: cluster.count(workload) for workload in limits})
                 run.close()
-            for workload, limit in limits.items():
+            for workload, base in limits.items():
+                limit = base * 5 // 4 if run.arguments.aged else base
                 count = round(statistics.median(counts[workload] for counts in rounds))
                 print(f"| {workload.name} | {count:,} | {limit:,} |", flush=True)
                 if count > limit:

@@ -313,7 +313,7 @@ static MOVES: [Item; 10] = [
     },
 ];
 
-static DISKS: [Item; 9] = [
+static DISKS: [Item; 11] = [
     Item {
         name: "power-loss",
         title: "all nodes lose power at once 500 times, unsynced bytes of log and state lost",
@@ -334,6 +334,18 @@ static DISKS: [Item; 9] = [
         title: "1 GB written, all nodes killed with -9: first linearizable read within 1.5 s",
         timeout: minutes(40),
         tests: &[("kontiki", "acceptance::disks::restart::")],
+    },
+    Item {
+        name: "aged",
+        title: "15 minutes of sessions, locks, a backlog and flushes: costs level off, no election",
+        timeout: minutes(30),
+        tests: &[],
+    },
+    Item {
+        name: "large-collections",
+        title: "collections of 400 MB migrated, backed up and restored within 1.5 x 128 MiB",
+        timeout: minutes(40),
+        tests: &[],
     },
     Item {
         name: "overwrite",
