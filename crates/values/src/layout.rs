@@ -21,6 +21,8 @@ const CLIENT_PAGE: u8 = 0x11;
 const DELTA: u8 = 0x12;
 const REPLY: u8 = 0x13;
 const EXPIRY_INDEX: u8 = 0x20;
+/// The range of the expiry index, with all its generations.
+pub const EXPIRY_TABLE: ([u8; 1], [u8; 1]) = ([EXPIRY_INDEX], [EXPIRY_INDEX + 1]);
 const DATABASE_KEYS: u8 = 0x21;
 const DATA: u8 = 0x30;
 const STAGED: u8 = 0x40;
