@@ -201,9 +201,9 @@ impl Overlay {
     pub(crate) fn end_batch(&mut self) -> Result<(), BadBytes> {
         let rows = self.rows.get_mut();
         rows.write_excess_pages()?;
-// Otherwise the next expiry would sort all deadlines since the last one at once.
-let (from, to) = layout::EXPIRY_TABLE;
-rows.dirty.sort(&from, &to, usize::MAX);
+        // Otherwise the next expiry would sort all deadlines since the last one at once.
+        let (from, to) = layout::EXPIRY_TABLE;
+        rows.dirty.sort(&from, &to, usize::MAX);
         rows.bytes_put = 0;
         Ok(())
     }

@@ -10,9 +10,9 @@ const TYPES: [&str; 8] =
 /// The values that a call works on, and how much of them it asks for.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Shape {
-    SmallValue,
-    LargeValue,
-    AllOfLargeValue,
+    Small,
+    Large,
+    AllOfLarge,
 }
 
 /// Returns the name and a call of each command, once for each type that it accepts.
@@ -74,8 +74,8 @@ impl Call<'_> {
 
     fn value(&self, name: &str) -> String {
         let (command, kind) = (self.command, self.kind);
-        let scale = if self.shape == Shape::SmallValue { "small" } else { "large" };
-        let few_or_all = |few, all| if self.shape == Shape::AllOfLargeValue { all } else { few };
+        let scale = if self.shape == Shape::Small { "small" } else { "large" };
+        let few_or_all = |few, all| if self.shape == Shape::AllOfLarge { all } else { few };
         let value = match (command, name) {
             ("restore", "key") | (_, "destination" | "destkey" | "newkey") => "{1}new",
             (_, "key" | "key1" | "key2" | "source") => return format!("{{1}}{scale}:{kind}"),

@@ -23,7 +23,8 @@ pub fn aged_store(size: usize) -> Replica {
     let key = |name: &str, n: usize| format!("{{{}}}{name}:{n}", n % 8);
     store.load(SESSIONS, size, |n| format!("SET {} v PX {}", key("session", n), 3_600_000 + n));
     store.load(SESSIONS, size, |n| format!("SET {} v PX {}", key("lock", n), 30_000 + n));
-    store.load(SESSIONS, size / 4, |n| format!("SET {{moved}}{n} v PX {}", 1 + n % 20 * 90_000_000));
+    store
+        .load(SESSIONS, size / 4, |n| format!("SET {{moved}}{n} v PX {}", 1 + n % 20 * 90_000_000));
     store.load(CACHE, size, |n| format!("SET {} v", key("page", n)));
     store.load(CACHE, size, |n| format!("SET {{deleted}}{n} v"));
     for n in 0..size / 4 {

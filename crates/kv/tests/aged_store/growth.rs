@@ -80,11 +80,11 @@ fn costs_grow_only_as_redis_documents() {
             faults.push(format!("{name} grows: {costs:?}"));
         }
     }
-    let typical = calls(Shape::LargeValue);
+    let typical = calls(Shape::Large);
     assert!(typical.len() > 300, "{}", typical.len());
-    for shape in [Shape::SmallValue, Shape::LargeValue, Shape::AllOfLargeValue] {
+    for shape in [Shape::Small, Shape::Large, Shape::AllOfLarge] {
         for call in
-            calls(shape).iter().filter(|call| shape == Shape::LargeValue || !typical.contains(call))
+            calls(shape).iter().filter(|call| shape == Shape::Large || !typical.contains(call))
         {
             let (name, line) = call;
             let is_in = |names: &str| names.split(' ').any(|other| other == *name);
@@ -101,8 +101,8 @@ fn costs_grow_only_as_redis_documents() {
                 faults.push(format!("{line:.60} fails: {reply:?}"));
             }
             let is_linear = is_in(LINEAR_IN_DATABASE)
-                || shape == Shape::AllOfLargeValue
-                || shape == Shape::LargeValue && is_in(LINEAR);
+                || shape == Shape::AllOfLarge
+                || shape == Shape::Large && is_in(LINEAR);
             if grows(costs, if is_linear { 20 } else { 3 }) {
                 faults.push(format!("{line:.60} grows: {costs:?}"));
             } else if grows(costs, 3) && stores[1].was_inline {
