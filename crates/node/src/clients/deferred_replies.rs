@@ -75,6 +75,11 @@ impl DeferredReplies {
         self.fetching.remove(&ticket);
     }
 
+    /// Returns whether an unanswered request is a write.
+    pub(crate) fn is_write(&self, ticket: u64) -> bool {
+        self.requests.get(ticket).is_some_and(|request| matches!(request.ask, Ask::Write(_)))
+    }
+
     /// Returns whether retries are in flight.
     pub(crate) fn is_fetching(&self) -> bool {
         !self.fetching.is_empty()

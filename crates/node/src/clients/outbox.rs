@@ -169,6 +169,7 @@ impl Outbox {
             return;
         }
         let delivery = if state.bytes.saturating_add(bytes) > bytes_max
+            && state.reserved.bytes() < bytes_max
             || bytes >= SMALL_BYTES && !state.charge_answer(bytes)
         {
             Delivery::Discarded(bytes)
@@ -185,7 +186,7 @@ impl Outbox {
         self.signal(&state);
     }
 
-    /// Reserves room for the next large answers.
+    /// Reserves room for the next large answers. Reserving the whole limit admits one of any size.
     pub(crate) fn reserve(&self, bytes: usize) {
         self.lock().reserved.set(bytes);
     }

@@ -3,9 +3,10 @@
 use std::thread;
 
 use kontiki_testkit::procfs::peak_rss_bytes;
+use kontiki_testkit::resp;
 use kontiki_testkit::skip::lacks_procfs;
 
-use crate::support::{Client, Cluster, temp_dir, until};
+use crate::support::{Client, Cluster, TIMEOUT, temp_dir, until};
 
 /// Runs `load` against a node with little memory, and checks the growth of its peak resident size.
 fn assert_growth_below(mib_max: u64, load: impl FnOnce(&Cluster)) {
@@ -66,6 +67,28 @@ fn slow_subscribers_share_a_limit() {
             assert!(subscribers[0].receive().ends_with(&message), "a reader stays connected");
         }
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pop_beyond_the_output_limit_loses_nothing() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_settings(1, &dir, 2, &[("KONTIKI_MEMORY", "128MiB")]);
+    let mut client =
+        resp::Client::connect_with(&cluster.nodes[0].resp, TIMEOUT).expect("connected");
+    let element = "x".repeat(1 << 20);
+    for request in ["LPOP a 20", "LMPOP 2 b a LEFT COUNT 20", "MULTI\r\nDEL b\r\nLPOP a 20\r\nEXEC"]
+    {
+        for _ in 0..20 {
+            client.call(&["RPUSH", "a", &element]).expect("a reply");
+        }
+        client.send_raw(format!("{request}\r\n").as_bytes()).expect("sent");
+        let replies: Vec<_> =
+            request.lines().map(|_| client.read_frame().expect("a reply")).collect();
+        let reply = &replies[replies.len() - 1];
+        let popped = if let [_, popped] = reply.elements() { popped } else { reply };
+        assert_eq!(popped.elements().len(), 20, "{request}");
+    }
 }
 
 #[test]

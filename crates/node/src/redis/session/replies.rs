@@ -78,6 +78,10 @@ impl Session {
             }
             Delivery::Discarded(bytes) => (None, bytes),
         };
+        // A write's reply may be the only copy of popped elements. Its budget bounds it, so an
+        // oversized one just waits for an empty buffer.
+        let bytes =
+            if bytes > bytes_max && self.deferred.is_write(ticket) { bytes_max } else { bytes };
         let free_bytes = self.free_reply_bytes();
         self.writes.complete(ticket);
         let fits = answer.is_some() && self.deferred.admits(ticket, bytes, free_bytes);
