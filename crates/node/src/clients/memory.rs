@@ -57,9 +57,10 @@ impl ClientMemory {
         has_room
     }
 
-    /// Returns whether a large request may be read.
+    /// Returns whether a large request may be read. Unread replies cannot take all the room.
     pub(crate) fn admits_request(&self) -> bool {
-        self.admits(self.total() < self.limit / 4 * 3)
+        let input = self.used[Purpose::Input as usize].load(Relaxed);
+        self.admits(input < self.limit / 8 || self.total() < self.limit / 4 * 3)
     }
 
     /// Returns whether a client that has not authenticated may send a large request.

@@ -108,6 +108,7 @@ fn unread_replies_share_their_bytes_and_a_limit() {
         // Distinct replies wait for room.
         let distinct: Vec<Client> = (0..50).map(ask).collect();
         assert_eq!(cluster.client(0).text(&["STRLEN", "page"]), value.len().to_string());
+        assert_eq!(cluster.client(0).text(&["SET", "other", &value[..100_000]]), "OK");
         thread::scope(|scope| {
             for (start, mut client) in distinct.into_iter().enumerate() {
                 let expected = &value[start..];

@@ -42,10 +42,13 @@ impl Session {
         }
         let Some(reads) = self.charge_input((admits_input || reads_ahead) && !self.is_at_eof)
         else {
-            warn!(
-                id = self.connection.id(),
-                "client disconnected: its requests hold memory that others need"
-            );
+            // Anybody can open connections, and must not be able to flood the log.
+            if self.connection.is_authenticated() {
+                warn!(
+                    id = self.connection.id(),
+                    "client disconnected: stalled while `memory` is short"
+                );
+            }
             return Ok(SessionEvent::Closed);
         };
         let close_at = self.close_at(unread);
