@@ -88,7 +88,16 @@ impl Pattern {
         }
         let (limit, kind, size) =
             (bytes_max >> 20, collection.kind().name(), collection.bytes() >> 20);
-        Err(Reply::Error(format!("ERR the command would load more than {limit} MiB of a {kind} of {size} MiB; work on fewer elements at once").into()))
+        let hint = match self {
+            Self::Whole => "read it by ranges or scans, and rename it only within its hash slot",
+            _ => "work on fewer elements at once",
+        };
+        Err(Reply::Error(
+            format!(
+                "ERR the command would load more than {limit} MiB of a {kind} of {size} MiB; {hint}"
+            )
+            .into(),
+        ))
     }
 }
 
