@@ -256,8 +256,9 @@ fn keyspace(counts: KeyCounts, node: &Shared) -> Vec<String> {
         // The expiring keys are still being counted.
         None => String::new(),
         Some(all) => {
-            let ttl = all.mean_ttl(node.local.log_time()).unwrap_or(0);
-            format!(",expires={},avg_ttl={ttl}", all.keys.saturating_sub(other_totals.expiring))
+            let expires = all.keys.saturating_sub(other_totals.expiring);
+            let ttl = all.mean_ttl(node.local.log_time()).filter(|_| expires > 0).unwrap_or(0);
+            format!(",expires={expires},avg_ttl={ttl}")
         }
     };
     let first = (keys > 0).then(|| format!("db0:keys={keys}{expiring}"));
