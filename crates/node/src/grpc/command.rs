@@ -14,7 +14,8 @@ use tonic::Status;
 use crate::audit::Actor;
 use crate::grpc::service::{KvService, error_reply_status, invalid, unexpected};
 
-/// The maximum reply size, which must fit in one gRPC message.
+/// The maximum size of a read's reply. That of a write may be the only copy of popped elements, so
+/// only the write's budget bounds it.
 const REPLY_BYTES_MAX: usize = 8 << 20;
 
 impl KvService {
@@ -48,19 +49,12 @@ impl KvService {
             return Err(invalid(&String::from_utf8_lossy(line)));
         }
         let bytes = reply_bytes(&reply);
-        if bytes > REPLY_BYTES_MAX {
+        if is_read && bytes > REPLY_BYTES_MAX {
             let message = format!(
                 "the reply has {bytes} bytes, which exceeds the limit of {REPLY_BYTES_MAX}: \
                  request a smaller range"
             );
-            return Err(match is_read {
-                true => Failure::not_applied(FailureCode::TooLarge, message),
-                false => Failure::unknown(
-                    FailureCode::TooLarge,
-                    format!("{message}; the command was executed"),
-                ),
-            }
-            .into());
+            return Err(Failure::not_applied(FailureCode::TooLarge, message).into());
         }
         Ok(CommandResponse {
             reply: Some(reply_to_proto(reply)),

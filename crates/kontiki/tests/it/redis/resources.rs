@@ -4,6 +4,7 @@ use std::thread;
 
 use kontiki_testkit::procfs::peak_rss_bytes;
 use kontiki_testkit::resp;
+use kontiki_testkit::shape::Shape;
 use kontiki_testkit::skip::lacks_procfs;
 
 use crate::support::{Client, Cluster, TIMEOUT, temp_dir, until};
@@ -70,24 +71,39 @@ fn slow_subscribers_share_a_limit() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn a_pop_beyond_the_output_limit_loses_nothing() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_settings(1, &dir, 2, &[("KONTIKI_MEMORY", "128MiB")]);
-    let mut client =
-        resp::Client::connect_with(&cluster.nodes[0].resp, TIMEOUT).expect("connected");
+    let mut program = std::process::Command::new(crate::support::kontiki());
+    program.env("KONTIKI_MEMORY", "128MiB");
+    // Only one of the nodes has the list's group.
+    let cluster = Cluster::with_shape(
+        program,
+        Shape { replicas: 1, ..Shape::new(2, 2) },
+        &dir.join("data"),
+        &dir,
+    );
     let element = "x".repeat(1 << 20);
-    for request in ["LPOP a 20", "LMPOP 2 b a LEFT COUNT 20", "MULTI\r\nDEL b\r\nLPOP a 20\r\nEXEC"]
-    {
-        for _ in 0..20 {
-            client.call(&["RPUSH", "a", &element]).expect("a reply");
+    let fill = |client: &mut resp::Client| {
+        (0..20).for_each(|_| drop(client.call(&["RPUSH", "a", &element]).expect("a reply")))
+    };
+    for node in &cluster.nodes {
+        let mut client = resp::Client::connect_with(&node.resp, TIMEOUT).expect("connected");
+        for request in
+            ["LPOP a 20", "LMPOP 2 b a LEFT COUNT 20", "MULTI\r\nDEL b\r\nLPOP a 20\r\nEXEC"]
+        {
+            fill(&mut client);
+            client.send_raw(format!("{request}\r\n").as_bytes()).expect("sent");
+            let replies: Vec<_> =
+                request.lines().map(|_| client.read_frame().expect("a reply")).collect();
+            let reply = &replies[replies.len() - 1];
+            let popped = if let [_, popped] = reply.elements() { popped } else { reply };
+            assert_eq!(popped.elements().len(), 20, "{request}");
         }
-        client.send_raw(format!("{request}\r\n").as_bytes()).expect("sent");
-        let replies: Vec<_> =
-            request.lines().map(|_| client.read_frame().expect("a reply")).collect();
-        let reply = &replies[replies.len() - 1];
-        let popped = if let [_, popped] = reply.elements() { popped } else { reply };
-        assert_eq!(popped.elements().len(), 20, "{request}");
+        fill(&mut client);
+        let native =
+            kontiki_client::blocking::Client::connect([node.grpc.clone()], Default::default());
+        let popped = native.expect("connected").command(["LPOP", "a", "20"]).expect("a reply");
+        assert!(matches!(popped, kontiki_client::Reply::List(elements) if elements.len() == 20));
     }
 }
 
