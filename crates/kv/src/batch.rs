@@ -20,12 +20,12 @@ pub(crate) use self::flush::next_marker;
 pub(crate) use self::pages::PageGcCursor;
 
 use crate::locks::Locks;
+use crate::lookup_stats::Lookups;
 use crate::ownership::first_unserved;
 use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::expiry_stats::Expiring;
 use crate::state::export_cache::ExportCache;
-use crate::state::lookup_stats::Lookups;
 use crate::state::overlay::{Merged, Overlay};
 use crate::state::scan::KeyScanner;
 use crate::state::slots::Slots;

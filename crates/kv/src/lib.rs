@@ -39,6 +39,7 @@ mod expiry;
 mod gc;
 pub mod legacy_v2;
 mod locks;
+mod lookup_stats;
 mod machine;
 mod migration;
 mod outcome;
@@ -88,6 +89,7 @@ pub use kontiki_values::reply::Reply;
 pub use kontiki_values::store::{PageRows, Store, StoreError, StoreView, WriteSet};
 pub use kontiki_values::value::{Held, Row, Value};
 pub use locks::TxnCounts;
+pub use lookup_stats::LookupCounts;
 pub use machine::{Asked, Machine, OffloadedRead, Register};
 pub use migration::{SizeEstimate, SizeEstimator, SlotChanges, SlotPiece};
 pub use outcome::{MachineError, Outcome, QueryAnswer, Verdict};
@@ -97,7 +99,6 @@ pub use snapshot::key_view::{KeyPage, KeyView};
 pub use snapshot::{Export, Import, SnapshotError};
 pub use state::database_keys::{DatabaseKeys, EachDatabase};
 pub use state::expiry_stats::{Expiring, KeyCounts};
-pub use state::lookup_stats::LookupCounts;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -19,9 +19,9 @@ use kontiki_values::{BadBytes, KeyMeta, Kind, Row, Store, layout};
 
 use crate::batch::{Extent, keyspace_version, version, version_after};
 use crate::expiry::has_live_expiry;
+use crate::lookup_stats::Lookups;
 use crate::ownership::first_unserved;
 use crate::state::delta_log::Tables;
-use crate::state::lookup_stats::Lookups;
 use crate::state::overlay::{Merged, Overlay};
 use crate::state::scan::KeyScanner;
 use crate::state::script_rows;

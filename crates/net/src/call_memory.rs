@@ -24,7 +24,7 @@ pub(crate) struct CallMemory {
     limit: usize,
 }
 
-/// One call's part of the total, which is returned once its response is sent.
+/// A call's part of the total, which is returned once its response is sent.
 #[derive(Debug)]
 pub(crate) struct CallCharge {
     memory: Arc<CallMemory>,

@@ -14,7 +14,6 @@ pub(crate) mod flush_markers;
 pub(crate) mod import_epoch;
 mod key_lists;
 mod key_table;
-pub(crate) mod lookup_stats;
 mod memory_rows;
 pub(crate) mod overlay;
 pub(crate) mod page_loader;

@@ -19,7 +19,7 @@ pub(crate) struct InputCharge {
 enum Incomplete {
     Small,
     Waiting,
-    /// It is charged up to the size at which [`large_requests`](super::large_requests) takes over.
+    /// Charged up to the size at which [`large_requests`](super::large_requests) takes over.
     Admitted,
 }
 

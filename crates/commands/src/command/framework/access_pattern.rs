@@ -31,7 +31,7 @@ pub(crate) enum Pattern {
     Whole,
 }
 
-/// One of a command's keys, with its value.
+/// A key of a command, with its value.
 #[derive(Clone, Copy)]
 pub(crate) struct Operand<'a> {
     pub(crate) key: &'a Bytes,
