@@ -23,7 +23,7 @@ pub struct Config {
     pub me: Member,
     /// Minimum election timeout. A follower starts a pre-vote after a random time between one and
     /// two timeouts without a message from a leader. It grants no votes within one timeout of such
-    /// a message. Default 150 ms.
+    /// a message. After failed elections, the wait backs off up to eightfold. Default 150 ms.
     pub election_timeout: Duration,
     /// Heartbeat interval, at most a third of `election_timeout`. A leader skips a heartbeat if it
     /// has sent every peer an append since the previous one and all peers are responding. Default
@@ -43,8 +43,8 @@ pub struct Config {
     pub max_unapplied_bytes: usize,
     /// Maximum number of pending reads, whether queued or in a confirmation round. Default 65,536.
     pub max_waiting_reads: usize,
-    /// Disk stall timeout. A leader steps down if its oldest write has no receipt after this time.
-    /// Default 1 s.
+    /// Disk stall timeout. A leader steps down if its oldest write has no receipt after this time,
+    /// and the other voters commit much faster without it. Default 1 s.
     pub write_deadline: Duration,
     /// Maximum bytes of snapshot data per message. Default 1 MiB.
     pub snapshot_chunk_bytes: usize,

@@ -85,6 +85,10 @@ pub struct Raft<P> {
     /// The current randomized election timeout.
     pub(crate) randomized_timeout: core::time::Duration,
     pub(crate) election_at: Instant,
+    /// The number of terms that this replica has entered since it last had a leader.
+    pub(crate) leaderless_terms: u32,
+    /// The time that the latest write batch took to become durable.
+    pub(crate) write_latency: core::time::Duration,
     /// Whether an event since the last drain may have produced outputs.
     pub(crate) changed: bool,
     /// The pending acknowledgement for all appends since the last drain.
@@ -161,6 +165,8 @@ impl<P: Payload> Raft<P> {
             wake_grace_until: Instant(0),
             randomized_timeout,
             election_at: now + randomized_timeout,
+            leaderless_terms: 0,
+            write_latency: core::time::Duration::ZERO,
             changed: true,
             pending_ack: None,
             staging: None,
@@ -346,8 +352,14 @@ impl<P: Payload> Raft<P> {
         if self.role == Role::Faulted {
             return;
         }
+        let oldest = self.durability.oldest();
+        let is_electing = self.leader.is_none() && !self.durability.has_hard_state();
         if !self.durability.persisted(receipt) {
             return self.dropped += 1;
+        }
+        self.write_latency = now.since(oldest.unwrap_or(now));
+        if is_electing && self.durability.has_hard_state() {
+            self.await_other_disks(now);
         }
         let commit = self.commit;
         if self.durability.may_release() {

@@ -136,11 +136,14 @@ impl<P: Payload> Durability<P> {
         self.unassigned += 1;
     }
 
+    /// Returns whether the latest hard state is durable.
+    pub(crate) fn has_hard_state(&self) -> bool {
+        !self.hard_state_changed && self.hard_state_sequence <= self.completed
+    }
+
     /// Returns whether the latest hard state and the log up to `index` are durable.
     pub(crate) fn covers(&self, index: Index) -> bool {
-        !self.hard_state_changed
-            && self.hard_state_sequence <= self.completed
-            && index <= self.durable
+        self.has_hard_state() && index <= self.durable
     }
 
     /// Returns whether there are changes not yet in any batch.

@@ -11,6 +11,9 @@
 //!   So does a leader that still has a quorum.
 //! - A replica answers vote requests even if its own configuration does not list it as a voter,
 //!   because that configuration may be stale.
+//! - An election takes two syncs in a row, which may outlast the timeout. So the timer allows for the
+//!   local disk's latency, and doubles with each failed election until there is a leader. Pre-vote
+//!   retries, stickiness and leases keep their timing.
 
 use core::time::Duration;
 
@@ -20,6 +23,9 @@ use kontiki_types::{Instant, LogId, Member, Term};
 use super::Raft;
 use super::durability::HeldOutput;
 use crate::{Body, ElectionEvent, ElectionStep, Message, Objection, Payload, Role};
+
+/// The number of times that the election timeout doubles. By default, it then exceeds the write deadline.
+const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 
 impl<P: Payload> Raft<P> {
     /// Returns the oldest election event that has not been taken. Call it after draining
@@ -60,18 +66,34 @@ impl<P: Payload> Raft<P> {
         if now < self.election_at {
             return;
         }
-        if !self.may_campaign() || self.disk_is_stalled(now) || self.term().next() == Term(u64::MAX)
+        if !self.may_campaign()
+            || self.disk_is_stalled(now)
+            || !self.durability.has_hard_state()
+            || self.term().next() == Term(u64::MAX)
         {
             return self.reset_election_timer(now);
         }
         self.request_pre_votes(now);
     }
 
-    /// Resets the election timer to a random time between one and two election timeouts.
+    /// Resets the election timer to a random time between one and two election timeouts, with backoff.
     pub(crate) fn reset_election_timer(&mut self, now: Instant) {
-        let timeout = self.config.election_timeout;
+        let doublings = self.leaderless_terms.saturating_sub(1).min(BACKOFF_DOUBLINGS_MAX);
+        let timeout = self.config.election_timeout.saturating_mul(1 << doublings);
         self.randomized_timeout = self.rng.between(timeout, timeout.saturating_mul(2));
         self.election_at = now + self.randomized_timeout;
+    }
+
+    /// Postpones the election timer once the local term and vote are durable, since the other voters
+    /// have yet to sync theirs.
+    pub(crate) fn await_other_disks(&mut self, now: Instant) {
+        self.election_at = self.election_at.max(now) + self.sync_allowance();
+    }
+
+    /// Returns the time in which a peer with a disk like the local one finishes its current sync and
+    /// another.
+    pub(crate) fn sync_allowance(&self) -> Duration {
+        self.write_latency.saturating_mul(2).min(self.config.write_deadline)
     }
 
     /// Sets a short, jittered election timer, to retry after a transient failure.
@@ -95,6 +117,7 @@ impl<P: Payload> Raft<P> {
             self.durability.hard_state_changed();
             self.verified = kontiki_types::Index(0);
             self.pending_ack = None;
+            self.leaderless_terms = self.leaderless_terms.saturating_add(1);
         }
         if self.leader != leader {
             self.leader = leader;

@@ -18,6 +18,7 @@ impl<P: Payload> Raft<P> {
         }
         if self.leader.is_none() || self.role != Role::Follower {
             self.become_follower(now, self.term(), Some(from));
+            self.leaderless_terms = 0;
             self.reset_election_timer(now);
         }
         self.sticky_until = self.sticky_until.max(now + self.config.election_timeout);

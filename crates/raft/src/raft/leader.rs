@@ -54,6 +54,10 @@ pub(crate) struct Leader {
     pub(crate) quiesce_round: u64,
     /// The time at which this leader last woke from quiescence.
     pub(crate) awake_since: Instant,
+    /// An entry that was committed without the local disk, which still lacks it, and the time of that.
+    overtaken: Option<(Index, Instant)>,
+    /// The time at which a leader that stays despite its stalled disk reconsiders.
+    disk_check_at: Instant,
 }
 
 impl Leader {
@@ -76,6 +80,8 @@ impl Leader {
             seen: (Index(0), Index(0)),
             quiesce_round: 0,
             awake_since: Instant(0),
+            overtaken: None,
+            disk_check_at: now,
         }
     }
 
@@ -199,6 +205,7 @@ impl<P: Payload> Raft<P> {
     pub(crate) fn become_leader(&mut self, now: Instant) {
         self.role = Role::Leader;
         self.leader = Some(self.config.me);
+        self.leaderless_terms = 0;
         self.votes.clear();
         self.fail_forwarded();
         let term_start = self.next_index();
@@ -236,7 +243,8 @@ impl<P: Payload> Raft<P> {
     pub(crate) fn tick_leader(&mut self, now: Instant) {
         // Step down if the disk has stalled. Heartbeats would otherwise prevent the election of a
         // healthy leader.
-        if self.disk_is_stalled(now) {
+        let is_stalled = self.disk_is_stalled(now);
+        if is_stalled && self.has_faster_quorum(now) {
             self.transfer_immediately(now);
             return self.become_follower(now, self.term(), None);
         }
@@ -247,6 +255,9 @@ impl<P: Payload> Raft<P> {
         self.tick_transfer(now);
         let (last, interval) = (self.log.last().index, self.config.heartbeat);
         let Some(lead) = &mut self.lead else { return };
+        if is_stalled {
+            lead.disk_check_at = now + interval;
+        }
         let is_due = now >= lead.heartbeat_at;
         if !is_due && now < lead.maintenance_at {
             return;
@@ -280,6 +291,7 @@ impl<P: Payload> Raft<P> {
     pub(crate) fn leader_deadline(&self) -> Instant {
         let Some(lead) = &self.lead else { return Instant::MAX };
         let disk = self.durability.oldest().map(|since| since + self.config.write_deadline);
+        let disk = disk.map(|deadline| deadline.max(lead.disk_check_at));
         let transfer = lead.transfer.as_ref().map(|transfer| transfer.until);
         let needs_maintenance = |peer: &Progress| peer.departing.is_some() || peer.is_in_snapshot();
         let maintenance = lead.peers.iter().any(needs_maintenance).then_some(lead.maintenance_at);
@@ -334,8 +346,27 @@ impl<P: Payload> Raft<P> {
         self.durability.oldest().is_some_and(|since| now >= since + self.config.write_deadline)
     }
 
+    /// Returns whether the other voters commit much faster than the local disk syncs. Otherwise no
+    /// successor could be elected, or do better. Equally slow disks overtake each other too, but for at
+    /// most half of a write's time.
+    fn has_faster_quorum(&self, now: Instant) -> bool {
+        let overtaken = self.lead.as_ref().and_then(|lead| lead.overtaken);
+        overtaken.zip(self.durability.oldest()).is_some_and(|((index, since), oldest)| {
+            let margin =
+                (now.since(oldest) / 4 * 3).min(self.config.write_deadline.saturating_mul(2));
+            index > self.durability.durable() && now.since(since) >= margin
+        })
+    }
+
     /// Generates the leader's outputs during a drain.
     pub(crate) fn flush_leader(&mut self, now: Instant) {
+        let durable = self.durability.durable();
+        if self.commit > durable
+            && let Some(lead) = &mut self.lead
+            && lead.overtaken.is_none_or(|(index, _)| index <= durable)
+        {
+            lead.overtaken = Some((self.commit, now));
+        }
         self.leave_joint(now);
         self.record_activity(now);
         self.flush_reads(now);

@@ -1,7 +1,7 @@
 //! Leadership transfer (thesis §3.10).
 //!
 //! The leader stops accepting proposals, waits for the target to catch up, gives up its lease, and
-//! sends `TimeoutNow`. If it is still the leader after an election timeout, it aborts the transfer.
+//! sends `TimeoutNow`. If it is still the leader after a timeout, it aborts the transfer.
 
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Instant, Member, NodeId};
@@ -17,7 +17,7 @@ pub(crate) struct Transferring {
 
 impl<P: Payload> Raft<P> {
     /// Transfers leadership to the voter on node `to`. Proposals are refused until the transfer
-    /// completes or times out, after one election timeout.
+    /// completes or times out, after one election timeout and the time of two syncs.
     ///
     /// # Errors
     /// Returns a [`TransferError`] if the transfer was refused. The call then had no effect.
@@ -33,8 +33,8 @@ impl<P: Payload> Raft<P> {
         }
         self.changed = true;
         self.unquiesce(now);
+        let until = now + self.config.election_timeout + self.sync_allowance();
         if let Some(lead) = &mut self.lead {
-            let until = now + self.config.election_timeout;
             lead.transfer = Some(Transferring { to, until, timeout_now_sent: false });
         }
         Ok(())

@@ -16,6 +16,7 @@ mod random;
 mod reads;
 mod replication;
 mod restarts;
+mod slow_disks;
 mod snapshots;
 mod traces;
 mod transfers;

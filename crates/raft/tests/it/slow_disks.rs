@@ -1,0 +1,72 @@
+//! Elections and leaders on disks whose syncs outlast the election timeout.
+
+use kontiki_raft::{Body, Role};
+
+use crate::cluster::{Cluster, ms, n};
+
+/// Runs a cluster whose disks take `sync_ms` per group commit. The leader gets a proposal every 50 ms.
+fn run(cluster: &mut Cluster, sync_ms: &[u64], millis: u64) {
+    cluster.auto.persist = false;
+    let mut syncs = vec![None; sync_ms.len()];
+    for time in (0..millis).step_by(10) {
+        for (position, sync) in syncs.iter_mut().enumerate() {
+            if let Some((_, batches)) = sync.take_if(|(end, _)| *end <= time) {
+                cluster.persist(position, batches);
+                cluster.drain(position);
+            }
+            let batches = cluster.nodes[position].unsynced.len();
+            if batches > 0 {
+                sync.get_or_insert((time + sync_ms[position], batches));
+            }
+        }
+        if let Some(leader) = cluster.leader().filter(|_| time % 50 == 0) {
+            cluster.propose(leader.node.0, "x");
+        }
+        cluster.run_all(ms(10));
+    }
+}
+
+#[test]
+fn survivors_elect_a_leader() {
+    for sync_ms in [&[200; 3][..], &[300; 3], &[300; 5], &[0, 0, 300]] {
+        for seed in 0..20 {
+            let mut cluster = Cluster::new(&[1, 2, 3, 4, 5][..sync_ms.len()]).seed(seed);
+            cluster.elect(1);
+            cluster.crash_node(1);
+            run(&mut cluster, sync_ms, 5_000);
+            assert!(cluster.leader().is_some(), "{sync_ms:?}, seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn leader_steps_down_only_for_a_faster_quorum() {
+    for (sync_ms, stays) in [
+        (&[1100][..], true),
+        (&[1100, 0], true),
+        (&[1100, 1000, 900], true),
+        (&[1100, 0, 0], false),
+    ] {
+        let mut cluster = Cluster::new(&[1, 2, 3][..sync_ms.len()]);
+        cluster.elect(1);
+        let term = cluster.raft(1).term();
+        run(&mut cluster, sync_ms, 10_000);
+        assert_eq!(cluster.raft(1).term() == term, stays, "{sync_ms:?}");
+        assert_eq!(cluster.leader().expect("a leader") == n(1), stays, "{sync_ms:?}");
+    }
+}
+
+#[test]
+fn elections_back_off_until_there_is_a_leader() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    let wait = |cluster: &mut Cluster| cluster.raft(1).next_deadline().since(cluster.now);
+    for (term, timeout) in (1..).zip([150, 300, 600, 1200, 1200]) {
+        cluster.time_out(1);
+        assert!(wait(&mut cluster) <= ms(60), "pre-votes are retried as before");
+        cluster.inject(2, 1, term, Body::PreVoteReply { granted: true });
+        assert_eq!(cluster.raft(1).role(), Role::Candidate);
+        assert!((ms(timeout)..=ms(2 * timeout)).contains(&wait(&mut cluster)), "term {term}");
+    }
+    cluster.inject(2, 1, 6, Body::Commit { commit: Default::default() });
+    assert!(wait(&mut cluster) <= ms(300));
+}
