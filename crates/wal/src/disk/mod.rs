@@ -6,6 +6,7 @@
 //! prefix of the directory changes. After a failed sync nothing is guaranteed, even if a retry
 //! succeeds.
 
+mod injection;
 mod read_only;
 mod real;
 mod sim;
@@ -13,6 +14,8 @@ mod sim;
 use std::io;
 use std::path::Path;
 
+#[doc(hidden)]
+pub use injection::DiskState;
 pub use read_only::{ReadOnlyDisk, ReadOnlyFile};
 pub use real::write_out;
 pub use real::{RealDisk, RealFile, RealLock};

@@ -8,6 +8,7 @@ use std::path::Path;
 use kontiki_platform::file::{DIRECT_IO_ALIGNMENT, set_direct_io, start_writeback, try_allocate};
 use rustix::fs::{FlockOperation, flock, statvfs};
 
+use super::injection::{delay_sync, limit_free_space};
 use super::{Disk, File};
 
 /// The local file system. It creates files and directories with owner-only access, because they
@@ -101,7 +102,7 @@ impl Disk for RealDisk {
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
         let status = statvfs(path)?;
-        Ok(status.f_bavail.saturating_mul(status.f_frsize))
+        Ok(limit_free_space(status.f_bavail.saturating_mul(status.f_frsize)))
     }
 
     fn total_space(&self, path: &Path) -> io::Result<u64> {
@@ -162,6 +163,7 @@ impl File for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        delay_sync();
         self.0.sync_data()
     }
 

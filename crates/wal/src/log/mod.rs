@@ -312,6 +312,14 @@ impl<D: Disk> Log<D> {
         Ok(due)
     }
 
+    /// Writes and syncs an empty frame, so that the [counters](Log::counters) of an idle log show its latency.
+    ///
+    /// # Errors
+    /// As [`Log::seal`].
+    pub fn probe(&mut self) -> Result<(), LogError> {
+        self.write_seal()
+    }
+
     /// Returns the size of the entries of `group`, which `--log-keep` is compared against.
     pub fn group_bytes(&self, group: GroupId) -> u64 {
         self.groups.log_bytes(group)
