@@ -7,6 +7,7 @@
 //!   changes.
 //! - [`Migrator`]: the driver of slot migrations for the groups that a node leads.
 //! - [`discovery`]: the decision of a node with an empty directory to bootstrap or join a cluster.
+//! - [`health`]: the detection of sick nodes.
 //! - [`membership`]: the roster of nodes, the planner, and the detection of stale directories.
 //! - [`placement`]: the next membership change that brings a group to its desired placement.
 //! - [`ownership`]: the slot ownership state of a sharded store's groups, with its commands and
@@ -25,6 +26,7 @@ mod core;
 pub mod discovery;
 mod effect;
 mod group;
+pub mod health;
 mod maxmemory;
 pub mod membership;
 mod migrator;

@@ -1,6 +1,6 @@
-//! Leadership transfer at graceful shutdown.
+//! Leadership transfer at graceful shutdown, and away from a sick or cordoned node.
 //!
-//! Without it, each group that the node leads would be leaderless until its followers time out.
+//! Without it, each group that a stopping node leads would be leaderless until its followers time out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,10 +52,12 @@ pub(crate) fn is_complete(replicas: &Replicas, nodes: &Nodes, now: Instant) -> b
 }
 
 /// Chooses a successor for each locally led group that has no transfer in progress: its `preferred`
-/// leader, or else the candidate that has received the fewest groups in this round.
-pub(crate) fn plan_transfers(
+/// leader, or else the candidate that has received the fewest groups in this round. Only the
+/// candidates with the lowest `rank` count, and none without one.
+pub(crate) fn plan_transfers<Rank: Ord>(
     replicas: &Replicas,
     nodes: &Nodes,
+    rank: impl Fn(NodeId) -> Option<Rank>,
     preferred: &BTreeMap<GroupId, NodeId>,
     now: Instant,
 ) -> Vec<(GroupId, NodeId)> {
@@ -71,6 +73,8 @@ pub(crate) fn plan_transfers(
                     && peer.matched.0 + LAG_ENTRIES_MAX >= status.commit.0
             })
         });
+        let best = candidates.iter().filter_map(|node| rank(*node)).min();
+        candidates.retain(|node| best.is_some() && rank(*node) == best);
         let least_assigned = || {
             let count = |node: &NodeId| assigned.get(node).copied().unwrap_or_default();
             candidates.iter().copied().min_by_key(|node| (count(node), *node))

@@ -3,6 +3,7 @@
 mod catch_up;
 pub(crate) mod disk_space;
 pub(crate) mod drain;
+mod duplicates;
 mod gossip;
 mod key_counts;
 mod nodes;
@@ -11,6 +12,7 @@ mod version;
 
 pub(crate) use catch_up::CatchUp;
 pub(crate) use drain::Drain;
+pub(crate) use duplicates::{Duplicates, Origin};
 pub(crate) use gossip::GossipState;
 pub(crate) use key_counts::RemoteKeys;
 pub(crate) use nodes::{InfoUpdate, Nodes};

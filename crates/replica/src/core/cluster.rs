@@ -8,11 +8,9 @@ use kontiki_session::types::{ClientKind, NodeInfo, Readiness};
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, IndirectSort, NodeId};
 
 use super::Core;
-use crate::cluster::{InfoUpdate, VersionView, drain};
+use crate::cluster::{InfoUpdate, Origin, VersionView, drain};
 use crate::effect::Effect;
 use crate::group::Group;
-use crate::ownership::CONTROLLER;
-use crate::placement;
 
 // The known nodes.
 impl Core {
@@ -74,6 +72,17 @@ impl Core {
     pub(super) fn on_node_info(&mut self, from: NodeId, mut info: NodeInfo) {
         if info.id == self.nodes.id() || self.has_left(&info) {
             return;
+        }
+        if let Some(known) =
+            self.nodes.peer(info.id).filter(|it| it.incarnation == info.incarnation)
+        {
+            let attested =
+                self.membership.evidence.get(info.id, info.incarnation).map(|it| it.boot);
+            match self.duplicates.observe(from, &info, known, attested, self.now) {
+                Origin::Undisputed => {}
+                Origin::Clone => return,
+                Origin::Original => self.nodes.forget(info.id),
+            }
         }
         match self.nodes.merge(from, &mut info) {
             InfoUpdate::Ignored => return,
@@ -158,22 +167,29 @@ impl Core {
 
     /// Starts a round of leadership transfers, if the node is shutting down and one is due.
     pub(super) fn transfer_leaderships(&mut self) {
-        if !self.drain.poll(self.now)
-            || self.replicas.led().all(|(_, group)| group.consensus().is_transferring())
-        {
-            return;
+        if self.drain.poll(self.now) {
+            self.transfer_leaderships_to(&|_| true);
         }
-        let controller = self.replicas.voters(CONTROLLER).unwrap_or_default();
-        let preferred = self
-            .gossip
-            .configuration()
-            .map(|configuration| placement::leaders(configuration, &controller, &self.nodes()))
-            .unwrap_or_default();
-        let transfers = drain::plan_transfers(&self.replicas, &self.nodes, &preferred, self.now);
-        for (id, successor) in transfers {
+    }
+
+    /// Starts to transfer each locally led group to an eligible node. Returns whether any has one.
+    pub(super) fn transfer_leaderships_to(&mut self, is_eligible: &dyn Fn(NodeId) -> bool) -> bool {
+        if self.replicas.led().all(|(_, group)| group.consensus().is_transferring()) {
+            return false;
+        }
+        let rank = |node| is_eligible(node).then(|| self.health.view.rank(node));
+        let transfers = drain::plan_transfers(
+            &self.replicas,
+            &self.nodes,
+            rank,
+            &self.preferred_leaders(),
+            self.now,
+        );
+        for &(id, successor) in &transfers {
             // A rejected transfer is retried in the next round.
             self.with_group(id, |group, node| group.raft().transfer(node.now, successor).is_ok());
         }
+        !transfers.is_empty()
     }
 }
 

@@ -145,6 +145,9 @@ impl Core {
                 }
             }
             Message::Removed { group, member } => self.remove(group, member),
+            Message::Health { message } => {
+                self.health.tracker.receive(from, message, &self.nodes, self.now)
+            }
         }
     }
 

@@ -12,6 +12,7 @@ mod evidence;
 mod fence;
 mod forwarding;
 mod gossip;
+mod health;
 mod internal;
 mod invalidation;
 mod legacy_v2;
@@ -38,10 +39,11 @@ use kontiki_types::{
     ClusterVersion, CollectBTree, GroupId, Instant, LogId, LogTime, NodeId, ReplicaId,
 };
 
+use self::health::HealthState;
 use crate::blocking::{BlockedClients, WaitQueues};
 use crate::change_feed::{Publisher, Subscriber};
 use crate::clock::GroupClock;
-use crate::cluster::{CatchUp, Drain, GossipState, LoadStats, Nodes, RemoteKeys};
+use crate::cluster::{CatchUp, Drain, Duplicates, GossipState, LoadStats, Nodes, RemoteKeys};
 use crate::effect::Effect;
 use crate::group::{Group, GroupConfig, Node};
 use crate::maxmemory::MaxMemory;
@@ -108,6 +110,8 @@ pub struct Core {
     load: LoadStats,
     catch_up: CatchUp,
     drain: Drain,
+    duplicates: Duplicates,
+    health: HealthState,
     membership: MembershipState,
     fence: Fence,
     reconciler: Reconciler,
@@ -180,6 +184,8 @@ impl Core {
             load: LoadStats::default(),
             catch_up: CatchUp::default(),
             drain: Drain::default(),
+            duplicates: Duplicates::default(),
+            health: HealthState::default(),
             membership: MembershipState::default(),
             fence: Fence::default(),
             reconciler: Reconciler::default(),
@@ -364,6 +370,7 @@ impl Core {
             self.nodes.deadline(),
             self.catch_up.deadline(),
             self.drain.deadline(),
+            self.health.tracker.deadline(),
             self.reconciler_deadline(),
             self.batcher.deadline(self.now),
             self.router.deadline(),
@@ -466,6 +473,7 @@ impl Core {
             wall: self.wall,
             id: self.nodes.id(),
             clocks: self.nodes.clocks(),
+            health: &self.health.view,
             frames: &mut self.frames,
             effects: &mut self.effects,
             has_tracking_clients: self.held_replies.has_tracking_clients,

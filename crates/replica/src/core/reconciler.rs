@@ -23,7 +23,7 @@ use crate::group::Group;
 use crate::membership::message::MembershipMessage;
 use crate::membership::{MembershipEvent, NodeState, Planner, Roster, RosterChange};
 use crate::ownership;
-use crate::placement::{Pace, Placing, leaders, place, readmission};
+use crate::placement::{Pace, Placing, place, readmission};
 
 /// The delay of a pass after a change, which lets a burst of changes share it.
 const DEBOUNCE: Duration = Duration::from_millis(20);
@@ -104,9 +104,7 @@ impl Core {
             self.plan_roster(&planner, &mut pass);
             plan_placements(&planner, &mut pass);
         }
-        let controller = self.replicas.voters(CONTROLLER).unwrap_or_default();
-        let preferred = planner.configuration.as_ref();
-        let preferred = preferred.map(|it| leaders(it, &controller, &planner.nodes));
+        let preferred = self.preferred_leaders();
         for group in self.replicas.select(Group::is_leader) {
             let Some(status) = self.replica(group).map(|raft| raft.status()) else { continue };
             if self.reconciler.led.get(&group).is_none_or(|(term, _)| *term != status.term) {
@@ -114,7 +112,7 @@ impl Core {
                 // Other leaders may have reported meanwhile.
                 self.reconciler.observed.remove(&group);
             }
-            let leader = preferred.as_ref().and_then(|it| it.get(&group).copied());
+            let leader = preferred.get(&group).copied();
             pass.is_waiting |= !self.reconcile_group((group, &status), leader, &planner);
             self.report_voters((group, &status), &planner, &mut pass);
         }

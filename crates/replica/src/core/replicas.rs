@@ -28,6 +28,7 @@ impl Core {
         let state = AppliedState { applied, cluster_version: version, log_time, next_due };
         let mut replica = Group::new(group, config, me, raft, state, self.now);
         replica.set_starting(self.nodes.me().readiness == Readiness::Starting);
+        replica.set_bypassed(self.health.view.should_avoid(self.nodes.id()));
         self.replicas.insert(group, replica);
         self.refresh_voters(group);
         self.refresh_space_of(group);
@@ -85,15 +86,33 @@ impl Core {
     /// Starts a membership change or leadership transfer. The result arrives as
     /// [`Effect::Changed`].
     pub fn change(&mut self, group: GroupId, caller: Caller, kind: ChangeKind) {
-        if let ChangeKind::Add(node, incarnation) = kind
-            && let Err(failure) = self.versions().check_join(group, node, incarnation)
-        {
+        if let Err(failure) = self.check_change(group, kind) {
             return self.effects.push(Effect::Changed { caller, result: Err(failure) });
         }
         if self.with_group(group, |group, node| group.begin_change(caller, kind, node)).is_none() {
             let result = Err(ChangeFailure::NotLeader(None));
             self.effects.push(Effect::Changed { caller, result });
         }
+    }
+
+    /// Checks an operator's change against the state of the cluster, which the group does not know.
+    fn check_change(&self, group: GroupId, kind: ChangeKind) -> Result<(), ChangeFailure> {
+        let refusal = match kind {
+            ChangeKind::Add(node, incarnation) => {
+                return self.versions().check_join(group, node, incarnation);
+            }
+            _ if !self.replicas.leads(group) => None,
+            ChangeKind::Transfer(node) => self.roster().is_cordoned(node).then(|| {
+                format!("node {node} is cordoned\nhint: run `kontiki cluster uncordon --id {node}`")
+            }),
+            ChangeKind::Remove(node) => {
+                let voters = self.replicas.voters(group).unwrap_or_default();
+                let is_needed =
+                    |replicas: &usize| voters.contains(&node) && voters.len() <= *replicas;
+                self.planner().fixed_replicas().filter(is_needed).map(|replicas| format!("group {group} would have fewer than {replicas} voters, the value of `replicas`"))
+            }
+        };
+        refusal.map_or(Ok(()), |reason| Err(ChangeFailure::Refused(reason)))
     }
 
     /// Throttles writes to migrating slots of a locally led group for one second, because they are

@@ -40,6 +40,7 @@ use kontiki_types::{
 use crate::blocking::WaitQueues;
 use crate::clock::{GroupClock, WallClocks};
 use crate::effect::Effect;
+use crate::health::ClusterHealth;
 use crate::peer::{Frames, Notice};
 use crate::routed_request::{ReturnReason, Returned, Routed};
 use crate::txn::locks::LockTable;
@@ -141,6 +142,7 @@ pub(crate) struct Node<'a> {
     pub(crate) wall: LogTime,
     pub(crate) id: NodeId,
     pub(crate) clocks: &'a WallClocks,
+    pub(crate) health: &'a ClusterHealth,
     pub(crate) frames: &'a mut Frames,
     pub(crate) effects: &'a mut Vec<Effect>,
     /// The newest known configuration, or `None` if the store is not sharded.
@@ -207,6 +209,8 @@ pub(crate) struct Group {
     leader: Option<Member>,
     /// Whether the node is still starting; see [`Group::set_starting`].
     is_starting: bool,
+    /// Whether the node is sick, so that a follower forwards its requests.
+    is_bypassed: bool,
     /// The last entry sent to the apply stage. `lag` buffers the committed entries after it.
     last_emitted: Index,
     lag: Lag,
@@ -298,6 +302,7 @@ impl Group {
             term: Term(0),
             leader: None,
             is_starting: false,
+            is_bypassed: false,
             last_emitted: applied.index,
             lag: Lag::default(),
             applied,
@@ -349,13 +354,16 @@ impl Group {
     }
 
     /// Returns whether another replica would answer sooner: this one is not a voter yet, its log
-    /// lags the leader's, or the node is starting and has much of its log left to apply.
+    /// lags the leader's, or the node is sick, or is starting and has much of its log left to apply.
     pub(crate) fn is_behind(&self) -> bool {
         let is_voter = || self.raft.membership().is_voter(self.me);
         let is_replaying =
             || self.is_starting && self.raft.leader().is_some() && !self.is_apply_caught_up();
         !self.is_leader()
-            && (!is_voter() || self.raft.commit_lag() > LAG_ENTRIES_MAX || is_replaying())
+            && (self.is_bypassed
+                || !is_voter()
+                || self.raft.commit_lag() > LAG_ENTRIES_MAX
+                || is_replaying())
     }
 
     fn is_apply_caught_up(&self) -> bool {
@@ -376,6 +384,10 @@ impl Group {
     /// Sets whether the node is still starting.
     pub(crate) fn set_starting(&mut self, is_starting: bool) {
         self.is_starting = is_starting;
+    }
+
+    pub(crate) fn set_bypassed(&mut self, is_bypassed: bool) {
+        self.is_bypassed = is_bypassed;
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -6,7 +6,7 @@
 //! and whatever could lead to such a message waits for all voters: the entry's replies, the decision
 //! for its participants, and the votes for later transactions.
 //!
-//! A voter that misses [`DELIVERY_TIMEOUT`] is not awaited again until it has caught up.
+//! A voter that is sick or misses [`DELIVERY_TIMEOUT`] is not awaited again until it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -137,7 +137,7 @@ impl Group {
             for voter in self.voters.iter().filter(|voter| **voter != node.id) {
                 let peer = peers.entry(*voter).or_default();
                 if (peer.awaited_from..*entry.key()).contains(&peer.delivered) {
-                    if now < *entry.get() {
+                    if now < *entry.get() && !node.health.should_avoid(*voter) {
                         break 'entries;
                     }
                     peer.awaited_from = *delivered;

@@ -5,6 +5,7 @@ use kontiki_types::{GroupId, Incarnation, Member, NodeId, Term};
 
 use super::evidence::{Attestation, DurablePosition};
 use super::roster::{Roster, RosterChange};
+use crate::health::HealthMessage;
 
 /// A node's periodic report.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +58,10 @@ pub(crate) enum MembershipMessage {
         group: GroupId,
         member: Member,
     },
+    /// Health reports. Only for nodes with cluster version 5.
+    Health {
+        message: HealthMessage,
+    },
 }
 
 wire!(struct MemberSummary { incarnation, roster, has_replicas });
@@ -69,4 +74,5 @@ wire!(enum MembershipMessage {
     6 => Attest { attestation },
     7 => RemovalQuery { group, member, term },
     8 => Removed { group, member },
+    9 => Health { message },
 });

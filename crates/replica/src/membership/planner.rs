@@ -100,6 +100,11 @@ impl Planner {
         &self.policy
     }
 
+    /// Returns the replication factor, unless it is unset or follows the number of nodes.
+    pub(crate) fn fixed_replicas(&self) -> Option<usize> {
+        self.policy.replicas.filter(|replicas| *replicas < usize::MAX)
+    }
+
     pub(crate) fn metadata_group(&self) -> GroupId {
         if self.configuration.is_some() { CONTROLLER } else { FIRST_GROUP }
     }
@@ -128,17 +133,28 @@ impl Planner {
     /// # Errors
     /// Returns the reason for an operator.
     pub fn check_decommission(&self, node: NodeId) -> Result<(), String> {
-        let remaining = self.staying().filter(|other| *other != node).count();
+        self.check_removal(&[node])
+    }
+
+    /// Like [`Planner::check_decommission`], for the removal of all of `nodes`.
+    ///
+    /// # Errors
+    /// Returns the reason for an operator.
+    pub fn check_removal(&self, nodes: &[NodeId]) -> Result<(), String> {
+        let remaining = self.staying().filter(|other| !nodes.contains(other)).count();
+        let names: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
+        let names = names.join(", ");
         let needed = match &self.configuration {
             Some(it) => it.groups().map(|(_, group)| group.nodes.len()).max().unwrap_or(0),
-            None if self.policy.replicas.is_some_and(|it| it < usize::MAX) => self.voters.len(),
+            None if self.fixed_replicas().is_some() => self.voters.len(),
             None => 0,
         };
         let needed = needed.min(self.policy.replicas.unwrap_or(needed));
         match remaining {
-            0 => Err(format!("node {node} is the last node")),
+            0 if nodes.len() == 1 => Err(format!("{names} is the last node")),
+            0 => Err("no node would remain".to_owned()),
             _ if remaining < needed => Err(format!(
-                "no other node can take the replicas of node {node}: groups have {needed} \
+                "no other node can take the replicas of {names}: groups have {needed} \
                  replicas, and only {remaining} of the nodes would remain\n\
                  hint: add a node first, or run `CONFIG SET replicas N` with the final number of nodes"
             )),
@@ -186,6 +202,12 @@ impl Planner {
                 (NodeState::Active, _) if is_drained() => NodeState::Retired,
                 (state, _) => state,
             };
+            entry.is_cordoned = match (entry.state, change) {
+                (NodeState::Removed | NodeState::Retired, _)
+                | (_, Some(RosterChange::Uncordon)) => false,
+                (_, Some(RosterChange::Cordon)) => self.roster.supports_cordons(),
+                _ => self.roster.is_cordoned(id),
+            };
         }
         let former = self.roster.nodes.keys().rev().filter(|id| self.roster.has_left(**id));
         former.skip(REMOVED_NODES_MAX).for_each(|id| drop(next.nodes.remove(id)));
@@ -230,11 +252,16 @@ impl Planner {
         if !self.policy.is_active() {
             return Vec::new();
         }
-        let possible = self.staying().count().min(self.policy.replicas.unwrap_or(usize::MAX));
+        // Only an unsharded store without a replication factor shrinks with its nodes.
+        let floor = match self.fixed_replicas() {
+            Some(replicas) => replicas,
+            None if self.configuration.is_some() => usize::MAX,
+            None => self.staying().count(),
+        };
         let sizes: BTreeMap<_, _> =
             current.iter().map(|(id, nodes)| (*id, nodes.len())).collect_btree();
         let mut changes = self.policy.plan(current);
-        changes.retain(|(id, nodes)| nodes.len() >= sizes[id].min(possible));
+        changes.retain(|(id, nodes)| nodes.len() >= sizes[id].min(floor));
         changes
     }
 }

@@ -35,6 +35,10 @@ pub enum RosterChange {
     Decommission,
     /// Cancels the node's removal, or allows it to return.
     Recommission,
+    /// Keeps leaders and Sentinel clients off the node. Needs cluster version 5.
+    Cordon,
+    /// Ends a cordon.
+    Uncordon,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +49,7 @@ pub(crate) struct RosterEntry {
     pub(crate) address: String,
     /// The cluster version of the data directory.
     pub(crate) version: ClusterVersion,
+    pub(crate) is_cordoned: bool,
 }
 
 impl RosterEntry {
@@ -54,6 +59,7 @@ impl RosterEntry {
             incarnation: info.incarnation,
             address: info.grpc.clone(),
             version: info.level,
+            is_cordoned: false,
         }
     }
 
@@ -98,6 +104,24 @@ impl Roster {
         matches!(self.state(node), Some(NodeState::Removed | NodeState::Retired))
     }
 
+    /// Returns whether an operator keeps leaders and Sentinel clients off a node.
+    pub fn is_cordoned(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|entry| entry.is_cordoned)
+    }
+
+    /// Returns whether all members can decode a roster with a cordon.
+    pub(crate) fn supports_cordons(&self) -> bool {
+        self.exists()
+            && self
+                .nodes
+                .iter()
+                .all(|(id, it)| it.version >= ClusterVersion::FIFTH || self.has_left(*id))
+    }
+
+    pub(crate) fn cordoned(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.keys().copied().filter(|node| self.is_cordoned(*node))
+    }
+
     /// Returns the data directories that must not connect.
     pub fn removed(&self) -> impl Iterator<Item = (NodeId, Incarnation)> {
         let removed = self.nodes.iter().filter(|(_, entry)| entry.state == NodeState::Removed);
@@ -131,7 +155,24 @@ impl Roster {
     }
 }
 
+/// The flag of a cordon, in the byte of the version. Entries without one keep their released encoding.
+const CORDONED: u8 = 0x80;
+
+impl wire::Wire for RosterEntry {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.state, self.incarnation).put(out);
+        self.address.put(out);
+        out.push(self.version.get() | if self.is_cordoned { CORDONED } else { 0 });
+    }
+
+    fn take(reader: &mut wire::Reader<'_>) -> Result<Self, wire::BadBytes> {
+        let ((state, incarnation), address) = wire::Wire::take(reader)?;
+        let byte = reader.u8()?;
+        let version = ClusterVersion::at_most(byte & !CORDONED);
+        Ok(Self { state, incarnation, address, version, is_cordoned: byte & CORDONED != 0 })
+    }
+}
+
 wire!(enum NodeState { 1 => Active {}, 2 => Leaving {}, 3 => Removed {}, 4 => Retired {} });
-wire!(enum RosterChange { 1 => Decommission {}, 2 => Recommission {} });
-wire!(struct RosterEntry { state, incarnation, address, version });
+wire!(enum RosterChange { 1 => Decommission {}, 2 => Recommission {}, 3 => Cordon {}, 4 => Uncordon {} });
 wire!(struct Roster { version, nodes, placement });

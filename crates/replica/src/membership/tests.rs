@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use kontiki_session::types::{CONTROLLER, FIRST_GROUP, NodeInfo};
 use kontiki_shard::Controller;
-use kontiki_types::{Incarnation, NodeId};
+use kontiki_types::{ClusterVersion, Incarnation, NodeId};
 
 use super::*;
 
@@ -29,7 +29,8 @@ impl View {
     }
 
     fn planner(&self) -> Planner {
-        let info = |id| NodeInfo { id: NodeId(id), ..NodeInfo::default() };
+        let info =
+            |id| NodeInfo { id: NodeId(id), level: ClusterVersion::NEWEST, ..NodeInfo::default() };
         let known = (1..=self.nodes).filter(|id| !self.roster.has_left(NodeId(*id)));
         let own = NodeSettings { cluster_size: self.cluster_size, ..NodeSettings::default() };
         let nodes = known.clone().map(|id| (NodeId(id), own.clone())).collect();
@@ -78,6 +79,37 @@ fn replica_stays_while_its_replacement_is_down() {
     let mut view = View { down: vec![4], ..View::new(4, Some(3)) };
     view.commit(Some((2, RosterChange::Decommission)), &[1, 2, 3]);
     assert_eq!(view.roster.placement, ids(&[1, 2, 3]));
+}
+
+/// The replacement counted as retired, since it was beyond `cluster-size`, and the groups shrank.
+#[test]
+fn no_plan_goes_below_the_replication_factor() {
+    for (is_sharded, replicas) in [(false, Some(3)), (true, Some(3)), (true, None)] {
+        let mut view = View { cluster_size: 3, is_sharded, ..View::new(4, replicas) };
+        view.commit(Some((2, RosterChange::Decommission)), &[1, 2, 3]);
+        view.down = vec![4];
+        view.commit(None, &[1, 2, 3]);
+        let planned = view.planner().planned();
+        assert!(planned.values().all(|nodes| nodes.len() == 3), "{planned:?}");
+    }
+}
+
+#[test]
+fn removals_are_checked_together() {
+    let planner = View::new(5, Some(3)).planner();
+    assert_eq!(planner.check_removal(&ids(&[4, 5])), Ok(()));
+    assert!(planner.check_removal(&ids(&[3, 4, 5])).unwrap_err().contains("only 2 of"));
+}
+
+#[test]
+fn cordon_lasts_until_it_is_lifted_or_the_node_is_removed() {
+    for end in [RosterChange::Uncordon, RosterChange::Decommission] {
+        let mut view = View::new(4, Some(3));
+        view.commit(Some((4, RosterChange::Cordon)), &[1, 2, 3]);
+        assert_eq!(view.roster.cordoned().collect::<Vec<_>>(), ids(&[4]));
+        view.commit(Some((4, end)), &[1, 2, 3]);
+        assert_eq!(view.roster.cordoned().count(), 0);
+    }
 }
 
 #[test]

@@ -128,7 +128,8 @@ pub fn unsharded_nodes(voters: Vec<NodeId>, policy: &PlacementPolicy) -> Vec<Nod
     changed.map_or(voters, |(_, nodes)| nodes)
 }
 
-/// Returns [`controller_nodes`], spread over the zones of `policy`.
+/// Returns [`controller_nodes`], spread over the zones of `policy`. The number is even if it would
+/// otherwise be below the replication factor.
 pub fn controller_nodes_in_zones(
     configuration: &Configuration,
     members: &[NodeId],
@@ -138,13 +139,15 @@ pub fn controller_nodes_in_zones(
         configuration.groups().flat_map(|(_, it)| &it.nodes).collect_btree();
     let mut nodes = policy.nodes.clone();
     nodes.retain(|node, _| hosts.contains(node));
-    let count = controller_nodes(configuration, members).len();
+    let floor = policy.replicas.unwrap_or(0).min(hosts.len()).min(CONTROLLER_REPLICAS_MAX);
+    let count = controller_nodes(configuration, members).len().max(floor);
     let policy = PlacementPolicy { nodes, replicas: Some(count), ..PlacementPolicy::default() };
     // Start from all members, so that the policy picks the one to remove after a move's first half.
     let mut current: Vec<NodeId> =
         members.iter().copied().filter(|it| hosts.contains(it)).collect();
     if current.len() < count || current.iter().any(|node| !policy.nodes.contains_key(node)) {
-        current = controller_nodes(configuration, members);
+        let added = hosts.into_iter().filter(|node| !members.contains(node));
+        current = current.into_iter().chain(added.copied()).take(count).collect();
     }
     unsharded_nodes(current, &policy)
 }

@@ -102,7 +102,7 @@ impl<F: Fleet> Operator<F> {
             let count = group.replicas.len();
             let wanted = self.replicas.min(self.members.len());
             let has_size = if group.id == 0 {
-                count % 2 == 1 && count + 1 >= wanted.min(5)
+                count == wanted || count % 2 == 1 && count >= wanted.min(5)
             } else {
                 count == wanted
             };
@@ -156,6 +156,10 @@ impl<F: Fleet> Operator<F> {
 
     fn change_replicas(&mut self, fleet: &mut F) -> Checked {
         let replicas = [1, 2, 3, 3, 3, 4, 5, 5][self.random.below(8) as usize];
+        if replicas > self.members.len() && !self.leaving.is_empty() {
+            // The removal would otherwise wait for a replacement.
+            self.await_convergence(fleet)?;
+        }
         self.record(fleet, format!("set replicas to {replicas}"));
         self.replicas = replicas;
         self.retry(fleet, "A setting changes", |fleet, via| Ok(fleet.set_replicas(via, replicas)))?;

@@ -1,0 +1,204 @@
+//! The rounds of health reports: their exchange, their expiry, and the hysteresis of the judgement.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kontiki_session::types::Readiness;
+use kontiki_types::{CollectBTree, Instant, NodeId};
+
+use super::judge::{Sickness, judge, needs_samples};
+use super::report::{HealthMessage, HealthReport, Reports};
+use super::sync_latency::{SyncSamples, SyncTotals};
+use super::view::NodeVitals;
+use crate::cluster::Nodes;
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The silence after which a link counts as broken, and a report expires.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// The consecutive rounds that make a node sick. Peers notice a crash up to three rounds apart, which
+/// looks like a broken link. Counting rounds instead of time discounts a pause of the observer.
+const ONSET_ROUNDS: u32 = 4;
+
+/// The consecutive rounds that end a sickness.
+const RECOVERY_ROUNDS: u32 = 12;
+
+/// A value that follows its input only after a streak of higher or of lower ones.
+#[derive(Debug, Default)]
+pub(super) struct Hysteresis<T> {
+    value: T,
+    higher: u32,
+    lower: u32,
+}
+
+impl<T: Ord + Copy + Default> Hysteresis<T> {
+    pub(super) fn update(&mut self, input: T) -> T {
+        (self.higher, self.lower) = match input.cmp(&self.value) {
+            Ordering::Greater => (self.higher + 1, 0),
+            Ordering::Less => (0, self.lower + 1),
+            Ordering::Equal => (0, 0),
+        };
+        if self.higher >= ONSET_ROUNDS || self.lower >= RECOVERY_ROUNDS {
+            *self = Self { value: input, ..Self::default() };
+        }
+        self.value
+    }
+}
+
+/// The state kept about one boot of a node.
+#[derive(Debug, Default)]
+struct TrackedNode {
+    report: HealthReport,
+    received_at: Instant,
+    /// The `sent_at` of its last message and the time of arrival, until that is echoed.
+    ping: Option<(u64, Instant)>,
+    round_trip_micros: Option<u64>,
+    sickness: Hysteresis<Option<Sickness>>,
+    has_broken_link: Hysteresis<bool>,
+}
+
+/// The reports of all nodes, including the local one.
+#[derive(Debug, Default)]
+pub(crate) struct HealthTracker {
+    /// The time of the next round, once there has been one.
+    round_at: Option<Instant>,
+    samples: SyncSamples,
+    tracked: BTreeMap<NodeId, TrackedNode>,
+}
+
+impl HealthTracker {
+    pub(crate) fn deadline(&self) -> Instant {
+        self.round_at.unwrap_or(Instant::MAX)
+    }
+
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        self.round_at.is_none_or(|at| at <= now)
+    }
+
+    /// Starts a round with the local report. Returns whether the log should sync, for a sample.
+    pub(crate) fn measure(
+        &mut self,
+        totals: SyncTotals,
+        is_full: bool,
+        nodes: &Nodes,
+        now: Instant,
+    ) -> bool {
+        self.round_at = Some(now + ROUND_INTERVAL);
+        self.tracked.retain(|node, it| is_current(&it.report, nodes) || *node == nodes.id());
+        let is_sender = |peer: &NodeId| {
+            nodes.clocks().last_contact(*peer).is_some_and(|at| now.since(at) < SILENCE_MAX)
+        };
+        let round_trip = |peer| (peer, self.tracked.get(&peer).and_then(|it| it.round_trip_micros));
+        let senders = nodes.peer_ids().filter(is_sender).map(round_trip).collect_btree();
+        let is_idle = self.samples.is_idle(totals);
+        let own = self.tracked.entry(nodes.id()).or_default();
+        own.received_at = now;
+        own.report = HealthReport {
+            node: nodes.id(),
+            boot: (nodes.me().incarnation, nodes.me().boot),
+            round: own.report.round + 1,
+            sync: self.samples.record(totals),
+            is_full,
+            is_sick: own.sickness.value.is_some(),
+            senders,
+        };
+        is_idle && !is_full && needs_samples(&self.reports(now))
+    }
+
+    /// Returns this round's message from the node `me` to `peer`.
+    pub(crate) fn message(&mut self, me: NodeId, peer: NodeId, now: Instant) -> HealthMessage {
+        let ping = self.tracked.get_mut(&peer).and_then(|it| it.ping.take());
+        let reports = self.reports(now);
+        let is_missing = |node: NodeId| {
+            node != peer && reports.get(&peer).is_none_or(|it| !it.senders.contains_key(&node))
+        };
+        let selected = reports.values().filter(|it| it.node == me || is_missing(it.node));
+        HealthMessage {
+            sent_at: now.0,
+            echo: ping.map(|(sent_at, at)| sent_at.saturating_add(now.0.saturating_sub(at.0))),
+            reports: selected.map(|&report| report.clone()).collect(),
+        }
+    }
+
+    pub(crate) fn receive(
+        &mut self,
+        from: NodeId,
+        message: HealthMessage,
+        nodes: &Nodes,
+        now: Instant,
+    ) {
+        for report in message.reports.into_iter().filter(|it| is_current(it, nodes)) {
+            let known = self.tracked.entry(report.node).or_default();
+            if known.report.boot != report.boot {
+                *known = TrackedNode::default();
+            }
+            let is_direct = report.node == from;
+            if is_direct {
+                known.ping = Some((message.sent_at, now));
+                let round_trip = message.echo.and_then(|echo| now.0.checked_sub(echo));
+                known.round_trip_micros = round_trip.or(known.round_trip_micros);
+            }
+            // A relayed copy must not renew a report, or that of a dead node would circulate for ever.
+            if report.round > known.report.round
+                || is_direct && now.since(known.received_at) >= SILENCE_MAX
+            {
+                (known.report, known.received_at) = (report, now);
+            }
+        }
+    }
+
+    /// Ends a round with the judgement of all reporting nodes.
+    pub(crate) fn conclude(
+        &mut self,
+        groups: impl FnOnce() -> Vec<Vec<NodeId>>,
+        nodes: &Nodes,
+        now: Instant,
+    ) -> BTreeMap<NodeId, NodeVitals> {
+        for (node, diagnosis) in judge(&self.reports(now), groups) {
+            let tracked = self.tracked.entry(node).or_default();
+            tracked.sickness.update(diagnosis.sickness);
+            tracked.has_broken_link.update(diagnosis.has_broken_link);
+        }
+        let reports = self.reports(now);
+        reports
+            .keys()
+            .map(|&node| (node, self.tracked[&node].vitals(&reports, nodes)))
+            .collect_btree()
+    }
+
+    fn reports(&self, now: Instant) -> Reports<'_> {
+        let fresh = self.tracked.iter().filter(|(_, it)| now.since(it.received_at) < SILENCE_MAX);
+        fresh.map(|(node, it)| (*node, &it.report)).collect_btree()
+    }
+}
+
+impl TrackedNode {
+    fn vitals(&self, reports: &Reports<'_>, nodes: &Nodes) -> NodeVitals {
+        let (report, sickness) = (&self.report, self.sickness.value);
+        let unreachable: Vec<NodeId> =
+            reports.values().filter(|it| !it.reaches(report)).map(|it| it.node).collect();
+        let links = report.senders.iter().filter(|(peer, _)| !unreachable.contains(peer));
+        let sync_micros = match (sickness, report.sync.median) {
+            // The median is 0 until there are enough samples.
+            (Some(Sickness::StalledDisk), _) | (_, 0) => report.sync.worst(),
+            (_, median) => median,
+        };
+        NodeVitals {
+            sickness,
+            has_broken_link: self.has_broken_link.value,
+            sync_time: Duration::from_micros(sync_micros),
+            round_trips: links
+                .filter_map(|(&peer, &micros)| Some((peer, Duration::from_micros(micros?))))
+                .collect_btree(),
+            unreachable,
+            is_started: nodes.get(report.node).is_some_and(|it| it.readiness == Readiness::Ready),
+        }
+    }
+}
+
+/// Returns whether a report is from a peer's known boot.
+fn is_current(report: &HealthReport, nodes: &Nodes) -> bool {
+    nodes.peer(report.node).is_some_and(|it| (it.incarnation, it.boot) == report.boot)
+}
