@@ -20,7 +20,9 @@ const SOURCES: [(&str, &[&str]); 3] = [
 ];
 
 /// The RPCs that a service gained after its first release.
-const ADDED_RPCS: [(&str, &str); 6] = [
+const ADDED_RPCS: [(&str, &str); 8] = [
+    ("Admin", "cordon"),
+    ("Admin", "check_removal"),
     ("Kv", "command"),
     ("Kv", "rest"),
     ("Kv", "end_rest"),

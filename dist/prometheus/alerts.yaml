@@ -74,6 +74,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk is full, and the node accepts only writes that delete data."
+      - alert: KontikiNodeSick
+        expr: max by (job, node, cause) (kontiki_node_sick) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} is sick: {{ $labels.cause }}. See `kontiki cluster status`."
       - alert: KontikiSlowDisk
         expr: histogram_quantile(0.99, rate(kontiki_log_sync_seconds_bucket[5m])) > 0.25
         for: 10m

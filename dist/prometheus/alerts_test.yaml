@@ -229,3 +229,16 @@ tests:
           - exp_labels: {job: "kontiki", instance: "due", severity: "warning"}
             exp_annotations:
               summary: "The node's certificate expires soon, or has expired. Renew it."
+  - interval: 1m
+    input_series:
+      - {series: 'kontiki_node_sick{job="kontiki",instance="a",node="2",cause="slow-disk"}', values: '1x90'}
+      - {series: 'kontiki_node_sick{job="kontiki",instance="b",node="2",cause="slow-disk"}', values: '1x90'}
+      - {series: 'kontiki_node_sick{job="kontiki",instance="b",node="1",cause="slow-disk"}', values: '0x90'}
+    alert_rule_test:
+      - {alertname: KontikiNodeSick, eval_time: 0m}
+      - alertname: KontikiNodeSick
+        eval_time: 90m
+        exp_alerts:
+          - exp_labels: {job: "kontiki", node: "2", cause: "slow-disk", severity: "warning"}
+            exp_annotations:
+              summary: "Node 2 is sick: slow-disk. See `kontiki cluster status`."

@@ -1,8 +1,8 @@
 //! Cluster administration: status, leadership transfer, membership changes and resharding.
 
 use kontiki_net::proto::{
-    AddReplicaRequest, ClusterStatusRequest, HealthRequest, RemoveReplicaRequest, ReshapeRequest,
-    SlotsRequest, TransferRequest,
+    AddReplicaRequest, CheckRemovalRequest, ClusterStatusRequest, CordonRequest, HealthRequest,
+    RemoveReplicaRequest, ReshapeRequest, SlotsRequest, TransferRequest,
 };
 
 use crate::client::Client;
@@ -71,6 +71,32 @@ impl Client {
         let request = TransferRequest { group, to };
         let attempt = |node: Node, request| async move { node.admin().transfer(request).await };
         Ok(self.call(Kind::Idempotent, request, attempt).await?.leader)
+    }
+
+    /// Keeps leaders and Sentinel clients off a node, or ends that. The node keeps its replicas.
+    ///
+    /// # Errors
+    /// [`Error::NotApplied`] if there is no such node, or the cluster version is below 5.
+    ///
+    /// # Cancel safety
+    /// The change may take effect after the future is dropped.
+    pub async fn set_cordoned(&self, node: u64, cordoned: bool) -> Result<(), Error> {
+        let attempt = |node: Node, request| async move { node.admin().cordon(request).await };
+        self.call(Kind::Idempotent, CordonRequest { node, cordoned }, attempt).await.map(drop)
+    }
+
+    /// Checks that enough nodes would remain without all of `nodes`. A server before 0.5.0 checks nothing.
+    ///
+    /// # Errors
+    /// [`Error::NotApplied`] with the reason, if too few would.
+    pub async fn check_removal(&self, nodes: Vec<u64>) -> Result<(), Error> {
+        let attempt = |node: Node, request| async move {
+            match node.admin().check_removal(request).await {
+                Err(status) if status.code() != tonic::Code::Unimplemented => Err(status),
+                _ => Ok(tonic::Response::new(())),
+            }
+        };
+        self.call(Kind::Idempotent, CheckRemovalRequest { nodes }, attempt).await
     }
 
     /// Adds a replica of `group` on `node`, and returns the membership once the replica is a voter.

@@ -170,6 +170,22 @@ impl Client {
         self.runtime.block_on(self.client.transfer(group, to))
     }
 
+    /// See [`crate::Client::set_cordoned`].
+    ///
+    /// # Errors
+    /// See [`crate::Client::set_cordoned`].
+    pub fn set_cordoned(&self, node: u64, cordoned: bool) -> Result<(), Error> {
+        self.runtime.block_on(self.client.set_cordoned(node, cordoned))
+    }
+
+    /// See [`crate::Client::check_removal`].
+    ///
+    /// # Errors
+    /// See [`crate::Client::check_removal`].
+    pub fn check_removal(&self, nodes: Vec<u64>) -> Result<(), Error> {
+        self.runtime.block_on(self.client.check_removal(nodes))
+    }
+
     /// See [`crate::Client::add_replica`].
     ///
     /// # Errors

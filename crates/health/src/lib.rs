@@ -4,6 +4,7 @@
 //! the verdict. Nothing here does I/O, so the server and the simulator reach the same verdicts.
 
 pub mod render;
+mod sickness;
 mod status;
 mod survey;
 mod text;
@@ -13,4 +14,5 @@ mod verdict;
 mod tests;
 
 pub use status::{StatusReport, cluster_status, inspect, membership};
+pub use text::qualify;
 pub use verdict::Survey;

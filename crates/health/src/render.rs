@@ -5,7 +5,7 @@ use std::fmt::Write;
 use kontiki_net::proto::{Condition, HealthResponse};
 use serde_json::{Value, json};
 
-use crate::text;
+use crate::{sickness, text};
 
 /// Returns a condition's name in JSON and status output, such as `catching-up`.
 pub fn condition_name(condition: Condition) -> String {
@@ -51,10 +51,12 @@ pub fn health_json(health: &HealthResponse) -> Value {
     })
 }
 
-/// Returns why the node `id` is not healthy, if it is not.
+/// Returns why the node `id` is not healthy, if it is not. Sickness does not count, since a sick
+/// node is ready if no other is better.
 pub fn fault(health: &HealthResponse, id: u64) -> Option<String> {
     let condition = health.nodes.iter().find(|node| node.id == id)?.condition();
-    (condition != Condition::Healthy).then(|| format!("the node {}", text::predicate(condition)))
+    (condition != Condition::Healthy && !sickness::is_sick(condition))
+        .then(|| format!("the node {}", text::predicate(condition)))
 }
 
 /// Renders the metrics of the node `id` in the OpenMetrics text format.
@@ -93,6 +95,13 @@ pub fn metrics(health: &HealthResponse, id: u64) -> String {
         "Nodes that do not respond to this node",
         single(down.count() as i64),
     );
+    let sick = health.nodes.iter().flat_map(|node| {
+        sickness::CONDITIONS.map(|(_, cause)| {
+            let labels = format!("{{node=\"{}\",cause=\"{}\"}}", node.id, condition_name(cause));
+            (labels, i64::from(node.condition() == cause))
+        })
+    });
+    gauge("node_sick", "1 if a node responds, but has this fault", sick.collect());
     let lags = health.groups.iter().flat_map(|group| {
         let replicas = group.replicas.iter().filter(|replica| replica.voter);
         replicas.filter_map(|replica| {

@@ -1,8 +1,10 @@
 //! The input of the verdict: the nodes' reports, and the polling node's view of the cluster.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kontiki_net::proto::{ClusterStatusResponse, InspectResponse};
+use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::membership::Planner;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{Core, FIRST_GROUP, RoutingTable};
@@ -22,6 +24,7 @@ impl Survey {
             memberships: Vec::new(),
         });
         Self::new(&routing, &polling.planner(), running.chain(waiting))
+            .with_health(Arc::clone(polling.health()))
     }
 
     /// Combines the nodes' responses with the polling node's view of the cluster.
@@ -67,6 +70,12 @@ impl Survey {
             }
         }
         self
+    }
+
+    /// Adds the polling node's view of the sick nodes.
+    #[must_use]
+    pub fn with_health(self, health: Arc<ClusterHealth>) -> Self {
+        Self { health, ..self }
     }
 
     /// Returns whether a node responded to the poll.

@@ -1,11 +1,14 @@
 //! Tests of the verdict on made-up status reports.
 
+use std::sync::Arc;
+
 use kontiki_net::proto::{
     ClusterStatusResponse, Condition, GroupStatus, HealthResponse, InspectResponse,
     MembershipEntry, NodeStatus, ReplicaStatus,
 };
+use kontiki_replica::health::Sickness;
 use kontiki_replica::{NodeInfo, Readiness};
-use kontiki_types::Incarnation;
+use kontiki_types::{Incarnation, NodeId};
 
 use crate::verdict::{NodeReport, Survey};
 
@@ -244,5 +247,40 @@ fn safe_to_stop_means_that_a_majority_remains() {
                 assert_eq!(node.safe_to_stop, remaining > voters / 2, "{voters} voters, {down:b}");
             }
         }
+    }
+}
+
+#[test]
+fn sick_nodes_are_named_and_count_as_failed_where_others_serve() {
+    for (sickness, sick, summary, safe) in [
+        (
+            Sickness::SlowDisk,
+            3..=3,
+            "Degraded, but any one more node can fail: node 3 has a slow disk",
+            3,
+        ),
+        (Sickness::FullDisk, 3..=3, "One more failure stops group 1: node 3 has a full disk", 1),
+        (
+            Sickness::Partitioned,
+            3..=3,
+            "One more failure stops group 1: node 3 has a broken link",
+            1,
+        ),
+        (
+            Sickness::FullDisk,
+            1..=3,
+            "Degraded, but any one more node can fail: node 1 has a full disk,",
+            3,
+        ),
+    ] {
+        let mut survey = healthy(3);
+        for node in sick.map(NodeId) {
+            Arc::make_mut(&mut survey.health).nodes.entry(node).or_default().sickness =
+                Some(sickness);
+        }
+        let health = verdict(&survey);
+        assert!(health.summary.starts_with(summary), "{}", health.summary);
+        assert_eq!(safe_nodes(&health).len(), safe, "{summary}");
+        assert!(health.advice.last().unwrap().starts_with("Node 3 is sick: "));
     }
 }

@@ -1,7 +1,8 @@
 //! The sentences of the health verdict.
 
-use kontiki_net::proto::{Condition, GroupHealth, NodeHealth};
-use kontiki_types::SLOTS;
+use kontiki_net::proto::{Condition, GroupHealth, HealthResponse, NodeHealth};
+use kontiki_replica::health::Sickness;
+use kontiki_types::{NodeId, SLOTS};
 
 pub(crate) const POSSIBLY_LOST_QUORUM: &str = "If the data directories of the nodes that are down \
     are lost for good, recover with `kontiki recover-with-loss`.";
@@ -52,6 +53,11 @@ pub(crate) fn advice(node: &NodeHealth) -> Option<String> {
     let id = node.id;
     Some(match node.condition() {
         Condition::Unspecified | Condition::Healthy => return None,
+        // See `remedy`.
+        Condition::SlowDisk
+        | Condition::FullDisk
+        | Condition::Partitioned
+        | Condition::StalledDisk => return None,
         Condition::CatchingUp | Condition::ReceivingSnapshot => {
             format!("Wait for node {id} to catch up. If it does not, check its disk and network.")
         }
@@ -64,6 +70,35 @@ pub(crate) fn advice(node: &NodeHealth) -> Option<String> {
         Condition::Stopping => format!("Start node {id} again once it has stopped."),
         Condition::Down => format!("Start node {id}, or restore its network connection."),
     })
+}
+
+/// Adds a problem to the summary, in which `label` replaces "Healthy".
+pub fn qualify(health: &mut HealthResponse, label: &str, problem: &str) {
+    health.summary = match health.summary.strip_prefix("Healthy: ") {
+        Some(tolerance) => format!("{label}: {problem}; {tolerance}"),
+        None => format!("{}; {problem}", health.summary),
+    };
+}
+
+/// Returns the recommended action for a sick node.
+pub(crate) fn remedy(node: NodeId, sickness: Sickness, cause: &str) -> String {
+    let action = match sickness {
+        Sickness::FullDisk => "Free up space on it, or enlarge it",
+        Sickness::Partitioned => "Check the routes and firewalls between the gRPC ports",
+        _ => "Check the device and its other load, or replace it",
+    };
+    format!("Node {node} is sick: {cause}. {action}.")
+}
+
+pub(crate) fn duplicate(node: NodeId, [first, second]: [u32; 2]) -> String {
+    format!(
+        "Processes {first} and {second} run as node {node}, on copies of one data directory. Stop \
+         the clone. If this message stays, restart the original."
+    )
+}
+
+pub(crate) fn cordoned(node: NodeId) -> String {
+    format!("Node {node} is cordoned. End that with `kontiki cluster uncordon --id {node}`.")
 }
 
 pub(crate) fn lost_quorum(group: u32) -> String {
@@ -100,6 +135,10 @@ pub(crate) fn predicate(condition: Condition) -> &'static str {
         Condition::Empty => "has an empty or stale data directory",
         Condition::Stopping => "is shutting down",
         Condition::Down => "is down",
+        Condition::SlowDisk => "has a slow disk",
+        Condition::FullDisk => "has a full disk",
+        Condition::Partitioned => "has a broken link",
+        Condition::StalledDisk => "has a stalled disk",
     }
 }
 

@@ -5,15 +5,17 @@
 //! index of a follower whose disk has since been replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use kontiki_net::proto::{
     Condition, GroupHealth, GroupStatus, HealthResponse, InspectResponse, MembershipEntry,
     NodeHealth, ReplicaHealth,
 };
+use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::{NodeInfo, Readiness};
 use kontiki_types::CollectBTree;
 
-use crate::text;
+use crate::{sickness, text};
 
 /// A node's response to a poll.
 #[derive(Clone, Debug)]
@@ -65,6 +67,8 @@ pub struct Survey {
     pub(crate) cluster_sizes: BTreeMap<u64, u64>,
     /// The reports of the nodes that responded.
     pub(crate) reports: BTreeMap<u64, NodeReport>,
+    /// The polling node's view of the sick nodes.
+    pub(crate) health: Arc<ClusterHealth>,
 }
 
 /// The index that each group's replicas must have on disk to count as caught up.
@@ -100,13 +104,15 @@ impl Survey {
             .chain(recovery_advice(&groups))
             .chain(zone_advice(&nodes, &groups))
             .chain(self.size_advice());
-        HealthResponse {
+        let mut verdict = HealthResponse {
             summary,
             failures_tolerated: weakest.map_or(-1, |group| group.failures_tolerated),
             advice: advice.collect(),
             nodes,
             groups,
-        }
+        };
+        sickness::amend(&self.health, &mut verdict);
+        verdict
     }
 
     /// Warns of a node whose settings list no majority of the nodes. Were those emptied while the
@@ -154,7 +160,7 @@ impl Survey {
             // A voter that lacks the membership entry would campaign among the previous voters.
             target: targets.get(&group).copied().unwrap_or_default().max(entry.index),
         };
-        let replicas: Vec<ReplicaHealth> = match latest {
+        let mut replicas: Vec<ReplicaHealth> = match latest {
             Some((_, status)) => {
                 let voters = status.voters.iter().zip(&status.voter_incarnations);
                 let voters = voters.map(|(&node, &incarnation)| (node, true, Some(incarnation)));
@@ -166,6 +172,7 @@ impl Survey {
                 voters.map(|&node| self.replica_health(&view, (node, true, None))).collect()
             }
         };
+        sickness::mark_replicas(&self.health, &mut replicas);
         let voters = replicas.iter().filter(|replica| replica.voter);
         let majority = voters.clone().count() / 2 + 1;
         let spare = voters.filter(|voter| is_healthy(voter)).count() as i32 - majority as i32;
@@ -237,7 +244,7 @@ impl Survey {
         NodeHealth {
             id,
             version: report.map(|report| report.version.clone()).unwrap_or_default(),
-            condition: condition.into(),
+            condition: sickness::refine(&self.health, id, condition).into(),
             zone: self.zones.get(&id).cloned().unwrap_or_default(),
             safe_to_stop: blocker.is_none(),
             stop_blocker: blocker.map(text::stop_blocker).unwrap_or_default(),

@@ -57,6 +57,8 @@ pub use health::import::reports_import;
 pub use kontiki_health::render::{condition_name, health_json};
 pub use kontiki_replica::host::PipelineOrder;
 pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};
+#[doc(hidden)]
+pub use kontiki_storage::disk::DiskState;
 pub use offline::comparison::compare_replicas;
 pub use offline::{salvage, verify};
 pub use start::{

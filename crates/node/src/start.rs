@@ -52,6 +52,7 @@ use crate::phase::Phase;
 use crate::pipeline::apply::{self, ApplyStage, SharedScheduler};
 use crate::pipeline::engine::open_engine;
 use crate::pipeline::event_loop::{EventLoop, LoopExit};
+use crate::pipeline::log_meter::LogMeter;
 use crate::pipeline::log_writer::LogWriter;
 use crate::pipeline::long_reads::LongReads;
 use crate::pipeline::offload::JobThread;
@@ -325,8 +326,10 @@ impl Node {
 
         // Start the log, flush, compaction, scrub, apply and script threads.
         let (log_sender, log_work) = mailbox();
+        let log_meter = Arc::new(LogMeter::new(log.counters()));
         let writer = LogWriter {
             log,
+            meter: Arc::clone(&log_meter),
             snapshots,
             work: log_work,
             events: events.clone(),
@@ -409,7 +412,7 @@ impl Node {
         let event_loop = EventLoop::new(
             core,
             inputs,
-            log_sender,
+            (log_sender, log_meter),
             apply,
             scripts,
             peers.clone(),

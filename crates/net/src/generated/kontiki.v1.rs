@@ -1813,6 +1813,23 @@ pub struct HelloResponse {
     #[prost(message, repeated, tag = "5")]
     pub members: ::prost::alloc::vec::Vec<NodeInfo>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CordonRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// False ends a cordon.
+    #[prost(bool, tag = "2")]
+    pub cordoned: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CordonResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRemovalRequest {
+    #[prost(uint64, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRemovalResponse {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MovePhase {
@@ -2020,6 +2037,23 @@ pub mod admin_client {
         > {
             crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/Reshape", request.into_request()).await
         }
+        /// Keeps leaders and Sentinel clients off a node, or ends that. Returns once it is committed.
+        pub async fn cordon(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CordonRequest>,
+        ) -> std::result::Result<tonic::Response<super::CordonResponse>, tonic::Status> {
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/Cordon", request.into_request()).await
+        }
+        /// Fails if too few nodes would remain after the removal of all of these. Changes nothing.
+        pub async fn check_removal(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckRemovalRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckRemovalResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/CheckRemoval", request.into_request()).await
+        }
         /// Node to node: returns a snapshot chunk for a replica that has its log but has lost its state.
         /// Fails with OUTCOME_MAY_RETRY while a snapshot is being built.
         pub async fn read_state(
@@ -2091,6 +2125,23 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::ReshapeRequest>,
         ) -> std::result::Result<tonic::Response<super::ReshapeResponse>, tonic::Status>;
+        /// Keeps leaders and Sentinel clients off a node, or ends that. Returns once it is committed.
+        async fn cordon(
+            &self,
+            request: tonic::Request<super::CordonRequest>,
+        ) -> std::result::Result<tonic::Response<super::CordonResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("cordon"))
+        }
+        /// Fails if too few nodes would remain after the removal of all of these. Changes nothing.
+        async fn check_removal(
+            &self,
+            request: tonic::Request<super::CheckRemovalRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckRemovalResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("check_removal"))
+        }
         /// Node to node: returns a snapshot chunk for a replica that has its log but has lost its state.
         /// Fails with OUTCOME_MAY_RETRY while a snapshot is being built.
         async fn read_state(
@@ -2203,6 +2254,12 @@ pub mod admin_server {
                 }
                 "/kontiki.v1.Admin/Reshape" => {
                     crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::reshape(s, r))
+                }
+                "/kontiki.v1.Admin/Cordon" => {
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::cordon(s, r))
+                }
+                "/kontiki.v1.Admin/CheckRemoval" => {
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::check_removal(s, r))
                 }
                 "/kontiki.v1.Admin/ReadState" => {
                     crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::read_state(s, r))
@@ -2688,7 +2745,7 @@ pub struct ReplicaHealth {
     #[prost(uint64, optional, tag = "4")]
     pub lag: ::core::option::Option<u64>,
 }
-/// The condition of a replica or a node, from best to worst.
+/// The condition of a replica or a node. Up to CONDITION_DOWN, they go from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Condition {
@@ -2704,6 +2761,11 @@ pub enum Condition {
     Stopping = 6,
     /// Unreachable from the responding node.
     Down = 7,
+    /// The node responds, but is sick.
+    SlowDisk = 8,
+    FullDisk = 9,
+    Partitioned = 10,
+    StalledDisk = 11,
 }
 impl Condition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2720,6 +2782,10 @@ impl Condition {
             Self::Empty => "CONDITION_EMPTY",
             Self::Stopping => "CONDITION_STOPPING",
             Self::Down => "CONDITION_DOWN",
+            Self::SlowDisk => "CONDITION_SLOW_DISK",
+            Self::FullDisk => "CONDITION_FULL_DISK",
+            Self::Partitioned => "CONDITION_PARTITIONED",
+            Self::StalledDisk => "CONDITION_STALLED_DISK",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2733,6 +2799,10 @@ impl Condition {
             "CONDITION_EMPTY" => Some(Self::Empty),
             "CONDITION_STOPPING" => Some(Self::Stopping),
             "CONDITION_DOWN" => Some(Self::Down),
+            "CONDITION_SLOW_DISK" => Some(Self::SlowDisk),
+            "CONDITION_FULL_DISK" => Some(Self::FullDisk),
+            "CONDITION_PARTITIONED" => Some(Self::Partitioned),
+            "CONDITION_STALLED_DISK" => Some(Self::StalledDisk),
             _ => None,
         }
     }

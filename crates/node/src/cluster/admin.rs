@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
 use crate::audit::Actor;
+use crate::cluster::decommission::cordon;
 use crate::cluster::handshake::{check_hello, from_proto, single_node_refusal, to_proto};
 use crate::cluster::reshard;
 use crate::cluster::state_recovery::SnapshotServer;
@@ -254,6 +255,32 @@ impl Admin for AdminService {
             self.node.local.audit.record(actor, &describe_change(&change));
         }
         reshard::reshape(&self.node, change).await.map(Response::new)
+    }
+
+    #[inline]
+    async fn cordon(
+        &self,
+        request: Request<proto::CordonRequest>,
+    ) -> RpcResult<proto::CordonResponse> {
+        let proto::CordonRequest { node, cordoned } = *request.get_ref();
+        let action = if cordoned { "cordon" } else { "uncordon" };
+        self.node
+            .local
+            .audit
+            .record(Actor::Grpc(caller_address(&request)), &[action, &format!("node {node}")]);
+        cordon(&self.node.local, NodeId(node), cordoned).await?;
+        Ok(Response::new(proto::CordonResponse {}))
+    }
+
+    #[inline]
+    async fn check_removal(
+        &self,
+        request: Request<proto::CheckRemovalRequest>,
+    ) -> RpcResult<proto::CheckRemovalResponse> {
+        let nodes: Vec<NodeId> = request.into_inner().nodes.into_iter().map(NodeId).collect();
+        let checked = self.status_report().await?.planner.check_removal(&nodes);
+        checked.map_err(|reason| Failure::not_applied(FailureCode::Conflict, reason))?;
+        Ok(Response::new(proto::CheckRemovalResponse {}))
     }
 
     #[inline]

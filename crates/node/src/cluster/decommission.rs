@@ -1,11 +1,11 @@
-//! Operator requests that remove a node from the roster, or let it return.
+//! Operator requests that change a node's entry in the roster: its removal, its return and its cordon.
 
 use std::time::Duration;
 
 use kontiki_net::{Failure, FailureCode};
 use kontiki_replica::membership::{NodeState, Planner, RosterChange};
-use kontiki_types::NodeId;
-use tokio::time::{Instant, sleep};
+use kontiki_types::{ClusterVersion, NodeId};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use crate::input::Input;
@@ -61,6 +61,33 @@ pub(super) async fn recommission(node: &LocalNode, id: NodeId) -> Result<bool, S
         sleep(RETRY_INTERVAL).await;
     }
     Ok(was_removed)
+}
+
+/// Sets whether a node is cordoned, and waits until the roster shows that.
+pub(super) async fn cordon(node: &LocalNode, id: NodeId, is_cordoned: bool) -> Result<(), Status> {
+    let (routing, deadline) = (node.routing_table(), Instant::now() + WAIT_MAX);
+    if !routing.nodes.contains_key(&id) {
+        return Err(
+            Failure::not_applied(FailureCode::NotFound, format!("there is no node {id}")).into()
+        );
+    }
+    if let Some(refusal) = routing.laggard.and_then(|it| it.refusal(ClusterVersion::FIFTH)) {
+        return Err(Failure::not_applied(
+            FailureCode::Conflict,
+            refusal.trim_start_matches("ERR "),
+        )
+        .into());
+    }
+    let change = if is_cordoned { RosterChange::Cordon } else { RosterChange::Uncordon };
+    while planner(node).await?.roster().is_cordoned(id) != is_cordoned {
+        request(node, (id, change), deadline)?;
+        sleep(RETRY_INTERVAL).await;
+    }
+    // The next verdict should show the change.
+    let mut checks = node.health.subscribe();
+    let _ =
+        timeout_at(deadline, checks.wait_for(|it| it.cordoned.contains(&id) == is_cordoned)).await;
+    Ok(())
 }
 
 fn request(

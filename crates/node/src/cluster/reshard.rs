@@ -303,6 +303,12 @@ fn plan_drain(
     without.retired.insert(drained);
     let planned = without.plan(&placements(configuration));
     let mut after: BTreeMap<_, _> = placements(configuration).into_iter().collect_btree();
+    let floor = |group| after[group].len().min(policy.replicas.unwrap_or(usize::MAX));
+    if let Some((group, _)) = planned.iter().find(|(group, nodes)| nodes.len() < floor(group)) {
+        return Err(conflict(format!(
+            "no other node can take the replica of group {group}: the rest are leaving or stopping"
+        )));
+    }
     after.extend(planned.clone());
     let next = policy.plan(&after.into_iter().collect());
     match next.iter().find(|(_, nodes)| nodes.contains(&drained)) {

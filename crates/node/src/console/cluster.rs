@@ -4,7 +4,8 @@ use axum::http::StatusCode;
 use kontiki_console::ApiError;
 use kontiki_health::render::health_json;
 use kontiki_replica::FIRST_GROUP;
-use kontiki_types::{GroupId, IndirectSort};
+use kontiki_replica::health::NodeVitals;
+use kontiki_types::{GroupId, IndirectSort, NodeId};
 use serde_json::{Value, json};
 
 use super::gather::Gathered;
@@ -31,10 +32,13 @@ pub(super) async fn overview(view: View) -> Result<Value, ApiError> {
         parts.iter_mut().flat_map(|part| part.take_list("snapshots")).collect();
     let mut overview = health_json(&health);
     let routing = view.node.local.routing_table();
+    let vitals = view.node.local.health();
     for node in overview["nodes"].as_array_mut().into_iter().flatten() {
+        let id = NodeId(node["id"].as_u64().unwrap_or_default());
+        node["cordoned"] = vitals.cordoned.contains(&id).into();
+        node["vitals"] = vitals.nodes.get(&id).map(describe_vitals).into();
         let part = parts.iter_mut().find(|part| node["id"] == part.node);
-        let info =
-            routing.nodes.values().map(|(info, _)| info).find(|info| node["id"] == info.id.0);
+        let info = routing.nodes.get(&id).map(|(info, _)| info);
         node["address"] =
             json!(info.map(|it| if it.resp.is_empty() { &it.resp_tls } else { &it.resp }));
         node["resources"] = json!(part.map(|part| part.report.take()));
@@ -45,6 +49,16 @@ pub(super) async fn overview(view: View) -> Result<Value, ApiError> {
     overview["snapshots"] = snapshots.into();
     overview["missing"] = json!(missing);
     Ok(overview)
+}
+
+fn describe_vitals(vitals: &NodeVitals) -> Value {
+    let round_trips =
+        vitals.round_trips.iter().map(|(peer, time)| (peer.0.to_string(), time.as_micros() as u64));
+    json!({
+        "sync_micros": vitals.sync_time.as_micros() as u64,
+        "round_trip_micros": round_trips.collect::<Value>(),
+        "unreachable": vitals.unreachable.iter().map(|peer| peer.0).collect::<Value>(),
+    })
 }
 
 /// Returns a group's replicas and their election events.

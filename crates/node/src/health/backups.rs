@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kontiki_health::qualify;
 use kontiki_net::proto::{Condition, HealthResponse};
 use kontiki_types::NodeId;
 
@@ -56,12 +57,4 @@ fn add_attempts(
             }
         }
     }
-}
-
-/// Adds a problem to the summary, in which `label` replaces "Healthy".
-pub(super) fn qualify(health: &mut HealthResponse, label: &str, problem: &str) {
-    health.summary = match health.summary.strip_prefix("Healthy: ") {
-        Some(tolerance) => format!("{label}: {problem}; {tolerance}"),
-        None => format!("{}; {problem}", health.summary),
-    };
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kontiki_health::qualify;
 use kontiki_kv::command::import::is_following;
 use kontiki_net::proto::HealthResponse;
 use tokio::time::timeout;
 
-use super::backups::qualify;
 use crate::grpc::service::KvService;
 use crate::shared::Shared;
 

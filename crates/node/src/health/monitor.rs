@@ -149,6 +149,7 @@ impl HealthMonitor {
         let survey = Survey::new(&node.local.routing_table(), &planner, peers.chain(own));
         let metadata = node.control.metadata.view();
         survey
+            .with_health(node.local.health())
             .with_profiles(&|id| metadata.profile(id).map(|it| (it.zone.clone(), it.cluster_size)))
     }
 }

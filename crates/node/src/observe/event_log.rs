@@ -1,5 +1,5 @@
 //! Operator warnings at the default log level: leader changes, unavailable keys, rejected or
-//! unreachable peers, and clock skew.
+//! unreachable peers, sick nodes, and clock skew.
 //!
 //! Each *condition* has a beginning and an end. It is logged after a grace period, so that a normal
 //! startup or restart logs nothing, then hourly while it lasts, and when it ends. A flapping
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use kontiki_net::PeerEvent;
 use kontiki_replica::RoutingTable;
+use kontiki_replica::health::ClusterHealth;
 use kontiki_types::{GroupId, Instant, NodeId};
 use tracing::{info, warn};
 
@@ -67,6 +68,10 @@ enum Topic {
     RejectedBy(NodeId),
     /// This node rejects a peer's handshake.
     Rejected(NodeId),
+    /// A node responds, but is sick.
+    Sick(NodeId),
+    /// Two processes run as a peer.
+    Duplicate(NodeId),
 }
 
 impl Topic {
@@ -75,6 +80,8 @@ impl Topic {
             Self::Keys => format!("some keys are unavailable through this node: {reason}"),
             Self::Clock => format!("this node's clock is {reason} the clocks of most nodes"),
             Self::Unreachable(node) => format!("node {node} is unreachable: {reason}"),
+            Self::Sick(node) => format!("node {node} is sick: {reason}"),
+            Self::Duplicate(node) => format!("node {node} has a duplicate: {reason}"),
             Self::RejectedBy(node) => format!("node {node} rejects this node: {reason}"),
             Self::Rejected(node) => {
                 format!("rejecting a peer that claims to be node {node}: {reason}")
@@ -87,6 +94,8 @@ impl Topic {
             Self::Keys => "all keys are available through this node again".to_owned(),
             Self::Clock => "this node's clock agrees with those of most nodes again".to_owned(),
             Self::Unreachable(node) => format!("node {node} is reachable again"),
+            Self::Sick(node) => format!("node {node} is no longer sick"),
+            Self::Duplicate(node) => format!("node {node} no longer has a duplicate"),
             Self::RejectedBy(node) => format!("node {node} accepts this node again"),
             Self::Rejected(node) => {
                 format!("no longer rejecting a peer that claims to be node {node}")
@@ -157,10 +166,28 @@ impl EventLog {
         }
     }
 
+    /// Records the result of a health check, which has had its own grace period.
+    pub(crate) fn record_health(&mut self, health: &ClusterHealth, now: Instant) {
+        for (&node, vitals) in &health.nodes {
+            let duplicate = health.duplicates.get(&node).map(|[first, second]| {
+                format!("processes {first} and {second} run on copies of its data directory")
+            });
+            for (topic, reason) in
+                [(Topic::Sick(node), vitals.cause()), (Topic::Duplicate(node), duplicate)]
+            {
+                match reason {
+                    Some(reason) => self.raise(topic, reason, Duration::ZERO, now),
+                    None => self.clear(topic, now),
+                }
+            }
+        }
+    }
+
     /// Forgets the conditions of a removed node.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.conditions.remove(&Topic::Unreachable(node));
         self.conditions.remove(&Topic::RejectedBy(node));
+        self.conditions.remove(&Topic::Sick(node));
     }
 
     /// Updates the conditions and returns the lines to log. Call this about once a second.

@@ -16,6 +16,7 @@ use axum::routing::get;
 use axum::serve::{Listener, ListenerExt};
 use kontiki_health::render;
 use kontiki_net::{Connection, HttpListener};
+use kontiki_replica::health::NodeVitals;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -122,6 +123,7 @@ async fn metrics(Running(node, health): Running, headers: HeaderMap) -> impl Int
 /// majority of every group that owns slots, and its own voters are healthy.
 async fn ready(Running(node, health): Running) -> Result<Probe, Probe> {
     check_running(&node)?;
+    check_sickness(&node)?;
     if let Some(reason) = node.local.routing_table().unserved() {
         return Err(failure(reason));
     }
@@ -132,6 +134,7 @@ async fn ready(Running(node, health): Running) -> Result<Probe, Probe> {
 /// Handles `/serving`, which succeeds while the node can serve the keys of at least one group.
 async fn serving(Running(node, _): Running) -> Result<Probe, Probe> {
     check_running(&node)?;
+    check_sickness(&node)?;
     check_topology(&node)?;
     let routing = node.local.routing_table();
     let owners = routing.owners();
@@ -164,6 +167,14 @@ fn check_running(node: &Shared) -> Result<(), Probe> {
     } else {
         node.control.loading().map(failure).map_or(Ok(()), Err)
     }
+}
+
+fn check_sickness(node: &Shared) -> Result<(), Probe> {
+    let (id, health) = (node.local.id, node.local.health());
+    let vitals = health.nodes.get(&id).filter(|_| health.should_avoid(id));
+    vitals
+        .and_then(NodeVitals::cause)
+        .map_or(Ok(()), |cause| Err(failure(format!("the node is sick: {cause}"))))
 }
 
 fn check_topology(node: &Shared) -> Result<(), Probe> {

@@ -29,6 +29,7 @@ use crate::observe::elections;
 use crate::observe::event_log::{EventLog, LEADER_CHANGED};
 use crate::observe::startup_timing::StartupMilestones;
 use crate::pipeline::apply::{ApplyHandle, StageRequest, Work};
+use crate::pipeline::log_meter::LogMeter;
 use crate::pipeline::log_writer::LogJob;
 use crate::pipeline::script_threads::ScriptBatch;
 use crate::pipeline::script_trace;
@@ -77,6 +78,7 @@ pub(crate) struct EventLoop {
     pub(crate) core: Core,
     pub(crate) inputs: Arc<Inbox<Input>>,
     pub(crate) log: Sender<LogJob>,
+    log_meter: Arc<LogMeter>,
     pub(crate) apply: ApplyHandle,
     pub(crate) scripts: Sender<ScriptBatch>,
     pub(crate) peers: PeerTransport,
@@ -122,7 +124,7 @@ impl EventLoop {
     pub(crate) fn new(
         core: Core,
         inputs: Arc<Inbox<Input>>,
-        log: Sender<LogJob>,
+        (log, log_meter): (Sender<LogJob>, Arc<LogMeter>),
         apply: ApplyHandle,
         scripts: Sender<ScriptBatch>,
         peers: PeerTransport,
@@ -132,6 +134,7 @@ impl EventLoop {
             core,
             inputs,
             log,
+            log_meter,
             apply,
             scripts,
             peers,
@@ -212,6 +215,7 @@ impl EventLoop {
                 // heartbeats whose absence would trigger a timeout.
                 if !std::mem::replace(&mut ticked, true) {
                     self.core.tick();
+                    self.check_health();
                 }
                 if let Some(exit) = self.dispatch_effects() {
                     return exit;
@@ -245,6 +249,17 @@ impl EventLoop {
             if inputs.len() == before || inputs.len() >= GATHER_MAX {
                 return;
             }
+        }
+    }
+
+    /// Runs the core's health check if it is due, and publishes the result.
+    fn check_health(&mut self) {
+        if self.core.is_health_check_due() {
+            if self.core.check_health(self.log_meter.totals()) {
+                self.log.send(LogJob::Probe);
+            }
+            self.event_log.record_health(self.core.health(), self.iteration_start);
+            self.node.local.health.send_replace(Arc::clone(self.core.health()));
         }
     }
 

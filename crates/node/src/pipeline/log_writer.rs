@@ -17,11 +17,14 @@ use tracing::{error, info, warn};
 use crate::input::{FailOnPanic, Input};
 use crate::metrics::{Metrics, slow_log};
 use crate::pipeline::disk_full::{self, FREE_BYTES_MIN};
+use crate::pipeline::log_meter::LogMeter;
 use crate::runtime::mailbox::{InboxSender, Receiver};
 
 /// A request to the log thread. Requests are executed in order.
 pub(crate) enum LogJob {
     Work(LogRequest),
+    /// Syncs once, to measure the latency.
+    Probe,
     /// Lists the closed segments.
     Segments(mpsc::Sender<Vec<SegmentFile>>),
 }
@@ -49,6 +52,7 @@ pub(crate) struct LogWriter {
     pub(crate) work: Receiver<LogJob>,
     pub(crate) events: InboxSender<Input>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) meter: Arc<LogMeter>,
     /// The disk space status last reported to the event loop.
     pub(crate) space: StorageSpace,
     pub(crate) reserve: Reserve<RealDisk>,
@@ -115,9 +119,12 @@ impl LogWriter {
         let mut space_checked_at = Instant::now();
         loop {
             let idle = if self.log.is_unsealed() { SEAL_AFTER } else { SPACE_INTERVAL };
-            self.work.receive(&mut work, Some(idle));
-            let result = if work.is_empty() {
-                match self.log.seal() {
+            self.meter.idle(|| self.work.receive(&mut work, Some(idle)));
+            let result = if work.iter().all(|job| matches!(job, LogJob::Probe)) {
+                let sealed =
+                    if work.is_empty() { self.log.seal().map(drop) } else { self.log.probe() };
+                work.clear();
+                match sealed {
                     // Without space, sealing is retried later.
                     Ok(_) | Err(LogError::NoSpace { .. }) => Ok(()),
                     Err(error) => Err(error),
@@ -177,6 +184,7 @@ impl LogWriter {
         let mut replies = Vec::new();
         let work = jobs.drain(..).filter_map(|job| match job {
             LogJob::Work(work) => Some(work),
+            LogJob::Probe => None,
             LogJob::Segments(reply) => {
                 replies.push(reply);
                 None

@@ -6,6 +6,7 @@ pub(crate) mod engine;
 pub(crate) mod event_loop;
 mod execution_memory;
 mod groups;
+pub(crate) mod log_meter;
 pub(crate) mod log_writer;
 pub(crate) mod long_reads;
 pub(crate) mod offload;

@@ -78,7 +78,9 @@ pub(crate) fn master<'a>(node: &ControlPlane, routing: &'a RoutingTable) -> Opti
     // stops dialling the address that it gets, so name the likely successor instead of a dead node.
     let disconnected = node.disconnected_peers.borrow();
     let is_connected = |(info, _): &&(NodeInfo, bool)| !disconnected.contains(&info.id);
-    let successor = || routing.nodes.values().filter(is_connected).find(|(_, is_alive)| *is_alive);
+    let health = node.local.health();
+    let alive = routing.nodes.values().filter(is_connected).filter(|(_, is_alive)| *is_alive);
+    let successor = || alive.min_by_key(|(info, _)| health.rank(info.id));
     routing.nodes.get(&id).filter(is_connected).or_else(successor).map(|(info, _)| info)
 }
 

@@ -1,7 +1,8 @@
 //! Failure detection and failover of the Sentinel master.
 //!
 //! Once a client has asked for the master, every node pings it. A node that cannot reach it polls
-//! the others. If a majority cannot, the one of them with the lowest id becomes the master.
+//! the others. If a majority cannot, the healthiest of them becomes the master. A master that is
+//! sick or cordoned is replaced too, and then disconnects its clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use kontiki_types::NodeId;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::command::{ClientPort, REMINDER_DELAY, failover_events};
+use super::command::{ClientPort, REMINDER_DELAY, failover_events, reaches_majority};
 use super::partition;
 use crate::cluster::metadata_exchange::{MetadataLink, exchange_with};
 use crate::metadata::{keep_newer, successor, value};
@@ -22,9 +23,16 @@ use crate::shared::Shared;
 /// The interval between pings of the master, and between polls of the others while it is down.
 const PING_INTERVAL: Duration = Duration::from_millis(150);
 
+/// The time in which all nodes learn of a new master, and the old one reaches its successor's judgement.
+const DISCONNECT_DELAY: Duration = Duration::from_millis(750);
+
 /// Moves Sentinel clients away from a failed master, and from this node while it is cut off.
 pub(crate) async fn run(node: Arc<Shared>) {
-    tokio::join!(follow_master(Arc::clone(&node)), partition::disconnect_clients(&node.control));
+    tokio::join!(
+        follow_master(Arc::clone(&node)),
+        replace_unfit_master(&node),
+        partition::disconnect_clients(&node.control)
+    );
 }
 
 /// Watches the master, and announces each change to the subscribers on the Redis ports.
@@ -41,6 +49,9 @@ async fn follow_master(node: Arc<Shared>) {
         if old != new && old.0 != 0 {
             warn!("Sentinel failover: the master is now node {new}, instead of node {old}");
             announce(&node, (old, new), false);
+            if old == node.local.id {
+                spawn_task(disconnect_if_unfit(Arc::clone(&node)));
+            }
             let node = Arc::clone(&node);
             spawn_task(async move {
                 sleep(REMINDER_DELAY).await;
@@ -83,10 +94,37 @@ async fn watch_master(node: &Arc<Shared>) {
         let voters: Vec<u64> =
             profiles.iter().filter(agrees).map(|it| it.node).chain([node.local.id.0]).collect();
         if 2 * voters.len() > node.local.routing_table().nodes.len() {
-            let next = successor(master, voters.into_iter().min().unwrap_or(node.local.id.0));
+            let health = node.local.health();
+            let best = voters.into_iter().min_by_key(|id| (health.rank(NodeId(*id)), *id));
+            let next = successor(master, best.unwrap_or(node.local.id.0));
             node.control.metadata.update(|own| keep_newer(&mut own.master, next));
         }
         sleep(PING_INTERVAL).await;
+    }
+}
+
+/// Takes over from a sick or cordoned master, whenever this node is the best successor.
+async fn replace_unfit_master(node: &Shared) {
+    let _ = node.control.metadata.changes().wait_for(|it| value(it.own.master) != 0).await;
+    let mut checks = node.local.health.subscribe();
+    while checks.changed().await.is_ok() {
+        let master = node.control.metadata.own().master;
+        if node.local.health().better_master(NodeId(value(master))) == Some(node.local.id)
+            && reaches_majority(&node.local.routing_table())
+        {
+            let next = successor(master, node.local.id.0);
+            node.control.metadata.update(|own| keep_newer(&mut own.master, next));
+        }
+    }
+}
+
+/// Closes the connections of a demoted master, as Redis Sentinel does. Most libraries ask for the
+/// master only when they reconnect.
+async fn disconnect_if_unfit(node: Arc<Shared>) {
+    sleep(DISCONNECT_DELAY).await;
+    if node.local.health().better_master(node.local.id).is_some() {
+        warn!("this node is sick or cordoned: closing connections for Sentinel failover");
+        node.local.registry.kill_all();
     }
 }
 

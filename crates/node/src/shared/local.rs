@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use kontiki_health::StatusReport;
 use kontiki_kv::command::Read;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
+use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::{Answer, Ask, Caller, Failure, RedisMode, RoutingTable, Target};
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, SplitMix64};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use crate::audit::AuditLog;
 use crate::clients::ids::ConnectionIds;
@@ -39,6 +40,8 @@ pub(crate) struct LocalNode {
     pub(crate) events: InboxSender<Input>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) published: PublishedState,
+    /// The result of the core's last health check.
+    pub(crate) health: watch::Sender<Arc<ClusterHealth>>,
     /// The routing table used by connections, replaced atomically on each change.
     routing: Mutex<Arc<RoutingTable>>,
     /// Whether the routing table reliably indicates if the store is sharded. Never reset.
@@ -104,6 +107,7 @@ impl LocalNode {
             events,
             metrics,
             published: PublishedState::default(),
+            health: watch::Sender::default(),
             routing: Mutex::default(),
             has_topology: AtomicBool::new(false),
             topology_learned: Notify::new(),
@@ -116,6 +120,10 @@ impl LocalNode {
 
     pub(crate) fn routing_table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.routing.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn health(&self) -> Arc<ClusterHealth> {
+        Arc::clone(&self.health.borrow())
     }
 
     /// Allocates the id of a new connection.
