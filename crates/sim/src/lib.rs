@@ -15,6 +15,7 @@
 //! - [`history`], [`linearizability`]: client histories, and the linearizability checker for
 //!   strings.
 //! - [`mod@reference`]: a linearizability checker for all data types, based on a reference model.
+//! - [`liveness`]: progress during permanent faults of a minority.
 //! - [`observe`]: traces and replays of a scenario.
 //! - [`timeline`]: HTML rendering of a non-linearizable history.
 //! - [`network`], [`schedule`], [`random`], [`seeds`]: building blocks shared by the clusters.
@@ -31,6 +32,7 @@ pub mod invariants;
 pub mod labs;
 pub mod linearizability;
 pub mod list_append;
+pub mod liveness;
 pub mod mapreduce_cluster;
 pub mod network;
 pub mod observe;

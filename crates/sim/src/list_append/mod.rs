@@ -43,6 +43,8 @@ pub struct ListAppend {
     active: [(u32, u32); ACTIVE_LISTS],
     profile: Profile,
     committed: u64,
+    /// Whether a disk has been filled, so that writes may be refused for lack of space.
+    pub(crate) expects_full_disk: bool,
 }
 
 /// The parameters of the generator, which change during a run. Contended transactions conflict, lock
@@ -80,6 +82,7 @@ impl ListAppend {
             active: std::array::from_fn(|list| (list as u32, 0)),
             profile: Profile::CONTENDED,
             committed: 0,
+            expects_full_disk: false,
         }
     }
 
@@ -118,7 +121,10 @@ impl ListAppend {
             Outcome::Unknown => return Ok(()),
             Outcome::Refused { reason, at } => {
                 transaction.status = Status::Refused { returned: at };
-                return match reason.starts_with(b"CLUSTERDOWN") || reason.starts_with(b"TRYAGAIN") {
+                return match reason.starts_with(b"CLUSTERDOWN")
+                    || reason.starts_with(b"TRYAGAIN")
+                    || self.expects_full_disk && reason.starts_with(b"MISCONF")
+                {
                     true => Ok(()),
                     false => Err(self.unexpected(id, &Reply::Error(reason))),
                 };

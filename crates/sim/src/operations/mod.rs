@@ -20,6 +20,7 @@ use kontiki_types::NodeId;
 use crate::invariants::{Checked, Violation};
 use crate::labs::Lab;
 pub use operator::Operator;
+pub(crate) use simulated::SimulatedFleet;
 
 /// The named scenarios.
 pub const SCENARIOS: &[Lab] = &[

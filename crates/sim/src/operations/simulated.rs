@@ -26,9 +26,9 @@ const TICK: Duration = Duration::from_millis(50);
 const CATCH_UP_TIME: Duration = Duration::from_millis(5);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct SimulatedFleet {
-    cluster: StoreCluster,
-    workload: ListAppend,
+pub(crate) struct SimulatedFleet {
+    pub(crate) cluster: StoreCluster,
+    pub(crate) workload: ListAppend,
     clients: Vec<ClientId>,
     in_flight: BTreeMap<ClientId, Invocation>,
     /// The operator's client, and its last reply.
@@ -40,20 +40,7 @@ struct SimulatedFleet {
 pub(super) fn run(seed: u64, shards: u32) -> Checked {
     let mut random = Random::new(seed);
     let voters = if random.chance(250) { 1 } else { 3 };
-    let group = GroupConfig { log_keep_bytes: 16 << 10, ..GroupConfig::default() };
-    let mut config =
-        StoreConfig { voters, spares: NODES_MAX - voters, shards, group, ..Default::default() };
-    config.raft.quiesce_after = random.chance(800).then_some(config.raft.heartbeat);
-    config.raft.commits_can_wait = true;
-    let mut cluster = StoreCluster::managed(config, random.number())?;
-    let mut fleet = SimulatedFleet {
-        workload: ListAppend::new(random.fork()),
-        clients: (0..CLIENTS).map(|_| cluster.client(NodeId(1))).collect(),
-        in_flight: BTreeMap::new(),
-        probe: (cluster.client(NodeId(1)), None),
-        tick_at: cluster.now(),
-        cluster,
-    };
+    let mut fleet = SimulatedFleet::new(voters, NODES_MAX - voters, shards, &mut random)?;
     let replicas = if shards == 0 { usize::MAX } else { 3 };
     let mut operator = Operator::new(voters, NODES_MAX, replicas, random);
     operate(&mut operator, &mut fleet).map_err(|Violation { property, seen }| {
@@ -65,17 +52,43 @@ fn operate(operator: &mut Operator<SimulatedFleet>, fleet: &mut SimulatedFleet) 
     operator.await_convergence(fleet)?;
     (0..ACTIONS).try_for_each(|_| operator.act(fleet))?;
     operator.await_convergence(fleet)?;
-    fleet.run(Duration::from_secs(2))?;
-    fleet.clients.clear();
-    for &node in operator.members().iter().cycle().take(2) {
-        fleet.read_all(node)?;
-    }
-    fleet.workload.check()?;
-    fleet.cluster.check_no_replica_is_left_behind()?;
-    fleet.cluster.check_states_agree()
+    fleet.finish(&operator.members())
 }
 
 impl SimulatedFleet {
+    pub(crate) fn new(
+        voters: u64,
+        spares: u64,
+        shards: u32,
+        random: &mut Random,
+    ) -> Result<Self, Violation> {
+        let group = GroupConfig { log_keep_bytes: 16 << 10, ..GroupConfig::default() };
+        let mut config = StoreConfig { voters, spares, shards, group, ..Default::default() };
+        config.raft.quiesce_after = random.chance(800).then_some(config.raft.heartbeat);
+        config.raft.commits_can_wait = true;
+        let mut cluster = StoreCluster::managed(config, random.number())?;
+        Ok(Self {
+            workload: ListAppend::new(random.fork()),
+            clients: (0..CLIENTS).map(|_| cluster.client(NodeId(1))).collect(),
+            in_flight: BTreeMap::new(),
+            probe: (cluster.client(NodeId(1)), None),
+            tick_at: cluster.now(),
+            cluster,
+        })
+    }
+
+    /// Stops the workload, and checks its history and the replicas.
+    pub(crate) fn finish(&mut self, members: &[NodeId]) -> Checked {
+        self.run(Duration::from_secs(2))?;
+        self.clients.clear();
+        for &node in members.iter().cycle().take(2) {
+            self.read_all(node)?;
+        }
+        self.workload.check()?;
+        self.cluster.check_no_replica_is_left_behind()?;
+        self.cluster.check_states_agree()
+    }
+
     fn now(&self) -> u64 {
         self.cluster.now().0 * 1000
     }
@@ -93,7 +106,11 @@ impl SimulatedFleet {
     }
 
     /// Sends a request as the operator, and waits for the reply.
-    fn call(&mut self, node: NodeId, request: Request) -> Result<Option<Reply>, Violation> {
+    pub(crate) fn call(
+        &mut self,
+        node: NodeId,
+        request: Request,
+    ) -> Result<Option<Reply>, Violation> {
         let (client, deadline) = (self.probe.0, self.cluster.now() + REPLY_TIMEOUT);
         self.cluster.reconnect(client, node);
         self.cluster.call(client, &to_call(request));

@@ -90,6 +90,20 @@ impl StoreCluster {
         }
     }
 
+    /// Delays every sync of a node's log, and sets whether its disk is full, until it restarts.
+    pub(crate) fn degrade_disk(&mut self, node: NodeId, delay: Duration, is_full: bool) {
+        self.with_node(node, |node| (node.log.delay, node.log.is_full) = (delay, is_full));
+    }
+
+    /// Turns off the detection of sick nodes, before the cluster has run.
+    #[cfg(test)]
+    pub(crate) fn disable_health_checks(&mut self) {
+        self.checks_health = false;
+        self.running()
+            .into_iter()
+            .for_each(|id| self.with_node(id, |node| node.checks_health = false));
+    }
+
     /// Returns whether a node has a log write queued or in flight.
     pub fn is_log_busy(&self, node: NodeId) -> bool {
         self.nodes[&node].running.as_ref().is_some_and(|running| running.is_log_busy())
@@ -193,6 +207,7 @@ impl StoreCluster {
             format!("{id} cannot start: {error}")
         })?;
         running.set_clock(now, wall);
+        running.checks_health = self.checks_health;
         running.start();
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
         node.engine = None;

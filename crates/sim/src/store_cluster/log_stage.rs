@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use kontiki_apply::{Batches, Event, LogDriver, LogRequest, Receipts, execute_log_requests};
 use kontiki_raft::{StorageSpace, persist};
+use kontiki_replica::health::SyncTotals;
 use kontiki_storage::disk::SimDisk;
 use kontiki_storage::log::{Log, LogError};
 use kontiki_storage::snapshot::Snapshots;
+use kontiki_types::Instant;
 
 use crate::random::Random;
 
@@ -50,6 +52,15 @@ pub(super) struct LogStage {
     /// The number of batches started, used to detect an idle log.
     writes: u64,
     space: StorageSpace,
+    /// The start of the sync in progress.
+    started_at: Option<Instant>,
+    totals: SyncTotals,
+    /// Whether to sync even without work.
+    pub(super) needs_probe: bool,
+    /// An injected delay of every sync.
+    pub(super) delay: Duration,
+    /// Whether the disk pretends to be down to its reserve.
+    pub(super) is_full: bool,
     snapshots: Snapshots<SimDisk>,
     events: Vec<Event>,
 }
@@ -92,6 +103,11 @@ impl LogStage {
             in_flight: Vec::new(),
             stall: Duration::ZERO,
             writes: 0,
+            started_at: None,
+            totals: SyncTotals::default(),
+            needs_probe: false,
+            delay: Duration::ZERO,
+            is_full: false,
             space: StorageSpace::Enough,
             snapshots,
             events: Vec::new(),
@@ -103,10 +119,11 @@ impl LogStage {
     }
 
     /// Starts a batch with all queued work, unless one is in flight. Returns its duration.
-    pub(super) fn begin(&mut self) -> Option<Duration> {
-        if self.waiting.is_empty() || !self.in_flight.is_empty() {
+    pub(super) fn begin(&mut self, now: Instant) -> Option<Duration> {
+        if self.waiting.is_empty() && !self.needs_probe || self.started_at.is_some() {
             return None;
         }
+        (self.started_at, self.needs_probe) = (Some(now), false);
         std::mem::swap(&mut self.waiting, &mut self.in_flight);
         self.writes += 1;
         if !self.stall.is_zero() {
@@ -114,9 +131,19 @@ impl LogStage {
         }
         let DiskSpeed { sync_min, sync_max, stalls, stall_max } = self.speed;
         if self.random.chance(stalls) {
-            return Some(self.random.time(sync_max, stall_max.max(sync_max)));
+            return Some(self.delay + self.random.time(sync_max, stall_max.max(sync_max)));
         }
-        Some(self.random.time(sync_min, sync_max))
+        Some(self.delay + self.random.time(sync_min, sync_max))
+    }
+
+    /// Counts the sync in progress as complete.
+    pub(super) fn record_sync(&mut self, now: Instant) {
+        self.totals.count += 1;
+        self.totals.time += now.since(self.started_at.take().unwrap_or(now));
+    }
+
+    pub(super) fn totals(&self, now: Instant) -> SyncTotals {
+        SyncTotals { pending: now.since(self.started_at.unwrap_or(now)), ..self.totals }
     }
 
     /// Executes the in-flight batch, and returns its durability receipts.
@@ -165,7 +192,7 @@ impl LogStage {
             let _ = spares.fill();
         }
         self.log.refresh_space();
-        let space = self.log.storage_space();
+        let space = if self.is_full { StorageSpace::Reserved } else { self.log.storage_space() };
         (std::mem::replace(&mut self.space, space) != space).then_some(space)
     }
 

@@ -132,6 +132,14 @@ impl StoreCluster {
         Some(Survey::of_cores(self.core(via)?, &running, &self.waiting_nodes()))
     }
 
+    /// Returns whether a node passes the checks of `/readyz` that need no poll.
+    pub(crate) fn is_ready(&self, id: NodeId) -> bool {
+        let core = self.core(id).filter(|_| self.pause_end(id).is_none());
+        core.is_some_and(|it| {
+            it.routing_table().unserved().is_none() && !it.health().should_avoid(id)
+        })
+    }
+
     /// Returns the running nodes that know whether the store is sharded.
     pub(crate) fn serving_nodes(&self) -> Vec<NodeId> {
         let running =

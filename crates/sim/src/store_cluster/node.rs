@@ -198,7 +198,8 @@ struct ClientConnection {
 pub(super) struct Running {
     me: NodeInfo,
     pub(super) core: Core,
-    log: LogStage,
+    pub(super) log: LogStage,
+    pub(super) checks_health: bool,
     pub(super) stage: ApplyStage,
     random: Random,
     inbox: Vec<Input>,
@@ -246,6 +247,7 @@ impl Running {
             me,
             core,
             log,
+            checks_health: true,
             stage,
             threads: Threads::new(&mut random),
             random,
@@ -388,6 +390,7 @@ impl Running {
             }
             Step::Timer(_) => self.run_event_loop(),
             Step::LogDone => {
+                self.log.record_sync(self.clock.0);
                 let receipts = self.log.finish()?;
                 let groups = receipts.iter().map(|(group, _)| *group).collect();
                 self.outputs.push(NodeOutput::WritesDurable(groups));
@@ -480,6 +483,9 @@ impl Running {
         }
         self.spare_inbox = inputs;
         self.core.tick();
+        if self.checks_health && self.core.is_health_check_due() {
+            self.log.needs_probe |= self.core.check_health(self.log.totals(now));
+        }
         self.dispatch_effects()?;
         // The results of inline work are processed in the same iteration.
         let mut rounds = 0;
@@ -680,7 +686,7 @@ impl Running {
     }
 
     fn schedule_log_write(&mut self) {
-        if let Some(delay) = self.log.begin() {
+        if let Some(delay) = self.log.begin(self.clock.0) {
             self.schedule(delay, Step::LogDone);
         }
     }

@@ -35,6 +35,15 @@ fn generated_operator_actions_lose_nothing() {
     });
 }
 
+#[test]
+#[ignore = "nightly"]
+fn ready_nodes_serve_beside_sick_ones() {
+    each_seed("ready_nodes_serve_beside_sick_ones", 20, |seed| {
+        let scenario = &kontiki_sim::liveness::SCENARIOS[seed as usize % 2];
+        (scenario.run)(seed).unwrap_or_else(|violation| panic!("{violation}"));
+    });
+}
+
 /// A quiescent leader has not noticed that a follower is down, and the change could never commit.
 #[test]
 fn voter_that_the_majority_needs_is_not_removed() {
