@@ -8,7 +8,8 @@ use clap::Parser;
 #[derive(Parser, Debug)]
 #[command(after_help = "The last line is the verdict. Exits with 1 if a history is not strictly \
                   serializable, a request hangs, a node exits, exceeds its memory or does not \
-                  recover, the replicas differ, or a backup does not restore to the same \
+                  recover, a sick node stops the others, \
+                        the replicas differ, or a backup does not restore to the same \
                   data. So does a run that is interrupted or cannot start.\n\n\
                   Example:\n  kontiki chaos --seconds 60 --history history.jsonl")]
 pub struct ChaosArgs {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use kontiki_node::DiskState;
 use kontiki_platform::free_ports::FreePorts;
 use kontiki_sim::random::Random;
 use kontiki_types::{ClusterVersion, CollectBTree, NodeId};
@@ -72,6 +73,18 @@ impl Node {
     /// Returns the address for operators, which bypasses the proxy.
     pub(super) fn grpc(&self) -> String {
         format!("127.0.0.1:{}", self.grpc)
+    }
+
+    pub(super) fn http(&self) -> SocketAddr {
+        SocketAddr::from((Ipv4Addr::LOCALHOST, self.http))
+    }
+
+    /// Injects a disk fault, or ends it.
+    pub(super) fn set_disk(&mut self, state: DiskState) {
+        if let Some(input) = self.child.as_mut().and_then(|child| child.stdin.as_mut()) {
+            // The process may already have exited. `check` reports that.
+            let _ = writeln!(input, "{}", state.name());
+        }
     }
 
     /// Returns the node's proxy routes: the kind of caller, the listen address and the upstream
@@ -315,7 +328,8 @@ impl Cluster {
         // when they stop.
         command.process_group(0);
         let child = command
-            .stdin(Stdio::null())
+            .env(DiskState::VARIABLE, "1")
+            .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()

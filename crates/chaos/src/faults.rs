@@ -6,6 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use kontiki_node::DiskState;
 use kontiki_sim::random::Random;
 use kontiki_types::CollectBTree;
 
@@ -25,10 +26,14 @@ pub(super) enum FaultKind {
     OneWay,
     CutClients,
     Starve,
+    BrokenLink,
+    SlowDisk,
+    HungDisk,
+    FullDisk,
 }
 
 impl FaultKind {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Kill,
         Self::KillAll,
         Self::RestartLoop,
@@ -39,6 +44,10 @@ impl FaultKind {
         Self::OneWay,
         Self::CutClients,
         Self::Starve,
+        Self::BrokenLink,
+        Self::SlowDisk,
+        Self::HungDisk,
+        Self::FullDisk,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -53,6 +62,10 @@ impl FaultKind {
             Self::OneWay => "cut one way",
             Self::CutClients => "cut from clients",
             Self::Starve => "CPU starvation",
+            Self::BrokenLink => "broken link",
+            Self::SlowDisk => "slow disk",
+            Self::HungDisk => "hung disk",
+            Self::FullDisk => "full disk",
         }
     }
 
@@ -63,6 +76,7 @@ impl FaultKind {
             Self::KillAll | Self::RestartLoop => (20, 700),
             Self::Freeze | Self::Starve => (100, 5000),
             Self::Isolate | Self::Split | Self::OneWay | Self::CutClients => (200, 4000),
+            Self::BrokenLink | Self::SlowDisk | Self::HungDisk | Self::FullDisk => (500, 5000),
         };
         random.time(Duration::from_millis(low), Duration::from_millis(high))
     }
@@ -127,7 +141,19 @@ impl Faults {
 
     /// Injects a random fault, unless it conflicts with the active ones.
     pub(super) fn inject_one(&mut self, cluster: &mut Cluster, links: &Links) -> Result<()> {
-        if let Some(fault) = self.choose(Instant::now()) {
+        let kind = self.random_kind();
+        self.inject_kind(kind, cluster, links)
+    }
+
+    /// Like [`Faults::inject_one`], for a given kind. Without a [`Faults::tick`], the fault lasts until
+    /// [`Faults::stop`].
+    pub(super) fn inject_kind(
+        &mut self,
+        kind: FaultKind,
+        cluster: &mut Cluster,
+        links: &Links,
+    ) -> Result<()> {
+        if let Some(fault) = self.choose(kind, Instant::now()) {
             inject(&fault, cluster)?;
             *self.counts.entry(fault.kind).or_default() += 1;
             self.active.push(fault);
@@ -153,12 +179,9 @@ impl Faults {
         });
     }
 
-    fn choose(&mut self, now: Instant) -> Option<Fault> {
-        if self.active.len() >= ACTIVE_MAX {
-            return None;
-        }
-        let random = &mut self.random;
-        let kind = match random.below(110) {
+    /// Picks a kind. Full disks are left to the liveness check, since the oracle has no model of them.
+    fn random_kind(&mut self) -> FaultKind {
+        match self.random.below(131) {
             0..25 => FaultKind::Kill,
             25..30 => FaultKind::KillAll,
             30..35 => FaultKind::RestartLoop,
@@ -168,8 +191,18 @@ impl Faults {
             75..80 => FaultKind::Split,
             80..91 => FaultKind::OneWay,
             91..100 => FaultKind::CutClients,
-            _ => FaultKind::Starve,
-        };
+            100..110 => FaultKind::Starve,
+            110..117 => FaultKind::BrokenLink,
+            117..124 => FaultKind::SlowDisk,
+            _ => FaultKind::HungDisk,
+        }
+    }
+
+    fn choose(&mut self, kind: FaultKind, now: Instant) -> Option<Fault> {
+        if self.active.len() >= ACTIVE_MAX {
+            return None;
+        }
+        let random = &mut self.random;
         let all: Vec<u64> = (1..=self.nodes).collect();
         let target = *random.pick(&all)?;
         let others: Vec<u64> = all.iter().copied().filter(|&node| node != target).collect();
@@ -179,13 +212,18 @@ impl Faults {
             pairs.filter(|(from, to)| side.contains(from) != side.contains(to)).collect()
         };
         let (nodes, cut): (BTreeSet<u64>, Vec<_>) = match kind {
-            FaultKind::Kill | FaultKind::RestartLoop | FaultKind::Terminate | FaultKind::Freeze => {
-                ([target].into(), Vec::new())
-            }
+            FaultKind::Kill
+            | FaultKind::RestartLoop
+            | FaultKind::Terminate
+            | FaultKind::Freeze
+            | FaultKind::SlowDisk
+            | FaultKind::HungDisk
+            | FaultKind::FullDisk => ([target].into(), Vec::new()),
             FaultKind::KillAll => (all.iter().copied().collect_btree(), Vec::new()),
             FaultKind::Isolate => (BTreeSet::new(), partition(&[target].into())),
             FaultKind::Split => (BTreeSet::new(), partition(&[target, peer].into())),
             FaultKind::OneWay => (BTreeSet::new(), vec![(target, peer)]),
+            FaultKind::BrokenLink => (BTreeSet::new(), vec![(target, peer), (peer, target)]),
             FaultKind::CutClients => (BTreeSet::new(), vec![(CLIENTS, target)]),
             FaultKind::Starve => (BTreeSet::new(), Vec::new()),
         };
@@ -216,7 +254,11 @@ fn inject(fault: &Fault, cluster: &mut Cluster) -> Result<()> {
             FaultKind::Kill | FaultKind::KillAll | FaultKind::RestartLoop => node.kill(),
             FaultKind::Terminate => node.terminate()?,
             FaultKind::Freeze => node.freeze(),
-            FaultKind::Isolate
+            FaultKind::SlowDisk => node.set_disk(DiskState::Slow),
+            FaultKind::HungDisk => node.set_disk(DiskState::Hung),
+            FaultKind::FullDisk => node.set_disk(DiskState::Full),
+            FaultKind::BrokenLink
+            | FaultKind::Isolate
             | FaultKind::Split
             | FaultKind::OneWay
             | FaultKind::CutClients
@@ -230,6 +272,9 @@ fn heal(fault: &Fault, cluster: &mut Cluster) -> Result<()> {
     for &id in &fault.nodes {
         match fault.kind {
             FaultKind::Freeze => cluster.node(id).thaw(),
+            FaultKind::SlowDisk | FaultKind::HungDisk | FaultKind::FullDisk => {
+                cluster.node(id).set_disk(DiskState::Healthy)
+            }
             _ => cluster.start(id)?,
         }
     }

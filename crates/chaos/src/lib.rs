@@ -1,11 +1,12 @@
 //! `kontiki chaos`: the simulator's workloads and checkers, on real processes under faults.
 //!
 //! The nodes are child processes on loopback. They are killed, suspended, starved and restarted,
-//! and proxies partition them from each other and from clients. A run has three parts:
+//! and proxies partition them from each other and from clients. A run has four parts:
 //!
 //! 1. `programs`: the oracle's generated programs, in short episodes.
 //! 2. `mixed`: `registers`, `lists` and background `traffic` at a high rate.
-//! 3. `final_checks` of the recovered cluster.
+//! 3. `liveness` during a slow, hung or full disk, or a broken link.
+//! 4. `final_checks` of the recovered cluster.
 //!
 //! With `--operations`, it instead consists of `operations` and a final `recovery`.
 
@@ -15,6 +16,7 @@ mod connection;
 mod faults;
 mod final_checks;
 mod lists;
+mod liveness;
 mod load;
 mod migrations;
 mod mixed;
@@ -126,9 +128,10 @@ fn run_test(args: &ChaosArgs, shape: Shape, seed: u64, dir: &Path) -> Result<()>
         operations::run(&mut testbed, period, args, dir)?;
         return testbed.cluster.nodes.iter().try_for_each(Node::check_log);
     }
-    let quarter = Duration::from_secs(args.seconds) / 4;
-    let result = programs::run(&mut testbed, Period::new(quarter, &interrupted))
-        .and_then(|()| mixed::run(&mut testbed, Period::new(3 * quarter, &interrupted), args, dir))
+    let fifth = Duration::from_secs(args.seconds) / 5;
+    let result = programs::run(&mut testbed, Period::new(fifth, &interrupted))
+        .and_then(|()| mixed::run(&mut testbed, Period::new(3 * fifth, &interrupted), args, dir))
+        .and_then(|()| liveness::run(&mut testbed, Period::new(fifth, &interrupted)))
         .and_then(|()| final_checks::run(&mut testbed, dir))
         .and_then(|()| testbed.cluster.nodes.iter().try_for_each(Node::check_log));
     print_conditions(&testbed);

@@ -12,8 +12,8 @@ use kontiki_bulk::backup::{Archive, BootstrapSource};
 use kontiki_kv::Limit;
 use kontiki_net::{Limits, LiveSecurity, PeerConfig};
 use kontiki_node::{
-    Addresses, BackupSchedule, GroupConfig, Management, Membership, RaftLimits, Settings,
-    StartError,
+    Addresses, BackupSchedule, DiskState, GroupConfig, Management, Membership, RaftLimits,
+    Settings, StartError,
 };
 use kontiki_shard::GROUPS_MAX;
 use kontiki_terminal::progress::print_stderr;
@@ -28,6 +28,9 @@ use crate::parent::die_with;
 pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
     if let Some(parent) = args.parent {
         die_with(parent)?;
+    }
+    if std::env::var_os(DiskState::VARIABLE).is_some() {
+        std::thread::spawn(|| DiskState::follow(std::io::stdin().lines().map_while(Result::ok)));
     }
     let config = Config::load(args.config.as_deref(), std::env::vars(), &args.settings)?;
     log.start(&config.log_level, config.log_format);
