@@ -64,6 +64,19 @@ test("a killed leader's election has the term and the votes that the nodes logge
   await assertCounting();
 });
 
+test("a slow disk is named, with its sync time", async () => {
+  await press("Slow node 2");
+  await verdict(/node 2 has a slow disk/);
+  await assertCounting();
+  const { page: overview } = await openPage(browser, `${cluster.url}/#overview`);
+  const row = cardOf(overview, "Disks and links").getByRole("row", { name: /^Node 2/ });
+  assert.match(await row.innerText(), /^Node 2\s+\d{3}\sms\s+[\d.]+\s[µm]s\s+–\s+[\d.]+\s[µm]s/);
+  await assertUsable(overview);
+  await overview.close();
+  await press("Repair node 2");
+  await verdict("Healthy: any one node can fail");
+});
+
 for (const [fault, undo, label] of [
   ["Pause", "Resume", "No response"],
   ["Isolate", "Reconnect", "Pre-candidate, isolated"],

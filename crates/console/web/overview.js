@@ -2,7 +2,7 @@
 
 import { subscribe } from "./api.js";
 import { h } from "./dom.js";
-import { age, bytes, capitalize, compact, count, groupName, plural } from "./format.js";
+import { age, bytes, capitalize, compact, count, duration, groupName, plural } from "./format.js";
 import { badge, button, card, figure, heading, legend, loaded, meter, note, table } from "./widgets.js";
 
 const GROUPS_PER_PAGE = 12;
@@ -131,7 +131,7 @@ function nodeCard({ groups, missing }, { id, condition, resources, ...node }) {
     Address: node.address,
     Zone: node.zone,
     Version: [node.version ?? "Unknown", resources && `, up for ${age(resources.uptime_seconds)}`],
-    Leads: plural(groups.filter(({ leader }) => leader === id).length, "group"),
+    Leads: [plural(groups.filter(({ leader }) => leader === id).length, "group"), node.cordoned && ", cordoned"],
     Memory: resources && usage(memory ?? "", resources.memory_bytes / resources.memory_limit_bytes),
     Disk: free !== null && size !== null && usage(`${bytes(free)} free of ${bytes(size)}`, 1 - free / size),
     Certificate: resources && certificate(resources.certificate_expiry, resources.certificate_renewal),
@@ -143,6 +143,19 @@ function nodeCard({ groups, missing }, { id, condition, resources, ...node }) {
   const items = Object.entries(facts).map(([name, value]) => value && [h("dt", null, name), h("dd", null, value)]);
   const tone = condition === "healthy" ? "good" : condition === "down" ? "bad" : "warn";
   return card(`Node ${id}`, badge(tone, conditionName(condition)), h("dl.facts", null, items));
+}
+
+/** Renders each node's sync time, and its round-trip time to each peer. @type {(overview: Overview) => VNode} */
+function latencies({ nodes }) {
+  const rows = nodes.map(({ id, condition, vitals }) => {
+    const sync = duration(vitals?.sync_micros || null);
+    const links = nodes.map(({ id: peer }) =>
+      vitals?.unreachable.includes(peer) ? badge("bad", "Broken") : duration(vitals?.round_trip_micros[peer] ?? null),
+    );
+    return [`Node ${id}`, ["slow-disk", "stalled-disk"].includes(condition) ? badge("warn", sync) : sync, ...links];
+  });
+  const columns = ["Node", ">Disk sync", ...nodes.map(({ id }) => `>To node ${id}`)];
+  return card("Disks and links", note("Sync and round-trip times"), table("Disks and links", columns, rows));
 }
 
 /** @type {Page} */
@@ -165,6 +178,7 @@ export function overviewPage(context) {
         null,
         overview.nodes.map((node) => nodeCard(overview, node)),
       ),
+      latencies(overview),
     ]),
   ];
 }

@@ -12,6 +12,7 @@ const FAULTS = [
   { action: "kill", state: "stopped", undo: "restart" },
   { action: "pause", state: "paused", undo: "resume" },
   { action: "isolate", state: "isolated", undo: "reconnect" },
+  { action: "slow", state: "slow", undo: "repair" },
 ];
 
 /** The number of updates in the strip of acknowledgements. */
@@ -20,7 +21,7 @@ const PULSES = 90;
 const STALL_MS = 50;
 
 const PACES = Object.entries({ fast: "Fast", slow: "Slow", stopped: "Stopped" });
-const HINT = "Kill or isolate the leader, and watch the counter and the logs.";
+const HINT = "Kill or isolate the leader, or slow its disk, and watch the counter and the logs.";
 /** The number of writes to a just isolated leader. Each holds one of the browser's six connections. */
 const DIVERGENT_WRITES = 2;
 
@@ -71,12 +72,12 @@ export function playgroundPage(context) {
     });
     const write = button("Write", () => act("write", { node: id }), {
       "aria-label": `Write through node ${id}`,
-      disabled: state !== "running" && state !== "isolated",
+      disabled: !["running", "isolated", "slow"].includes(state),
     });
     const status =
       state === "running"
         ? badge(id === leader ? "accent" : "plain", id === leader ? "Leader" : "Running")
-        : badge(state === "stopped" ? "bad" : "warn", capitalize(state));
+        : badge(state === "stopped" ? "bad" : "warn", state === "slow" ? "Slow disk" : capitalize(state));
     return h("div.node-controls", null, h("span.strong", null, `Node ${id}`), h("span", null, status), buttons, write);
   }
 

@@ -1,6 +1,6 @@
 //! The processes of a local cluster.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use kontiki_node::DiskState;
 use kontiki_terminal::progress::print_stderr;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::{oneshot, watch};
@@ -52,6 +53,7 @@ pub(super) enum NodeState {
     Running,
     Paused,
     Isolated,
+    Slow,
     Stopped,
 }
 
@@ -64,6 +66,8 @@ pub(super) enum Action {
     Resume,
     Isolate,
     Reconnect,
+    Slow,
+    Repair,
 }
 
 /// The nodes' processes. Dropping this value stops them.
@@ -126,17 +130,19 @@ impl<'a> Children<'a> {
     }
 
     fn act(&mut self, id: u64, action: Action) -> Result<()> {
-        use NodeState::{Isolated, Paused, Running, Starting, Stopped};
+        use NodeState::{Isolated, Paused, Running, Slow, Starting, Stopped};
         let index = self.nodes.iter().position(|node| node.id == id);
         let index = index.with_context(|| format!("There is no node {id}."))?;
         let state = self.states.borrow()[index];
         let (signal, next) = match (state, action) {
             // The state changes when the process has exited.
-            (Starting | Running | Paused | Isolated, Action::Kill) => (Signal::KILL, state),
+            (Starting | Running | Paused | Isolated | Slow, Action::Kill) => (Signal::KILL, state),
             (Running, Action::Pause) => (Signal::STOP, Paused),
             (Paused, Action::Resume) => (Signal::CONT, Running),
             (Running, Action::Isolate) => (Signal::USR1, Isolated),
             (Isolated, Action::Reconnect) => (Signal::USR2, Running),
+            (Running, Action::Slow) => return self.set_disk(index, DiskState::Slow, Slow),
+            (Slow, Action::Repair) => return self.set_disk(index, DiskState::Healthy, Running),
             (Stopped, Action::Restart) => {
                 let process = self.spawn(index)?;
                 std::mem::replace(&mut self.processes[index], process).wait()?;
@@ -147,6 +153,13 @@ impl<'a> Children<'a> {
         };
         kill_process(Pid::from_child(&self.processes[index]), signal)?;
         self.set_state(id, next);
+        Ok(())
+    }
+
+    fn set_disk(&mut self, index: usize, disk: DiskState, state: NodeState) -> Result<()> {
+        let input = self.processes[index].stdin.as_mut().context("The node has exited.")?;
+        writeln!(input, "{}", disk.name())?;
+        self.set_state(self.nodes[index].id, state);
         Ok(())
     }
 
@@ -227,7 +240,8 @@ fn spawn_node(
         command.args(["--log-format", "json"]);
     }
     let mut child = command
-        .stdin(Stdio::null())
+        .env(DiskState::VARIABLE, "1")
+        .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()

@@ -27,13 +27,15 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
 /// The number of slots that one migration moves.
 const MIGRATED_SLOTS: u32 = 512;
 
-const ACTIONS: [(&str, Action); 6] = [
+const ACTIONS: [(&str, Action); 8] = [
     ("kill", Action::Kill),
     ("restart", Action::Restart),
     ("pause", Action::Pause),
     ("resume", Action::Resume),
     ("isolate", Action::Isolate),
     ("reconnect", Action::Reconnect),
+    ("slow", Action::Slow),
+    ("repair", Action::Repair),
 ];
 
 pub(super) struct Playground {
