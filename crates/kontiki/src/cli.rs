@@ -413,7 +413,12 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         address: AddressArgs,
     },
-    /// Transfer a group's leadership to another node.
+    /// Keep leaders and Sentinel clients off a node, until `uncordon`. The node keeps its replicas.
+    Cordon(CordonArgs),
+    /// Allow a cordoned node to lead again.
+    Uncordon(CordonArgs),
+    /// Transfer a group's leadership to another node. A sharded store soon rebalances its leaders; see
+    /// `cordon`.
     Transfer {
         /// Group id.
         #[arg(long, default_value_t = 1)]
@@ -573,6 +578,18 @@ pub(crate) struct ReplicaArgs {
     /// Node id.
     #[arg(long)]
     pub(crate) node: u64,
+    /// Print JSON.
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) address: AddressArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct CordonArgs {
+    /// Node id.
+    #[arg(long, alias = "node")]
+    pub(crate) id: u64,
     /// Print JSON.
     #[arg(long)]
     pub(crate) json: bool,

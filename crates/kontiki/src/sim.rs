@@ -232,6 +232,7 @@ fn scenarios() -> impl Iterator<Item = &'static Lab> {
         .chain(mapreduce_cluster::SCENARIOS)
         .chain(oracle::SCENARIOS)
         .chain(kontiki_sim::operations::SCENARIOS)
+        .chain(kontiki_sim::liveness::SCENARIOS)
 }
 
 fn run_cores(seed: u64) -> Result<()> {

@@ -14,7 +14,7 @@ use kontiki_client::{
 use kontiki_terminal::{Connector, client_error};
 use serde_json::{Value, json};
 
-use crate::cli::{ClusterArgs, ClusterCommand, ReplicaArgs};
+use crate::cli::{ClusterArgs, ClusterCommand, CordonArgs, ReplicaArgs};
 use crate::commands::{decommission, health, remote_groups, reshard};
 use crate::connect::{AddressArgs, connect};
 
@@ -49,6 +49,8 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
             }
             Ok(())
         }
+        ClusterCommand::Cordon(args) => set_cordoned(args, true),
+        ClusterCommand::Uncordon(args) => set_cordoned(args, false),
         ClusterCommand::AddReplica(args) => change_membership(args, Client::add_replica),
         ClusterCommand::RemoveReplica(args) => change_membership(args, Client::remove_replica),
         ClusterCommand::Readmit { node, json, address } => {
@@ -88,6 +90,19 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
         ClusterCommand::RemoveNode { id, options } => decommission::remove_node(*id, options),
         ClusterCommand::Resize { nodes, options } => decommission::resize(*nodes, options),
     }
+}
+
+fn set_cordoned(CordonArgs { id, json, address }: &CordonArgs, is_cordoned: bool) -> Result<()> {
+    let connector = address.connector()?;
+    // Reports a wrong address with its hints.
+    connector.cluster_status()?;
+    connector.admin_client()?.set_cordoned(*id, is_cordoned).map_err(client_error)?;
+    if *json {
+        println!("{}", json!({ "node": id, "cordoned": is_cordoned }));
+    } else {
+        println!("node {id} is {}", if is_cordoned { "cordoned" } else { "not cordoned" });
+    }
+    Ok(())
 }
 
 /// Accepts the legacy `query --config NUMBER`, which predates `--config FILE`.

@@ -28,6 +28,10 @@ pub(crate) fn resize(size: u64, options: &ReshapeArgs) -> Result<()> {
     let client = connect_to_staying(&options.address.connector()?, |node| node <= size)?;
     let status = client.cluster_status().map_err(client_error)?;
     let known: Vec<u64> = status.nodes.iter().map(|node| node.id).collect();
+    let surplus: Vec<u64> = known.iter().copied().filter(|id| *id > size).collect();
+    if !surplus.is_empty() {
+        client.check_removal(surplus.clone()).map_err(client_error)?;
+    }
     for node in (1..=size).filter(|id| !known.contains(id)) {
         match client.reshape(Change::AddNode(AddNode { node })) {
             // An id that was never removed needs no permission.
@@ -35,7 +39,7 @@ pub(crate) fn resize(size: u64, options: &ReshapeArgs) -> Result<()> {
             Err(error) => return Err(client_error(error)),
         }
     }
-    known.iter().rev().filter(|id| **id > size).try_for_each(|id| remove(&client, *id, options))?;
+    surplus.iter().rev().try_for_each(|id| remove(&client, *id, options))?;
     if !options.json && !options.no_wait {
         println!("the cluster has no node above {size}");
     }

@@ -300,7 +300,7 @@ sections! {
         election_timeout: Duration = Duration::from_millis(150), "\"150ms\"";
         /// Interval between a leader's heartbeats. Must be at most a third of `election-timeout`.
         heartbeat: Duration = Duration::from_millis(30), "\"30ms\"";
-        /// A leader steps down if a disk write takes longer than this.
+        /// A leader steps down if a disk write takes longer than this, and the other voters are much faster.
         write_deadline: Duration = Duration::from_secs(1), "\"1s\"";
         /// Enable lease reads, assuming that clocks drift by less than this many parts per million.
         /// Default: off, so a quorum confirms every read. Never set it in a virtual machine that

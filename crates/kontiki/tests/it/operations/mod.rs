@@ -33,6 +33,7 @@ mod restarts;
 mod restore_from;
 mod round_trips;
 mod shards;
+mod sick_nodes;
 mod single_node;
 mod soak;
 mod upgrade;

@@ -1,12 +1,13 @@
 //! Nodes that a test starts and stops one by one, each on a loopback address of its own.
 
 use std::collections::BTreeMap;
+use std::io::PipeWriter;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use kontiki_testkit::process::Process;
+use kontiki_testkit::process::{Logs, Process};
 use kontiki_testkit::{http, ports, wait};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -91,6 +92,22 @@ impl Nodes {
 
     pub(crate) fn spawn(&mut self, id: u64, command: Command) {
         self.processes.insert(id, Process::start(command, &self.dir.join(format!("log-{id}"))));
+    }
+
+    /// Like [`Nodes::start`]. Returns a pipe that takes the names of disk states.
+    pub(crate) fn start_with_disk_faults(
+        &mut self,
+        id: u64,
+        size: u64,
+        settings: &[&str],
+    ) -> PipeWriter {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        let mut command = self.command(id, size, settings);
+        command.env(kontiki_node::DiskState::VARIABLE, "1").stdin(reader);
+        let logs =
+            Logs::redirect(&mut command, &self.dir.join(format!("log-{id}"))).expect("a log");
+        self.processes.insert(id, Process::spawn(&mut command).expect("a binary").with_logs(logs));
+        writer
     }
 
     pub(crate) fn process(&self, id: u64) -> &Process {

@@ -85,6 +85,7 @@ fn weight(scenario: &str) -> u32 {
         "swarm" => 80,
         "types" => 40,
         _ if scenario.starts_with("oracle") || scenario.starts_with("operations") => 60,
+        "liveness" | "liveness-shards" => 60,
         _ if scenario.starts_with("mr-") => 4,
         _ => 1,
     }
