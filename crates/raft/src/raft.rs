@@ -85,7 +85,8 @@ pub struct Raft<P> {
     /// The current randomized election timeout.
     pub(crate) randomized_timeout: core::time::Duration,
     pub(crate) election_at: Instant,
-    /// The number of terms that this replica has entered since it last had a leader.
+    /// The number of terms that this replica has entered since it last had a leader, which sets
+    /// the election backoff. A leader that hands over starts above zero.
     pub(crate) leaderless_terms: u32,
     /// The time that the latest write batch took to become durable.
     pub(crate) write_latency: core::time::Duration,

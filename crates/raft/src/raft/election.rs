@@ -109,6 +109,10 @@ impl<P: Payload> Raft<P> {
             self.reset_election_timer(now);
         }
         if self.role == Role::Leader {
+            if self.is_transferring() {
+                // The target's disk may be slower, and this replica would win its leadership back.
+                self.leaderless_terms = BACKOFF_DOUBLINGS_MAX;
+            }
             self.drop_leader_state();
             self.reset_election_timer(now);
         }

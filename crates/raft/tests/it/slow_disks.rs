@@ -19,7 +19,9 @@ fn run(cluster: &mut Cluster, sync_ms: &[u64], millis: u64) {
                 sync.get_or_insert((time + sync_ms[position], batches));
             }
         }
-        if let Some(leader) = cluster.leader().filter(|_| time % 50 == 0) {
+        if let Some(leader) = cluster.leader().filter(|_| time % 50 == 0)
+            && !cluster.raft(leader.node.0).is_transferring()
+        {
             cluster.propose(leader.node.0, "x");
         }
         cluster.run_all(ms(10));
@@ -69,4 +71,18 @@ fn elections_back_off_until_there_is_a_leader() {
     }
     cluster.inject(2, 1, 6, Body::Commit { commit: Default::default() });
     assert!(wait(&mut cluster) <= ms(300));
+}
+
+#[test]
+fn fast_leader_hands_over_to_a_slow_disk() {
+    for seed in 0..10 {
+        let mut cluster = Cluster::new(&[1, 2, 3]).seed(seed);
+        cluster.elect(1);
+        cluster.auto.persist = false;
+        let now = cluster.now;
+        cluster.raft(1).transfer(now, n(2).node).expect("a voter");
+        cluster.drain(0);
+        run(&mut cluster, &[0, 300, 300], 2_000);
+        assert_eq!(cluster.leader(), Some(n(2)), "seed {seed}");
+    }
 }
