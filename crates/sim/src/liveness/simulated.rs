@@ -185,6 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "nightly"]
     fn each_gray_failure_violates_the_rule_unless_nodes_check_their_health() {
         for fault in [
             Fault::SlowDisk(SLOW_SYNC),
