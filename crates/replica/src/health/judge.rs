@@ -24,7 +24,7 @@ const SHARED_STALL_MICROS: u64 = 5_000_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Sickness {
-    /// A majority of each of the node's groups syncs several times faster.
+    /// In each of the node's groups, half of the running voters sync several times faster.
     SlowDisk,
     /// The disk has room for deletions at most.
     FullDisk,
@@ -87,7 +87,7 @@ fn judge_disk(
 ) -> Option<Sickness> {
     // A group's voters write the same entries, so load alone does not set one of them apart.
     let own_groups = groups.iter().filter(|voters| voters.contains(&report.node));
-    let baseline = own_groups.map(|voters| majority_latency(voters, reports)).max();
+    let baseline = own_groups.filter_map(|voters| median_latency(voters, reports)).max();
     let outlier = baseline.unwrap_or(u64::MAX).saturating_mul(SLOW_FACTOR);
     let median = weighted(report, report.sync.median);
     if report.is_full {
@@ -101,12 +101,12 @@ fn judge_disk(
     }
 }
 
-/// Returns the time in which a majority of `voters` syncs.
-fn majority_latency(voters: &[NodeId], reports: &Reports<'_>) -> u64 {
-    let latency = |voter| reports.get(voter).map_or(u64::MAX, |it| it.sync.worst());
-    let mut latencies: Vec<u64> = voters.iter().map(latency).collect();
+/// Returns the time in which half of the running `voters` sync. A disk thus stays slow when a peer dies.
+fn median_latency(voters: &[NodeId], reports: &Reports<'_>) -> Option<u64> {
+    let mut latencies: Vec<u64> =
+        voters.iter().filter_map(|voter| Some(reports.get(voter)?.sync.worst())).collect();
     latencies.sort_unstable();
-    latencies[voters.len() / 2]
+    Some(latencies[latencies.len().checked_sub(1)? / 2])
 }
 
 /// Returns the fully connected set of nodes that serves the most groups. Transactions need all

@@ -33,9 +33,10 @@ fn sick(nodes: &[HealthReport], groups: &[&[u64]]) -> Vec<(u64, Sickness)> {
 const THREE: &[&[u64]] = &[&[0, 1, 2]];
 
 #[test]
-fn a_disk_is_slow_only_if_its_groups_do_better_without_it() {
+fn a_disk_is_slow_only_if_it_trails_its_groups() {
     assert_eq!(sick(&nodes(&[1, 300, 2]), THREE), [(1, SlowDisk)]);
-    for millis in [&[300, 300, 300][..], &[1, 300, 300], &[1, 40, 1], &[1, 300]] {
+    assert_eq!(sick(&nodes(&[1, 300]), THREE), [(1, SlowDisk)], "beside a dead node");
+    for millis in [&[300, 300, 300], &[1, 300, 300], &[1, 40, 1]] {
         assert_eq!(sick(&nodes(millis), THREE), [], "{millis:?}");
     }
     // One busy group in an otherwise idle cluster.
