@@ -102,6 +102,9 @@ impl Core {
                 return self.versions().check_join(group, node, incarnation);
             }
             _ if !self.replicas.leads(group) => None,
+            ChangeKind::Transfer(node) if self.health.view.should_avoid(node) => {
+                Some(format!("node {node} is sick\nhint: `kontiki cluster status` shows the cause"))
+            }
             ChangeKind::Transfer(node) => self.roster().is_cordoned(node).then(|| {
                 format!("node {node} is cordoned\nhint: run `kontiki cluster uncordon --id {node}`")
             }),

@@ -81,6 +81,8 @@ fn master_with_a_hung_disk_is_replaced_and_named() {
         &format!("kontiki_node_sick{{node=\"{sick}\",cause=\"stalled-disk\"}} 1"),
     );
 
+    assert!(cluster(&nodes, &format!("transfer --to {sick}")).1.contains("is sick"));
+
     // The store is idle, so only probes can show the recovery.
     writeln!(disk, "healthy").expect("a pipe");
     nodes.await_ready();
