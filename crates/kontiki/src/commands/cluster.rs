@@ -100,7 +100,7 @@ fn set_cordoned(CordonArgs { id, json, address }: &CordonArgs, is_cordoned: bool
     if *json {
         println!("{}", json!({ "node": id, "cordoned": is_cordoned }));
     } else {
-        println!("node {id} is {}", if is_cordoned { "cordoned" } else { "not cordoned" });
+        println!("node {id} is {}", if is_cordoned { "cordoned" } else { "uncordoned" });
     }
     Ok(())
 }

@@ -188,6 +188,7 @@ impl TrackedNode {
         NodeVitals {
             sickness,
             has_broken_link: self.has_broken_link.value,
+            is_recovering: self.sickness.lower > 0,
             sync_time: Duration::from_micros(sync_micros),
             round_trips: links
                 .filter_map(|(&peer, &micros)| Some((peer, Duration::from_micros(micros?))))

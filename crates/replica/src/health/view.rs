@@ -23,6 +23,8 @@ pub struct NodeVitals {
     pub unreachable: Vec<NodeId>,
     /// Whether it is neither starting nor stopping.
     pub(super) is_started: bool,
+    /// Whether it is sick only by hysteresis.
+    pub(super) is_recovering: bool,
 }
 
 impl NodeVitals {
@@ -31,9 +33,10 @@ impl NodeVitals {
         let millis = self.sync_time.as_millis();
         let peers: Vec<String> = self.unreachable.iter().map(|it| format!("node {it}")).collect();
         Some(match self.sickness? {
+            _ if self.is_recovering => "it is still recovering".to_owned(),
             Sickness::SlowDisk => format!("its disk is slow, at {millis} ms per sync"),
             Sickness::FullDisk => "its disk is full".to_owned(),
-            Sickness::Partitioned if peers.is_empty() => "it has only just reconnected".to_owned(),
+
             Sickness::Partitioned => format!("it has no working link to {}", peers.join(" or ")),
             Sickness::StalledDisk => format!("its disk stalls, with a sync of {millis} ms"),
         })
