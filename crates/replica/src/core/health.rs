@@ -9,8 +9,8 @@ use kontiki_session::types::Readiness;
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Instant, NodeId};
 
 use super::Core;
-use crate::cluster::GossipState;
-use crate::health::{ClusterHealth, HealthTracker, SyncTotals};
+use crate::cluster::{GossipState, HealthTracker};
+use crate::health::{ClusterHealth, SyncTotals};
 use crate::membership::message::MembershipMessage;
 use crate::ownership::CONTROLLER;
 use crate::placement;

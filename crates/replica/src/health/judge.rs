@@ -36,15 +36,15 @@ pub enum Sickness {
 
 /// The judgement of a node in one round.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Diagnosis {
-    pub(super) sickness: Option<Sickness>,
+pub(crate) struct Diagnosis {
+    pub(crate) sickness: Option<Sickness>,
     /// Whether some running node cannot reach it. Of a link's two ends, only one need be sick.
-    pub(super) has_broken_link: bool,
+    pub(crate) has_broken_link: bool,
 }
 
 /// Judges the reporting nodes. `groups` returns the voters of each group, and is not called for a
 /// cluster without symptoms.
-pub(super) fn judge(
+pub(crate) fn judge(
     reports: &Reports<'_>,
     groups: impl FnOnce() -> Vec<Vec<NodeId>>,
 ) -> BTreeMap<NodeId, Diagnosis> {
@@ -69,7 +69,7 @@ pub(super) fn judge(
 }
 
 /// Returns whether idle nodes should measure their disks, to confirm or refute a suspicion.
-pub(super) fn needs_samples(reports: &Reports<'_>) -> bool {
+pub(crate) fn needs_samples(reports: &Reports<'_>) -> bool {
     let fastest = reports.values().map(|it| it.sync.latest).min().unwrap_or(0);
     let threshold = fastest.saturating_mul(SLOW_FACTOR).clamp(SLOW_MICROS, STALLED_MICROS);
     reports.values().any(|it| weighted(it, it.sync.worst()) >= threshold)

@@ -15,11 +15,11 @@ mod report;
 mod sync_latency;
 #[cfg(test)]
 mod tests;
-mod tracker;
 mod view;
 
 pub use judge::Sickness;
-pub(crate) use report::HealthMessage;
+pub(crate) use judge::{judge, needs_samples};
+pub(crate) use report::{HealthMessage, HealthReport, Reports};
+pub(crate) use sync_latency::SyncSamples;
 pub use sync_latency::SyncTotals;
-pub(crate) use tracker::HealthTracker;
 pub use view::{ClusterHealth, NodeVitals};

@@ -12,22 +12,22 @@ const CONNECTING_ROUNDS: u64 = 12;
 
 /// A node's measurements of itself.
 #[derive(Clone, Debug, Default)]
-pub(super) struct HealthReport {
-    pub(super) node: NodeId,
-    pub(super) boot: (Incarnation, u32),
+pub(crate) struct HealthReport {
+    pub(crate) node: NodeId,
+    pub(crate) boot: (Incarnation, u32),
     /// The report's number in this boot, from 1.
-    pub(super) round: u64,
-    pub(super) sync: SyncLatency,
-    pub(super) is_full: bool,
+    pub(crate) round: u64,
+    pub(crate) sync: SyncLatency,
+    pub(crate) is_full: bool,
     /// Whether the node has judged itself sick. All peers then apply the thresholds for recovery.
-    pub(super) is_sick: bool,
+    pub(crate) is_sick: bool,
     /// The peers that it receives from, each with the round-trip time in microseconds, if known.
-    pub(super) senders: BTreeMap<NodeId, Option<u64>>,
+    pub(crate) senders: BTreeMap<NodeId, Option<u64>>,
 }
 
 impl HealthReport {
     /// Returns whether the link between two nodes is presumed to work in both directions.
-    pub(super) fn reaches(&self, other: &Self) -> bool {
+    pub(crate) fn reaches(&self, other: &Self) -> bool {
         self.node == other.node
             || self.round.min(other.round) < CONNECTING_ROUNDS
             || self.senders.contains_key(&other.node) && other.senders.contains_key(&self.node)
@@ -35,17 +35,17 @@ impl HealthReport {
 }
 
 /// The current reports, by node.
-pub(super) type Reports<'a> = BTreeMap<NodeId, &'a HealthReport>;
+pub(crate) type Reports<'a> = BTreeMap<NodeId, &'a HealthReport>;
 
 /// A round's message to one peer.
 #[derive(Debug)]
 pub(crate) struct HealthMessage {
     /// The sender's clock.
-    pub(super) sent_at: u64,
+    pub(crate) sent_at: u64,
     /// The recipient's last `sent_at`, plus the time since its arrival.
-    pub(super) echo: Option<u64>,
+    pub(crate) echo: Option<u64>,
     /// The sender's report, and those that the recipient does not receive directly.
-    pub(super) reports: Vec<HealthReport>,
+    pub(crate) reports: Vec<HealthReport>,
 }
 
 wire!(struct HealthReport { node, boot, round, sync, is_full, is_sick, senders });

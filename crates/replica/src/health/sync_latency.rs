@@ -20,33 +20,33 @@ pub struct SyncTotals {
 
 /// A disk's latencies, in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SyncLatency {
-    pub(super) median: u64,
-    pub(super) latest: u64,
+pub(crate) struct SyncLatency {
+    pub(crate) median: u64,
+    pub(crate) latest: u64,
     /// The age of the operation in progress.
-    pub(super) pending: u64,
+    pub(crate) pending: u64,
 }
 
 impl SyncLatency {
-    pub(super) fn worst(self) -> u64 {
+    pub(crate) fn worst(self) -> u64 {
         self.median.max(self.latest).max(self.pending)
     }
 }
 
 /// The mean sync time in each of the latest rounds that completed any, newest first.
 #[derive(Debug, Default)]
-pub(super) struct SyncSamples {
+pub(crate) struct SyncSamples {
     samples: [u64; SAMPLES],
     totals: SyncTotals,
 }
 
 impl SyncSamples {
     /// Returns whether the log has done nothing since the last [`Self::record`].
-    pub(super) fn is_idle(&self, totals: SyncTotals) -> bool {
+    pub(crate) fn is_idle(&self, totals: SyncTotals) -> bool {
         totals.count == self.totals.count && totals.pending.is_zero()
     }
 
-    pub(super) fn record(&mut self, totals: SyncTotals) -> SyncLatency {
+    pub(crate) fn record(&mut self, totals: SyncTotals) -> SyncLatency {
         let before = std::mem::replace(&mut self.totals, totals);
         let time = totals.time.saturating_sub(before.time).as_micros() as u64;
         if let Some(mean) = time.checked_div(totals.count.saturating_sub(before.count)) {

@@ -4,7 +4,6 @@ use super::Sickness::{self, FullDisk, Partitioned, SlowDisk, StalledDisk};
 use super::judge::{judge, needs_samples};
 use super::report::{HealthReport, Reports};
 use super::sync_latency::SyncLatency;
-use super::tracker::Hysteresis;
 
 /// Returns fully connected nodes, numbered from 0, with these sync times in milliseconds.
 fn nodes(millis: &[u64]) -> Vec<HealthReport> {
@@ -97,13 +96,4 @@ fn healthy_nodes_are_connected_and_keep_every_possible_majority() {
         let healthy = sick(&nodes, groups).iter().fold(31, |set, (node, _)| set & !(1 << node));
         assert_eq!(serves(healthy), (0..32).any(serves), "{broken:b}");
     }
-}
-
-#[test]
-fn a_judgement_changes_only_after_a_streak() {
-    let mut state = Hysteresis::default();
-    assert!((0..40).all(|round| !state.update(round % 4 != 3)));
-    assert_eq!((1..20).find(|_| state.update(true)), Some(4));
-    assert!((0..36).all(|round| state.update(round % 12 == 11)));
-    assert_eq!((1..20).find(|_| !state.update(false)), Some(12));
 }

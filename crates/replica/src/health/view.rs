@@ -22,9 +22,9 @@ pub struct NodeVitals {
     /// The running nodes that it does not reach.
     pub unreachable: Vec<NodeId>,
     /// Whether it is neither starting nor stopping.
-    pub(super) is_started: bool,
+    pub(crate) is_started: bool,
     /// Whether it is sick only by hysteresis.
-    pub(super) is_recovering: bool,
+    pub(crate) is_recovering: bool,
 }
 
 impl NodeVitals {

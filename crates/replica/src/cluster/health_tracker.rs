@@ -7,11 +7,11 @@ use std::time::Duration;
 use kontiki_session::types::Readiness;
 use kontiki_types::{CollectBTree, Instant, NodeId};
 
-use super::judge::{Sickness, judge, needs_samples};
-use super::report::{HealthMessage, HealthReport, Reports};
-use super::sync_latency::{SyncSamples, SyncTotals};
-use super::view::NodeVitals;
-use crate::cluster::Nodes;
+use super::Nodes;
+use crate::health::{
+    HealthMessage, HealthReport, NodeVitals, Reports, Sickness, SyncSamples, SyncTotals, judge,
+    needs_samples,
+};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -27,14 +27,14 @@ const RECOVERY_ROUNDS: u32 = 12;
 
 /// A value that follows its input only after a streak of higher or of lower ones.
 #[derive(Debug, Default)]
-pub(super) struct Hysteresis<T> {
+struct Hysteresis<T> {
     value: T,
     higher: u32,
     lower: u32,
 }
 
 impl<T: Ord + Copy + Default> Hysteresis<T> {
-    pub(super) fn update(&mut self, input: T) -> T {
+    fn update(&mut self, input: T) -> T {
         (self.higher, self.lower) = match input.cmp(&self.value) {
             Ordering::Greater => (self.higher + 1, 0),
             Ordering::Less => (0, self.lower + 1),
@@ -202,4 +202,18 @@ impl TrackedNode {
 /// Returns whether a report is from a peer's known boot.
 fn is_current(report: &HealthReport, nodes: &Nodes) -> bool {
     nodes.peer(report.node).is_some_and(|it| (it.incarnation, it.boot) == report.boot)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Hysteresis;
+
+    #[test]
+    fn a_judgement_changes_only_after_a_streak() {
+        let mut state = Hysteresis::default();
+        assert!((0..40).all(|round| !state.update(round % 4 != 3)));
+        assert_eq!((1..20).find(|_| state.update(true)), Some(4));
+        assert!((0..36).all(|round| state.update(round % 12 == 11)));
+        assert_eq!((1..20).find(|_| !state.update(false)), Some(12));
+    }
 }
