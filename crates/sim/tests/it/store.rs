@@ -346,16 +346,25 @@ fn try_change(cluster: &mut StoreCluster, kind: ChangeKind, time: Duration) -> O
     cluster.changed(ticket).map(Result::is_ok)
 }
 
+/// Fills one disk per second. The leader's comes last, so that it has no healthier successor.
+fn fill_disks(cluster: &mut StoreCluster, leader: NodeId) -> Checked {
+    let followers = cluster.node_ids().into_iter().filter(|node| *node != leader);
+    for node in followers.chain([leader]) {
+        let used: u64 = cluster.disk(node).files().iter().map(|(_, bytes)| bytes).sum();
+        cluster.disk(node).set_capacity(used);
+        cluster.run(SECOND)?;
+    }
+    Ok(())
+}
+
 /// The tick that would expire the key is rejected, and must not be retried in a busy loop.
 #[test]
 fn full_disk_does_not_spin_on_expiry() {
     run("full_disk_does_not_spin_on_expiry", 2, |seed| {
         let mut cluster = cluster(seed);
         let leader = leader(&mut cluster);
-        call(&mut cluster, leader, &["SET", "key", "value", "PX", "2000"]);
-        let used: u64 = cluster.disk(leader).files().iter().map(|(_, bytes)| bytes).sum();
-        cluster.disk(leader).set_capacity(used);
-        cluster.run(SECOND)?;
+        call(&mut cluster, leader, &["SET", "key", "value", "PX", "4000"]);
+        fill_disks(&mut cluster, leader)?;
         let before = cluster.events_handled();
         cluster.run(4 * SECOND)?;
         assert_eq!(cluster.leader(), Some(leader));
@@ -376,9 +385,7 @@ fn duplicate_frame_does_not_revive_refused_write() {
         let leader = leader(&mut cluster);
         let follower = NodeId(leader.0 % 3 + 1);
         call(&mut cluster, follower, &["SET", "counter", "0"]);
-        let used: u64 = cluster.disk(leader).files().iter().map(|(_, bytes)| bytes).sum();
-        cluster.disk(leader).set_capacity(used);
-        cluster.run(SECOND)?;
+        fill_disks(&mut cluster, leader)?;
         let delay_max = Duration::from_millis(40);
         let duplicating = Quality { delay_max, doubled: 1000, ..Quality::good() };
         cluster.network().set_quality(duplicating);
@@ -386,7 +393,9 @@ fn duplicate_frame_does_not_revive_refused_write() {
         let (mut written, mut refused, mut unknown) = (0, 0, 0);
         for round in 0..300 {
             if round == 50 {
-                cluster.disk(leader).set_capacity(u64::MAX);
+                for node in cluster.node_ids() {
+                    cluster.disk(node).set_capacity(u64::MAX);
+                }
             }
             for &client in clients.iter().filter(|_| round < 200) {
                 if cluster.is_idle(client) {
