@@ -104,7 +104,8 @@ pub enum StartError {
     /// The node was removed from the cluster.
     #[error(
         "node {0} was removed from the cluster (kontiki cluster remove-node)\n\
-         hint: to add this machine again, start it with an empty directory and --join"
+         hint: to add this machine again, run `kontiki cluster add-node --id {0}`, or start it \
+         with an empty directory and --join"
     )]
     Dismissed(NodeId),
     /// The node hit a fatal error while running.

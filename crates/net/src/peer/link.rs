@@ -133,7 +133,7 @@ impl Outgoing {
             match down {
                 LinkDown::Removed(reason) => {
                     self.report(PeerEvent::RemovedBy(self.peer, reason));
-                    return;
+                    sleep(REFUSED_PAUSE).await;
                 }
                 LinkDown::Refused(reason) => {
                     if refusal.as_ref() != Some(&reason) {

@@ -108,7 +108,8 @@ pub enum PeerEvent {
     RefusedBy(NodeId, String),
     /// An inbound connection from a peer was accepted.
     Accepted(NodeId),
-    /// A peer reports that this node was removed from the cluster. Reported once.
+    /// A peer reports that this node was removed from the cluster. Reported at every attempt to
+    /// connect, since the peer may be wrong.
     RemovedBy(NodeId, String),
     /// This node rejected a connection that claimed the given node id. Reported at most every 10 s
     /// per reason.

@@ -352,10 +352,7 @@ pub(crate) fn report_peer_events(node: Arc<ControlPlane>) -> impl Fn(PeerEvent) 
                 rejecting.send_if_modified(|peers| peers.insert(*node));
                 info!(%node, reason, "rejected by peer");
             }
-            PeerEvent::RemovedBy(peer, reason) => {
-                warn!(%peer, reason, "this node was removed from the cluster");
-                node.signal_removed();
-            }
+            PeerEvent::RemovedBy(..) => {}
             PeerEvent::Refused(node, reason) => info!(%node, reason, "peer rejected"),
         }
         node.local.events.send(Input::Peer(event));

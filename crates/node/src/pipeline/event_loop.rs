@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kontiki_apply::{Event, LogRequest, StageError, StageErrorKind, Task};
 use kontiki_health::StatusReport;
-use kontiki_net::PeerTransport;
+use kontiki_net::{PeerEvent, PeerTransport};
 use kontiki_raft::{Role, StorageSpace};
 use kontiki_replica::host::PubSub;
 use kontiki_replica::ownership::CONTROLLER;
@@ -360,6 +360,12 @@ impl EventLoop {
                 self.apply.request(StageRequest::ReadState { group, look, reply });
             }
             Input::PauseIo => core.pause_background_io(),
+            Input::Peer(PeerEvent::RemovedBy(peer, reason)) => {
+                if core.rejected_as_removed() {
+                    warn!(%peer, reason, "this node was removed from the cluster");
+                    self.node.control.signal_removed();
+                }
+            }
             Input::Peer(event) => {
                 self.report_connection_to_view(&event);
                 self.event_log.record_peer_event(event, clock::now());

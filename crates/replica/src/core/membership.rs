@@ -13,6 +13,7 @@ use super::fence::Fence;
 use crate::effect::Effect;
 use crate::membership::evidence::{Attestation, Evidence};
 use crate::membership::message::{MemberSummary, MembershipMessage};
+use crate::membership::removal::Rejections;
 use crate::membership::{
     BootTokens, ClusterSettings, MembershipEvent, Planner, Roster, RosterChange, RosterEntry,
 };
@@ -37,6 +38,7 @@ pub(super) struct MembershipState {
     pub(super) attestation: (Attestation, Instant),
     pub(super) has_unsaved_evidence: bool,
     saved_at: Instant,
+    rejections: Rejections,
     pub(super) events: Vec<MembershipEvent>,
 }
 
@@ -73,6 +75,14 @@ impl Core {
             Some(leader) => self.send_membership(leader, &message),
             None => {}
         }
+    }
+
+    /// Reports that a peer has rejected a connection because it considers this node removed. Returns
+    /// whether that is confirmed, and the node must exit. If not, the driver should connect again.
+    pub fn rejected_as_removed(&mut self) -> bool {
+        let is_heard = |leader| leader == self.nodes.id() || self.nodes.is_alive(leader, self.now);
+        let has_leader = self.metadata_leader().is_some_and(is_heard);
+        self.membership.rejections.record(has_leader, self.now)
     }
 
     /// Takes the events that have occurred. Call it after [`Core::flush`].

@@ -13,6 +13,7 @@
 pub(crate) mod evidence;
 pub(crate) mod message;
 mod planner;
+pub(crate) mod removal;
 mod roster;
 #[cfg(test)]
 mod tests;
