@@ -19,7 +19,7 @@ fn check_all_keys(nodes: &Nodes, id: u64) {
     }
 }
 
-fn cluster_command(nodes: &Nodes, via: u64, arguments: &[&str]) -> (bool, String) {
+pub(super) fn cluster_command(nodes: &Nodes, via: u64, arguments: &[&str]) -> (bool, String) {
     let mut command = Command::new(kontiki());
     run(command.arg("cluster").args(arguments).args(["--addr", &nodes.grpc(via)]))
         .expect("a binary")

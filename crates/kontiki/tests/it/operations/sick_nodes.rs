@@ -7,7 +7,8 @@ use kontiki_testkit::process::Process;
 use kontiki_testkit::skip::lacks_loopback_aliases;
 use serde_json::Value;
 
-use crate::support::{Nodes, await_probe, kontiki, run, until};
+use super::membership::cluster_command;
+use crate::support::{Nodes, await_probe, run, until};
 
 /// Starts three nodes, and returns the pipes that control their disks.
 fn start(nodes: &mut Nodes, settings: &[&str]) -> [PipeWriter; 3] {
@@ -45,11 +46,7 @@ fn await_log(nodes: &Nodes, id: u64, text: &str) {
 }
 
 fn cluster(nodes: &Nodes, line: &str) -> (bool, String) {
-    run(Command::new(kontiki())
-        .arg("cluster")
-        .args(line.split(' '))
-        .args(["--addr", &nodes.grpc(1)]))
-    .expect("a binary")
+    cluster_command(nodes, 1, &line.split(' ').collect::<Vec<_>>())
 }
 
 #[test]
