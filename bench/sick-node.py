@@ -161,7 +161,10 @@ def main() -> None:
     with runner.start(parser, "redis-benchmark") as run:
         cells = [(fault, groups) for fault in run.arguments.faults for groups in (1, 3)]
         faults = {f"{fault}-{groups}": measure(run, fault, groups) for fault, groups in cells}
-        run.publish(faults=faults, false_alarms=count_false_alarms(run, run.arguments.load_seconds))
+        worst: Json = {"false_alarms": count_false_alarms(run, run.arguments.load_seconds)}
+        for figure in "served_after_s", "latency_ratio":
+            worst[figure] = max((result[figure] for result in faults.values()), default=0)
+        run.publish(faults=faults, comparisons=worst)
 
 
 if __name__ == "__main__":

@@ -313,7 +313,7 @@ static MOVES: [Item; 10] = [
     },
 ];
 
-static DISKS: [Item; 11] = [
+static DISKS: [Item; 12] = [
     Item {
         name: "power-loss",
         title: "all nodes lose power at once 500 times, unsynced bytes of log and state lost",
@@ -345,6 +345,12 @@ static DISKS: [Item; 11] = [
         name: "large-collections",
         title: "collections of 400 MB migrated, backed up and restored within 1.5 x 128 MiB",
         timeout: minutes(40),
+        tests: &[],
+    },
+    Item {
+        name: "sick-node",
+        title: "a slow, hung, full or half-connected node: served again within 3 s, no false alarm",
+        timeout: minutes(20),
         tests: &[],
     },
     Item {
