@@ -14,7 +14,7 @@ use kontiki_net::PeerEvent;
 use kontiki_replica::RoutingTable;
 use kontiki_replica::health::ClusterHealth;
 use kontiki_types::{GroupId, Instant, NodeId};
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::input::Input;
 use crate::shared::ControlPlane;
