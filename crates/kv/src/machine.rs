@@ -9,6 +9,7 @@ mod counts;
 mod effects;
 mod evict;
 mod import;
+mod legacy_v2;
 mod offload;
 mod participant;
 mod register;

@@ -23,7 +23,6 @@ const ENTRY_POINTS: &[&str] = &[
     // Old locks, and their recovery.
     "kv/src/locks/mod.rs",
     "node/src/offline/transactions.rs",
-    "replica/src/core/internal.rs",
     "replica/src/core/mod.rs",
     "replica/src/core/routing.rs",
     "replica/src/core/txn.rs",

@@ -59,8 +59,8 @@ use bytes::Bytes;
 use kontiki_types::{ClientId, Index, LogTime};
 use kontiki_values::{Kind, Reply};
 
-use crate::legacy_v2::TxnStep;
 use txn::fetch::Fetch;
+use txn::legacy_v2::TxnStep;
 use txn::protocol::Step;
 
 pub use dispatch::execute::not_sharded_error;

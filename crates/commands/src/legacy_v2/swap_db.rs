@@ -13,7 +13,7 @@
 use bytes::Bytes;
 use kontiki_values::{BadBytes, Kind, Reply};
 
-use super::steps::{Decision, TxnStep};
+use super::{Decision, TxnStep};
 use crate::TransferredValue;
 use crate::command::framework::error;
 use crate::command::generic::keyspace::SwapDb;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki_types::{ClusterVersion, CollectBTree, LogTime, Slot};
 use kontiki_values::{BadBytes, Value};
 
-use super::steps::{Change, Decision};
+use super::{Change, Decision};
 use crate::budget::logical_bytes;
 use crate::command::ScanPosition;
 use crate::{Access, AccessMut, EventClass, Meter, Record, TransferredValue};

@@ -13,9 +13,9 @@ use crate::budget::Budget;
 use crate::command::generic::dump::LargeRestore;
 use crate::command::run::WriteRun;
 use crate::command::scripting::scripts;
+use crate::command::txn::legacy_v2::TxnStep;
 use crate::command::txn::protocol::Commit;
 use crate::command::{LARGE, Write};
-use crate::legacy_v2::TxnStep;
 use crate::proposal::consistency_check::Check;
 use crate::write_request::WriteRequest;
 

@@ -3,6 +3,7 @@
 //! Prepared transactions lock keys or the whole group. A snapshot barrier only keeps transactions
 //! from preparing. During an upgrade, transactions of the previous protocol hold locks as well.
 
+pub(crate) mod legacy_v2;
 pub(crate) mod prepared;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use kontiki_types::{ClusterVersion, Index, LogTime, Slot};
 use kontiki_values::{Reply, layout};
 
 use crate::state::overlay::{Overlay, Rows};
-use crate::{Barrier, Control, LockSet, MachineError, TxnId, legacy_v2};
+use crate::{Barrier, Control, LockSet, MachineError, TxnId};
 use prepared::PreparedTable;
 
 /// Statistics of a group's cross-group transactions since its state was opened.

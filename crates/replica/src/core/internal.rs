@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kontiki_kv::TxnId;
 use kontiki_session::types::{Caller, ChangeKind, Target};
 use kontiki_shard::Observed;
-use kontiki_types::{GroupId, NodeId, Term};
+use kontiki_types::{GroupId, NodeId, Slot, Term};
 
-use super::legacy_v2::RecoveryStep;
 use crate::peer::Asker;
 use crate::txn::messages::StepTicket;
 
@@ -29,6 +29,21 @@ pub(super) enum InternalCaller {
     /// A step of 2PC recovery at cluster version 2, with its sequence number if it is a write.
     LegacyV2(RecoveryStep, Option<u64>),
     Reconciler(ReconcilerCall),
+}
+
+/// An outstanding recovery request of cluster version 2.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RecoveryStep {
+    /// Scans a group for unresolved transactions.
+    Scan(GroupId),
+    /// Delivers a commit decision, which is stored in `slot`, to a participant.
+    Deliver { coordinator: GroupId, id: TxnId, slot: Slot, participant: GroupId },
+    /// Deletes a commit record at the coordinator.
+    Forget(GroupId, TxnId),
+    /// Queries the coordinator about a stale lock in this group.
+    Query(GroupId, TxnId),
+    /// Unlocks the keys of a transaction that did not commit.
+    Unlock(GroupId, TxnId),
 }
 
 /// The purpose of one of the reconciler's requests.

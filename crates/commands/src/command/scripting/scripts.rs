@@ -14,8 +14,8 @@ use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group
 use crate::command::framework::error;
 use crate::command::framework::no_touch::command_tag;
 use crate::command::numeric::text;
+use crate::command::txn::legacy_v2::TxnStep;
 use crate::command::{Parsed, Read, Write};
-use crate::legacy_v2::TxnStep;
 use crate::{Access, AccessMut, sha1_hex};
 
 pub(crate) const COMMANDS: &[&Entry] = &[&EVAL, &EVAL_RO, &EVALSHA, &EVALSHA_RO, &SCRIPT];

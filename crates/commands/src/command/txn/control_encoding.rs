@@ -8,7 +8,7 @@ use super::barrier::{BARRIER_PREFIX, Barrier, BarrierStatus, RenewBarrier};
 use super::encoding::{decode_field, encode_field};
 use super::protocol::{Control, Txn, TxnId};
 use crate::command::Write;
-use crate::legacy_v2::{Held, TxnStep, Unresolved};
+use crate::command::txn::legacy_v2::{Held, TxnStep, Unresolved};
 
 impl From<Control> for Write {
     fn from(control: Control) -> Self {

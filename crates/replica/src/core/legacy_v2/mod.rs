@@ -18,7 +18,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, CollectBTree, GroupId, Instant, Seq, Slot};
 
 use super::Core;
-use super::internal::InternalCaller;
+use super::internal::{InternalCaller, RecoveryStep};
 use crate::effect::Effect;
 use crate::group::Group;
 use crate::routed_request::{Routed, remove_matching};
@@ -32,21 +32,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Connection number in the client id that the core uses for its own writes.
 const CONNECTION: u64 = u64::MAX - 1;
-
-/// An outstanding recovery request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum RecoveryStep {
-    /// Scans a group for unresolved transactions.
-    Scan(GroupId),
-    /// Delivers a commit decision, which is stored in `slot`, to a participant.
-    Deliver { coordinator: GroupId, id: TxnId, slot: Slot, participant: GroupId },
-    /// Deletes a commit record at the coordinator.
-    Forget(GroupId, TxnId),
-    /// Queries the coordinator about a stale lock in this group.
-    Query(GroupId, TxnId),
-    /// Unlocks the keys of a transaction that did not commit.
-    Unlock(GroupId, TxnId),
-}
 
 /// The recovery phase of one transaction in one group.
 #[derive(Debug)]

@@ -19,7 +19,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
 use kontiki_values::{Reply, layout};
 
-use super::{Change, Decided, Held, TxnStep, Unresolved, each_checked_key};
+use crate::legacy_v2::{Change, Decided, Held, TxnStep, Unresolved, each_checked_key};
 use crate::state::overlay::{Overlay, Rows};
 use crate::{Barrier, LockSet, MachineError, TxnCounts, TxnId, decode_field, encode_field};
 

@@ -1,23 +1,25 @@
-//! The execution of [`TxnStep`]s.
+//! The execution of the entries of cluster version 2, such as [`TxnStep`]s.
 
 use std::collections::BTreeSet;
 use std::convert::identity;
 
 use bytes::Bytes;
 use kontiki_commands::budget::{Budget, Scope, Usage, logical_bytes, reply_weight};
+use kontiki_commands::command::Write;
 use kontiki_commands::command::generic::keyspace::SwapDb;
 use kontiki_commands::command::scripting::scripts;
 use kontiki_commands::command::txn::swap_db::{self, SwapShare};
+use kontiki_commands::key_rules::{KEY_BYTES_MAX, VERSION_2_ROW_KEY_BYTES_MAX};
 use kontiki_commands::legacy_v2::{TxnView, swapped_databases};
 use kontiki_commands::{Access as _, AccessMut as _, Meter, TransferredValue, Values};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{LogTime, Slot};
+use kontiki_types::{ClusterVersion, LogTime, Slot};
 use kontiki_values::{BadBytes, Reply, Store};
 
-use super::{Decided, Decision, Held, RequestId, TxnStep};
+use crate::legacy_v2::{Decided, Decision, Held, RequestId, TxnStep};
 use crate::machine::Completed;
 use crate::state::delta_log::free_reply;
-use crate::{Control, Machine, MachineError, Txn};
+use crate::{Control, Machine, MachineError, ScriptEffects, Txn};
 
 /// The maximum size of the values that a participant returns for one transaction.
 const TRANSFER_BYTES_MAX: usize = 4 << 20;
@@ -282,3 +284,40 @@ const NUMBER_REUSED: &[u8] =
 
 const REQUEST_EXPIRED: &[u8] =
     b"UNKNOWN the write came too late; an earlier copy of it may have been applied";
+
+impl<S: Store> Machine<S> {
+    /// Returns whether the entry writes a row whose key stopped every replica of cluster version 2.
+    /// Those releases let scripts create keys of any length. No replica has applied such an entry,
+    /// so it can be skipped; any other entry with a long key must keep its effects, hence the trial
+    /// run.
+    pub(crate) fn writes_oversized_key(
+        &mut self,
+        effects: &ScriptEffects,
+    ) -> Result<bool, MachineError> {
+        let commands = effects.runs.iter().flat_map(|run| &run.commands);
+        let mut longest = 0;
+        commands
+            .clone()
+            .for_each(|write| write.each_key(&mut |key| longest = longest.max(key.len())));
+        // Leaders of later versions check every key that a script names.
+        if longest <= KEY_BYTES_MAX || self.cluster_version >= ClusterVersion::THIRD {
+            return Ok(false);
+        }
+        let savepoint = self.savepoint(true);
+        let mut batch = self.batch();
+        batch.now = effects.now;
+        for write in commands {
+            if let Write::Joint { step } = write
+                && let TxnStep::Decide(decision) = &**step
+            {
+                decision.write.execute(&mut TxnView::new(&mut batch, decision)?);
+            } else {
+                write.execute(&mut batch);
+            }
+        }
+        batch.error.take().map_or(Ok(()), Err)?;
+        let is_oversized = self.overlay.longest_key_changed() > VERSION_2_ROW_KEY_BYTES_MAX;
+        self.roll_back(savepoint);
+        Ok(is_oversized)
+    }
+}
