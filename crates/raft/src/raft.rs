@@ -97,6 +97,8 @@ pub struct Raft<P> {
     pub(crate) staging: Option<Staging>,
     pub(crate) snapshots: SnapshotSource,
     pub(crate) forwarded: Forwarded,
+    /// See [`Raft::set_read_hedge_delay`].
+    pub(crate) read_hedge_delay: Option<core::time::Duration>,
     pub(crate) storage_space: StorageSpace,
     pub(crate) removed: bool,
     pub(crate) outbox: VecDeque<Output<P>>,
@@ -173,6 +175,7 @@ impl<P: Payload> Raft<P> {
             staging: None,
             snapshots: SnapshotSource::default(),
             forwarded: Forwarded::default(),
+            read_hedge_delay: None,
             storage_space: StorageSpace::Enough,
             removed: false,
             outbox: VecDeque::new(),

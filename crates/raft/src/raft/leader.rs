@@ -253,6 +253,7 @@ impl<P: Payload> Raft<P> {
             return self.become_follower(now, self.term(), None);
         }
         self.tick_transfer(now);
+        self.hedge_reads(now);
         let (last, interval) = (self.log.last().index, self.config.heartbeat);
         let Some(lead) = &mut self.lead else { return };
         if is_stalled {
@@ -297,7 +298,7 @@ impl<P: Payload> Raft<P> {
         let maintenance = lead.peers.iter().any(needs_maintenance).then_some(lead.maintenance_at);
         let others =
             [disk, transfer, maintenance].into_iter().flatten().min().unwrap_or(Instant::MAX);
-        lead.heartbeat_at.min(others)
+        lead.heartbeat_at.min(others).min(lead.reads.hedge_at())
     }
 
     /// Returns when the next heartbeat is due, after one sent at `now`.
@@ -316,16 +317,25 @@ impl<P: Payload> Raft<P> {
         let Some(lead) = &mut self.lead else { return 0 };
         lead.heartbeat_at = next;
         let round = lead.next_round(now);
-        let (me, term) = (self.config.me, self.hard_state.term);
-        for peer in &mut lead.peers {
+        self.send_round(|_| true);
+        round
+    }
+
+    /// Sends the latest round to the peers that match `predicate`, unless they have been sent it.
+    pub(crate) fn send_round(&mut self, predicate: impl Fn(Member) -> bool) {
+        let Some(lead) = &mut self.lead else { return };
+        let (me, term, round) = (self.config.me, self.hard_state.term, lead.round);
+        for peer in
+            lead.peers.iter_mut().filter(|it| it.asked_round < round && predicate(it.member))
+        {
             // The commit index may exceed the follower's log. The follower commits only entries
             // that it has verified, and learns how far it lags.
             let body = Body::Heartbeat { session: peer.session, commit: self.commit, round };
+            peer.asked_round = round;
             peer.commit_sent = peer.commit_sent.max(self.commit.min(peer.matched));
             let message = crate::Message { from: me, to: peer.member, term, body };
             self.outbox.push_back(crate::Output::Send(message));
         }
-        round
     }
 
     /// Returns whether a quorum has replied within the last `timeout`.

@@ -41,8 +41,11 @@ pub(crate) struct Progress {
     pub(crate) commit_sent: Index,
     /// The highest index that a client on the follower's node is waiting for.
     pub(crate) awaited: Index,
-    /// The latest acknowledged heartbeat round.
+    /// The latest heartbeat round sent.
+    pub(crate) asked_round: u64,
+    /// The latest acknowledged heartbeat round, and the time of that acknowledgement.
     pub(crate) acked_round: u64,
+    pub(crate) round_acked_at: Instant,
     /// The latest round that the member answered with `Quiet`.
     pub(crate) quiesced_round: u64,
     /// The time of the last reply of any kind.
@@ -124,7 +127,9 @@ impl Progress {
             reading: false,
             commit_sent: Index(0),
             awaited: Index(0),
+            asked_round: 0,
             acked_round: 0,
+            round_acked_at: now,
             quiesced_round: 0,
             acked_at: now,
             sent_at: Instant(0),

@@ -1,6 +1,6 @@
 //! Linearizable reads by read index or leader lease (thesis §6.4).
 //!
-//! The leader records its commit index for all pending reads, broadcasts one heartbeat round, and
+//! The leader records its commit index for all pending reads, starts one heartbeat round, and
 //! releases the reads once a quorum acknowledges it. It serves no reads before it has committed an
 //! entry in its term, because its commit index may be stale until then. At most two rounds are in
 //! flight, and later reads share the next one. A leader with a lease needs no round. Followers and
@@ -12,6 +12,8 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::time::Duration;
 
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Index, Instant, Member};
@@ -38,6 +40,8 @@ struct Round {
     round: u64,
     index: Index,
     reads: Vec<Read>,
+    /// The time at which the remaining peers are asked too.
+    hedge_at: Instant,
 }
 
 enum Read {
@@ -48,6 +52,10 @@ enum Read {
 impl Reads {
     fn len(&self) -> usize {
         self.waiting.len() + self.open
+    }
+
+    pub(crate) fn hedge_at(&self) -> Instant {
+        self.rounds.iter().map(|round| round.hedge_at).fold(Instant::MAX, Instant::min)
     }
 
     /// Returns whether a read round is in flight.
@@ -109,6 +117,12 @@ impl<P: Payload> Raft<P> {
         }
     }
 
+    /// Makes a leader send each read round only to the fastest quorum, and to the other members if
+    /// that has not answered after `delay`. By default, all members are asked at once.
+    pub fn set_read_hedge_delay(&mut self, delay: Option<Duration>) {
+        self.read_hedge_delay = delay;
+    }
+
     pub(crate) fn waiting_reads(&self) -> usize {
         self.lead.as_ref().map_or(self.forwarded.len, |lead| lead.reads.len())
     }
@@ -146,16 +160,43 @@ impl<P: Payload> Raft<P> {
         if lead.reads.waiting.is_empty() || lead.reads.rounds.len() >= ROUNDS_MAX {
             return;
         }
-        let round = self.broadcast_heartbeat(now);
+        let (round, hedge_at) = match self.read_hedge_delay {
+            Some(delay) => (self.ask_fastest_quorum(now), now + delay),
+            None => (self.broadcast_heartbeat(now), Instant::MAX),
+        };
         let index = self.commit;
         if let Some(lead) = &mut self.lead {
             let reads = &mut lead.reads;
             let spare = core::mem::take(&mut reads.spare);
             let batch = core::mem::replace(&mut reads.waiting, spare);
             reads.open += batch.len();
-            reads.rounds.push_back(Round { round, index, reads: batch });
+            reads.rounds.push_back(Round { round, index, reads: batch, hedge_at });
         }
         self.confirm_reads();
+    }
+
+    /// Starts a round with the voters that answered first before, and returns its number. Regular
+    /// heartbeats go on, and update that ranking.
+    fn ask_fastest_quorum(&mut self, now: Instant) -> u64 {
+        let Some(round) = self.lead.as_mut().map(|lead| lead.next_round(now)) else { return 0 };
+        while let Some(lead) = &self.lead
+            && !lead.quorum_value(true, false, |peer| peer.asked_round == round)
+        {
+            let unasked =
+                lead.peers.iter().filter(|it| (it.voter || it.outgoing) && it.asked_round < round);
+            let fastest = unasked.max_by_key(|it| (it.acked_round, Reverse(it.round_acked_at)));
+            let Some(fastest) = fastest.map(|peer| peer.member) else { break };
+            self.send_round(|member| member == fastest);
+        }
+        round
+    }
+
+    /// Asks the remaining peers if a round is overdue. The latest round confirms all earlier ones.
+    pub(crate) fn hedge_reads(&mut self, now: Instant) {
+        if let Some(lead) = self.lead.as_mut().filter(|lead| lead.reads.hedge_at() <= now) {
+            lead.reads.rounds.iter_mut().for_each(|round| round.hedge_at = Instant::MAX);
+            self.send_round(|_| true);
+        }
     }
 
     /// Releases the reads of the members that form a quorum with the leader.

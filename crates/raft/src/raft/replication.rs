@@ -212,7 +212,9 @@ impl<P: Payload> Raft<P> {
             return self.dropped += 1;
         }
         peer.acked_at = now;
-        peer.acked_round = peer.acked_round.max(round);
+        if round > peer.acked_round {
+            (peer.acked_round, peer.round_acked_at) = (round, now);
+        }
         // A reply to a round sent after the last append shows whether that append arrived.
         let lost = round > peer.sent_round
             && !injected(InjectedBug::LostAppendForgotten)

@@ -288,3 +288,38 @@ fn configuration_change_confirms_round() {
     assert_eq!(cluster.status(1).membership.voters, [n(1)]);
     assert!(matches!(cluster.node(1).reads[..], [(1, Some(_))]));
 }
+
+fn hedged(voters: &[u64]) -> Cluster {
+    let mut cluster = Cluster::new(voters);
+    cluster.elect(1);
+    cluster.raft(1).set_read_hedge_delay(Some(ms(2)));
+    cluster
+}
+
+#[test]
+fn hedged_round_asks_a_quorum_and_replaces_a_silent_voter() {
+    for voters in [&[1, 2, 3][..], &[1, 2, 3, 4, 5]] {
+        let mut cluster = hedged(voters);
+        cluster.read(1, 7);
+        assert_eq!(cluster.net.len(), voters.len() / 2);
+        let silent = cluster.net[0].to.node.0;
+        cluster.run(ms(1), isolate(silent));
+        assert!(cluster.node(1).reads.is_empty());
+        cluster.run(ms(2), isolate(silent));
+        assert_eq!(cluster.node(1).reads.len(), 1);
+
+        cluster.read(1, 8);
+        cluster.deliver(isolate(silent));
+        assert_eq!(cluster.node(1).reads.len(), 2, "the next read does not wait");
+    }
+}
+
+#[test]
+fn follower_outside_the_read_quorum_keeps_its_leader() {
+    let mut cluster = hedged(&[1, 2, 3]);
+    for token in 0..200 {
+        cluster.read(1, token);
+        cluster.run_all(ms(5));
+        assert_eq!([2, 3].map(|node| cluster.status(node).leader), [Some(n(1)); 2]);
+    }
+}

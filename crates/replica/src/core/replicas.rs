@@ -1,5 +1,7 @@
 //! The local replicas: their lifecycle, the completions of their effects, and their status.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kontiki_kv::{Checked, Outcome};
 use kontiki_raft::{ElectionEvent, Entries, Raft, Receipt, RestartError, SnapshotMeta, Traffic};
@@ -13,6 +15,9 @@ use crate::effect::Effect;
 use crate::group::{AppliedState, Group, GroupStatus};
 use crate::membership::NodeState;
 
+/// The most that a stalled follower delays a read. Each expiry of the timer wakes the event loop.
+const READ_HEDGE_DELAY: Duration = Duration::from_millis(2);
+
 // Lifecycle and membership.
 impl Core {
     /// Starts a replica.
@@ -23,7 +28,8 @@ impl Core {
         let Opened { group, raft, recovered, applied, level: version, log_time, next_due, seed } =
             opened;
         let me = raft.me;
-        let raft = Raft::new(raft, recovered, seed, self.now)?;
+        let mut raft = Raft::new(raft, recovered, seed, self.now)?;
+        raft.set_read_hedge_delay(Some(READ_HEDGE_DELAY));
         let config = self.config.clone();
         let state = AppliedState { applied, cluster_version: version, log_time, next_due };
         let mut replica = Group::new(group, config, me, raft, state, self.now);
