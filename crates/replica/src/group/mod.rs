@@ -654,6 +654,7 @@ impl Group {
         self.begin_reads(node);
         self.wake_waiters(node);
         self.begin_batches(node);
+        self.forget_if_due(node);
         while let Some(output) = self.raft.poll(node.now) {
             self.handle_output(output, node);
         }

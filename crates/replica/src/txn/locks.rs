@@ -95,6 +95,11 @@ impl LockTable {
         self.queued_writes.contains(&write)
     }
 
+    /// Returns whether a request waits for a group-wide lock.
+    pub(crate) fn has_group_waiter(&self) -> bool {
+        self.queue.iter().any(|(locks, _)| *locks == LockSet::Group)
+    }
+
     /// Returns whether any of `locks` is held.
     pub(crate) fn is_held(&self, locks: &LockSet) -> bool {
         self.holders.values().any(|holder| conflict(locks, &holder.locks))

@@ -14,7 +14,7 @@ use kontiki_kv::{
     BarrierStatus, CommitRecord, Control, Footprint, InDoubt, Reply, Step, Txn, TxnId, decode_field,
 };
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Instant, Slot};
+use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, Instant, Slot};
 
 use crate::group::{Group, Node};
 use crate::txn::messages::{Purpose, StepResult};
@@ -24,6 +24,9 @@ const DOUBT_AFTER: Duration = Duration::from_secs(1);
 
 /// The interval between scans while a group has unfinished transactions.
 const SCAN_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time for which the deletion of a commit record waits to share a later entry's round.
+const FORGET_DELAY: Duration = Duration::from_millis(20);
 
 /// A commit decision that participants have yet to acknowledge.
 #[derive(Debug)]
@@ -42,6 +45,10 @@ pub(super) struct Decisions {
     deliveries: BTreeMap<TxnId, Delivery>,
     /// The transactions whose coordinator is being queried, each with the groups to resolve it in.
     queried: BTreeMap<TxnId, BTreeSet<GroupId>>,
+    /// The commit records to delete, with their slots.
+    acknowledged: Vec<(TxnId, Slot)>,
+    /// The last proposed entry and the time, as of the first of them.
+    acknowledged_since: (Index, Instant),
     scan_at: Option<Instant>,
     /// The end of the period after an election in which the previous leader's commits are applied.
     eager_until: Instant,
@@ -125,11 +132,33 @@ impl Group {
         }
         for (id, group, home) in steps {
             if group == self.id {
-                let write = Write::from(Control::Forget { id, home });
-                self.send_write((group, home), &write, Purpose::Forget(id), node);
+                let since = (self.last_proposed(), node.now);
+                let decisions = &mut self.coordinator.decisions;
+                if decisions.acknowledged.is_empty() {
+                    decisions.acknowledged_since = since;
+                }
+                decisions.acknowledged.push((id, home));
             } else {
                 let step = Step::Resolve { id, is_committed: true };
                 self.send_write((group, Slot::default()), &step.into(), Purpose::Deliver(id), node);
+            }
+        }
+    }
+
+    /// Deletes the acknowledged commit records if another entry has been proposed, a request such as
+    /// a migration's freeze may be waiting for them, or they are overdue.
+    pub(in crate::group) fn forget_if_due(&mut self, node: &mut Node<'_>) {
+        let Decisions { acknowledged, acknowledged_since: (index, since), .. } =
+            &self.coordinator.decisions;
+        let is_due = || {
+            self.last_proposed() > *index
+                || self.locks.has_group_waiter()
+                || node.now >= *since + FORGET_DELAY
+        };
+        if !acknowledged.is_empty() && is_due() {
+            for (id, home) in std::mem::take(&mut self.coordinator.decisions.acknowledged) {
+                let write = Write::from(Control::Forget { id, home });
+                self.send_write((self.id, home), &write, Purpose::Forget(id), node);
             }
         }
     }
