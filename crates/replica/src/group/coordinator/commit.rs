@@ -10,7 +10,7 @@ use kontiki_session::types::Failure;
 use kontiki_types::injection::{HandoverBug, InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Index, Seq};
 
-use super::{Batch, Decision, PESSIMISTIC_FOR, Phase, Planned, Setback};
+use super::{Batch, CAUTIOUS_FOR, Decision, PESSIMISTIC_FOR, Phase, Planned, Setback};
 use crate::effect::Effect;
 use crate::group::handoff::HOLD_MAX;
 use crate::group::{Group, Node};
@@ -287,6 +287,7 @@ impl Group {
         let is_alone = batch.requests.len() == 1;
         if setback == Setback::Conflict && batch.lane == Lane::Distributed {
             self.coordinator.pessimistic_until = node.now + PESSIMISTIC_FOR;
+            self.coordinator.cautious_until = node.now + CAUTIOUS_FOR;
         }
         for request in &mut batch.requests {
             match setback {

@@ -6,7 +6,7 @@
 //!
 //! 1. *Locking*, one group after another, if a request has lost to other writes before.
 //! 2. *Syncing*: the local replicas of the participants catch up, which also shows that they have a
-//!    quorum.
+//!    quorum. An optimistic attempt skips the participants that have just answered a step.
 //! 3. *Executing* ([`kontiki_kv::execute_batch`]), on one of the driver's threads.
 //! 4. *Staging* the chunks of payloads that exceed an entry.
 //! 5. *Preparing* all participants in parallel.
@@ -57,6 +57,12 @@ const RENEW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long distributed batches lock their keys first after one has failed validation.
 const PESSIMISTIC_FOR: Duration = Duration::from_millis(100);
+
+/// How long a participant's answer to a step makes syncing with it unnecessary.
+const SYNCED_FOR: Duration = Duration::from_millis(20);
+
+/// How long all batches sync after one has failed validation, perhaps because of a stale replica.
+const CAUTIOUS_FOR: Duration = Duration::from_secs(10);
 
 /// The most distributed batches between syncing and their commit. More would make them smaller.
 const DISTRIBUTED_MAX: usize = 2;
@@ -188,6 +194,9 @@ pub(super) struct Coordinator {
     last_step: u64,
     unanswered: BTreeSet<u64>,
     pessimistic_until: Instant,
+    cautious_until: Instant,
+    /// The time of each participant's last answer to a step.
+    answered_at: BTreeMap<GroupId, Instant>,
     /// Whether something has changed that may let a batch start.
     may_start: bool,
 }
@@ -209,6 +218,11 @@ impl Coordinator {
     /// Returns when the next scan for unfinished transactions is due.
     pub(super) fn scan_at(&self) -> Instant {
         self.decisions.scan_at()
+    }
+
+    fn is_synced(&self, group: GroupId, now: Instant) -> bool {
+        now >= self.cautious_until
+            && self.answered_at.get(&group).is_some_and(|at| now < *at + SYNCED_FOR)
     }
 
     fn has_room(&self, lane: Lane) -> bool {
@@ -314,7 +328,10 @@ impl Group {
             return self.keep(batch);
         }
         batch.phase = Phase::Syncing;
-        batch.awaited = batch.footprint.others(self.id).collect_btree();
+        let may_skip = batch.lane == Lane::Distributed && batch.locks.0.is_empty();
+        let must_sync =
+            |group: &GroupId| !may_skip || !self.coordinator.is_synced(*group, node.now);
+        batch.awaited = batch.footprint.others(self.id).filter(must_sync).collect_btree();
         if batch.awaited.is_empty() {
             return self.execute(batch, node);
         }
@@ -495,6 +512,9 @@ impl Group {
         }
         if let Some(seq) = seq {
             assert!(self.coordinator.unanswered.remove(&seq), "step {seq} has a second result");
+        }
+        if matches!(result, StepResult::Reply(_)) {
+            self.coordinator.answered_at.insert(to, node.now);
         }
         match purpose {
             Purpose::Batch(number) => self.on_batch_result(number, to, result, node),
