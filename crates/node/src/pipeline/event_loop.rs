@@ -58,6 +58,9 @@ const IO_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum interval between iterations, which bounds the staleness of published state.
 const ITERATION_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
+/// The minimum interval between two samples of a stage's latency.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
+
 /// The reason why the loop exited.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LoopExit {
@@ -110,6 +113,9 @@ pub(crate) struct EventLoop {
     committing: StageTimer,
     /// The stage timer for committed entries.
     applying: StageTimer,
+    /// The earliest times of the next samples of these timers.
+    sample_commit_at: kontiki_types::Instant,
+    sample_apply_at: kontiki_types::Instant,
     /// The rate limiter for outgoing snapshots.
     throttle: Throttle,
     /// Operator warnings.
@@ -156,6 +162,8 @@ impl EventLoop {
             replicating: StageTimer::default(),
             committing: StageTimer::default(),
             applying: StageTimer::default(),
+            sample_commit_at: kontiki_types::Instant(0),
+            sample_apply_at: kontiki_types::Instant(0),
             throttle: Throttle::new(0),
             event_log: EventLog::default(),
             chunks: Vec::new(),
@@ -186,15 +194,19 @@ impl EventLoop {
         let inbox = Arc::clone(&self.inputs);
         let (mut inputs, mut results) = (Vec::new(), Vec::new());
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        let mut timer_at = kontiki_types::Instant(0);
         loop {
-            let now = clock::now();
-            self.core.set_time(now, clock::wall_time());
-            let wait = self.core.next_deadline().since(now).min(ITERATION_INTERVAL_MAX);
-            timer.as_mut().reset(tokio::time::Instant::now() + wait);
+            // Most inputs postpone the deadline, and one early wake-up is cheaper than many resets.
+            let deadline =
+                self.core.next_deadline().min(self.iteration_start + ITERATION_INTERVAL_MAX);
+            if deadline < timer_at {
+                timer_at = deadline;
+                timer.as_mut().reset(clock::timer_at(deadline));
+            }
             tokio::select! {
                 biased;
                 () = inbox.arrived() => {}
-                () = timer.as_mut() => {}
+                () = timer.as_mut() => timer_at = kontiki_types::Instant::MAX,
             }
             self.gather(&inbox, &mut inputs).await;
             self.iteration_start = clock::now();
@@ -401,7 +413,7 @@ impl EventLoop {
     /// Updates metrics, logs and other tasks for a completion event.
     fn observe_event(&mut self, event: &Event) {
         match event {
-            Event::Applied { group, applied, .. } => {
+            Event::Applied { group, applied, .. } if self.applying.group() == Some(*group) => {
                 let stage = &self.node.local.metrics.stages.apply;
                 self.applying.end(*group, applied.index, clock::now(), stage);
             }
@@ -592,6 +604,11 @@ impl EventLoop {
 
     /// Starts and stops the stage timers for these effects.
     fn time_stages(&mut self, effects: &[Effect]) {
+        let is_due = !effects.is_empty()
+            && self.sample_commit_at.min(self.sample_apply_at) <= self.iteration_start;
+        if !is_due && self.replicating.group().or(self.committing.group()).is_none() {
+            return;
+        }
         let now = clock::now();
         let stages = &self.node.local.metrics.stages;
         if let Some(group) = self.replicating.group() {
@@ -607,10 +624,11 @@ impl EventLoop {
         }
         for effect in effects {
             match effect {
-                Effect::Persist { group, batch } => {
+                Effect::Persist { group, batch } if self.sample_commit_at <= now => {
                     let leads = self.core.replica(*group).is_some_and(|r| r.role() == Role::Leader);
                     let last = batch.ranges().last().and_then(|range| range.last());
                     if let Some(last) = last.filter(|_| leads) {
+                        self.sample_commit_at = now + SAMPLE_INTERVAL;
                         self.replicating.begin(*group, last.id.index, now);
                         self.committing.begin(*group, last.id.index, now);
                     }
@@ -618,7 +636,10 @@ impl EventLoop {
                 Effect::Apply { group, entries } => {
                     let Some(last) = entries.last() else { continue };
                     self.committing.end(*group, last.id.index, now, &stages.commit);
-                    self.applying.begin(*group, last.id.index, now);
+                    if self.sample_apply_at <= now {
+                        self.sample_apply_at = now + SAMPLE_INTERVAL;
+                        self.applying.begin(*group, last.id.index, now);
+                    }
                 }
                 _ => {}
             }
@@ -654,7 +675,7 @@ impl EventLoop {
     /// Publishes the core's state to other threads, and runs periodic tasks such as flushing the
     /// states of oversized logs.
     fn publish_state(&mut self) {
-        let now = clock::now();
+        let now = self.iteration_start;
         let version = Some(self.core.routing_table_version());
         if self.routing_version != version {
             self.routing_version = version;
@@ -673,7 +694,7 @@ impl EventLoop {
         view.log_time_at.store(now.0, Ordering::Release);
         view.log_time.store(self.core.latest_log_time().0, Ordering::Release);
         view.pending.store(self.core.pending_writes(), Ordering::Relaxed);
-        self.node.local.metrics.statistics.sample(now);
+
         if self
             .milestones
             .as_mut()
@@ -681,13 +702,15 @@ impl EventLoop {
         {
             self.milestones = None;
         }
-        if self.core.has_retired()
+        if self.transfer_waiter.is_some()
+            && self.core.has_retired()
             && let Some(done) = self.transfer_waiter.take()
         {
             let _ = done.send(());
         }
         if self.save_counts_at <= now {
             self.save_counts_at = now + ITERATION_INTERVAL_MAX;
+            self.node.local.metrics.statistics.sample(now);
             self.node
                 .clients
                 .publish_counts

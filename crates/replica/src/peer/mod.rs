@@ -152,7 +152,7 @@ const MEMBERSHIP_FORMAT: u8 = 1;
 const CHECKSUM: Range<usize> = 1..5;
 const HEADER_BYTES: usize = 13;
 /// Initial capacity of a frame, enough for a few messages without large entries.
-const FRAME_CAPACITY: usize = 256;
+const FRAME_CAPACITY: usize = 512;
 
 /// A frame being built for one peer.
 #[derive(Debug, Default)]
