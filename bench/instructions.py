@@ -119,6 +119,9 @@ class Profiled(Kontiki):
         client.call("CONFIG", "SET", "slowlog-log-slower-than", 10**9)
         for first in range(0, KEYS, 500):
             client.pipeline([("SET", f"k:{n:012}", SET[2]) for n in range(first, first + 500)])
+        # Loading leaves the allocator's pages full. Until overwrites have made room in them, its
+        # slow path adds up to 15 %, depending on which threads have loaded the keys.
+        redis_benchmark(self.port, 64, 40_960, "-P", 16, *SET, keys=KEYS)
         for first in range(0, KEYS, 100):
             members = ((n * 7919 % KEYS, f"m{n:012}") for n in range(first, first + 100))
             client.call("ZADD", "z", *(word for member in members for word in member))
