@@ -4,74 +4,70 @@
 //! writes [`Connection::output`] to the socket. Replies are written in command order, whatever the
 //! order of the answers.
 //!
-//! A [`Connection`] is composed of parts that each own their state: `client`, `cluster`, `multi`,
-//! `pause`, `accounting`, and those in `pipeline` and `pubsub`. The other modules coordinate them.
-//! A command passes through `dispatch`, then `redis` if it is local or `route` if it is not, and
-//! finally `requests`, or `run` if it is pipelined. `blocking` and `txn` run the commands that need several requests.
+//! A data command passes through `dispatch`, `backlog`, `plan`, `operation` and `reply`, which import
+//! only in that direction. `redis` has the local commands, and `blocking` those that wait for data.
+//! `client`, `cluster`, `multi`, `pause`, `accounting` and `pubsub` each own a part of the state.
 
 mod accounting;
+mod answers;
 mod args;
+mod backlog;
 mod blocking;
 mod client;
 mod cluster;
+mod data_command;
 mod dispatch;
 mod legacy_v2;
 mod multi;
+mod native;
+mod operation;
 mod pause;
 mod peer_calls;
-mod pipeline;
-mod plain;
+mod plan;
 mod pubsub;
 mod redis;
-mod requests;
-mod route;
-mod run;
-mod txn;
+mod reply;
 
 use bytes::{Bytes, BytesMut};
 use kontiki_kv::Reply;
-use kontiki_kv::command::{Parsed, Read, Write};
+use kontiki_kv::command::Parsed;
 use kontiki_kv::table::CommandId;
 use kontiki_resp::Protocol;
-use kontiki_types::{ClientId, Instant, Seq, Slot};
+use kontiki_types::{ClientId, Instant, Slot};
 
-use crate::host::{AsHost, Description};
+use crate::host::{AsHost, CrossSlot, Description, Host};
+use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Message, Push};
-use crate::types::{Answer, Request, Target};
+use crate::types::{Answer, Request};
 use accounting::{Accounting, CommandRecord};
+use backlog::Backlogs;
 use blocking::Blocked;
 use client::ClientState;
 use cluster::ClusterState;
 use cluster::slot_map::SlotMapKind;
 use multi::{MultiState, PostCommit};
+use operation::request_ids::RequestIds;
+use operation::{Context, Operation};
 use pause::PauseState;
 use peer_calls::{Broadcast, SubscriptionBarrier};
-use pipeline::logged_reads::LoggedReads;
-use pipeline::order::{InFlight, OrderScope};
-use pipeline::queue::ReplyQueue;
-use pipeline::read_order::ReadOrder;
-use pipeline::request_ids::RequestIds;
+use plan::{Plan, Planner};
 use pubsub::deferred::DeferredAction;
 use pubsub::quota::NameQuota;
 use pubsub::subscriber::Subscriber;
 use pubsub::tracking::ClientTracking;
-use redis::acl::{AwaitingUsers, UsersCommand};
+use redis::acl::AwaitingUsers;
 use redis::sync::SyncState;
-use run::Runs;
-use txn::coordinated::CoordinatedTxn;
-use txn::scatter_gather::ScatterGather;
-use txn::script_retry::Script;
-use txn::snapshot_read::SnapshotRead;
+use reply::queue::ReplyQueue;
 
 pub use client::COMPATIBLE_WITH;
 pub use cluster::slot_map::Port;
 pub use legacy_v2::NativeTxn;
 pub use multi::queue_budget::QueueBudget;
-pub use pipeline::encode::reply as encode_reply;
-pub use pipeline::reply_size::{reply_bytes, reply_too_large};
+pub use native::native_command;
 pub use redis::audit::audited_args;
 pub use redis::monitor::quoted;
-pub use txn::native::native_command;
+pub use reply::encode::reply as encode_reply;
+pub use reply::size::{reply_bytes, reply_too_large};
 
 const INVALIDATE_ALL: Push = Push::Changed { keys: None, is_redirected: false };
 
@@ -98,22 +94,10 @@ pub(crate) enum CommandState {
     Ready(Reply),
     /// A command in the backlog.
     Waiting,
-    /// A read in flight, with its sequence number if it was first tried as a logged read.
-    Reading(OrderScope, Option<Seq>),
-    /// A write in flight.
-    Writing(OrderScope, Seq),
-    /// A read in flight through the log, with the read and its target in case the log rejects it.
-    Logged(OrderScope, Seq, Box<Read>, Target),
-    /// A script in flight in a sharded store.
-    Script(Box<Script>),
-    /// A request for the ACL users in flight, with its sequence number if it modifies them.
-    Users(AwaitingUsers, OrderScope, Option<Seq>),
-    /// A scatter-gather command with parts in flight.
-    ScatterGather(Box<ScatterGather>),
-    /// A cross-group transaction.
-    Txn(Box<CoordinatedTxn>),
-    /// A snapshot read across groups.
-    SnapshotRead(Box<SnapshotRead>),
+    /// A command in flight outside a run, with the index of its backlog.
+    Running(usize, Operation),
+    /// A local command that needs stored state.
+    Local(Operation, Option<Box<Continuation>>),
     /// A blocking command that is waiting for data.
     Blocked(Box<Blocked>),
     /// The reply is known and already encoded.
@@ -131,11 +115,7 @@ impl CommandState {
     /// Returns whether no later command may be accepted until this one is answered.
     #[inline]
     fn stalls_connection(&self) -> bool {
-        match self {
-            Self::Users(..) | Self::Blocked(_) => true,
-            Self::ScatterGather(parts) => parts.watched().is_some(),
-            _ => false,
-        }
+        matches!(self, Self::Local(..) | Self::Blocked(_))
     }
 
     /// Returns whether the command is blocked with no attempt in flight.
@@ -149,8 +129,6 @@ impl CommandState {
 pub(crate) struct QueueItem {
     /// The item's first ticket.
     ticket: u64,
-    /// The item's share of the pipeline limit.
-    weight: u64,
     state: CommandState,
     protocol: Protocol,
     /// Whether `CLIENT REPLY OFF` or `SKIP` suppresses the reply.
@@ -214,25 +192,11 @@ pub(crate) struct MonitorLine {
     quoted_args: Vec<u8>,
 }
 
-/// A command held back until the ordering rules allow it to be submitted.
+/// The rest of a local command, which runs on the reply of its operation.
 #[derive(Debug)]
-pub(crate) enum HeldCommand {
-    Data(Parsed, OrderScope, Target),
-    /// A command for the backlog, with the slot that its keys share.
-    Pipelined(Parsed, Option<Slot>),
-    /// A command that reads or modifies the ACL users.
-    Users(UsersCommand),
-    Exec(Write, Target),
-    /// A scatter-gather command.
-    ScatterGather(Box<ScatterGather>),
-    /// An atomic command on several slots.
-    Txn(Box<CoordinatedTxn>),
-    /// A snapshot read of several slots.
-    SnapshotRead(Box<SnapshotRead>),
-    /// A blocking command.
-    Blocking(Box<Blocked>),
-    /// `WAIT` or `WAITAOF`, which gets this reply once all earlier commands are answered.
-    Wait(Reply),
+pub(crate) enum Continuation {
+    Watch(Vec<Bytes>),
+    Users(AwaitingUsers),
 }
 
 /// A client connection.
@@ -248,10 +212,9 @@ pub struct Connection {
     subscriber: Subscriber,
     tracking: ClientTracking,
     queue: ReplyQueue,
-    runs: Runs,
-    in_flight: InFlight,
-    read_order: ReadOrder,
-    logged_reads: LoggedReads,
+    backlogs: Backlogs,
+    /// A local or blocking command that waits for all earlier ones.
+    barrier: Option<Vec<Bytes>>,
     request_ids: RequestIds,
     accounting: Accounting,
     /// The audit records of the open transaction.
@@ -280,10 +243,8 @@ impl Connection {
             subscriber: Subscriber::default(),
             tracking: ClientTracking::default(),
             queue: ReplyQueue::default(),
-            runs: Runs::default(),
-            in_flight: InFlight::default(),
-            read_order: ReadOrder::default(),
-            logged_reads: LoggedReads::default(),
+            backlogs: Backlogs::default(),
+            barrier: None,
             request_ids: RequestIds::new(client, limits.entry_bytes),
             accounting: Accounting::default(),
             queued_audits: Vec::new(),
@@ -375,13 +336,14 @@ impl Connection {
             && !self.client.has_pending_select()
             && !self.is_paused()
             && !self.awaits_peers()
-            && self.runs.can_accept()
-            && self.queue.can_accept(self.limits.pipeline.saturating_add(self.runs.sent()))
+            && self.barrier.is_none()
+            && self.backlogs.can_accept()
+            && self.queue.can_accept(self.limits.pipeline.saturating_add(self.backlogs.sent()))
     }
 
     /// Returns whether the commands that wait for earlier ones have used up their memory.
     pub fn is_backlog_full(&self) -> bool {
-        self.runs.is_backlog_full()
+        self.backlogs.is_full()
     }
 
     /// Returns whether the client is authenticated, and so exempt from the limits for
@@ -440,7 +402,7 @@ impl Connection {
     /// [`Connection::output`].
     pub fn shrink_to_fit(&mut self) {
         self.queue.shrink_to_fit();
-        self.runs.shrink_to_fit();
+        self.backlogs.shrink_to_fit();
         self.accounting.shrink_to_fit();
     }
 
@@ -455,22 +417,20 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) {
         self.on_command(args, host.as_host(), requests);
-        if !self.runs.is_corked {
-            self.advance_runs(host.as_host(), requests);
-        }
+        self.advance(host.as_host(), requests);
     }
 
     /// Announces that several commands follow, which may then share a request. The driver must call
     /// [`Connection::uncork`] before it waits.
     pub fn cork(&mut self) {
-        self.runs.is_corked = true;
+        self.backlogs.is_corked = true;
     }
 
     /// Appends the requests that [`Connection::cork`] has delayed to `requests`.
     pub fn uncork(&mut self, host: &(impl AsHost + ?Sized), requests: &mut Vec<Request>) {
-        self.runs.is_corked = false;
+        self.backlogs.is_corked = false;
         self.is_plain_batch = false;
-        self.advance_runs(host.as_host(), requests);
+        self.advance(host.as_host(), requests);
     }
 
     /// Handles the answer to the request with this ticket. Answers for tickets that are not
@@ -483,13 +443,14 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) {
         self.on_answer(ticket, answer, host.as_host(), requests);
-        self.advance_runs(host.as_host(), requests);
+        self.flush(Some(host.as_host()));
+        self.advance(host.as_host(), requests);
     }
 
     /// Replies with a protocol error, and closes the connection after that reply.
     pub fn protocol_error(&mut self, line: &str) {
         let silent = self.queue.reply_mode_mut().finish_command();
-        self.enqueue(CommandState::Ready(error(line)), silent);
+        self.enqueue(CommandState::Ready(error(line)), 1, silent);
         self.client.close();
         self.flush(None);
     }
@@ -498,8 +459,8 @@ impl Connection {
     pub fn write_push(&mut self, push: &Push) {
         // As in Redis, the invalidation for a client's own flush follows the reply.
         if *push == INVALIDATE_ALL
-            && let Some(QueueItem { state: CommandState::Txn(txn), effects, .. }) =
-                self.queue.front_mut()
+            && let Some(QueueItem { state, effects, .. }) = self.queue.front_mut()
+            && let CommandState::Running(_, Operation::Coordinated(txn)) = state
             && txn.write.covers_keyspace()
         {
             effects.get_or_insert_default().invalidates_all = true;
@@ -508,6 +469,35 @@ impl Connection {
         // Use the protocol of the next reply, since a `HELLO` may still be queued.
         let protocol = self.queue.front().map_or(self.client.protocol(), |item| item.protocol);
         self.subscriber.write_push(push, protocol, self.queue.output());
+    }
+
+    /// Starts the runs and the barrier that are due.
+    #[inline]
+    fn advance(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
+        while !self.backlogs.is_corked {
+            self.start_runs(host, requests);
+            let Some(args) = self.barrier.take_if(|_| self.queue.is_empty()) else { return };
+            self.dispatch(&args, host, requests);
+        }
+    }
+
+    fn planner<'a>(&self, routing: &'a RoutingTable, host: &dyn Host) -> Planner<'a> {
+        Planner {
+            routing,
+            may_span: host.cross_slot() == CrossSlot::Allow,
+            node: routing.is_sharded().then(|| self.cluster.visible_node(host)).flatten(),
+            entry_bytes: self.limits.entry_bytes,
+            reply_bytes: self.queue.reply_bytes_max(),
+        }
+    }
+
+    fn context<'a>(
+        &'a mut self,
+        host: &'a dyn Host,
+        requests: &'a mut Vec<Request>,
+    ) -> Context<'a> {
+        let (now, reply_bytes_max) = (self.clock(), self.queue.reply_bytes_max());
+        Context { ids: &mut self.request_ids, host, now, reply_bytes_max, requests }
     }
 }
 
@@ -520,7 +510,15 @@ pub(crate) enum Step {
     Deferred(DeferredAction),
     /// A slot map reply, served from the cache.
     SlotMap(SlotMapKind),
-    Hold(HeldCommand),
+    /// A command for a backlog; see [`data_command::DataCommand`].
+    Data {
+        command: Parsed,
+        slot: Option<Slot>,
+        may_join_run: bool,
+    },
+    /// A local command that needs stored state.
+    Request(Plan, Option<Box<Continuation>>),
+    Blocking(Box<Blocked>),
 }
 
 fn into_reply(answer: Answer) -> Reply {

@@ -13,7 +13,7 @@ use kontiki_shard::Configuration;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, CollectBTree, Epoch, GroupId, NodeId, Slot};
 
-use crate::types::{CONTROLLER, FIRST_GROUP, NodeInfo};
+use crate::types::{CONTROLLER, FIRST_GROUP, NodeInfo, Target};
 
 /// A group's known leader and voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -172,6 +172,11 @@ impl RoutingTable {
         });
         let of_script = |write: &Write| write.data().and_then(scripts::home);
         lowest.map(|(_, slot)| slot).or_else(|| of_script(write)).unwrap_or_default()
+    }
+
+    /// Returns the target of a request on `slot`.
+    pub(crate) fn target(&self, slot: Slot) -> Target {
+        if self.is_sharded() { Target::Slot(slot) } else { Target::Group(FIRST_GROUP) }
     }
 
     /// Returns the groups that own slots, in order.

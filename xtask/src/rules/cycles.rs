@@ -13,8 +13,8 @@ use crate::tree::Tree;
 
 const HINT: &str = "move the shared concept to the parent module, or to a sibling that both import";
 
-/// Modules that are exempt, along with their submodules. `legacy_v2` has a lint of its own.
-const EXEMPT: [&str; 5] = ["tests", "testing", "compat", "legacy_v2", "generated"];
+/// Modules that are exempt, along with their submodules.
+const EXEMPT: [&str; 4] = ["tests", "testing", "compat", "generated"];
 
 /// The longest chain of re-exports to follow.
 const REEXPORTS_MAX: usize = 5;

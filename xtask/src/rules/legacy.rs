@@ -28,8 +28,8 @@ const ENTRY_POINTS: &[&str] = &[
     "replica/src/core/txn.rs",
     // Gateways during a rolling upgrade.
     "session/src/connection.rs",
-    "session/src/connection/txn/coordinated.rs",
-    "session/src/connection/txn/plan.rs",
+    "session/src/connection/operation/coordinated.rs",
+    "session/src/connection/plan/mod.rs",
 ];
 
 pub fn inspect(tree: &Tree) -> Vec<Finding> {

@@ -5,7 +5,7 @@
 //! ([`set_clock`](super::Connection::set_clock)). The connection reads the clock itself only for
 //! potentially slow commands that it executes locally.
 //!
-//! Invariant: `arguments` holds the arguments of every held-back or queued command, in order.
+//! Invariant: `arguments` holds the arguments of every queued command, in order.
 
 use bytes::{Buf, Bytes};
 use kontiki_kv::Reply;
@@ -203,10 +203,8 @@ impl Accounting {
         self.arguments.bytes.shrink_to_fit();
     }
 
-    /// Discards the arguments of reported commands. `oldest` is the first queued command's record,
-    /// and `is_held` whether the current command is held back.
-    pub(crate) fn trim_arguments(&mut self, oldest: Option<&CommandRecord>, is_held: bool) {
-        let oldest = oldest.or(is_held.then_some(&self.current));
+    /// Discards the arguments of reported commands. `oldest` is the first queued command's record.
+    pub(crate) fn trim_arguments(&mut self, oldest: Option<&CommandRecord>) {
         self.arguments.trim(oldest.map(|record| record.arguments));
     }
 }

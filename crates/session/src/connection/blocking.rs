@@ -19,12 +19,12 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, IndirectSort, Instant, LogTime, Seq, Slot};
 
 use super::cluster::CROSS_SLOT;
+use super::operation::coordinated::CoordinatedTxn;
+use super::operation::snapshot_read::SnapshotRead;
+use super::operation::{OPERATION_TICKETS, Operation, Progress};
 use super::pause::PauseState;
-use super::pipeline::order::OrderScope;
-use super::pipeline::queue::ReplyQueue;
-use super::txn::coordinated::{CoordinatedTxn, TICKETS_PER_TXN};
-use super::txn::snapshot_read::SnapshotRead;
-use super::{CommandState, Connection, HeldCommand, QueueItem, Step, error, into_reply};
+use super::reply::queue::ReplyQueue;
+use super::{CommandState, Connection, QueueItem, Step, error, into_reply};
 use crate::host::{AsHost, CrossSlot, Host};
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, Ask, FIRST_GROUP, Failure, Request, Target};
@@ -90,15 +90,14 @@ enum PendingOp {
     Attempt {
         part: usize,
         ticket: u64,
-        scope: OrderScope,
+
         seq: Option<Seq>,
     },
     /// A cross-slot attempt for this part, with its first ticket.
     Txn {
         part: usize,
         first: u64,
-        /// The transaction or snapshot read.
-        state: Box<CommandState>,
+        operation: Operation,
     },
     /// The final read before a timeout is reported.
     FinalRead,
@@ -288,7 +287,10 @@ impl Connection {
         }
         let may_span = routing.has_coordinators() && host.cross_slot() == CrossSlot::Allow;
         let blocked = Blocked::new(self.client(), blocking, &routing, may_span);
-        Step::Hold(HeldCommand::Blocking(Box::new(blocked)))
+        if blocked.attempts.iter().any(|attempt| matches!(attempt, Parsed::Write(_))) {
+            slots.into_iter().for_each(|slot| self.cluster.record_write(&routing, slot));
+        }
+        Step::Blocking(Box::new(blocked))
     }
 
     /// Returns whether a blocked or paused command is stalling the connection.
@@ -318,7 +320,7 @@ impl Connection {
         if self.is_paused() {
             self.resume(host, requests);
         }
-        self.advance_runs(host, requests);
+        self.advance(host, requests);
         let Some(QueueItem { state: CommandState::Blocked(blocked), .. }) = self.queue.back()
         else {
             return;
@@ -443,17 +445,17 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> CommandState {
         if let PendingOp::Txn { first, .. } = blocked.pending
-            && (first..first + TICKETS_PER_TXN).contains(&ticket)
+            && (first..first + OPERATION_TICKETS).contains(&ticket)
         {
             return self.on_txn_attempt_answer(blocked, ticket, answer, host, requests);
         }
         let reply = match blocked.pending {
-            PendingOp::Attempt { part, ticket: attempt_ticket, scope, seq }
+            PendingOp::Attempt { part, ticket: attempt_ticket, seq }
                 if attempt_ticket == ticket =>
             {
-                self.end_request(scope, seq);
                 // The leader has ended the registration on seeing the attempt in its log.
-                if seq.is_some() {
+                if let Some(seq) = seq {
+                    self.request_ids.complete(seq);
                     blocked.parts[part].state = PartState::Empty;
                 }
                 blocked.pending = PendingOp::Idle;
@@ -476,17 +478,9 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> CommandState {
         let reply = match std::mem::replace(&mut blocked.pending, PendingOp::Idle) {
-            PendingOp::Txn { part, first, state } => {
-                let tickets = (first, ticket - first);
-                let state = match *state {
-                    CommandState::Txn(txn) => {
-                        self.on_txn_answer(txn, ticket, answer, host, requests)
-                    }
-                    CommandState::SnapshotRead(snapshot) => {
-                        self.on_snapshot_answer(snapshot, tickets, answer, host, requests)
-                    }
-                    state => state,
-                };
+            PendingOp::Txn { part, first, operation } => {
+                let state =
+                    operation.on_answer((first, ticket), answer, &mut self.context(host, requests));
                 self.on_txn_attempt_state(&mut blocked, (part, first), state, host, requests)
             }
             _ => None,
@@ -499,27 +493,27 @@ impl Connection {
         &mut self,
         blocked: &mut Blocked,
         (part, first): (usize, u64),
-        state: CommandState,
+        state: Progress,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
         match state {
             // The data of the initial read is gone again.
-            CommandState::Ready(Reply::NilArray) if blocked.is_beginning() => {
+            Progress::Done(Reply::NilArray) if blocked.is_beginning() => {
                 blocked.pending = PendingOp::InitialRead;
                 blocked.read_parts(&mut self.queue, requests, |reads| Read::Begin { reads });
                 None
             }
-            CommandState::Ready(reply) if blocked.is_beginning() => Some(reply),
-            CommandState::Ready(reply) => {
+            Progress::Done(reply) if blocked.is_beginning() => Some(reply),
+            Progress::Done(reply) => {
                 // The attempt may be in another group's log, so this leader has not seen it.
                 requests
                     .push(blocked.registration_request(&blocked.parts[part], Registration::Cancel));
                 blocked.parts[part].state = PartState::Empty;
                 self.on_attempt_result(blocked, part, Answer::Reply(reply), host, requests)
             }
-            state => {
-                blocked.pending = PendingOp::Txn { part, first, state: Box::new(state) };
+            Progress::Running(operation) => {
+                blocked.pending = PendingOp::Txn { part, first, operation };
                 None
             }
         }
@@ -695,8 +689,7 @@ impl Connection {
         let first = self.queue.next_ticket();
         let state = match SnapshotRead::for_command(&command, &host.routing_table()) {
             Some(snapshot) => {
-                self.in_flight.begin_read(OrderScope::Wide);
-                self.start_snapshot_round(Box::new(snapshot), first, requests)
+                Box::new(snapshot).start_round(first, &mut self.context(host, requests))
             }
             None => {
                 let mut txn = CoordinatedTxn::from_command(command, &host.routing_table());
@@ -704,10 +697,10 @@ impl Connection {
                 if let (Target::Slot(slot), true) = (blocked.parts[part].to, blocked.has_waited) {
                     txn.home = Some(slot);
                 }
-                self.begin_txn(Box::new(txn), first, host, requests)
+                Box::new(txn).start(first, &mut self.context(host, requests))
             }
         };
-        self.queue.set_next_ticket(first + TICKETS_PER_TXN);
+        self.queue.set_next_ticket(first + OPERATION_TICKETS);
         self.on_txn_attempt_state(blocked, (part, first), state, host, requests)
     }
 
@@ -728,25 +721,11 @@ impl Connection {
         if command.slot().is_none() && host.routing_table().is_sharded() {
             return self.start_spanning_attempt(blocked, part, command, host, requests);
         }
-        let scope = OrderScope::of(&command);
-        let (ask, seq) = match command {
-            Parsed::Read(read) => {
-                self.in_flight.begin_read(scope);
-                (Ask::Read(read), None)
-            }
-            Parsed::Write(write) => {
-                match self.sequence_write(&write, scope, blocked.parts[part].to, host) {
-                    Ok(write) => {
-                        let seq = write.seq;
-                        (Ask::Write(write), Some(seq))
-                    }
-                    Err(refusal) => return Some(refusal),
-                }
-            }
-        };
-        let ticket = self.queue.take_ticket();
-        blocked.pending = PendingOp::Attempt { part, ticket, scope, seq };
-        requests.push(Request { ticket, to: blocked.parts[part].to, ask });
+        let (ticket, to) = (self.queue.take_ticket(), blocked.parts[part].to);
+        match self.context(host, requests).send(command, to, ticket) {
+            Ok(seq) => blocked.pending = PendingOp::Attempt { part, ticket, seq },
+            Err(refusal) => return Some(refusal),
+        }
         None
     }
 }

@@ -18,7 +18,6 @@ pub(crate) mod slot_map;
 use std::collections::BTreeSet;
 
 use kontiki_kv::Reply;
-use kontiki_kv::command::Write;
 use kontiki_types::{GroupId, NodeId, Slot};
 
 use super::error;
@@ -152,14 +151,6 @@ impl ClusterState {
     /// Records several groups that this connection writes to.
     pub(crate) fn record_writes(&mut self, groups: impl IntoIterator<Item = GroupId>) {
         self.written.extend(groups);
-    }
-
-    /// Records a write to the groups of its keys, or to all groups if it covers the keyspace.
-    pub(crate) fn record_groups_of(&mut self, write: &Write, routing: &RoutingTable) {
-        if write.covers_keyspace() {
-            self.record_writes(routing.owners());
-        }
-        write.each_key(&mut |key| self.record_write(routing, Slot::of(key)));
     }
 
     /// Returns the number of followers guaranteed to hold every write of this connection: the

@@ -18,7 +18,7 @@ use kontiki_types::Instant;
 use super::args::{may_write, parse_command};
 use super::{Connection, error};
 use crate::host::{Host, Pause};
-use crate::types::{Answer, Ask, FIRST_GROUP, Failure, Request, Target};
+use crate::types::{Answer, Ask, Failure, Request};
 
 /// A connection's paused command, if any.
 #[derive(Debug, Default)]
@@ -134,10 +134,7 @@ impl Connection {
                 Some(slot) => slot,
                 None => call.slot().unwrap_or_else(|| call.home_slot()),
             };
-            let to = match host.routing_table().is_sharded() {
-                true => Target::Slot(slot),
-                false => Target::Group(FIRST_GROUP),
-            };
+            let to = host.routing_table().target(slot);
             requests.push(Request { ticket, to, ask: Ask::Read(read) });
             query = Some((ticket, call));
         }

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use kontiki_kv::Body;
 use kontiki_kv::command::keys::Del;
-use kontiki_kv::command::strings::{Get, MGet};
+use kontiki_kv::command::run::ReadRun;
+use kontiki_kv::command::strings::MGet;
 use kontiki_kv::command::users::Users;
 use kontiki_types::{Incarnation, NodeId};
 
-use kontiki_kv::command::Write;
+use kontiki_kv::command::{Read, Write};
 use kontiki_kv::{Proposal, WriteRequest};
-use kontiki_types::{LogTime, Slot};
+use kontiki_types::{LogTime, Seq, Slot};
 
 use super::*;
 use crate::host::{
@@ -22,11 +23,10 @@ use crate::host::{
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Push, Subscriptions};
 use crate::tracking::{Invalidations, Tracking};
-use crate::types::{Ask, Failure, RETENTION_MILLIS};
+use crate::types::{Ask, Failure, RETENTION_MILLIS, Target};
 
 mod blocking;
 mod client_reply;
-mod logged_reads;
 mod monitor;
 mod pause;
 mod pubsub;
@@ -244,6 +244,11 @@ impl Client {
         self.connection.answer(ticket, Answer::Reply(reply), &self.host, &mut self.requests);
     }
 
+    fn answer_last(&mut self, reply: Reply) {
+        let ticket = self.requests.pop().expect("a request").ticket;
+        self.answer(ticket, reply);
+    }
+
     fn output(&mut self) -> String {
         String::from_utf8(self.connection.output().split().to_vec()).expect("text")
     }
@@ -268,7 +273,7 @@ impl Client {
 
 #[test]
 fn replies_are_in_command_order() {
-    let mut client = Client::new();
+    let mut client = sharded::plain_client();
     client.send("GET a");
     client.send("PING");
     client.send("GET b");
@@ -277,20 +282,6 @@ fn replies_are_in_command_order() {
     assert_eq!(client.output(), "");
     client.answer(0, Reply::Nil);
     assert_eq!(client.output(), "$-1\r\n+PONG\r\n:2\r\n");
-}
-
-#[test]
-fn pipelined_writes_link_to_predecessor() {
-    let mut client = Client::new();
-    client.send("SET k 1");
-    client.send("SET k 2");
-    client.send("SET other 3");
-    let writes = client.writes();
-    assert_eq!(writes[0].after, None);
-    assert_eq!(writes[1].after, Some(Seq(1)));
-    assert_eq!(writes[2].after, None);
-    assert!(writes.iter().all(|write| write.low == Seq(1)));
-    assert_eq!(writes[0].deadline, LogTime(1_000_000 + RETENTION_MILLIS));
 }
 
 #[test]
@@ -306,7 +297,7 @@ fn low_water_mark_rises_with_answers() {
 
 #[test]
 fn duplicate_answer_is_ignored() {
-    let mut client = Client::new();
+    let mut client = sharded::plain_client();
     client.send("GET a");
     client.send("GET b");
     client.answer(1, Reply::Integer(1));
@@ -336,7 +327,7 @@ fn exec_is_one_write_with_watched_versions() {
     assert_eq!(client.output(), "-EXECABORT Transaction discarded because of previous errors.\r\n");
 
     client.send("WATCH k");
-    client.answer(6, Reply::Array(vec![Reply::Integer(42)]));
+    client.answer_last(Reply::Array(vec![Reply::Integer(42)]));
     for command in ["MULTI", "INCR k", "PING", "INCRBY k x", "EXEC"] {
         client.send(command);
     }
@@ -378,8 +369,8 @@ fn hello_switches_protocol_of_later_replies() {
     let mut client = Client::new();
     client.send("GET k");
     client.send("HELLO 3 SETNAME me");
-    client.send("GET k");
     client.answer(0, Reply::Nil);
+    client.send("GET k");
     client.answer(2, Reply::Nil);
     let output = client.output();
     assert!(output.starts_with("$-1\r\n%7\r\n"), "{output}");
@@ -419,16 +410,21 @@ fn oversized_write_is_rejected() {
     assert!(client.output().contains("entry-bytes-max 100"));
 }
 
-/// Fills the pipeline, answers every request with `bytes` bytes, and returns the number of
-/// requests.
+/// Fills the pipeline, answers every command with `bytes` bytes, and returns their number.
 fn fill_pipeline(client: &mut Client, bytes: usize) -> usize {
-    while client.send("GET k") {}
-    let tickets = client.tickets();
-    for &ticket in &tickets {
-        client.answer(ticket, Reply::Bulk(vec![b'v'; bytes].into()));
+    let accepted = (0..).take_while(|_| client.send("GET k")).count();
+    let value = Reply::Bulk(vec![b'v'; bytes].into());
+    while let Some(Request { ticket, ask: Ask::Read(read), .. }) = client.requests.pop() {
+        let reply = match read.data::<ReadRun>() {
+            Some(run) => Reply::Array(
+                [vec![value.clone(); run.reads.len()], Vec::new()].map(Reply::Array).into(),
+            ),
+            None => value.clone(),
+        };
+        client.answer(ticket, reply);
     }
     client.connection.output().clear();
-    tickets.len()
+    accepted
 }
 
 #[test]

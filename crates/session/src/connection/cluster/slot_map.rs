@@ -14,7 +14,7 @@ use kontiki_kv::Reply;
 use kontiki_resp::Protocol;
 use kontiki_types::{GroupId, NodeId, SLOTS, Slot};
 
-use crate::connection::pipeline::encode;
+use crate::connection::reply::encode;
 use crate::routing_table::RoutingTable;
 pub use crate::types::Port;
 use crate::types::{FIRST_GROUP, NodeInfo};

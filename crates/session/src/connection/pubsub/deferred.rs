@@ -12,13 +12,13 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::scripts::needs_leader;
 use kontiki_kv::command::{Parsed, Read};
-use kontiki_types::ClusterVersion;
+use kontiki_types::{ClusterVersion, Slot};
 
 use super::subscriber::{Change, apply_changes, encode_confirmations};
 use crate::connection::client::ClientState;
 use crate::connection::cluster::ClusterState;
 use crate::connection::peer_calls::{SubscriptionBarrier, with_view};
-use crate::connection::{CommandState, Connection, ExecMessage, HeldCommand, QueueItem, Step};
+use crate::connection::{CommandState, Connection, ExecMessage, QueueItem, Step};
 use crate::host::Host;
 use crate::subscriptions::Message;
 
@@ -63,20 +63,24 @@ impl Connection {
         self.multi.defer_message(0, message.clone());
         self.multi.log_messages(&mut commands, |it| count_receivers(it, &self.cluster, host));
         let [command] = commands;
-        Step::Hold(HeldCommand::Pipelined(command, Some(slot)))
+        Step::Data { command, slot: Some(slot), may_join_run: true }
     }
 
-    /// Returns whether the held command may publish before an earlier deferred action has run.
-    pub(crate) fn would_overtake_deferred(&self, held: &HeldCommand) -> bool {
+    /// Returns the slot of the write with which the `PUBLISH` in `args` can be logged, if any.
+    pub(crate) fn slot_for_message(&self, args: &[Bytes], host: &dyn Host) -> Option<Slot> {
+        let fits = args.iter().map(Bytes::len).sum::<usize>() <= self.limits.entry_bytes / 128;
+        self.backlogs
+            .slot_for_message()
+            .filter(|_| fits && self.planner(&host.routing_table(), host).has_runs())
+    }
+
+    /// Returns whether order per slot would let the current command publish before an earlier command
+    /// or a deferred action.
+    pub(crate) fn may_publish_early(&self, command: &Parsed) -> bool {
         let is_queued = |last| self.queue.front().is_some_and(|front| front.ticket <= last);
-        let runs_scripts = || match held {
-            HeldCommand::Data(Parsed::Write(write), ..) | HeldCommand::Exec(write, _) => {
-                needs_leader(write)
-            }
-            HeldCommand::Txn(txn) => needs_leader(&txn.write),
-            _ => false,
-        };
-        self.last_deferred.is_some_and(is_queued) && (self.multi.has_messages() || runs_scripts())
+        self.multi.has_messages()
+            || self.last_deferred.is_some_and(is_queued)
+                && matches!(command, Parsed::Write(write) if needs_leader(write))
     }
 }
 

@@ -12,21 +12,12 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::users::{self, Denied, User, Users};
 use kontiki_kv::command::{Parsed, wrong_arity};
 use kontiki_kv::table::{self, Category};
-use kontiki_types::Seq;
 
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::client::auth::requires_password;
-use crate::connection::pipeline::order::OrderScope;
-use crate::connection::{CommandState, Connection, HeldCommand, Step, error, into_reply};
+use crate::connection::plan::Plan;
+use crate::connection::{Connection, Continuation, Step, error};
 use crate::host::Host;
-use crate::types::{Answer, Ask, FIRST_GROUP, Target};
-
-/// A command that must read or modify the stored users first.
-#[derive(Debug)]
-pub(crate) struct UsersCommand {
-    args: Vec<Bytes>,
-    request: Parsed,
-}
 
 /// A command whose request for the users is in flight.
 #[derive(Debug)]
@@ -34,47 +25,20 @@ pub(crate) struct AwaitingUsers {
     args: Vec<Bytes>,
     /// `AccessControl::users_version` when the request was sent.
     cache_version: u64,
+    is_write: bool,
 }
 
 impl Connection {
-    /// Submits a read or a modification of the stored users.
-    pub(crate) fn submit_users(
-        &mut self,
-        command: UsersCommand,
-        host: &dyn Host,
-    ) -> Result<(CommandState, Target, Ask), Reply> {
-        let UsersCommand { args, request: ask } = command;
-        let ask = host.routing_table().adapt_to_cluster_version(ask)?;
-        let to = match host.routing_table().is_sharded() {
-            true => Target::Slot(ask.slot().unwrap_or_default()),
-            false => Target::Group(FIRST_GROUP),
-        };
-        let scope = self.in_flight.log_scope(&ask, OrderScope::of(&ask), to);
-        let awaiting = AwaitingUsers { args, cache_version: host.users_version() };
-        Ok(match ask {
-            Parsed::Read(read) => {
-                self.in_flight.begin_read(scope);
-                (CommandState::Users(awaiting, scope, None), to, Ask::Read(read))
-            }
-            Parsed::Write(write) => {
-                let write = self.sequence_write(&write, scope, to, host)?;
-                (CommandState::Users(awaiting, scope, Some(write.seq)), to, Ask::Write(write))
-            }
-        })
-    }
-
     /// Caches the users from an answer, and executes the command that was waiting for them.
-    pub(crate) fn on_users_answer(
+    pub(crate) fn on_users_reply(
         &mut self,
-        AwaitingUsers { args, cache_version: cached }: &AwaitingUsers,
-        (scope, write_seq): (OrderScope, Option<Seq>),
-        answer: Answer,
+        AwaitingUsers { args, cache_version: cached, is_write }: &AwaitingUsers,
+        reply: Reply,
         host: &dyn Host,
     ) -> Reply {
-        self.end_request(scope, write_seq);
         // A change is announced to the other nodes even if this one has already read it.
-        let known = if write_seq.is_some() { Arc::default() } else { host.users() };
-        let (reply, users) = match users::split_reply_if_changed(into_reply(answer), &known) {
+        let known = if *is_write { Arc::default() } else { host.users() };
+        let (reply, users) = match users::split_reply_if_changed(reply, &known) {
             Ok(pair) => pair,
             Err(refusal) => {
                 if refusal == error(users::UNREADABLE) {
@@ -88,9 +52,9 @@ impl Connection {
             if users.version <= host.users().version {
                 host.replace_users(users.clone(), *cached);
             }
-            host.update_users(users, write_seq.is_some());
+            host.update_users(users, *is_write);
         }
-        if write_seq.is_some() {
+        if *is_write {
             return reply;
         }
         match to_lowercase(&args[0]).as_str() {
@@ -154,8 +118,8 @@ impl Connection {
     }
 }
 
-/// Holds a command back if it needs the current users.
-pub(crate) fn hold_for_users(name: &str, args: &[Bytes]) -> Option<Step> {
+/// Returns the request for the current users, if a command needs them.
+pub(crate) fn request_users(name: &str, args: &[Bytes], host: &dyn Host) -> Option<Step> {
     let is = |word: &str| args[1].eq_ignore_ascii_case(word.as_bytes());
     let needs_users = match name {
         "auth" => args.len() == 3 && args[1] != users::DEFAULT,
@@ -163,9 +127,17 @@ pub(crate) fn hold_for_users(name: &str, args: &[Bytes]) -> Option<Step> {
         "acl" => ["deluser", "dryrun", "getuser", "list", "setuser", "users"].into_iter().any(is),
         _ => false,
     };
-    needs_users.then(|| match users::parse_request(args) {
+    let routing = needs_users.then(|| host.routing_table())?;
+    Some(match users::parse_request(args).and_then(|ask| routing.adapt_to_cluster_version(ask)) {
         Ok(ask) => {
-            Step::Hold(HeldCommand::Users(UsersCommand { args: args.to_vec(), request: ask }))
+            let (to, is_write) =
+                (routing.target(ask.slot().unwrap_or_default()), matches!(ask, Parsed::Write(_)));
+            let awaiting = AwaitingUsers {
+                args: args.to_vec(),
+                cache_version: host.users_version(),
+                is_write,
+            };
+            Step::Request(Plan::SingleGroup(ask, to), Some(Box::new(Continuation::Users(awaiting))))
         }
         Err(refusal) => Step::Reply(refusal),
     })

@@ -9,8 +9,8 @@ use crate::cluster_view::ClientCommand;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::client::{invalid_name, parse_attribute};
 use crate::connection::peer_calls::with_view;
-use crate::connection::pipeline::reply_mode::ReplySwitch;
 use crate::connection::pubsub::tracking::redirect_target;
+use crate::connection::reply::mode::ReplySwitch;
 use crate::connection::{Connection, Step, error};
 use crate::host::{Host, KillFilter};
 

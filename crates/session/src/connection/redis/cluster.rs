@@ -7,11 +7,10 @@ use kontiki_types::Slot;
 
 use crate::connection::args::{parse_integer, to_lowercase, unknown_subcommand};
 use crate::connection::cluster::slot_map::{self, SlotMapKind};
-use crate::connection::txn::scatter_gather::ScatterGather;
-use crate::connection::{Connection, HeldCommand, Step, error};
+use crate::connection::operation::scatter_gather::ScatterGather;
+use crate::connection::plan::Plan;
+use crate::connection::{Connection, Step, error};
 use crate::host::Host;
-use crate::routing_table::RoutingTable;
-use crate::types::{FIRST_GROUP, Target};
 
 impl Connection {
     pub(crate) fn cluster_command(&mut self, args: &[Bytes], host: &dyn Host) -> Step {
@@ -30,18 +29,19 @@ impl Connection {
             ("keyslot", [key]) => Reply::Integer(i64::from(Slot::of(key).get())),
             ("countkeysinslot", [slot]) => match parse_slot(slot) {
                 Ok(slot) => {
-                    let to = target(&host.routing_table(), slot);
-                    return Step::Hold(HeldCommand::ScatterGather(Box::new(ScatterGather::count(
-                        slot, to,
-                    ))));
+                    let to = host.routing_table().target(slot);
+                    return Step::Request(
+                        Plan::Scatter(Box::new(ScatterGather::count(slot, to))),
+                        None,
+                    );
                 }
                 Err(reply) => reply,
             },
             ("getkeysinslot", [slot, count]) => match (parse_slot(slot), parse_integer(count)) {
                 (Ok(slot), Some(count @ 0..)) => {
-                    let to = target(&host.routing_table(), slot);
+                    let to = host.routing_table().target(slot);
                     let parts = ScatterGather::keys(slot, count.cast_unsigned(), to);
-                    return Step::Hold(HeldCommand::ScatterGather(Box::new(parts)));
+                    return Step::Request(Plan::Scatter(Box::new(parts)), None);
                 }
                 (Ok(_), Some(_)) => error("ERR Invalid slot or number of keys"),
                 (Ok(_), None) => error("ERR value is not an integer or out of range"),
@@ -108,10 +108,6 @@ fn kontiki_equivalent(sub: &str) -> Option<&'static str> {
         "saveconfig" | "count-failure-reports" => "kontiki cluster status",
         _ => return None,
     })
-}
-
-fn target(routing: &RoutingTable, slot: Slot) -> Target {
-    if routing.is_sharded() { Target::Slot(slot) } else { Target::Group(FIRST_GROUP) }
 }
 
 fn parse_slot(text: &[u8]) -> Result<Slot, Reply> {

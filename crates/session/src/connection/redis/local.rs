@@ -4,12 +4,12 @@ use bytes::Bytes;
 use kontiki_kv::command::wrong_arity;
 use kontiki_kv::{Reply, table};
 
-use super::acl::hold_for_users;
+use super::acl::request_users;
 use super::pubsub::pubsub_command;
 use crate::connection::args::{parse_integer, to_lowercase};
 use crate::connection::cluster::check_cluster_support;
 use crate::connection::pubsub::deferred::DeferredAction;
-use crate::connection::{Connection, HeldCommand, Step, error};
+use crate::connection::{Connection, Step, error};
 use crate::host::Host;
 use crate::subscriptions::Topic;
 
@@ -26,7 +26,7 @@ impl Connection {
         {
             return Step::Reply(table::help(entry));
         }
-        if let Some(step) = hold_for_users(name, args) {
+        if let Some(step) = request_users(name, args, host) {
             return step;
         }
         let reply = match name {
@@ -104,7 +104,7 @@ impl Connection {
                 Reply::Array(vec![part(now.as_secs()), part(u64::from(now.subsec_micros()))])
             }
             "wait" | "waitaof" => match wait(args, self.cluster.guaranteed_replicas(host)) {
-                Ok(reply) => return Step::Hold(HeldCommand::Wait(reply)),
+                Ok(reply) => reply,
                 Err(line) => error(line),
             },
             _ => error("ERR unknown command"),

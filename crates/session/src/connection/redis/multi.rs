@@ -8,9 +8,9 @@ use kontiki_kv::table::{self, Flag};
 use crate::connection::args::parse_command;
 use crate::connection::cluster::slot_map;
 use crate::connection::multi::LocalCommand;
-use crate::connection::pipeline::reply_mode::ReplySwitch;
 use crate::connection::pubsub::deferred::DeferredAction;
-use crate::connection::{Connection, HeldCommand, Step, error};
+use crate::connection::reply::mode::ReplySwitch;
+use crate::connection::{Connection, Step, error};
 use crate::host::Host;
 use crate::types::Failure;
 
@@ -161,7 +161,7 @@ impl Connection {
             return error("ERR MONITOR isn't allowed for DENY BLOCKING client");
         }
         match self.execute_local(name, args, host) {
-            Step::Reply(reply) | Step::Hold(HeldCommand::Wait(reply)) => reply,
+            Step::Reply(reply) => reply,
             Step::SlotMap(map) => {
                 slot_map::reply(map, &host.routing_table(), (host.node_id(), self.cluster.port()))
             }
@@ -169,11 +169,10 @@ impl Connection {
                 self.multi.defer_message(index, message);
                 Reply::Integer(0)
             }
-            Step::Deferred(_)
-            | Step::Hold(HeldCommand::ScatterGather(_) | HeldCommand::Users(_)) => {
+            Step::Deferred(_) | Step::Request(..) | Step::Data { .. } | Step::Blocking(_) => {
                 error("ERR Command not allowed inside a transaction")
             }
-            Step::Hold(_) | Step::Silent => Reply::Ok,
+            Step::Silent => Reply::Ok,
         }
     }
 

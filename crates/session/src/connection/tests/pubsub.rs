@@ -77,10 +77,10 @@ impl Client {
 
 #[test]
 fn publish_waits_for_earlier_writes() {
-    let mut client = Client::new();
-    client.send("SET k 1");
+    let mut client = sharded::plain_client();
+    client.send("SET a 1");
     client.send("PUBLISH c one");
-    client.send("SET k 2");
+    client.send("SET b 2");
     client.send("PUBLISH c two");
     assert_eq!(client.published(), [""; 0]);
     client.answer(2, Reply::Ok);
@@ -92,8 +92,8 @@ fn publish_waits_for_earlier_writes() {
 
 #[test]
 fn logged_message_waits_for_an_earlier_publish() {
-    let mut client = Client::new();
-    for command in ["SET k 1", "PUBLISH c one", "MULTI", "SET k 2", "PUBLISH c two", "EXEC"] {
+    let mut client = sharded::plain_client();
+    for command in ["SET a 1", "PUBLISH c one", "MULTI", "SET b 2", "PUBLISH c two", "EXEC"] {
         client.send(command);
     }
     assert_eq!(client.tickets(), [0]);
@@ -161,10 +161,10 @@ fn messages_are_delivered_only_while_subscribed() {
     client.output();
     client.send("GET k");
     client.send("SUBSCRIBE c");
-    client.send("PUBLISH c early");
     client.deliver_pushes();
     assert_eq!(client.output(), "", "the subscription has not begun");
     client.answer(1, Reply::Nil);
+    client.send("PUBLISH c early");
     client.deliver_pushes();
     let message =
         |text: &str| format!(">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n${}\r\n{text}\r\n", text.len());
@@ -175,8 +175,10 @@ fn messages_are_delivered_only_while_subscribed() {
     client.host.publish(late.clone());
     client.deliver_pushes();
     assert_eq!(client.output(), message("late"), "a pending reply does not delay a message");
+    client.answer_last(Reply::Nil);
     client.host.publish(late);
     client.send("UNSUBSCRIBE");
+    client.output();
     client.deliver_pushes();
     assert_eq!(client.output(), "");
 }

@@ -159,7 +159,7 @@ fn watched_keys_are_bounded() {
     assert!(budget.used() > 50_000);
     let long: Vec<String> = (0..20).map(|key| format!("{key}{}", "k".repeat(55_000))).collect();
     client.send(&format!("WATCH {}", long.join(" ")));
-    client.answer(1, Reply::Array(vec![Reply::Integer(1); 20]));
+    client.answer_last(Reply::Array(vec![Reply::Integer(1); 20]));
     assert!(client.output().contains("entry-bytes-max"));
     client.send("UNWATCH");
     assert_eq!(budget.used(), 0);

@@ -15,9 +15,9 @@ mod coordinator;
 mod legacy_v2;
 mod mode;
 mod plan;
-mod read_order;
 mod runs;
 mod scripts;
+mod slot_order;
 mod snapshot_read;
 mod topology;
 
@@ -87,7 +87,7 @@ fn host() -> FakeHost {
 }
 
 /// Returns a client that is not cluster-aware.
-fn plain_client() -> Client {
+pub(super) fn plain_client() -> Client {
     Client::with(host())
 }
 
@@ -174,7 +174,7 @@ fn ranges(text: &str) -> SlotRanges {
 }
 
 #[test]
-fn plain_client_is_never_redirected() {
+pub(super) fn plain_client_is_never_redirected() {
     let mut client = plain_client();
     client.send("GET a");
     client.send("SET b 1");
@@ -328,14 +328,14 @@ fn partial_write_failure_is_unknown() {
     assert!(output.contains("CLUSTERDOWN"), "{output}");
     // If no part was applied, the original error is returned.
     client.send("DEL a b c");
-    for ticket in 3..6 {
+    for ticket in client.tickets().split_off(3) {
         client.fail(ticket, Failure::Overloaded);
     }
     assert!(client.output().starts_with("-TRYAGAIN"));
     client.send("EXISTS a b c");
-    client.fail(6, Failure::Unavailable);
-    client.answer(7, Reply::Integer(1));
-    client.answer(8, Reply::Integer(1));
+    client.fail(client.requests[0].ticket, Failure::Unavailable);
+    client.answer_last(Reply::Integer(1));
+    client.answer_last(Reply::Integer(1));
     assert!(client.output().starts_with("-CLUSTERDOWN"));
 }
 
@@ -351,11 +351,10 @@ fn parts_in_flight_are_bounded() {
         for (ticket, _, parsed) in client.take_requests() {
             let Some(Del { keys }) = parsed.data() else { panic!("not a DEL") };
             (slots, deleted) = (slots + 1, deleted + keys.len());
-            assert!(!client.send("PING"), "the pipeline is full");
             client.answer(ticket, Reply::Integer(keys.len() as i64));
         }
     }
-    assert_eq!((largest, deleted), (txn::scatter_gather::PARTS_MAX, 2000));
+    assert_eq!((largest, deleted), (operation::scatter_gather::PARTS_MAX, 2000));
     assert!(slots > 1500, "{slots}");
     assert_eq!(client.output(), ":2000\r\n");
     assert!(client.send("PING"));
@@ -445,14 +444,15 @@ fn keys_and_flushall_go_to_every_group() {
     client.send("FLUSHALL");
     let requests = client.take_requests();
     assert_eq!(requests.len(), 3);
+    let second = requests[1].0;
     client.send("GET a");
     assert!(client.requests.is_empty(), "later commands wait for a flush");
     for (ticket, _, _) in requests {
-        client.answer(ticket, part_reply(Reply::Ok, if ticket == 4 { "6000" } else { "" }));
+        client.answer(ticket, part_reply(Reply::Ok, if ticket == second { "6000" } else { "" }));
     }
     let writes = client.writes();
     assert_eq!((writes[0].seq, writes[0].slot, writes[0].after), (Seq(4), slot(6000), None));
-    client.answer(4, part_reply(Reply::Ok, ""));
+    client.answer(second, part_reply(Reply::Ok, ""));
     assert_eq!(client.output(), "+OK\r\n");
     assert_eq!(client.single_request().1, Target::Slot(slot(A)));
 }

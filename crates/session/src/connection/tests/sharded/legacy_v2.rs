@@ -65,10 +65,17 @@ fn highest_group_coordinates() {
         let decision = client.prepare();
         assert_eq!((&decision.own[..], decision.home), (&[Bytes::from("a")][..], slot(A)));
         assert_eq!(decision.held[0].0, "b");
-        assert!(!client.send("PING"), "{command}: nothing overtakes it");
-        client.answer(2, Reply::Ok);
+        assert!(
+            client.send("GET c") && client.requests.is_empty(),
+            "{command}: nothing overtakes it"
+        );
+        client.answer(1, Reply::Ok);
         assert_eq!(client.output(), "+OK\r\n", "{command}");
-        assert!(client.requests.is_empty(), "the coordinator notifies the participants");
+        assert_eq!(
+            client.single_request().2.keys(),
+            ["c"],
+            "the coordinator notifies the participants"
+        );
     }
 }
 
@@ -112,7 +119,7 @@ fn rejected_commit_unlocks_participants() {
     let mut client = version_2_client();
     client.send("MSET a 1 b 2");
     client.prepare();
-    client.fail(2, Failure::Overloaded);
+    client.fail(1, Failure::Overloaded);
     let (ticket, to, keys) = client.unlock_request();
     assert_eq!((to, keys), (Target::Group(GroupId(1)), vec![("b".into(), None)]));
     assert_eq!(client.output(), "");
@@ -126,7 +133,7 @@ fn in_doubt_commit_keeps_locks() {
     client.send("MSET a 1 b 2");
     client.prepare();
     client.pass_retry_deadline();
-    client.fail(2, Failure::Unknown);
+    client.fail(1, Failure::Unknown);
     assert!(client.requests.is_empty());
     assert_eq!(client.output(), format!("-{}\r\n", Failure::Unknown.line()));
 }
@@ -156,7 +163,7 @@ fn fenced_commit_is_retried() {
     let mut client = version_2_client();
     client.send("MSET a 1 b 2");
     let first = client.prepare();
-    client.fail(2, Failure::NumberReused);
+    client.fail(1, Failure::NumberReused);
     let (ticket, ..) = client.unlock_request();
     client.answer(ticket, Reply::Ok);
     client.answer_slot_lookups(2);
@@ -204,7 +211,7 @@ fn in_doubt_write_is_resolved_before_retry() {
         let ticket = match command.contains('b') {
             true => {
                 client.prepare();
-                2
+                1
             }
             false => client.single_request().0,
         };

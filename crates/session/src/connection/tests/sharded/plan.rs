@@ -1,10 +1,10 @@
 //! The planner's choice for each kind of request, cluster version and setting.
 
-use kontiki_kv::command::scripts::needs_leader;
+use kontiki_kv::command::scripts::{exec, needs_leader};
 use kontiki_kv::command::{Parsed, parse};
 
 use super::*;
-use crate::connection::txn::plan::{Plan, Planner};
+use crate::connection::plan::{Plan, Planner};
 
 /// Returns the strategy for a command, or for the `EXEC` of commands that each end with `;`.
 fn strategy(request: &str, routing: &RoutingTable, may_span: bool) -> &'static str {
@@ -13,17 +13,17 @@ fn strategy(request: &str, routing: &RoutingTable, may_span: bool) -> &'static s
         parse(&args, 0).unwrap()
     };
     let commands: Vec<Parsed> = request.split_terminator(';').map(parse).collect();
-    let planner = Planner { routing, may_span, node: None, entry_bytes: 256 };
+    let planner =
+        Planner { routing, may_span, node: None, entry_bytes: 256, reply_bytes: usize::MAX };
     let plan = match request.ends_with(';') {
-        true => planner.exec(Vec::new(), commands).0,
-        false => planner.command(commands[0].clone(), commands[0].slot()),
+        true => planner.alone(Parsed::Write(exec(Vec::new(), commands)), None),
+        false => planner.alone(commands[0].clone(), commands[0].slot()),
     };
     match plan {
         Plan::Reply(_) => "refused",
         Plan::SingleGroup(..) => "single",
         Plan::SnapshotRead(_) => "snapshot",
         Plan::Scatter(_) => "scatter",
-        Plan::Coordinated(txn) if txn.is_pipelined => "pipelined",
         Plan::Coordinated(txn) if txn.legacy_v2.is_some() => "gateway",
         Plan::Coordinated(_) => "coordinated",
     }
@@ -35,11 +35,11 @@ fn strategy_follows_request_version_and_setting() {
     let cases = [
         ("SET a 1", ["single", "single", "single"]),
         ("MGET {a}1 {a}2", ["single", "single", "single"]),
-        ("EVAL return 0", ["single", "single", "single"]),
+        ("EVAL return 0", ["coordinated", "gateway", "coordinated"]),
         ("MGET a b", ["snapshot", "snapshot", "scatter"]),
         ("SUNION a b", ["snapshot", "snapshot", "refused"]),
-        ("DEL a b", ["pipelined", "gateway", "scatter"]),
-        ("MSET a 1 b 2", ["pipelined", "gateway", "refused"]),
+        ("DEL a b", ["single", "gateway", "scatter"]),
+        ("MSET a 1 b 2", ["single", "gateway", "refused"]),
         // Four keys do not fit into an entry of this planner.
         ("DEL a b c d", ["scatter", "scatter", "scatter"]),
         ("SUNION a b c d", ["coordinated", "gateway", "refused"]),
@@ -56,7 +56,7 @@ fn strategy_follows_request_version_and_setting() {
         ("SWAPDB 0 1", ["coordinated", "gateway", "refused"]),
         ("INCR a; GET a;", ["single", "single", "single"]),
         ("GET a; GET b;", ["snapshot", "snapshot", "refused"]),
-        ("INCR a; GET b;", ["pipelined", "gateway", "refused"]),
+        ("INCR a; GET b;", ["single", "gateway", "refused"]),
         ("EVAL return 1 a;", ["coordinated", "gateway", "coordinated"]),
         ("DBSIZE;", ["coordinated", "refused", "refused"]),
     ];
@@ -74,8 +74,14 @@ fn strategy_follows_request_version_and_setting() {
 fn leader_executes_whole_keyspace_transactions_of_one_group() {
     let is_speculative = |request: &'static str, routing: &RoutingTable| {
         let args: Vec<Bytes> = request.split(' ').map(Bytes::from).collect();
-        let planner = Planner { routing, may_span: true, node: None, entry_bytes: 256 };
-        match planner.exec(Vec::new(), vec![parse(&args, 0).unwrap()]).0 {
+        let planner = Planner {
+            routing,
+            may_span: true,
+            node: None,
+            entry_bytes: 256,
+            reply_bytes: usize::MAX,
+        };
+        match planner.alone(Parsed::Write(exec(Vec::new(), vec![parse(&args, 0).unwrap()])), None) {
             Plan::SingleGroup(Parsed::Write(write), _) => needs_leader(&write),
             plan => panic!("{plan:?}"),
         }

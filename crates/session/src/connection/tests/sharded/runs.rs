@@ -1,6 +1,6 @@
 //! Connection order: the runs that a pipeline becomes, and their partial answers and failures.
 
-use kontiki_kv::command::run::{AwaitedKeys, ReadRun, StaleVersions, WriteRun};
+use kontiki_kv::command::run::{AwaitedKeys, StaleVersions, WriteRun};
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn dated(replies: &[i64], versions: &[i64]) -> Reply {
 }
 
 impl Client {
-    fn pipeline(&mut self, pipeline: &str) {
+    pub(super) fn pipeline(&mut self, pipeline: &str) {
         self.connection.cork();
         pipeline.split("; ").for_each(|line| assert!(self.send(line), "{line}"));
         self.connection.uncork(&self.host, &mut self.requests);
@@ -27,7 +27,7 @@ impl Client {
 
     /// Checks the pending requests by kind and keys, and returns their tickets.
     #[track_caller]
-    fn expect(&mut self, expected: &str) -> Vec<u64> {
+    pub(super) fn expect(&mut self, expected: &str) -> Vec<u64> {
         let describe = |command: &Parsed| {
             let (kind, keys) = match (command.data(), command.data()) {
                 (Some(StaleVersions { keys }), _) => ("versions", keys.iter().collect()),
@@ -45,7 +45,7 @@ impl Client {
     }
 
     #[track_caller]
-    fn serve<const N: usize>(&mut self, expected: &str, replies: [Reply; N]) {
+    pub(super) fn serve<const N: usize>(&mut self, expected: &str, replies: [Reply; N]) {
         for (ticket, reply) in self.expect(expected).into_iter().zip(replies) {
             self.answer(ticket, reply);
         }
@@ -71,7 +71,7 @@ fn first_request_of_a_pipeline() {
         ("RPUSH a x; RPUSH a y", "run aa"),
         ("EVAL x 1 a; LPOP d", "awaited d"),
         ("RPUSH a x; LLEN a", "awaited a"),
-        ("CLUSTER SLOTS; INCR b; INCR b", "one b, one b"),
+        ("CLUSTER SLOTS; INCR b; INCR b", "run bb"),
     ] {
         client_of(host(), pipeline).expect(expected);
     }

@@ -1,8 +1,6 @@
 //! Tests of scripts in a sharded store of version 2, whose gateways find scripts and undeclared keys.
 
-use kontiki_kv::command::scripts::{
-    CROSS_SLOT, Eval, ExecScripts, Lacked, NO_SCRIPT, Source, UNKNOWN,
-};
+use kontiki_kv::command::scripts::{Eval, ExecScripts, Lacked, NO_SCRIPT, Source, UNKNOWN};
 use kontiki_kv::{TxnStep, Values};
 
 use super::*;
@@ -107,21 +105,15 @@ fn missing_script_is_fetched_from_another_group() {
 }
 
 #[test]
-fn pipelined_script_is_not_retried() {
+fn pipelined_script_is_retried_before_later_commands() {
     let mut client = version_2_client();
-    let sha1 = "a".repeat(40);
-    client.send(&format!("EVALSHA {sha1} 1 a"));
+    client.send(&format!("EVALSHA {} 1 a", "a".repeat(40)));
     client.send("SET a 1");
-    client.writes();
-    client.answer(0, missing_script(&sha1));
-    client.answer(1, Reply::Ok);
-    assert_eq!(client.output(), format!("-{NO_SCRIPT}\r\n+OK\r\n"));
-    client.send("EVAL x 1 a");
-    client.send("SET a 1");
-    client.writes();
-    client.answer(2, missing_key("b"));
-    client.answer(3, Reply::Ok);
-    assert_eq!(client.output(), format!("-{CROSS_SLOT}\r\n+OK\r\n"));
+    for reply in [missing_script(&"a".repeat(40)), bulk("text"), Reply::Integer(5), Reply::Ok] {
+        let (ticket, ..) = client.single_request();
+        client.answer(ticket, reply);
+    }
+    assert_eq!(client.output(), ":5\r\n+OK\r\n");
 }
 
 #[test]

@@ -61,8 +61,7 @@ fn single_group_is_validated_too() {
 fn repeated_conflicts_fall_back_to_a_coordinator() {
     let mut client = plain_client();
     client.send("EXISTS a b");
-    assert!(client.send("MGET a b"), "reads do not wait for each other");
-    let second: Vec<_> = client.requests.drain(2..).collect();
+
     for version in 0..4 {
         client.answer_parts(|_| (vec![Reply::Integer(1)], version));
         assert_eq!(client.output(), "");
@@ -70,10 +69,6 @@ fn repeated_conflicts_fall_back_to_a_coordinator() {
     }
     let (_, _, parsed) = client.single_request();
     assert!(matches!(parsed, Parsed::Write(Write::Exec { .. })), "{parsed:?}");
-    client.requests.extend(second);
-    client.answer_values(1);
-    client.answer_values(1);
-    assert_eq!(client.output(), "", "replies come in order");
 }
 
 #[test]

@@ -1,0 +1,179 @@
+//! The start of a backlog's next run.
+
+use kontiki_kv::command::Parsed;
+use kontiki_types::Slot;
+
+use super::{Backlog, RunKind};
+use crate::connection::args::is_whole_keyspace;
+use crate::connection::data_command::DataCommand;
+use crate::connection::operation::reads::Reads;
+use crate::connection::operation::waiters::WaiterCheck;
+use crate::connection::operation::{Operation, Progress};
+use crate::connection::plan::Planner;
+use crate::connection::plan::run::RunPlan;
+use crate::connection::{CommandState, Connection};
+use crate::host::Host;
+use crate::routing_table::RoutingTable;
+use crate::types::{Ask, Request};
+
+impl Connection {
+    /// Starts the commands whose predecessors have all been answered.
+    pub(crate) fn start_runs(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
+        let is_due = |backlog: &Backlog| !backlog.has_requests() && !backlog.commands.is_empty();
+        loop {
+            for index in 0..self.backlogs.all.len() {
+                while is_due(&self.backlogs.all[index]) {
+                    self.start_run(index, host, requests);
+                    if !self.backlogs.all[index].has_requests() {
+                        self.flush(Some(host));
+                    }
+                }
+            }
+            let backlogs = &mut self.backlogs;
+            match backlogs.next.take_if(|_| backlogs.all.iter().all(Backlog::is_idle)) {
+                Some((command, scope)) => backlogs.push_to(command, scope),
+                None => break,
+            }
+        }
+        self.backlogs.is_full = self.backlogs.all.iter().any(|it| it.commands.is_full());
+        self.backlogs.sent = self.backlogs.all.iter().map(Backlog::sent).sum();
+    }
+
+    #[inline(never)]
+    fn start_run(&mut self, index: usize, host: &dyn Host, requests: &mut Vec<Request>) {
+        let (routing, before) = (host.routing_table(), requests.len());
+        let planner = self.planner(&routing, host);
+        let Backlog { commands, read_path, .. } = &mut self.backlogs.all[index];
+        match planner.run(commands.candidates(), std::mem::take(read_path)) {
+            RunPlan::Alone => self.start_alone(index, &planner, host, requests),
+            RunPlan::Chain(length, slot) => self.start_chain(index, (length, slot), host, requests),
+            RunPlan::Reads(length) => {
+                let reads = Reads::new(commands.iter().take(length), &routing, planner.has_runs());
+                if reads.len() > 1 {
+                    return self.backlogs.send_reads(index, reads, routing.is_sharded(), requests);
+                }
+                self.start_alone(index, &planner, host, requests);
+            }
+            RunPlan::Logged(length, slot) => {
+                let Some((check, asks)) = WaiterCheck::new(commands.iter().take(length), &routing)
+                else {
+                    return self.start_logged(index, (length, slot), host, requests);
+                };
+                return self.backlogs.send(
+                    index,
+                    (length, RunKind::WaiterCheck(check, slot)),
+                    asks,
+                    requests,
+                );
+            }
+        }
+        self.backlogs.all[index].adapt_bytes(&requests[before..]);
+    }
+
+    pub(super) fn start_logged(
+        &mut self,
+        index: usize,
+        (length, slot): (usize, Slot),
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) {
+        let routing = host.routing_table();
+        self.record_writes(index, length, &routing);
+        let commands = &mut self.backlogs.all[index].commands;
+        match self.request_ids.assign_run(
+            commands.iter().take(length).map(|it| &it.command),
+            slot,
+            host,
+        ) {
+            Ok(write) => {
+                let run = (length, RunKind::Logged(write.seq, slot));
+                self.backlogs.send(
+                    index,
+                    run,
+                    [(routing.target(slot), Ask::Write(write))],
+                    requests,
+                );
+            }
+            // The encoding is much larger than the arguments.
+            Err(_) => commands.limit_length(length / 2),
+        }
+    }
+
+    fn start_alone(
+        &mut self,
+        index: usize,
+        planner: &Planner<'_>,
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) {
+        self.record_writes(index, 1, planner.routing);
+        let backlog = &mut self.backlogs.all[index];
+        let first = backlog.commands.pop();
+        backlog.commands.adapt_length(1, 1);
+        backlog.slot = first
+            .slot
+            .or_else(|| Some(first.owner(planner.routing)?.1))
+            .filter(|_| first.may_join_run);
+        let plan = planner.alone(first.command, first.slot);
+        let progress = plan.start(first.ticket, &mut self.context(host, requests));
+        self.set_progress(index, first.ticket, progress);
+    }
+
+    /// Sends writes as separate requests, each of which names its predecessor.
+    fn start_chain(
+        &mut self,
+        index: usize,
+        (length, slot): (usize, Slot),
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) {
+        let (routing, mut after) = (host.routing_table(), None);
+        self.record_writes(index, length, &routing);
+        self.backlogs.all[index].commands.adapt_length(length, length);
+        self.backlogs.all[index].slot = Some(slot);
+        for _ in 0..length {
+            let DataCommand { command, ticket, .. } = self.backlogs.all[index].commands.pop();
+            let Parsed::Write(write) = command else { unreachable!("a chain has only writes") };
+            let progress = match self.request_ids.assign_after(&write, (slot, after), host) {
+                Ok(write) => {
+                    after = Some(write.seq);
+                    requests.push(Request {
+                        ticket,
+                        to: routing.target(slot),
+                        ask: Ask::Write(write),
+                    });
+                    Progress::Running(Operation::Single(after))
+                }
+                Err(refusal) => Progress::Done(refusal),
+            };
+            self.set_progress(index, ticket, progress);
+        }
+        self.flush(Some(host));
+    }
+
+    /// Puts an operation, or its reply, into the reply queue.
+    pub(super) fn set_progress(&mut self, index: usize, ticket: u64, progress: Progress) {
+        let state = match progress {
+            Progress::Running(operation) => {
+                self.backlogs.all[index].operations += 1;
+                CommandState::Running(index, operation)
+            }
+            Progress::Done(reply) => CommandState::Ready(reply),
+        };
+        self.queue.set_state(ticket, state, self.accounting.now());
+    }
+
+    /// Records the groups that a backlog's first `length` commands write to, for `WAIT`.
+    fn record_writes(&mut self, index: usize, length: usize, routing: &RoutingTable) {
+        let commands = self.backlogs.all[index].commands.iter().take(length);
+        for write in commands.take_while(|_| routing.is_sharded()).filter(|it| !it.is_read()) {
+            write.each_slot(|slot| self.cluster.record_write(routing, slot));
+            if !write.may_join_run
+                && (is_whole_keyspace(&write.command)
+                    || matches!(&write.command, Parsed::Write(it) if it.covers_keyspace()))
+            {
+                self.cluster.record_writes(routing.owners());
+            }
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! Command dispatch: validation, and the choice between local execution and a backlog.
+
+mod barrier;
+mod plain;
+mod route;
+
+use bytes::Bytes;
+use kontiki_kv::Reply;
+use kontiki_kv::command::{self, Blocking, Parsed, scripts, unknown, wrong_arity};
+use kontiki_kv::table::{self, Entry, Flag};
+use kontiki_resp::is_http_request;
+
+use crate::connection::args::{parse_resolved, unknown_subcommand};
+use crate::connection::cluster::slot_map;
+use crate::connection::data_command::DataCommand;
+use crate::connection::operation::OPERATION_TICKETS;
+use crate::connection::redis::cluster::is_reconfiguration;
+use crate::connection::redis::monitor::accesses_keys;
+use crate::connection::{CommandState, Connection, Step, error};
+use crate::host::Host;
+use crate::types::Request;
+
+impl Connection {
+    /// Dispatches a newly read command, unless it must wait for a pause to end.
+    pub(crate) fn on_command(
+        &mut self,
+        args: &[Bytes],
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) {
+        assert!(self.accepts(), "command received while the connection accepts none");
+        if args.is_empty() {
+            return;
+        }
+        match self.pause_deadline(args, host) {
+            Some(until) => self.pause_command(args, until, host, requests),
+            None => self.dispatch(args, host, requests),
+        }
+    }
+
+    /// Executes a command, or queues it behind earlier ones.
+    pub(crate) fn dispatch(
+        &mut self,
+        args: &[Bytes],
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) {
+        self.accounting.begin(args);
+        if let Some(entry) = self.plain_entry(args, host) {
+            if let Some(step) = self.pipeline_plain(entry, args, host) {
+                self.take_step(step, args, 0, host, requests);
+            }
+        } else if !(self.is_local_barrier(args, host) && self.park_until_drained(args)) {
+            let queued_bytes = self.client.description().queued_bytes;
+            let step = self.interpret(args, host);
+            self.take_step(step, args, queued_bytes, host, requests);
+        }
+    }
+
+    /// Reports an interpreted command, and queues it. `queued_bytes` is the size of the transaction
+    /// that was open before it.
+    fn take_step(
+        &mut self,
+        step: Step,
+        args: &[Bytes],
+        queued_bytes: usize,
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) {
+        if self.broadcast.is_parked() || self.barrier.is_some() {
+            return;
+        }
+        if host.is_monitored() {
+            self.feed_monitors(args, &step, host);
+        }
+        self.audit(args, &step, host);
+        self.account_queued(&step, args);
+        if !self.multi.is_open() {
+            self.tracking.finish_command(&args[0]);
+        }
+        if !matches!(step, Step::Data { .. } | Step::Request(..) | Step::Blocking(_)) {
+            self.accounting.end_local(host);
+        }
+        let silent = self.queue.reply_mode_mut().finish_command();
+        match self.log_message_behind_write(step, args, host) {
+            Step::Silent => {
+                let record = self.accounting.take();
+                self.report(&record, None, host);
+            }
+            Step::Reply(reply) => self.enqueue(CommandState::Ready(reply), 1, silent),
+            Step::Deferred(action) => {
+                self.last_deferred = Some(self.queue.next_ticket());
+                self.enqueue(CommandState::Deferred(action), 1, silent);
+            }
+            Step::SlotMap(kind) => {
+                let local = (host.node_id(), self.cluster.port());
+                let bytes = slot_map::encode_cached(
+                    kind,
+                    &host.routing_table(),
+                    local,
+                    self.client.protocol(),
+                );
+                self.enqueue(CommandState::Encoded(bytes), 1, silent);
+            }
+            Step::Data { command, slot, may_join_run } => {
+                let bytes = queued_bytes + args.iter().map(Bytes::len).sum::<usize>();
+                let (ticket, weight) = (self.queue.next_ticket(), command::run::weight(&command));
+                let follows_all = self.may_publish_early(&command);
+                self.add_to_backlog(
+                    DataCommand { command, slot, ticket, bytes, weight, may_join_run },
+                    follows_all,
+                    silent,
+                    host,
+                );
+            }
+            Step::Request(plan, then) => {
+                let progress =
+                    plan.start(self.queue.next_ticket(), &mut self.context(host, requests));
+                let state = self.continue_local(progress, then, host);
+                self.enqueue(state, OPERATION_TICKETS, silent);
+            }
+            Step::Blocking(blocked) => {
+                self.tracking.track_keys(self.client.id(), self.queue.next_ticket(), host);
+                let (state, tickets) = self.begin_blocking(blocked, host, requests);
+                self.enqueue(state, tickets, silent);
+            }
+        }
+        self.flush(Some(host));
+    }
+
+    #[inline(always)]
+    fn add_to_backlog(
+        &mut self,
+        command: DataCommand,
+        follows_all: bool,
+        silent: bool,
+        host: &dyn Host,
+    ) {
+        // Reserve the tickets that the command needs if it is sent alone.
+        let is_script =
+            matches!(&command.command, Parsed::Write(write) if scripts::needs_leader(write));
+        let is_one_request = command.may_join_run && command.slot.is_some() && !is_script;
+        self.tracking.track_keys(self.client.id(), command.ticket, host);
+        self.backlogs.push(command, follows_all);
+        self.enqueue(
+            CommandState::Waiting,
+            if is_one_request { 1 } else { OPERATION_TICKETS },
+            silent,
+        );
+    }
+
+    /// Validates a command, and either executes it locally or decides how to submit it.
+    #[inline(never)]
+    fn interpret(&mut self, args: &[Bytes], host: &dyn Host) -> Step {
+        let Some(entry) = self.accounting.command() else {
+            if is_http_request(args) {
+                host.record_http_request(self.client.id());
+                self.client.close();
+                return Step::Silent;
+            }
+            return self.reject(unknown(args));
+        };
+        let name = entry.command();
+        // The lookup resolved to the container command, so the subcommand is unknown.
+        if args.len() > 1 && !entry.subcommands.is_empty() && !is_reconfiguration(name, &args[1]) {
+            self.accounting.mark_unknown();
+            return self.reject(unknown_subcommand(&args[1], &name.to_ascii_uppercase()));
+        }
+        if !entry.accepts(args.len()) {
+            if name == "exec" {
+                return self.abort_exec(&wrong_arity(name));
+            }
+            return self.reject(wrong_arity(entry.name));
+        }
+        self.client.description_mut().last_command = entry.name;
+        if !self.client.is_authenticated() && !entry.is(Flag::NoAuth) {
+            return self.reject(error("NOAUTH Authentication required."));
+        }
+        if let Some(refusal) = self.subscriber.check_command(entry, self.client.protocol()) {
+            return self.reject(refusal);
+        }
+        if self.client.description().is_monitor && accesses_keys(entry) {
+            return self.reject(error("ERR Replica can't interact with the keyspace"));
+        }
+        if let Err(refusal) = table::check_local_limits(entry, args) {
+            return self.reject(refusal);
+        }
+        if let Some(refusal) = self.client.check_acl(entry, args, self.multi.acl_context(), host) {
+            return self.reject(refusal);
+        }
+        if let Some(failure) = self.topology_timeout(entry, host) {
+            return Step::Reply(failure);
+        }
+        if entry.is_local()
+            && let Some(step) = self.broadcast_first(name, args, host)
+        {
+            return step;
+        }
+        if self.multi.is_open() {
+            if entry.is(Flag::NoMulti) {
+                return self.reject(error("ERR Command not allowed inside a transaction"));
+            }
+            return self.interpret_in_multi(name, args, host);
+        }
+        match name {
+            "multi" => {
+                self.multi.begin();
+                self.client.description_mut().queued = 0;
+                Step::Reply(Reply::Ok)
+            }
+            "exec" => Step::Reply(error("ERR EXEC without MULTI")),
+            "discard" => Step::Reply(error("ERR DISCARD without MULTI")),
+            "watch" => self.route_watch(&args[1..], host),
+            "unwatch" => {
+                self.multi.unwatch();
+                Step::Reply(Reply::Ok)
+            }
+            _ if entry.is_local() => self.execute_local(name, args, host),
+            _ => match parse_resolved(entry, self.client.database(), args, host) {
+                Ok(command) => {
+                    let command =
+                        self.client.attach_rules(command).with_no_touch(self.client.is_no_touch());
+                    self.tracking.collect_keys(std::iter::once(&command));
+                    self.route_parsed(entry, command, args, host)
+                }
+                Err(reply) => Step::Reply(reply),
+            },
+        }
+    }
+
+    fn route_parsed(
+        &mut self,
+        entry: &Entry,
+        command: Parsed,
+        args: &[Bytes],
+        host: &dyn Host,
+    ) -> Step {
+        if !entry.is(Flag::Blocking) {
+            return self.route(command, host);
+        }
+        // The attempts need the same cluster version as the whole command.
+        let command = match host.routing_table().adapt_to_cluster_version(command) {
+            Ok(command) => command,
+            Err(refusal) => return Step::Reply(refusal),
+        };
+        match command::blocking(
+            &table::with_stored_keys(self.client.database(), entry, args),
+            host.random(),
+        ) {
+            Ok(Some(_)) if self.park_until_drained(args) => {
+                self.tracking.take_keys();
+                Step::Silent
+            }
+            Ok(Some(Blocking { attempts, whole, timeout_ms })) => {
+                let mark = |attempt: Parsed| attempt.with_no_touch(command.is_no_touch());
+                let (attempts, whole) = (attempts.into_iter().map(mark).collect(), whole.map(mark));
+                self.route_blocking(Blocking { attempts, whole, timeout_ms }, host)
+            }
+            Ok(None) => self.route(command, host),
+            Err(reply) => Step::Reply(reply),
+        }
+    }
+
+    /// Rejects an invalid command. Inside `MULTI`, this also makes `EXEC` fail.
+    pub(crate) fn reject(&mut self, reply: Reply) -> Step {
+        self.accounting.mark_rejected();
+        if self.multi.is_open() {
+            if self.accounting.is_exec() {
+                return self.abort_exec(&reply);
+            }
+            self.multi.abort();
+        }
+        Step::Reply(reply)
+    }
+
+    /// Tracks the commands queued by `MULTI`, which are counted only when they execute.
+    fn account_queued(&mut self, step: &Step, args: &[Bytes]) {
+        let description = self.client.description_mut();
+        if self.multi.is_open() {
+            if matches!(step, Step::Reply(Reply::Simple("QUEUED"))) {
+                self.accounting.defer_to_exec();
+                description.queued_bytes += args.iter().map(Bytes::len).sum::<usize>();
+            }
+        } else if description.queued_bytes > 0 {
+            description.queued_bytes = 0;
+            self.accounting.end_transaction();
+        }
+    }
+}

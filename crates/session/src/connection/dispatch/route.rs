@@ -1,0 +1,113 @@
+//! Command routing: redirects a command, or prepares it for a backlog.
+
+use bytes::Bytes;
+use kontiki_kv::Reply;
+use kontiki_kv::command::functions::{accesses_system_key, mark_broadcast};
+use kontiki_kv::command::{Parsed, scripts};
+use kontiki_types::{Slot, key_in};
+
+use crate::connection::cluster::CROSS_SLOT;
+use crate::connection::operation::scatter_gather::ScatterGather;
+use crate::connection::plan::{Plan, Planner};
+use crate::connection::{Connection, Continuation, Step, error};
+use crate::host::{Host, PipelineOrder};
+use crate::routing_table::RoutingTable;
+
+impl Connection {
+    /// Routes a data command.
+    pub(crate) fn route(&mut self, command: Parsed, host: &dyn Host) -> Step {
+        let routing = host.routing_table();
+        let command = match routing.adapt_to_cluster_version(command) {
+            Ok(command) => command,
+            Err(refusal) => return Step::Reply(refusal),
+        };
+        let planner = self.planner(&routing, host);
+        let command = if planner.node.is_some() { mark_broadcast(command) } else { command };
+        let (slot, is_read) = (command.slot(), matches!(command, Parsed::Read(_)));
+        // Any node serves the system keys.
+        let redirected = slot.filter(|_| !accesses_system_key(&command));
+        self.redirect(redirected, is_read, &routing, host)
+            .unwrap_or_else(|| self.admit((command, slot), true, &planner, host))
+    }
+
+    /// Routes an `EXEC`.
+    pub(crate) fn route_exec(&mut self, commands: Vec<Parsed>, host: &dyn Host) -> Step {
+        let routing = host.routing_table();
+        let planner = self.planner(&routing, host);
+        let is_read = commands.iter().all(|command| matches!(command, Parsed::Read(_)));
+        let watched = self.multi.take_watched();
+        let slot = planner.exec_slot(&watched, &commands);
+        // Later commands must not take effect before the messages that the gateway publishes.
+        let may_join_run =
+            watched.is_empty() && self.last_deferred != Some(self.queue.next_ticket());
+        let exec = Parsed::Write(scripts::exec(watched, commands));
+        self.redirect(slot, is_read, &routing, host)
+            .unwrap_or_else(|| self.admit((exec, slot), may_join_run, &planner, host))
+    }
+
+    fn admit(
+        &mut self,
+        (command, slot): (Parsed, Option<Slot>),
+        may_join_run: bool,
+        planner: &Planner<'_>,
+        host: &dyn Host,
+    ) -> Step {
+        // Monitors and the audit log must not see a command that is refused.
+        if slot.is_none()
+            && !planner.may_span
+            && planner.routing.is_sharded()
+            && let Plan::Reply(refusal @ Reply::Error(_)) = planner.alone(command.clone(), slot)
+        {
+            return Step::Reply(refusal);
+        }
+        self.choose_order(planner.routing, host);
+        let may_join_run = may_join_run && planner.admits(&command, slot);
+        Step::Data { command, slot, may_join_run }
+    }
+
+    /// Chooses between connection order and order per slot for the next commands.
+    pub(super) fn choose_order(&mut self, routing: &RoutingTable, host: &dyn Host) {
+        let is_per_slot = || {
+            host.pipeline_order() == PipelineOrder::Slot
+                || self.cluster.visible_node(host).is_some()
+        };
+        self.backlogs.slot_map = routing.configuration.as_ref().filter(|_| is_per_slot()).cloned();
+    }
+
+    /// Routes a `WATCH`.
+    pub(crate) fn route_watch(&mut self, keys: &[Bytes], host: &dyn Host) -> Step {
+        if let Err(refusal) = keys.iter().try_for_each(|key| kontiki_kv::check_client_key(key)) {
+            return Step::Reply(refusal);
+        }
+        let keys: Vec<Bytes> =
+            keys.iter().map(|key| key_in(self.client.database(), key).into()).collect();
+        let routing = host.routing_table();
+        let mut slots = keys.iter().map(|key| Slot::of(key));
+        let slot = slots.next().filter(|first| slots.all(|slot| slot == *first));
+        if let Some(moved) = self.redirect(slot, false, &routing, host) {
+            return moved;
+        }
+        let planner = self.planner(&routing, host);
+        match planner.single_group(slot) {
+            None if !planner.may_span => Step::Reply(error(CROSS_SLOT)),
+            to => {
+                let plan = Plan::Scatter(Box::new(ScatterGather::watch(keys.clone(), to)));
+                Step::Request(plan, Some(Box::new(Continuation::Watch(keys))))
+            }
+        }
+    }
+
+    /// Returns `MOVED` if the client should send its request on `slot` elsewhere. Consumes `ASKING`.
+    fn redirect(
+        &mut self,
+        slot: Option<Slot>,
+        is_read: bool,
+        routing: &RoutingTable,
+        host: &dyn Host,
+    ) -> Option<Step> {
+        if self.cluster.take_asking() {
+            return None;
+        }
+        self.cluster.redirect(slot?, is_read, routing, host).map(Step::Reply)
+    }
+}

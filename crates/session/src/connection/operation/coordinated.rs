@@ -1,0 +1,260 @@
+//! The gateway's side of a coordinated transaction.
+//!
+//! The gateway sends one write to the coordinator, whose leader does the rest. Before that, it
+//! fetches the libraries of any function calls. If the coordinator lacks the source of a script, the
+//! gateway fetches that from another group and tries again. At most one request is in flight.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_kv::Reply;
+use kontiki_kv::command::scripts::{self, ExecScripts, Lacked, ScriptText};
+use kontiki_kv::command::{Parsed, Read, Write, functions};
+use kontiki_types::{GroupId, Instant, Seq, Slot};
+
+use super::{Context, Operation, Progress, TxnAction, legacy_v2};
+use crate::connection::cluster::CROSS_SLOT;
+use crate::connection::data_command::transaction;
+use crate::connection::{error, into_reply};
+use crate::host::CrossSlot;
+use crate::routing_table::RoutingTable;
+use crate::types::{Answer, Ask, Failure, Request, Target};
+
+/// Time after the first attempt during which retries may start.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum number of groups searched for a script's source. A script that one group lacks is
+/// usually new to all of them.
+pub(crate) const SCRIPT_SEARCH_GROUPS_MAX: usize = 8;
+
+/// A transaction that spans slots or contains scripts.
+#[derive(Debug)]
+pub(crate) struct CoordinatedTxn {
+    pub(crate) write: Write,
+    /// Whether it wraps a single command, whose reply must be unwrapped from the result array.
+    pub(crate) unwraps_reply: bool,
+    /// The read of the function libraries, until it is sent.
+    libraries: Option<Read>,
+    /// The keys and scripts that the last attempt lacked.
+    missing: Lacked,
+    stage: Stage,
+    /// The slot that stores the completion record.
+    pub(crate) record_slot: Slot,
+    /// The slot whose owner must coordinate, if the choice is not free.
+    pub(crate) home: Option<Slot>,
+    /// Deadline for starting another attempt.
+    retry_until: Instant,
+    /// The ticket of the last request, and its sequence number if it is a write.
+    ticket: u64,
+    seq: Option<Seq>,
+    /// The stand-in for the coordinator in a store that is not fully upgraded.
+    pub(crate) legacy_v2: Option<Box<legacy_v2::Gateway>>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    FetchingLibraries,
+    /// Fetching the script with this SHA-1 from a group. The listed groups are tried next.
+    FetchingScript(Bytes, Vec<GroupId>),
+    Executing,
+}
+
+impl CoordinatedTxn {
+    /// Creates a transaction for an `EXEC` or a script.
+    pub(crate) fn from_write(write: Write, routing: &RoutingTable) -> Self {
+        Self {
+            unwraps_reply: false,
+            libraries: functions::libraries_of(&write),
+            missing: Lacked::default(),
+            stage: Stage::Executing,
+            record_slot: routing.coordinator_slot(&write),
+            home: None,
+            retry_until: Instant(0),
+            ticket: 0,
+            seq: None,
+            // The only place that selects the protocol of cluster version 2.
+            legacy_v2: (!routing.has_coordinators()).then(|| legacy_v2::Gateway::new(&write, None)),
+            write,
+        }
+    }
+
+    /// Creates a transaction for a multi-slot command.
+    pub(crate) fn from_command(command: Parsed, routing: &RoutingTable) -> Self {
+        match command {
+            Parsed::Read(_) => {
+                let write = Write::Exec { watched: Vec::new(), commands: vec![command] };
+                Self { unwraps_reply: true, ..Self::from_write(write, routing) }
+            }
+            Parsed::Write(write) => Self::from_write(write, routing),
+        }
+    }
+
+    /// Creates a transaction for a command whose keys depend on stored data, such as `SORT` with
+    /// `BY`.
+    pub(crate) fn with_dynamic_keys(command: Parsed, routing: &RoutingTable) -> Self {
+        let write = ExecScripts { watched: Vec::new(), commands: vec![command] }.into();
+        Self { unwraps_reply: true, ..Self::from_write(write, routing) }
+    }
+
+    /// Returns whether the gateway has nothing to do before the write, or on its reply.
+    pub(crate) fn is_one_request(&self) -> bool {
+        self.legacy_v2.is_none() && !scripts::needs_leader(&self.write) && !self.is_read()
+    }
+
+    /// Returns the commands that the write wraps, if it is an `EXEC`.
+    pub(crate) fn commands(&self) -> Option<&[Parsed]> {
+        transaction(&self.write)
+    }
+
+    fn is_read(&self) -> bool {
+        let is_read = |command| matches!(command, &Parsed::Read(_));
+        self.commands().is_some_and(|commands| commands.iter().all(is_read))
+    }
+
+    /// Converts the write's final reply into the client's.
+    fn finish(&self, reply: Reply) -> Reply {
+        match reply {
+            // A read has no effect, whatever became of its entries.
+            Reply::Error(line) if self.is_read() && line == Failure::Unknown.line() => {
+                error(Failure::Unavailable.line())
+            }
+            Reply::Array(mut replies) if self.unwraps_reply && replies.len() == 1 => {
+                replies.swap_remove(0)
+            }
+            reply => reply,
+        }
+    }
+}
+
+// The protocol.
+impl CoordinatedTxn {
+    /// Starts the transaction, whose requests use the tickets from `ticket` on.
+    pub(crate) fn start(mut self: Box<Self>, ticket: u64, context: &mut Context<'_>) -> Progress {
+        self.retry_until = context.now + RETRY_TIMEOUT;
+        let next = self.next_action(context);
+        self.advance(next, ticket, context)
+    }
+
+    /// Handles the answer to a request, unless it is a late one.
+    pub(super) fn on_answer(
+        mut self: Box<Self>,
+        ticket: u64,
+        answer: Answer,
+        context: &mut Context<'_>,
+    ) -> Progress {
+        if ticket != self.ticket {
+            return Progress::Running(Operation::Coordinated(self));
+        }
+        let next = match (std::mem::replace(&mut self.stage, Stage::Executing), answer) {
+            (Stage::FetchingLibraries, Answer::Reply(Reply::Array(libraries))) => {
+                self.write = functions::with_libraries(&self.write, libraries);
+                self.next_action(context)
+            }
+            (Stage::FetchingScript(sha1, _), Answer::Reply(Reply::Bulk(text))) => {
+                self.write = scripts::with_text(&self.write, &sha1, &text);
+                self.next_action(context)
+            }
+            (Stage::FetchingScript(sha1, groups_left), Answer::Reply(Reply::Nil)) => {
+                self.fetch_script(sha1, groups_left, context)
+            }
+            (Stage::Executing, answer) => self.on_write_answer(answer, context),
+            (_, answer) => TxnAction::Done(into_reply(answer)),
+        };
+        self.advance(next, ticket + 1, context)
+    }
+
+    fn advance(
+        mut self: Box<Self>,
+        next: TxnAction,
+        ticket: u64,
+        context: &mut Context<'_>,
+    ) -> Progress {
+        match next {
+            TxnAction::Send(to, ask) => {
+                self.ticket = ticket;
+                self.seq = if let Ask::Write(write) = &ask { Some(write.seq) } else { None };
+                context.requests.push(Request { ticket, to, ask });
+                Progress::Running(Operation::Coordinated(self))
+            }
+            TxnAction::Done(reply) => Progress::Done(self.finish(reply)),
+        }
+    }
+
+    /// Returns the driver of the protocol of cluster version 2, if the transaction uses that.
+    fn legacy_v2<'a>(&'a mut self, context: &'a mut Context<'_>) -> Option<legacy_v2::Driver<'a>> {
+        let state = self.legacy_v2.as_deref_mut()?;
+        state.keys.append(&mut self.missing.keys);
+        Some(legacy_v2::Driver {
+            state,
+            write: &self.write,
+            record_slot: &mut self.record_slot,
+            may_retry: context.now < self.retry_until,
+            ids: context.ids,
+            host: context.host,
+        })
+    }
+
+    /// Fetches the next missing library or script, or else submits the write.
+    fn next_action(&mut self, context: &mut Context<'_>) -> TxnAction {
+        if !self.missing.keys.is_empty() && context.host.cross_slot() == CrossSlot::Refuse {
+            return TxnAction::Done(error(CROSS_SLOT));
+        }
+        if let Some(read) = self.libraries.take() {
+            self.stage = Stage::FetchingLibraries;
+            return TxnAction::Send(Target::Slot(read.slot().unwrap_or_default()), Ask::Read(read));
+        }
+        let routing = context.host.routing_table();
+        if let Some(sha1) = self.missing.scripts.pop_first() {
+            let groups = routing.data_groups().map(|(group, _)| group);
+            let others = groups.filter(|group| Some(*group) != routing.owner(self.record_slot));
+            let others = others.take(SCRIPT_SEARCH_GROUPS_MAX).collect();
+            return self.fetch_script(sha1, others, context);
+        }
+        if let Some(mut driver) = self.legacy_v2(context) {
+            return driver.begin_attempt();
+        }
+        self.record_slot = self.home.unwrap_or_else(|| routing.coordinator_slot(&self.write));
+        match context.ids.assign(&self.write, self.record_slot, context.host) {
+            Ok(write) => TxnAction::Send(Target::Slot(self.record_slot), Ask::Write(write)),
+            Err(refusal) => TxnAction::Done(refusal),
+        }
+    }
+
+    /// Requests a script's source from the next group.
+    fn fetch_script(
+        &mut self,
+
+        sha1: Bytes,
+        mut groups_left: Vec<GroupId>,
+        context: &mut Context<'_>,
+    ) -> TxnAction {
+        if let Some(group) = groups_left.pop() {
+            let read = ScriptText { sum: sha1.clone() }.into();
+            self.stage = Stage::FetchingScript(sha1, groups_left);
+            return TxnAction::Send(Target::Group(group), Ask::Read(read));
+        }
+        if self.write.data::<ExecScripts>().is_none() {
+            return TxnAction::Done(error(scripts::NO_SCRIPT));
+        }
+        self.write = scripts::with_text(&self.write, &sha1, &scripts::UNKNOWN.into());
+        self.next_action(context)
+    }
+
+    /// Handles the write's answer, and retries if keys or scripts were missing.
+    fn on_write_answer(&mut self, answer: Answer, context: &mut Context<'_>) -> TxnAction {
+        let seq = self.seq;
+        let next = if let Some(mut driver) = self.legacy_v2(context) {
+            driver.on_answer(seq, answer)
+        } else {
+            seq.into_iter().for_each(|seq| context.ids.complete(seq));
+            TxnAction::Done(into_reply(answer))
+        };
+        let TxnAction::Done(reply) = &next else { return next };
+        let Some(missing) = Lacked::read(reply) else { return next };
+        if context.now >= self.retry_until {
+            return TxnAction::Done(error(Failure::Overloaded.line()));
+        }
+        self.missing = missing;
+        self.next_action(context)
+    }
+}

@@ -1,0 +1,120 @@
+//! Operations: the protocols that turn a command or a run into requests, and answers into replies.
+//!
+//! An operation knows nothing of its connection or of other commands. Its caller keeps the order.
+
+pub(crate) mod coordinated;
+pub(crate) mod legacy_v2;
+pub(crate) mod reads;
+pub(crate) mod request_ids;
+pub(crate) mod scatter_gather;
+pub(crate) mod snapshot_read;
+mod validator;
+pub(crate) mod waiters;
+
+use kontiki_kv::Reply;
+use kontiki_kv::command::Parsed;
+use kontiki_kv::command::scripts::{self, Lacked};
+use kontiki_types::{Instant, Seq};
+
+use super::{error, into_reply};
+use crate::host::Host;
+use crate::types::{Answer, Ask, Failure, Request, Target};
+use coordinated::CoordinatedTxn;
+use request_ids::RequestIds;
+use scatter_gather::ScatterGather;
+use snapshot_read::SnapshotRead;
+
+/// The tickets reserved for an operation that may send more than one request.
+pub(crate) const OPERATION_TICKETS: u64 = 1 << 20;
+
+/// Everything that an operation needs to send requests.
+pub(crate) struct Context<'a> {
+    pub(crate) ids: &'a mut RequestIds,
+    pub(crate) host: &'a dyn Host,
+    pub(crate) now: Instant,
+    /// The size above which a reply that is assembled from parts becomes an error.
+    pub(crate) reply_bytes_max: usize,
+    pub(crate) requests: &'a mut Vec<Request>,
+}
+
+/// One command in flight.
+#[derive(Debug)]
+pub(crate) enum Operation {
+    /// One request, with its sequence number if it is a write.
+    Single(Option<Seq>),
+    Scatter(Box<ScatterGather>),
+    SnapshotRead(Box<SnapshotRead>),
+    Coordinated(Box<CoordinatedTxn>),
+}
+
+/// The state of an operation after a step.
+#[derive(Debug)]
+pub(crate) enum Progress {
+    Running(Operation),
+    Done(Reply),
+}
+
+/// A transaction's next step.
+pub(crate) enum TxnAction {
+    Send(Target, Ask),
+    Done(Reply),
+}
+
+impl Context<'_> {
+    /// Sends a command as one request. Returns its sequence number if it is a write.
+    pub(crate) fn send(
+        &mut self,
+        command: Parsed,
+        to: Target,
+        ticket: u64,
+    ) -> Result<Option<Seq>, Reply> {
+        let (seq, ask) = match command {
+            Parsed::Read(read) => (None, Ask::Read(read)),
+            Parsed::Write(write) => {
+                let slot = match to {
+                    Target::Slot(slot) => slot,
+                    _ => write.slot().unwrap_or_default(),
+                };
+                let write = self.ids.assign(&write, slot, self.host)?;
+                (Some(write.seq), Ask::Write(write))
+            }
+        };
+        self.requests.push(Request { ticket, to, ask });
+        Ok(seq)
+    }
+}
+
+impl Operation {
+    /// Handles the answer to `ticket`, unless it is a late one. `first` is the operation's first ticket.
+    pub(crate) fn on_answer(
+        self,
+        (first, ticket): (u64, u64),
+        answer: Answer,
+        context: &mut Context<'_>,
+    ) -> Progress {
+        match self {
+            Self::Single(_) if ticket != first => Progress::Running(self),
+            Self::Single(None) => Progress::Done(into_reply(answer)),
+            Self::Single(Some(seq)) => {
+                context.ids.complete(seq);
+                Progress::Done(without_retry(into_reply(answer)))
+            }
+            Self::Scatter(mut parts) => {
+                parts.on_answer((ticket - first) as usize, answer, context);
+                parts.advance(first, context)
+            }
+            Self::SnapshotRead(read) => read.on_answer((first, ticket - first), answer, context),
+            Self::Coordinated(txn) => txn.on_answer(ticket, answer, context),
+        }
+    }
+}
+
+/// Returns the client's reply for a write that is not rerun. A script reports missing keys here if
+/// the store was sharded while it was in flight. It had no effect.
+fn without_retry(reply: Reply) -> Reply {
+    match Lacked::read(&reply) {
+        None => reply,
+        Some(missing) if missing.keys.is_empty() => error(scripts::NO_SCRIPT),
+        Some(_) => error(Failure::NotHere.line()),
+    }
+}

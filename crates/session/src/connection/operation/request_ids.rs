@@ -1,0 +1,188 @@
+//! Request ids: the sequence number, predecessor and deadline that make a write safe to retry.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use kontiki_kv::command::dump::LargeRestore;
+use kontiki_kv::command::run::WriteRun;
+use kontiki_kv::command::{Parsed, Write};
+use kontiki_kv::{Proposal, Reply, WriteRequest};
+use kontiki_types::{ClientId, LogTime, Seq, Slot};
+
+use crate::connection::error;
+use crate::host::Clock;
+use crate::types::{RETENTION_MILLIS, SessionWrite};
+
+/// The capacity up to which a connection keeps its encoding buffer.
+const BUFFER_BYTES_KEPT: usize = 4 << 10;
+
+/// The allocator of a connection's request ids.
+#[derive(Debug)]
+pub(crate) struct RequestIds {
+    client: ClientId,
+    sequence: Sequence,
+    /// Maximum encoded size of a write.
+    entry_bytes_max: usize,
+    /// The encoding of the write that is being assigned an id. The buffer is reused.
+    command: Vec<u8>,
+}
+
+impl RequestIds {
+    pub(crate) fn new(client: ClientId, entry_bytes_max: usize) -> Self {
+        Self { client, sequence: Sequence::default(), entry_bytes_max, command: Vec::new() }
+    }
+
+    pub(crate) fn client(&self) -> ClientId {
+        self.client
+    }
+
+    /// Assigns a request id to a write that must follow `after`, whose completion record is in `slot` too.
+    pub(crate) fn assign_after(
+        &mut self,
+        write: &Write,
+        (slot, after): (Slot, Option<Seq>),
+        clock: &dyn Clock,
+    ) -> Result<SessionWrite, Reply> {
+        self.encode(write)?;
+        let seq = self.sequence.next();
+        Ok(self.session_write((seq, after), retry_deadline(clock), slot))
+    }
+
+    /// Assigns a request id to a write that has no predecessor.
+    pub(crate) fn assign(
+        &mut self,
+        write: &Write,
+        slot: Slot,
+        clock: &dyn Clock,
+    ) -> Result<SessionWrite, Reply> {
+        self.assign_after(write, (slot, None), clock)
+    }
+
+    /// Like [`Self::assign`], for the run of these commands.
+    pub(crate) fn assign_run<'a>(
+        &mut self,
+        commands: impl ExactSizeIterator<Item = &'a Parsed>,
+        slot: Slot,
+        clock: &dyn Clock,
+    ) -> Result<SessionWrite, Reply> {
+        WriteRun::encode(commands, &mut self.command);
+        self.check_size()?;
+        let seq = self.sequence.next();
+        Ok(self.session_write((seq, None), retry_deadline(clock), slot))
+    }
+
+    /// Reserves a sequence number for [`Self::assign_reserved`].
+    pub(crate) fn next_seq(&mut self) -> Seq {
+        self.sequence.next()
+    }
+
+    /// Builds a write with a reserved sequence number.
+    pub(crate) fn assign_reserved(
+        &mut self,
+        write: &Write,
+        seq: Seq,
+        deadline: LogTime,
+        slot: Slot,
+    ) -> Result<SessionWrite, Reply> {
+        self.encode(write)?;
+        Ok(self.session_write((seq, None), deadline, slot))
+    }
+
+    /// Marks a write as answered, so that the low-water mark can pass it.
+    pub(crate) fn complete(&mut self, seq: Seq) {
+        self.sequence.complete(seq);
+    }
+
+    /// Encodes a write for the log. Fails if it exceeds `entry-bytes-max`.
+    fn encode(&mut self, write: &Write) -> Result<(), Reply> {
+        write.encode(&mut self.command);
+        self.check_size()
+    }
+
+    fn check_size(&mut self) -> Result<(), Reply> {
+        if self.command.len() > self.entry_bytes_max && !LargeRestore::is_encoded(&self.command) {
+            return Err(error(&format!(
+                "ERR the command needs {} bytes in the log, more than entry-bytes-max {}",
+                std::mem::take(&mut self.command).len(),
+                self.entry_bytes_max
+            )));
+        }
+        Ok(())
+    }
+
+    /// Wraps the encoded write in a proposal, and empties the buffer.
+    fn session_write(
+        &mut self,
+        (seq, after): (Seq, Option<Seq>),
+        deadline: LogTime,
+        slot: Slot,
+    ) -> SessionWrite {
+        let (client, low, command) = (self.client, self.sequence.low(), Bytes::new());
+        let header = WriteRequest { client, seq, low, deadline, after, slot, command };
+        let proposal = Proposal::encode_write(header, &self.command);
+        self.command.clear();
+        self.command.shrink_to(BUFFER_BYTES_KEPT);
+        SessionWrite { client, seq, proposal }
+    }
+}
+
+/// Returns the log time until which a new write may be retried.
+pub(crate) fn retry_deadline(clock: &dyn Clock) -> LogTime {
+    LogTime(clock.log_time().0.saturating_add(RETENTION_MILLIS))
+}
+
+/// A connection's write sequence numbers and low-water mark.
+#[derive(Debug)]
+struct Sequence {
+    next: Seq,
+    /// Whether each write from the low-water mark on has been answered.
+    window: VecDeque<bool>,
+}
+
+impl Default for Sequence {
+    fn default() -> Self {
+        Self { next: Seq(1), window: VecDeque::new() }
+    }
+}
+
+impl Sequence {
+    fn next(&mut self) -> Seq {
+        let seq = self.next;
+        self.next = seq.next();
+        self.window.push_back(false);
+        seq
+    }
+
+    /// Returns the low-water mark. Every write below it is answered, and will not be retried.
+    fn low(&self) -> Seq {
+        Seq(self.next.0 - self.window.len() as u64)
+    }
+
+    fn complete(&mut self, seq: Seq) {
+        let low = self.low().0;
+        if let Some(done) = seq.0.checked_sub(low).and_then(|i| self.window.get_mut(i as usize)) {
+            *done = true;
+        }
+        while self.window.front() == Some(&true) {
+            self.window.pop_front();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn low_water_mark_passes_only_completed_writes() {
+        let mut sequence = Sequence::default();
+        let (a, b, c) = (sequence.next(), sequence.next(), sequence.next());
+        assert_eq!(sequence.low(), a);
+        sequence.complete(b);
+        assert_eq!(sequence.low(), a);
+        sequence.complete(a);
+        assert_eq!(sequence.low(), c);
+        sequence.complete(c);
+        assert_eq!(sequence.low(), Seq(4));
+    }
+}

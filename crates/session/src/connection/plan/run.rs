@@ -1,0 +1,172 @@
+//! The choice of a backlog's next run.
+
+use std::collections::vec_deque::Iter;
+
+use kontiki_kv::command::functions::{accesses_system_key, libraries_of};
+use kontiki_kv::command::scripts::{self, Eval};
+use kontiki_kv::command::{Parsed, run};
+use kontiki_types::{ClusterVersion, GroupId, Slot};
+
+use super::Planner;
+use crate::connection::args::{has_key_patterns, is_whole_keyspace};
+use crate::connection::data_command::{DataCommand, transaction};
+
+/// The most bytes of arguments in a run.
+pub(crate) const RUN_BYTES_MAX: usize = 1 << 20;
+
+/// The number of consecutive single-group runs that are no slower than one two-phase commit.
+const PIECES_MAX: usize = 2;
+
+/// The number of leading reads that are worth a round of their own, to stay out of the log.
+const UNLOGGED_READS_MIN: usize = 32;
+
+/// The most reads in a request of an older cluster version, which cannot end early.
+const OLD_READS_MAX: usize = 16;
+
+/// The next request, with the number of commands that it takes from the backlog.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum RunPlan {
+    /// The first command, as if it were not pipelined.
+    Alone,
+    Reads(usize),
+    /// One write, whose completion record is in this slot.
+    Logged(usize, Slot),
+    /// A chain of writes, whose completion records are in this slot.
+    Chain(usize, Slot),
+}
+
+/// The way to execute reads at the front of the backlog, as earlier runs suggest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ReadPath {
+    #[default]
+    Any,
+    /// A logged run has ended at them, perhaps because they are large.
+    Unlogged,
+    /// Their keys change too often to be read without locks.
+    Logged,
+}
+
+impl Planner<'_> {
+    /// Returns whether a command may be part of a run. `slot` is its [`Parsed::slot`].
+    pub(crate) fn admits(&self, command: &Parsed, slot: Option<Slot>) -> bool {
+        let is_sharded = self.routing.is_sharded();
+        let names_its_keys = |command: &Parsed| {
+            !is_whole_keyspace(command)
+                && !accesses_system_key(command)
+                && !has_key_patterns(command)
+        };
+        let is_routable = slot.is_some()
+            || match command.keys().is_empty() {
+                true => command.data::<Eval>().is_some(),
+                false => self.may_span || !is_sharded,
+            };
+        let Parsed::Write(write) = command else { return is_routable && names_its_keys(command) };
+        // The gateway must fetch the libraries of function calls first.
+        if !is_routable
+            || is_sharded && scripts::needs_leader(write) && libraries_of(write).is_some()
+        {
+            return false;
+        }
+        transaction(write).unwrap_or(std::slice::from_ref(command)).iter().all(names_its_keys)
+    }
+
+    /// Plans the next run, which takes a prefix of `commands`.
+    pub(crate) fn run(&self, commands: Iter<'_, DataCommand>, path: ReadPath) -> RunPlan {
+        let (mut bytes, mut weight, bytes_max) = (0, 0, RUN_BYTES_MAX.min(self.entry_bytes / 4));
+        let fits = |waiting: &&DataCommand| {
+            (bytes, weight) = (bytes + waiting.bytes, weight + waiting.weight);
+            waiting.may_join_run && bytes <= bytes_max && weight <= run::WEIGHT_MAX
+        };
+        let length = commands.clone().take_while(fits).count();
+        if length < 2 {
+            return RunPlan::Alone;
+        }
+        let commands = commands.take(length);
+        let reads = commands.clone().take_while(|waiting| waiting.is_read()).count();
+        let plan = if !self.has_runs() {
+            match reads {
+                0 => self.chain(commands),
+                _ if self.routing.cluster_version() == ClusterVersion::FIRST => RunPlan::Alone,
+                _ => RunPlan::Reads(reads.min(OLD_READS_MAX)),
+            }
+        } else {
+            let unlogged_min = match path {
+                ReadPath::Any => UNLOGGED_READS_MIN.min(length),
+                ReadPath::Unlogged => 1,
+                ReadPath::Logged => usize::MAX,
+            };
+            let loggable = commands.take_while(|waiting| run::may_be_logged(&waiting.command));
+            match (reads < unlogged_min).then(|| self.logged(loggable)).flatten() {
+                Some((length, slot, spans))
+                    if length > reads || spans && path == ReadPath::Logged =>
+                {
+                    RunPlan::Logged(length, slot)
+                }
+                _ => RunPlan::Reads(reads),
+            }
+        };
+        match plan {
+            RunPlan::Reads(..2) | RunPlan::Logged(..2, _) | RunPlan::Chain(..2, _) => {
+                RunPlan::Alone
+            }
+            plan => plan,
+        }
+    }
+
+    /// Returns whether the store can execute runs, and the connection can receive their replies.
+    pub(crate) fn has_runs(&self) -> bool {
+        self.routing.cluster_version() >= ClusterVersion::FOURTH
+            && self.reply_bytes >= run::REPLY_BYTES_MAX
+    }
+
+    /// Returns the length of a logged run, its slot, and whether it spans groups.
+    fn logged<'a>(
+        &self,
+        commands: impl Iterator<Item = &'a DataCommand> + Clone,
+    ) -> Option<(usize, Slot, bool)> {
+        let routing = self.routing;
+        if !routing.is_sharded() {
+            return Some((commands.count(), Slot::default(), false));
+        }
+        // The groups involved, each with one of its slots, and the changes from one to another.
+        let (mut groups, mut pieces, mut last) = (Vec::<(Option<GroupId>, Slot)>::new(), 0, None);
+        for waiting in commands.clone() {
+            waiting.each_slot(|slot| {
+                let group = routing.owner(slot);
+                if last.replace(group) != Some(group) {
+                    pieces += 1;
+                    if let Err(at) = groups.binary_search_by_key(&group, |(group, _)| *group) {
+                        groups.insert(at, (group, slot));
+                    }
+                }
+            });
+        }
+        let is_up = |group: GroupId| routing.group_fault(group).is_none();
+        if pieces > PIECES_MAX
+            && self.may_span
+            && groups.iter().all(|(it, _)| it.is_some_and(is_up))
+        {
+            // As for any transaction, the lowest group coordinates, so that related requests meet.
+            return Some((commands.count(), groups.first()?.1, true));
+        }
+        let (group, slot) = commands.clone().next()?.owner(routing)?;
+        Some((commands.take_while(|it| it.group(routing) == Some(group)).count(), slot, false))
+    }
+
+    fn chain<'a>(&self, commands: impl Iterator<Item = &'a DataCommand> + Clone) -> RunPlan {
+        let routing = self.routing;
+        let first = commands.clone().next().and_then(|first| first.owner(routing));
+        let Some((group, slot)) = first else { return RunPlan::Alone };
+        // Only a coordinator can finish a chain whose slots migrate apart, or whose scripts stray.
+        let may_mix_slots = !routing.is_sharded() || self.may_span && routing.has_coordinators();
+        let joins = |waiting: &&DataCommand| match &waiting.command {
+            Parsed::Read(_) => false,
+            Parsed::Write(_) if may_mix_slots => waiting.group(routing) == Some(group),
+            Parsed::Write(write) => waiting.slot == Some(slot) && !scripts::needs_leader(write),
+        };
+        RunPlan::Chain(
+            commands.take_while(joins).count(),
+            if routing.is_sharded() { slot } else { Slot::default() },
+        )
+    }
+}
