@@ -226,6 +226,8 @@ pub struct Connection {
     has_input_ended: bool,
     /// Whether the checks of `plain` have passed, since the last other command of this corked batch.
     is_plain_batch: bool,
+    /// Whether the commands of that batch may get `MOVED`.
+    may_redirect: bool,
 }
 
 impl Connection {
@@ -252,6 +254,7 @@ impl Connection {
             last_deferred: None,
             has_input_ended: false,
             is_plain_batch: false,
+            may_redirect: false,
         }
     }
 

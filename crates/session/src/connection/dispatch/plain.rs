@@ -1,4 +1,4 @@
-//! The fast path from a pipelined [plain](Entry::is_plain) command to the backlog.
+//! The fast path from a [plain](Entry::is_plain) command to the backlog.
 //!
 //! Most checks of `dispatch` and `route` depend only on the connection and the node. A plain command
 //! changes neither, so they run once per corked batch, and again after any other command. The driver
@@ -6,6 +6,7 @@
 //! Pauses and ACLs are still checked for each command.
 
 use bytes::Bytes;
+use kontiki_kv::command::Parsed;
 use kontiki_kv::table::{self, Entry};
 use kontiki_types::ClusterVersion;
 
@@ -21,12 +22,12 @@ impl Connection {
         host: &dyn Host,
     ) -> Option<&'static Entry> {
         let entry = self.accounting.command()?;
-        self.is_plain_batch = self.backlogs.is_corked
-            && entry.is_plain()
+        let is_plain = entry.is_plain()
             && entry.accepts(args.len())
             && self.client.is_authenticated()
             && (self.is_plain_batch || self.begin_plain_batch(entry, host));
-        self.is_plain_batch.then_some(entry)
+        self.is_plain_batch = is_plain && self.backlogs.is_corked;
+        is_plain.then_some(entry)
     }
 
     #[inline(never)]
@@ -43,8 +44,8 @@ impl Connection {
         }
         let routing = host.routing_table();
         self.choose_order(&routing, host);
+        self.may_redirect = self.cluster.may_redirect(&routing, host);
         routing.cluster_version() >= ClusterVersion::ALL_COMMANDS
-            && !self.cluster.may_redirect(&routing, host)
     }
 
     /// Adds a plain command to the backlog. Returns the next step instead if the command fails, or
@@ -68,6 +69,12 @@ impl Connection {
         let (slot, weight) = command.slot_and_weight();
         if slot.is_none() {
             return Some(self.route(command, host));
+        }
+        if self.may_redirect
+            && let Some(moved) =
+                self.redirect(slot, matches!(command, Parsed::Read(_)), &host.routing_table(), host)
+        {
+            return Some(moved);
         }
         debug_assert!(
             self.planner(&host.routing_table(), host).admits(&command, slot),

@@ -98,7 +98,7 @@ impl Connection {
     }
 
     /// Returns `MOVED` if the client should send its request on `slot` elsewhere. Consumes `ASKING`.
-    fn redirect(
+    pub(super) fn redirect(
         &mut self,
         slot: Option<Slot>,
         is_read: bool,
