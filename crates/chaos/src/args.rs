@@ -27,6 +27,9 @@ pub struct ChaosArgs {
     /// `recover-with-loss` from a random majority.
     #[arg(long, conflicts_with_all = ["history", "timeline"])]
     pub(crate) operations: bool,
+    /// Start the nodes with `pipeline-order = "slot"`, the order that cluster clients get.
+    #[arg(long)]
+    pub(crate) order_per_slot: bool,
     /// The executable that runs the nodes, such as another build [default: this one].
     #[arg(long, value_name = "FILE")]
     pub(crate) binary: Option<PathBuf>,

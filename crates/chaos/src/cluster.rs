@@ -32,6 +32,7 @@ pub(super) struct Shape {
     /// The number of nodes that may join later. With any, membership is automatic.
     pub(super) spares: u64,
     pub(super) has_partitions: bool,
+    pub(super) orders_per_slot: bool,
     pub(super) groups: u64,
     pub(super) replicas: u64,
 }
@@ -291,6 +292,7 @@ impl Cluster {
             .map(|peer| format!("{}={}", peer.id, advertised_address(peer.id, peer.grpc)))
             .collect();
         let Shape { binary, replicas, .. } = self.shape.clone();
+        let order = self.shape.orders_per_slot.then_some(("KONTIKI_PIPELINE_ORDER", "slot"));
         let node = self.node(id);
         if node.child.is_some() {
             return Ok(());
@@ -307,6 +309,7 @@ impl Cluster {
             .args(["--advertise", &advertised_address(id, node.grpc).ip().to_string()])
             .args(["--memory", &format!("{}MiB", node.memory_mib)])
             .args(["--io-threads", &node.io_threads.to_string()])
+            .envs(order)
             .env("KONTIKI_CHAOS_SEED", node.seed.to_string())
             // Small limits force snapshots for lagging followers, and segment recycling.
             .args(["--log-keep", "256KiB", "--log-cache", "16KiB"])

@@ -108,6 +108,7 @@ fn shape(args: &ChaosArgs) -> Result<Shape> {
         // Another build may not support the newest version. The nodes raise it if they do.
         version: if args.binary.is_some() { ClusterVersion::THIRD } else { ClusterVersion::NEWEST },
         has_partitions: !args.operations,
+        orders_per_slot: args.order_per_slot,
         spares: if args.operations { SPARE_NODES } else { 0 },
         nodes,
         groups,

@@ -99,6 +99,10 @@ impl Backend for RealStore<'_, '_> {
         LogTime(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64)
     }
 
+    fn orders_per_slot(&mut self) -> bool {
+        self.testbed.cluster.shape.orders_per_slot
+    }
+
     fn migrate(&mut self, slot: Slot) {
         let slot = u32::from(slot.get());
         self.testbed.migrations.start((slot, slot), &mut self.testbed.random);

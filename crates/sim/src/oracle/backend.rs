@@ -35,6 +35,11 @@ pub trait Backend {
     /// Waits until the cluster has recovered from its faults, so that no request may fail.
     fn recover(&mut self) -> Checked;
 
+    /// Returns whether pipelines keep their order only within each slot.
+    fn orders_per_slot(&mut self) -> bool {
+        self.simulated().is_some_and(|cluster| cluster.orders_per_slot())
+    }
+
     /// Returns the cluster if it is simulated. Only then can the oracle set clocks, evict keys, switch
     /// read paths, upgrade nodes, and compare the replicas after each episode.
     fn simulated(&mut self) -> Option<&mut StoreCluster> {

@@ -91,7 +91,7 @@ impl<'a> Oracle<'a> {
                 .is_some_and(|it| !it.has_version(ClusterVersion::FOURTH)),
             operations: Vec::new(),
             may_be_sharded: self.store.simulated().is_none_or(|it| it.configuration().is_some()),
-            is_ordered_per_slot: self.store.simulated().is_some_and(|it| it.orders_per_slot()),
+            is_ordered_per_slot: self.store.orders_per_slot(),
         };
         generator.predates_version_4 = history.predates_exact_watch;
         let (in_flight, is_faulty) = (Vec::new(), false);

@@ -363,6 +363,7 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
         writers.iter().for_each(|writer| writer.await_writes(writes));
         writer.is_down.store(true, Ordering::Release);
         let mut command = nodes[at].command(binary);
+        command.envs((at == 0).then_some(("KONTIKI_PIPELINE_ORDER", "slot")));
         command.envs(version_max.map(|version| ("KONTIKI_CLUSTER_VERSION_MAX", version)));
         command.stderr(File::options().append(true).open(dir.join("log")).expect("the log"));
         nodes[at].restart_with(command, &mut started);

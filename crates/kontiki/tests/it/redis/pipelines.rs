@@ -35,6 +35,8 @@ fn check_pipelines(groups: u32) {
         return skipped("redis-py, ioredis or node-redis cannot be installed");
     };
     let store = Store::with_memory(groups, "512MiB");
+    // A single client cannot tell the two orders apart.
+    Client::new(&store.cluster.nodes[1].resp).text(&["CONFIG", "SET", "pipeline-order", "slot"]);
     let mut command = Command::new(python.get_program());
     command.arg(scripts_dir().join("pipelines/pipelines.py"));
     command
