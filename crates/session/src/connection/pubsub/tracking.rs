@@ -16,7 +16,7 @@ use kontiki_types::split_key;
 use super::quota::NameQuota;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::client::ClientState;
-use crate::connection::{QueueItem, error};
+use crate::connection::error;
 use crate::host::{Host, PubSub};
 use crate::tracking::{Tracking, TrackingOptions};
 
@@ -254,16 +254,6 @@ impl ClientTracking {
         if self.is_overridden && !name.eq_ignore_ascii_case(b"client") {
             self.is_overridden = false;
         }
-    }
-}
-
-/// Sends invalidations, after a read's reply, for the keys that have changed since the read was
-/// issued.
-pub(crate) fn invalidate_if_stale(item: &QueueItem, connection: u64, host: &dyn PubSub) {
-    if let Some(effects) = item.effects.as_ref().filter(|it| !it.tracked_keys.is_empty()) {
-        host.with_tracking(&mut |table| {
-            table.invalidate_stale(connection, &effects.tracked_keys, item.ticket)
-        });
     }
 }
 

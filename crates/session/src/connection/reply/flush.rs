@@ -3,7 +3,6 @@
 use kontiki_kv::Reply;
 
 use crate::connection::accounting::CommandRecord;
-use crate::connection::pubsub::tracking::invalidate_if_stale;
 use crate::connection::{CommandState, Connection, INVALIDATE_ALL, QueueItem};
 use crate::host::{Host, Telemetry};
 
@@ -78,5 +77,15 @@ impl Connection {
 
     pub(crate) fn trim_arguments(&mut self) {
         self.accounting.trim_arguments(self.queue.front().map(|item| &item.record));
+    }
+}
+
+/// Sends invalidations, after a read's reply, for the keys that have changed since the read was
+/// issued.
+fn invalidate_if_stale(item: &QueueItem, connection: u64, host: &dyn Host) {
+    if let Some(effects) = item.effects.as_ref().filter(|it| !it.tracked_keys.is_empty()) {
+        host.with_tracking(&mut |table| {
+            table.invalidate_stale(connection, &effects.tracked_keys, item.ticket)
+        });
     }
 }
