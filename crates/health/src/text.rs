@@ -18,7 +18,7 @@ pub(crate) fn outage(slots: u32, group: &GroupHealth) -> String {
             format!("About {percent}% of the keys are not served.")
         }
     };
-    format!("{extent} Group {} is unavailable: {}", group.id, cause(group))
+    format!("{extent} Group {} is unavailable: {}", group.id, cause(group, "it"))
 }
 
 /// Returns the verdict without an outage, given the group that tolerates the fewest failures.
@@ -32,9 +32,12 @@ pub(crate) fn summary(
     let at_risk = groups.iter().filter(|group| group.failures_tolerated <= 0).count();
     match (group.failures_tolerated, faults) {
         _ if at_risk > 1 => {
-            format!("One more failure stops up to {at_risk} groups: {}", cause(group))
+            format!(
+                "One more failure stops up to {at_risk} groups: {}",
+                cause(group, "one of them")
+            )
         }
-        (..=0, _) => format!("One more failure stops group {}: {}", group.id, cause(group)),
+        (..=0, _) => format!("One more failure stops group {}: {}", group.id, cause(group, "it")),
         (1, None) => "Healthy: any one node can fail".to_owned(),
         (count, None) => format!("Healthy: any {count} nodes can fail"),
         (1, Some(faults)) => format!("Degraded, but any one more node can fail: {faults}"),
@@ -45,7 +48,7 @@ pub(crate) fn summary(
 /// Returns the reason why a voter of `group` must not stop.
 pub(crate) fn stop_blocker(group: &GroupHealth) -> String {
     let effect = if group.failures_tolerated < 0 { "is unavailable" } else { "would stop" };
-    format!("group {} {effect}: {}", group.id, cause(group))
+    format!("group {} {effect}: {}", group.id, cause(group, "it"))
 }
 
 /// Returns the recommended action for a node, if it is not healthy.
@@ -143,15 +146,15 @@ pub(crate) fn predicate(condition: Condition) -> &'static str {
 }
 
 /// Returns why a group tolerates no failure.
-fn cause(group: &GroupHealth) -> String {
+fn cause(group: &GroupHealth, subject: &str) -> String {
     let voters = group.replicas.iter().filter(|replica| replica.voter);
     let faults = list_faults(voters.clone().map(|voter| (voter.node, voter.condition())));
     faults.unwrap_or_else(|| match (group.leader, voters.count()) {
-        (0, _) => "it has no leader".to_owned(),
-        _ if group.reconfiguring => "its membership is changing".to_owned(),
-        (_, 1) => "it has only one voter".to_owned(),
-        (_, 2) => "it has only 2 voters".to_owned(),
-        _ => "it is about to have fewer voters".to_owned(),
+        (0, _) => format!("{subject} has no leader"),
+        _ if group.reconfiguring => format!("{subject} is changing its membership"),
+        (_, 1) => format!("{subject} has only one voter"),
+        (_, 2) => format!("{subject} has only 2 voters"),
+        _ => format!("{subject} is about to have fewer voters"),
     })
 }
 
