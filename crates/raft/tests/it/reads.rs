@@ -292,6 +292,8 @@ fn configuration_change_confirms_round() {
 fn hedged(voters: &[u64]) -> Cluster {
     let mut cluster = Cluster::new(voters);
     cluster.elect(1);
+    // Let the first regular heartbeat pass.
+    cluster.run_all(ms(5));
     cluster.raft(1).set_read_hedge_delay(Some(ms(2)));
     cluster
 }
