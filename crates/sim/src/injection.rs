@@ -42,6 +42,11 @@ pub fn run_of(bug: InjectedBug) -> fn(u64) -> Checked {
         | InjectedBug::WorkerLeaseIgnored => mapreduce_cluster::moments,
         InjectedBug::AnyErrorIsDamage => files::one_is_refused,
         InjectedBug::LevelIgnored => |seed| Upgrade { shards: 0 }.run(seed),
+        // Only older cluster versions have chains.
+        InjectedBug::PairReordered => |seed| {
+            let config = SwarmConfig { is_legacy: true, ..SwarmConfig::default() };
+            swarm::run(seed, &config).violation.map_or(Ok(()), Err)
+        },
         bug if bug.affects_migration() => swarm::shards,
         InjectedBug::LastServedFirst
         | InjectedBug::WaitersLeftBehind
