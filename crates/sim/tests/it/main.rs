@@ -2,6 +2,7 @@
 
 mod blocking;
 mod chaos;
+mod commit_records;
 mod consistency_check;
 mod contention;
 mod import;
