@@ -30,16 +30,31 @@ LIMITER = (
 )
 SCRIPT = ("EVAL", LIMITER, "1", "r:__rand_int__")
 
-# The limits by the number of nodes. Of three nodes, a follower is counted.
+PIPELINED_SET = Workload("pipelined `SET`", 64, 16, 20_480, SET)
+PIPELINED_GET = Workload("pipelined `GET`", 64, 16, 20_480, GET)
+ON_A_FOLLOWER = PIPELINED_SET._replace(name="pipelined `SET`, on a follower")
+
+# The limits by the number of nodes.
 LIMITS = {
     1: {
-        Workload("pipelined `SET`", 64, 16, 20_480, SET): 9_500,
-        Workload("pipelined `GET`", 64, 16, 20_480, GET): 5_000,
+        PIPELINED_SET: 9_200,
+        PIPELINED_GET: 5_000,
         Workload("`ZADD` on one large key", 64, 1, 6_400, ZADD): 35_000,
         Workload("a rate limiter's script", 64, 1, 3_200, SCRIPT): 80_000,
     },
-    3: {Workload("pipelined `SET`, on a follower", 64, 16, 20_480, SET): 5_500},
+    3: {
+        ON_A_FOLLOWER: 5_300,
+        Workload("one client's `SET`, on the leader", 1, 1, 400, SET): 85_000,
+        Workload("one client's `GET`, on the leader", 1, 1, 400, GET): 50_000,
+    },
 }
+
+# The workloads on the cluster port, each with its counterpart on the plain port.
+ON_THE_CLUSTER_PORT = {
+    plain._replace(name=f"{plain.name}, on the cluster port"): plain
+    for plain in (PIPELINED_SET, PIPELINED_GET)
+}
+CLUSTER_PORT_RATIO_MAX = 1.15
 
 # Commands by database. Those with a `#` run for each of AGED_KEYS numbers.
 AGED_KEYS = 20_000
@@ -73,6 +88,10 @@ check-interval = "1h"
 # Keeps glibc from using `rep movsb` and `rep stosb`, of which callgrind counts every byte.
 TUNABLES = ":".join(f"glibc.cpu.x86_rep_{name}_threshold={10**9}" for name in ("movsb", "stosb"))
 
+# The allocator's page management is not counted. For the same allocations it takes from 100 to 700
+# instructions per `SET`, depending on how the threads happen to have filled the heap.
+UNCOUNTED = ("_mi_malloc_generic", "mi_free_try_collect_mt")
+
 
 class Profiled(Kontiki):
     """One group under callgrind, with its data loaded."""
@@ -83,12 +102,13 @@ class Profiled(Kontiki):
         output("cc", "-O2", "-shared", "-fPIC", ROOT / "bench/slow-clock.c", "-o", clock)
         launcher = ["env", f"GLIBC_TUNABLES={TUNABLES}", f"LD_PRELOAD={clock}"]
         launcher += ["valgrind", "-q", "--tool=callgrind", "--trace-children=yes"]
+        launcher += [*(f"--toggle-collect={name}" for name in UNCOUNTED), "--collect-atstart=yes"]
         launcher += ["--instr-atstart=no", f"--callgrind-out-file={run.directory / name}/out.%p"]
         super().__init__(run, name, "--config", str(config), nodes=nodes, launcher=launcher)
         self.port = self.leader()
         pids = self.pids()
         leader = pids.pop(self.ports.index(self.port))
-        # The last one is counted. The leader's speed determines the size of a follower's batches.
+        # The leader's speed determines the size of a follower's batches.
         self.instrumented = [leader, *pids[:1]]
         if run.arguments.aged:
             self.age()
@@ -119,9 +139,6 @@ class Profiled(Kontiki):
         client.call("CONFIG", "SET", "slowlog-log-slower-than", 10**9)
         for first in range(0, KEYS, 500):
             client.pipeline([("SET", f"k:{n:012}", SET[2]) for n in range(first, first + 500)])
-        # Loading leaves the allocator's pages full. Until overwrites have made room in them, its
-        # slow path adds up to 15 %, depending on which threads have loaded the keys.
-        redis_benchmark(self.port, 64, 40_960, "-P", 16, *SET, keys=KEYS)
         for first in range(0, KEYS, 100):
             members = ((n * 7919 % KEYS, f"m{n:012}") for n in range(first, first + 100))
             client.call("ZADD", "z", *(word for member in members for word in member))
@@ -137,17 +154,23 @@ class Profiled(Kontiki):
     def count(self, workload: Workload) -> float:
         """Returns the instructions per command, after a warm-up."""
         _, clients, depth, requests, command = workload
-        for load in (1, 64), (clients, 8 * clients), (clients, requests):
-            self.control("zero")
-            redis_benchmark(self.port, *load, "-P", depth, *command, keys=KEYS)
+        port = self.port
+        if workload in ON_THE_CLUSTER_PORT:
+            port = int(Client(port).call("CLUSTER", "SLOTS")[0][2][1])
+        for load in (1, 64), (clients, 8 * clients):
+            redis_benchmark(port, *load, "-P", depth, *command, keys=KEYS)
+        self.control("zero")
+        redis_benchmark(port, clients, requests, "-P", depth, *command, keys=KEYS)
         self.control("dump")
         if self.leader() != self.port:
             raise SystemExit("error: the leader changed during the measurement")
-        [dump] = self.directory.glob(f"out.{self.instrumented[-1]}.*")
+        pid = self.instrumented[-1 if workload == ON_A_FOLLOWER else 0]
+        [dump] = self.directory.glob(f"out.{pid}.*")
         total = re.search(rb"^totals: ([1-9]\d*)$", dump.read_bytes(), re.MULTILINE)
         if not total:
             raise SystemExit(f"error: no instruction count in {dump}")
-        dump.unlink()
+        for dump in self.directory.glob("out.*.*"):
+            dump.unlink()
         return int(total[1]) / requests
 
 
@@ -159,14 +182,18 @@ def main() -> None:
     with runner.start(parser, "valgrind", "vgdb", "cc", "redis-benchmark") as run:
         print("| instructions per command | counted | limit |\n|---|---:|---:|")
         for nodes, limits in LIMITS.items():
+            workloads = [*limits, *(ON_THE_CLUSTER_PORT if nodes == 1 else ())]
             rounds = []
             for turn in range(run.rounds):
                 cluster = Profiled(run, f"{nodes}-nodes-{turn}", nodes)
-                rounds.append({workload: cluster.count(workload) for workload in limits})
+                rounds.append({workload: cluster.count(workload) for workload in workloads})
                 run.close()
-            for workload, base in limits.items():
-                limit = base * 5 // 4 if run.arguments.aged else base
-                count = round(statistics.median(counts[workload] for counts in rounds))
+            counts = {it: round(statistics.median(turn[it] for turn in rounds)) for it in workloads}
+            for workload, count in counts.items():
+                if plain := ON_THE_CLUSTER_PORT.get(workload):
+                    limit = round(counts[plain] * CLUSTER_PORT_RATIO_MAX)
+                else:
+                    limit = limits[workload] * 5 // 4 if run.arguments.aged else limits[workload]
                 print(f"| {workload.name} | {count:,} | {limit:,} |", flush=True)
                 if count > limit:
                     exceeded.append(workload.name)
