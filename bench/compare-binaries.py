@@ -22,8 +22,8 @@ from typing import NamedTuple, cast
 import runner
 from runner import Json, Run
 from runner.client import Client
-from runner.load import PERCENTILES, bench_kv
-from runner.ratio import KEYS
+from runner.load import PERCENTILES, bench_kv, redis_benchmark
+from runner.ratio import GET, KEYS, SET
 from runner.systems import Kontiki, Proxy, address, start_proxy
 
 MIB = 1 << 20
@@ -96,11 +96,28 @@ class Cluster(Kontiki):
                 return
         raise SystemExit(f"error: {self.name} is still busy two minutes after its load")
 
+    def counter(self, name: str) -> int:
+        """Returns the sum of a metric over all nodes."""
+        total = 0
+        for port in self.metrics_ports:
+            with urllib.request.urlopen(f"http://{address(port)}/metrics", timeout=10) as page:
+                [line] = (it for it in page if it.startswith(f"kontiki_{name}_total ".encode()))
+            total += int(line.split()[1])
+        return total
+
     def flush_count(self) -> int:
-        url = f"http://{address(self.metrics_ports[0])}/metrics"
-        with urllib.request.urlopen(url, timeout=10) as page:
-            [line] = (line for line in page if line.startswith(b"kontiki_state_persists_total "))
-        return int(line.split()[1])
+        return self.counter("state_persists")
+
+    def costs(self, title: str, count: int, load: Callable[[], object]) -> dict[str, float]:
+        """Returns the costs of each of the `count` requests in `load`, summed over all nodes."""
+        counters = {"syncs": "log_fdatasyncs", "frames": "frames_sent"}
+        before = {figure: self.counter(name) for figure, name in counters.items()}
+        cpu, began = self.cpu_ns(), time.perf_counter()
+        load()
+        totals = {"µs": (time.perf_counter() - began) * 1e6}
+        totals["CPU µs"] = (self.cpu_ns() - cpu).total() / 1e3
+        totals |= {figure: self.counter(name) - before[figure] for figure, name in counters.items()}
+        return {f"{title}: {figure}": total / count for figure, total in totals.items()}
 
     def kill(self, port: int) -> None:
         self.nodes[port].kill()
@@ -252,10 +269,36 @@ def threads(build: Build) -> Rounds:
         yield figures
 
 
+def alone(build: Build) -> Rounds:
+    cluster = Cluster(build, 3)
+    while True:
+        figures: dict[str, float] = {}
+        for command, count in (SET, build.scaled(1000)), (GET, build.scaled(3000)):
+            load = partial(redis_benchmark, cluster.leader(), 1, count, *command)
+            figures |= cluster.costs(f"`{command[0]}`", count, load)
+        yield figures
+
+
+def transactions(build: Build) -> Rounds:
+    cluster = Cluster(build, 3, groups=3)
+    cluster.wait_until(lambda: len({it["leader"] for it in cluster.status()["groups"][1:]}) == 3)
+    keys = {"random keys": "__rand_int__", "the same keys": ""}
+    while True:
+        figures: dict[str, float] = {}
+        for (title, suffix), (clients, count) in itertools.product(
+            keys.items(), ((1, build.scaled(250)), (64, build.scaled(4000)))
+        ):
+            # These tags are in three groups.
+            words = [word for tag in "abc" for word in (f"{{{tag}}}{suffix}", "v")]
+            load = partial(redis_benchmark, cluster.leader(), clients, count, "MSET", *words)
+            figures |= cluster.costs(f"`MSET`, {title}, {clients} at a time", count, load)
+        yield figures
+
+
 ITEMS: dict[str, Callable[[Build], Rounds]] = {
     item.__name__: item
     for item in (flushes, million, large, restart, failover, latency, delay, threads)
-}
+} | {"alone": alone, "transactions": transactions}
 
 
 def summary(values: list[float]) -> str:
