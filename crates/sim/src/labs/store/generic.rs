@@ -192,7 +192,8 @@ impl Load {
         let (key, action) = if self.generic.random_keys {
             (random.below(self.clerks.len() as u64) as usize, random.below(1000))
         } else {
-            (index, if random.chance(500) { 0 } else { 999 })
+            // A clerk behind a partition gets few turns, so its first one writes.
+            (index, if random.chance(500) || self.values[index].is_empty() { 0 } else { 999 })
         };
         self.written += 1;
         let key = key.to_string();
