@@ -37,10 +37,10 @@ pub(crate) struct Context<'a> {
     pub(crate) requests: &'a mut Vec<Request>,
 }
 
-/// One command in flight.
+/// A command in flight.
 #[derive(Debug)]
 pub(crate) enum Operation {
-    /// One request, with its sequence number if it is a write.
+    /// A single request, with its sequence number if it is a write.
     Single(Option<Seq>),
     Scatter(Box<ScatterGather>),
     SnapshotRead(Box<SnapshotRead>),

@@ -28,7 +28,7 @@ use crate::types::{FIRST_GROUP, Target};
 pub(crate) enum Plan {
     /// A reply that needs no request.
     Reply(Reply),
-    /// One request to one group, whose leader coordinates the others if the command spans groups.
+    /// A request to one group, whose leader coordinates the others if the command spans groups.
     SingleGroup(Parsed, Target),
     /// An atomic read of several groups that writes to no log.
     SnapshotRead(Box<SnapshotRead>),
