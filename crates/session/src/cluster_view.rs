@@ -7,6 +7,7 @@
 //! - **`CLIENT` commands are broadcast** as a *call*, which ends once every reachable peer has
 //!   responded. A call without commands is a *barrier*: afterwards, the node and its reachable
 //!   peers have each other's earlier counts.
+//! - **Messages skip nodes without subscribers**, under a lease on their subscriptions.
 //! - **Invalidations are relayed** to `REDIRECT` targets on other nodes.
 //!
 //! Nothing is retransmitted. After a loss, the stream starts over, and the `REDIRECT` targets that
@@ -14,6 +15,7 @@
 
 mod command;
 mod counts;
+mod lease;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -31,6 +33,7 @@ use crate::subscriptions::{Message, Push, Subscriptions, Topic};
 use crate::tracking::Invalidations;
 pub(crate) use command::{ClientCommand, CommandOutcome};
 use counts::{NameCount, SubscriberCounts};
+use lease::{GrantedLease, HeldLease};
 use stream::{StreamReceiver, StreamSender};
 use wire::{Packet, StreamItem};
 
@@ -68,6 +71,12 @@ pub struct ClusterView {
     polled_at: Option<Instant>,
     /// The clock for timeouts. It skips this node's stalls, which are not the peers' fault.
     time: Instant,
+    /// Whether all nodes support leases.
+    has_leases: bool,
+    /// The connections that wait to subscribe until no peer has a lease.
+    subscribing: BTreeSet<u64>,
+    /// The earliest time of the next grant.
+    quiet_until: Instant,
     needs_poll: bool,
     output: ViewOutput,
 }
@@ -99,6 +108,8 @@ struct PeerView {
     sender: StreamSender,
     receiver: Option<StreamReceiver>,
     counts: SubscriberCounts,
+    held: HeldLease,
+    granted: GrantedLease,
     /// The peer's connections that local connections redirect to.
     remote_targets: BTreeSet<u64>,
     /// The local connections that the peer's connections redirect to.
@@ -142,6 +153,9 @@ impl ClusterView {
             catch_up: None,
             polled_at: None,
             time: Instant(0),
+            has_leases: false,
+            subscribing: BTreeSet::new(),
+            quiet_until: Instant(0),
             needs_poll: false,
             output: ViewOutput::default(),
         }
@@ -166,6 +180,8 @@ impl ClusterView {
                 ),
                 receiver: None,
                 counts: SubscriberCounts::default(),
+                held: HeldLease::default(),
+                granted: GrantedLease::inherited(self.time),
                 remote_targets: BTreeSet::new(),
                 local_targets: BTreeSet::new(),
             });
@@ -194,7 +210,8 @@ impl ClusterView {
         if peer.boot_nonce != Some(nonce) {
             if peer.boot_nonce.replace(nonce).is_some() {
                 // The peer has restarted, so its clients are gone.
-                (peer.receiver, peer.counts) = Default::default();
+                (peer.receiver, peer.counts, peer.held, peer.granted.requested) =
+                    Default::default();
                 peer.restart_stream(&mut self.output);
                 for call in self.calls.values_mut() {
                     call.awaited.remove(&from);
@@ -230,6 +247,13 @@ impl ClusterView {
                     let push = Push::Changed { keys, is_redirected: true };
                     self.output.invalidations.push((target, push));
                 }
+                StreamItem::LeaseRequest(id) => peer.granted.requested = Some(id),
+                StreamItem::LeaseGrant(id) => peer.held.on_grant(id),
+                StreamItem::LeaseRevocation(id) => {
+                    peer.held = HeldLease::default();
+                    peer.sender.push(&StreamItem::LeaseRelease(id));
+                }
+                StreamItem::LeaseRelease(id) => peer.granted.on_release(Some(id)),
                 StreamItem::TargetClosed(target) => {
                     self.output.lost_targets.extend(peer.remote_targets.take(&target));
                 }
@@ -266,6 +290,7 @@ impl ClusterView {
                 peer.sender.push(changes);
             }
         }
+        self.advance_leases();
         self.advance_calls();
         for (&node, peer) in &mut self.peers {
             while let Some(packet) = peer.sender.next_packet(self.time) {
@@ -283,6 +308,26 @@ impl ClusterView {
     /// Returns the number of subscriptions on reachable peers that match a message.
     pub fn receivers(&self, message: &Message) -> usize {
         self.reachable_counts().map(|counts| counts.receivers(message)).sum()
+    }
+
+    /// Sets whether all nodes support the leases that [`ClusterView::peers_to_skip`] needs.
+    pub fn enable_leases(&mut self, is_enabled: bool) {
+        self.has_leases = is_enabled;
+    }
+
+    /// Returns the peers that are certain to have no subscriber for a message.
+    pub fn peers_to_skip(&mut self, message: &Message, now: Instant) -> Vec<NodeId> {
+        let mut skipped = Vec::with_capacity(self.peers.len());
+        for (&node, peer) in &mut self.peers {
+            if self.has_leases && peer.is_reachable() && peer.counts.receivers(message) == 0 {
+                if let Some(id) = peer.held.renew(now) {
+                    peer.sender.push(&StreamItem::LeaseRequest(id));
+                    self.needs_poll = true;
+                }
+                skipped.extend(peer.held.is_valid(now).then_some(node));
+            }
+        }
+        skipped
     }
 
     /// Removes the invalidations for remote `REDIRECT` targets, and sends them to their nodes.
@@ -309,6 +354,28 @@ impl ClusterView {
                 self.needs_poll = true;
             }
         }
+    }
+
+    /// Revokes the peers' leases while connections wait to subscribe, and otherwise grants them.
+    fn advance_leases(&mut self) {
+        if !self.subscribing.is_empty() {
+            self.quiet_until = self.time + lease::QUIET_FOR;
+        }
+        for peer in self.peers.values_mut() {
+            let item = match self.time < self.quiet_until {
+                true => peer.granted.revoke(self.time).map(StreamItem::LeaseRevocation),
+                false => peer.granted.grant(self.time).map(StreamItem::LeaseGrant),
+            };
+            item.iter().for_each(|item| peer.sender.push(item));
+        }
+        if !self.is_leased() {
+            self.output.woken.extend(std::mem::take(&mut self.subscribing));
+        }
+    }
+
+    /// Returns whether a peer may be skipping this node.
+    fn is_leased(&self) -> bool {
+        self.polled_at.is_none() || self.peers.values().any(|peer| peer.granted.is_valid(self.time))
     }
 
     /// Sends the new calls, and ends those that are answered or overdue.
@@ -356,6 +423,15 @@ impl ClusterView {
         self.calls.insert(id, call);
         self.needs_poll = true;
         Some(id)
+    }
+
+    /// Returns whether a connection may add subscriptions before the next poll. If not, it is woken
+    /// once the peers' leases have ended.
+    pub(crate) fn admit_subscription(&mut self, connection: u64) -> bool {
+        self.quiet_until = self.time + lease::QUIET_FOR;
+        let is_leased = self.is_leased();
+        self.needs_poll |= is_leased && self.subscribing.insert(connection);
+        !is_leased
     }
 
     /// Makes the driver subscribe to remote groups' changes, ahead of the next call.
@@ -436,6 +512,8 @@ impl PeerView {
             }
             Packet::Ack { stream, offset } if stream == self.sender.id() => {
                 self.sender.on_ack(offset);
+                // The peer has noticed this boot, and dropped any lease from the previous one.
+                self.granted.on_release(None);
                 self.reachable_until = Some(time + PEER_TIMEOUT);
             }
             Packet::Reset { stream } if stream == self.sender.id() => self.restart_stream(output),

@@ -15,7 +15,12 @@ use crate::peer::{BootId, EventSetting, Published};
 impl Core {
     /// Broadcasts a message from a local client to all peers.
     pub fn publish(&mut self, message: &Message) {
-        for peer in self.nodes.peer_ids() {
+        self.publish_except(message, &[]);
+    }
+
+    /// Like [`Core::publish`], without the peers that are certain to have no subscriber for it.
+    pub fn publish_except(&mut self, message: &Message, skipped: &[NodeId]) {
+        for peer in self.nodes.peer_ids().filter(|peer| !skipped.contains(peer)) {
             self.pubsub.send(peer, message, self.now, &mut self.frames);
         }
     }

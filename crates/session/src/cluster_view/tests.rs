@@ -277,3 +277,56 @@ fn counts_converge_after_random_faults() {
         }
     }
 }
+
+impl Network {
+    /// Returns the peers that node 0 skips for a message.
+    fn skipped(&mut self, channel: &str) -> Vec<NodeId> {
+        let message = Message {
+            topic: Topic::Channel,
+            channel: channel.to_owned().into(),
+            payload: Bytes::new(),
+        };
+        self.nodes[0].view.enable_leases(true);
+        self.nodes[0].view.peers_to_skip(&message, self.now)
+    }
+}
+
+#[test]
+fn subscription_revokes_leases_without_waiting_for_them_to_expire() {
+    let mut network = Network::new();
+    network.subscribe(2, "a");
+    assert_eq!(network.skipped("b"), []);
+    network.settle();
+    assert_eq!(network.skipped("a"), [NodeId(1)]);
+    assert!(!network.nodes[1].view.admit_subscription(7));
+    network.settle();
+    assert!(network.nodes[1].view.admit_subscription(7));
+    assert_eq!(network.skipped("b"), [NodeId(2)]);
+}
+
+#[test]
+fn no_subscriber_is_skipped_under_loss_stalls_and_restarts() {
+    let (mut network, mut random) = (Network::new(), SplitMix64::new(1));
+    let (mut skips, mut subscriptions) = (0, 0);
+    for step in 0..100_000 {
+        let node = (random.number() % 2) as usize;
+        match random.number() % 200 {
+            0 => network.nodes[node] = TestNode::new(node as u64, (step + 9) << 32),
+            1 => network.nodes[node].inbox.clear(),
+            2 => network.nodes[node].view.set_connected(NodeId(1 - node as u64), false),
+            3..=6 => network.nodes[node].is_frozen = random.number().is_multiple_of(3),
+            7..=14 if network.nodes[1].view.admit_subscription(1) => {
+                network.subscribe(1, "a");
+                subscriptions += 1;
+            }
+            15..=24 => network.nodes[1].table.unsubscribe_all(1),
+            25..=60 => network.now = network.now + TICK,
+            _ => _ = (network.step(node), network.step(2)),
+        }
+        if network.skipped("a").contains(&NodeId(1)) {
+            assert_eq!(network.nodes[1].table.count(Topic::Channel, b"a"), 0, "step {step}");
+            skips += 1;
+        }
+    }
+    assert!(skips > 1000 && subscriptions > 100, "{skips} {subscriptions}");
+}

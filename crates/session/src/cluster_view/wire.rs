@@ -52,6 +52,11 @@ pub(super) enum StreamItem {
     },
     /// A notice that a `REDIRECT` target on the sender has closed.
     TargetClosed(u64),
+    // The steps of a lease, each with its id. They need cluster version 5.
+    LeaseRequest(u64),
+    LeaseGrant(u64),
+    LeaseRevocation(u64),
+    LeaseRelease(u64),
 }
 
 tagged!(Packet, "packet", {
@@ -67,6 +72,10 @@ tagged!(StreamItem, "stream item", {
     3 => Response { call, outcomes }
     4 => Invalidation { target, keys }
     5 => TargetClosed { 0: target }
+    6 => LeaseRequest { 0: id }
+    7 => LeaseGrant { 0: id }
+    8 => LeaseRevocation { 0: id }
+    9 => LeaseRelease { 0: id }
 });
 tagged!(ClientCommand, "client command", {
     0 => List { ids, kind }

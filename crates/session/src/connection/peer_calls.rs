@@ -67,6 +67,8 @@ pub(crate) struct SubscriptionBarrier {
     /// Whether there are changes that `call` does not cover.
     has_changes: bool,
     call: Option<CallId>,
+    /// Whether the next change waits for the peers to release their leases.
+    pub(crate) awaits_leases: bool,
 }
 
 impl SubscriptionBarrier {

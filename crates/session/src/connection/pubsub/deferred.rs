@@ -138,7 +138,10 @@ impl QueueItem {
             DeferredAction::Change(changes) => {
                 // Confirmations are pushes, which `CLIENT REPLY OFF` does not suppress.
                 self.silent = false;
-                apply_changes(&changes, client.id(), host);
+                barrier.awaits_leases = !apply_changes(&changes, client.id(), host);
+                if barrier.awaits_leases {
+                    return self.state = CommandState::Deferred(DeferredAction::Change(changes));
+                }
                 barrier.record_change();
                 CommandState::Encoded(encode_confirmations(&changes, self.protocol))
             }

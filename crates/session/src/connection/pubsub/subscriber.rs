@@ -11,6 +11,7 @@ use kontiki_resp::{Encoder, Protocol};
 
 use super::quota::NameQuota;
 use crate::connection::error;
+use crate::connection::peer_calls::with_view;
 use crate::host::PubSub;
 use crate::subscriptions::{Message, Push, Topic};
 
@@ -202,13 +203,27 @@ fn write_invalidation(out: &mut Encoder<'_, BytesMut>, keys: Option<&[Bytes]>, p
     keys.iter().for_each(|key| out.bulk(key));
 }
 
-/// Applies a connection's changes to the node's subscription table.
-pub(crate) fn apply_changes(changes: &[Change], connection: u64, host: &dyn PubSub) {
-    host.with_subscriptions(&mut |table| {
-        for Change { topic, subscribes, name, .. } in changes {
-            name.iter().for_each(|name| table.set(connection, *topic, name, *subscribes));
-        }
+/// Applies changes to the node's table. Returns `false` if they must wait for the peers' leases.
+pub(crate) fn apply_changes(changes: &[Change], connection: u64, host: &dyn PubSub) -> bool {
+    let apply = || {
+        host.with_subscriptions(&mut |table| {
+            for Change { topic, subscribes, name, .. } in changes {
+                name.iter().for_each(|name| table.set(connection, *topic, name, *subscribes));
+            }
+        })
+    };
+    // The view stays locked, so that it grants no lease between the check and the change.
+    let checked = with_view(host, |view| {
+        let is_admitted =
+            changes.iter().all(|it| !it.subscribes) || view.admit_subscription(connection);
+        is_admitted.then(apply)
     });
+    checked
+        .unwrap_or_else(|| {
+            apply();
+            Some(())
+        })
+        .is_some()
 }
 
 pub(crate) fn encode_confirmations(changes: &[Change], protocol: Protocol) -> Bytes {

@@ -20,7 +20,9 @@ impl Connection {
     /// Returns whether the connection waits for other nodes. It resumes at the next
     /// [`Connection::tick`] or [`Connection::release_output`] after their response.
     pub fn awaits_peers(&self) -> bool {
-        self.broadcast.is_parked() || self.is_output_held()
+        self.broadcast.is_parked()
+            || self.is_output_held()
+            || self.subscription_barrier.awaits_leases
     }
 
     /// Returns whether [`Connection::output`] may be written. If the host has a cluster view, call
@@ -85,8 +87,11 @@ impl Connection {
         self.peer_command(local.name, &local.args, host).map(|_| no_response(node))
     }
 
-    /// Executes the parked command, if its call has ended.
+    /// Retries a waiting subscription, and executes the parked command if its call has ended.
     pub(crate) fn resume_broadcast(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
+        if self.subscription_barrier.awaits_leases {
+            self.flush(Some(host));
+        }
         let Some(args) = self.broadcast.unpark(host) else { return };
         match args.is_empty() {
             true => self.flush(Some(host)),

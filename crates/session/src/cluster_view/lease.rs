@@ -1,0 +1,85 @@
+//! Leases on a peer's subscriptions, which let a publisher skip a node without subscribers.
+//!
+//! A grant promises that its sender adds no subscription until the lease is released or expires. It
+//! follows the sender's counts in their stream, so its holder knows all subscriptions meanwhile. No
+//! skipped message thus has a subscriber. Without a lease, a node sends everything, and the receiver
+//! detects losses by their sequence numbers.
+
+use std::time::Duration;
+
+use kontiki_types::Instant;
+
+/// The term for the holder, from its request.
+const HELD_FOR: Duration = Duration::from_millis(800);
+
+/// The term for the grantor, from its grant. The difference allows for clock drift.
+const GRANTED_FOR: Duration = Duration::from_secs(1);
+
+/// The time after a subscription without grants, so that a burst of them needs one revocation.
+pub(super) const QUIET_FOR: Duration = Duration::from_millis(200);
+
+/// A lease on a peer's subscriptions. Its id is the time of its request.
+#[derive(Debug, Default)]
+pub(super) struct HeldLease {
+    requested_at: Option<Instant>,
+    until: Instant,
+}
+
+impl HeldLease {
+    pub(super) fn is_valid(&self, now: Instant) -> bool {
+        now < self.until
+    }
+
+    /// Returns the id of a request to send, if one is due.
+    pub(super) fn renew(&mut self, now: Instant) -> Option<u64> {
+        let is_due = self.requested_at.is_none_or(|at| at + HELD_FOR / 2 <= now);
+        is_due.then(|| self.requested_at.insert(now).0)
+    }
+
+    pub(super) fn on_grant(&mut self, id: u64) {
+        if self.requested_at == Some(Instant(id)) {
+            self.until = Instant(id) + HELD_FOR;
+        }
+    }
+}
+
+/// A peer's lease on this node's subscriptions.
+#[derive(Debug)]
+pub(super) struct GrantedLease {
+    /// The id of the request that waits for its grant.
+    pub(super) requested: Option<u64>,
+    /// The id of the last grant in this boot.
+    id: Option<u64>,
+    is_revoked: bool,
+    until: Instant,
+}
+
+impl GrantedLease {
+    /// Assumes that the peer has a lease from this node's previous boot.
+    pub(super) fn inherited(now: Instant) -> Self {
+        Self { requested: None, id: None, is_revoked: false, until: now + GRANTED_FOR }
+    }
+
+    pub(super) fn is_valid(&self, now: Instant) -> bool {
+        now < self.until
+    }
+
+    /// Grants the waiting request, if any, and returns its id.
+    pub(super) fn grant(&mut self, now: Instant) -> Option<u64> {
+        let id = Some(self.requested?);
+        *self = Self { id, ..Self::inherited(now) };
+        id
+    }
+
+    /// Returns the id of a revocation to send, if one is needed.
+    pub(super) fn revoke(&mut self, now: Instant) -> Option<u64> {
+        self.id.filter(|_| self.is_valid(now) && !std::mem::replace(&mut self.is_revoked, true))
+    }
+
+    /// Ends the lease with this id, or the inherited one.
+    pub(super) fn on_release(&mut self, id: Option<u64>) {
+        if self.id == id {
+            self.until = Instant(0);
+        }
+    }
+}
