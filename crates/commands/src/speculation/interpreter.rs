@@ -1,5 +1,7 @@
 //! The commands that need the script engine.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kontiki_values::Reply;
 
@@ -51,8 +53,8 @@ Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into())
             })
         } else if let Some(call) = write.data::<Fcall>() {
             let library = match &call.library {
-                Some(encoded) => Library::read(encoded).ok(),
-                None => functions::find_by_function(self, &call.function),
+                Some(encoded) => self.resolve_library(encoded),
+                None => functions::find_by_function(self, &call.function).map(Arc::new),
             };
             Some(match library {
                 Some(library) => interpreter.call(call, &library, self),
@@ -76,6 +78,16 @@ Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into())
         };
         self.interpreter = Some(interpreter);
         reply
+    }
+
+    /// Returns a call's library. If only its digest is known, the gateway must send the code.
+    fn resolve_library(&self, encoded: &Bytes) -> Option<Arc<Library>> {
+        let resolved =
+            self.source.libraries().unwrap_or(&functions::LibraryCache::default()).resolve(encoded);
+        resolved.unwrap_or_else(|digest| {
+            self.missing.borrow_mut().scripts.insert(digest);
+            None
+        })
     }
 
     fn load_library(

@@ -19,6 +19,7 @@
 //! - Effects, the read set and loaded pages are charged to the batch's working set as they grow.
 
 mod access;
+mod blind_writes;
 mod effects;
 mod import;
 mod interpreter;
@@ -109,6 +110,16 @@ pub trait Groups: Send + Sync {
     /// Reads from any replica of a group at the execution's timestamp. Returns `None` if none is
     /// available.
     fn fetch(&self, group: GroupId, fetch: &Fetch) -> Option<Fetched>;
+
+    /// Like [`Groups::fetch`] for each request to a remote group, but in parallel.
+    fn fetch_all(&self, requests: &[(GroupId, Fetch)]) -> Vec<Option<Fetched>> {
+        requests.iter().map(|(group, fetch)| self.fetch(*group, fetch)).collect()
+    }
+
+    /// Returns the node's cache of the function libraries that gateways have sent, if it has one.
+    fn libraries(&self) -> Option<&functions::LibraryCache> {
+        None
+    }
 
     /// Returns the node's `memory` setting, from which the execution's memory limits are computed.
     /// Without one, the execution is limited only by the budgets of its writes.

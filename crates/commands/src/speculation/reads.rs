@@ -11,11 +11,13 @@ use kontiki_values::collection::field_expiry::pages_version;
 use kontiki_values::collection::pages::{self, Pages};
 use kontiki_values::{Kind, Value};
 
+use super::blind_writes::each_read_key;
 use super::overlay::{KeyRead, ReadSet};
 use super::pages::{FetchedPages, Readahead};
 use super::working_set::WorkingSet;
 use super::{Base, Groups, Speculation, SpeculationFailure};
 use crate::budget::INLINE_BYTES;
+use crate::command::functions::LibraryCache;
 use crate::command::generic::expiry::{Expire, Persist, Ttl};
 use crate::command::generic::keys::{Copy, Exists, Move, Rename, Touch, Type};
 use crate::command::txn::fetch::{Detached, Fetch, Fetched, KeyState};
@@ -24,6 +26,10 @@ use crate::{Access, Lookup, Record};
 
 /// The maximum bytes of values cached in the read set. For further keys, only the version is kept.
 const CACHED_BYTES_MAX: usize = 16 << 20;
+
+/// The most requests in a round of prefetching, which bounds its memory, and the most keys in each.
+const PREFETCH_GROUPS_MAX: usize = 32;
+const PREFETCH_KEYS_MAX: usize = 1024;
 
 /// The number of keys that each read pays for revalidating. A larger read set is revalidated less
 /// often, so that an execution takes linear time however busy the group is.
@@ -138,40 +144,45 @@ impl<'a> Source<'a> {
         slots.find(|slot| owner(*slot) == Some(group)).unwrap_or_default()
     }
 
-    /// Fetches the declared keys of remote groups, with one round trip per group.
+    /// Returns the node's cache of function libraries.
+    pub(super) fn libraries(&self) -> Option<&LibraryCache> {
+        self.groups.as_ref()?.libraries()
+    }
+
+    /// Fetches the declared keys that the writes will read from remote groups, in parallel.
     pub(super) fn prefetch<'w>(&self, writes: impl Iterator<Item = &'w Write>) {
         let Some(groups) = self.groups.as_ref().filter(|_| self.may_span) else { return };
-        let mut remote: BTreeMap<GroupId, Vec<Bytes>> = BTreeMap::new();
+        let mut remote: BTreeMap<GroupId, BTreeSet<Bytes>> = BTreeMap::new();
         for write in writes {
-            write.each_key(&mut |key| {
+            each_read_key(write, &mut |key| {
                 if let Some(group) = groups.owner(Slot::of(key)).filter(|id| groups.is_remote(*id))
                 {
-                    remote.entry(group).or_default().push(key.clone());
+                    remote.entry(group).or_default().insert(key.clone());
                 }
             });
         }
-        for (group, mut keys) in remote {
-            keys.sort_unstable();
-            keys.dedup();
-            let mut rest = &keys[..];
-            while !rest.is_empty() && self.cached_bytes.get() <= CACHED_BYTES_MAX {
-                let chunk = &rest[..rest.len().min(1024)];
-                let Some(Fetched::Keys(time, states)) =
-                    groups.fetch(group, &Fetch::Keys(chunk.to_vec()))
-                else {
+        while !remote.is_empty() && self.cached_bytes.get() <= CACHED_BYTES_MAX {
+            let request = |(group, keys): (&GroupId, &BTreeSet<Bytes>)| {
+                (*group, Fetch::Keys(keys.iter().take(PREFETCH_KEYS_MAX).cloned().collect()))
+            };
+            let requests: Vec<_> = remote.iter().take(PREFETCH_GROUPS_MAX).map(request).collect();
+            for (keys, response) in remote.values_mut().zip(groups.fetch_all(&requests)) {
+                // A response covers a prefix of its keys.
+                let Some(Fetched::Keys(time, states)) = response else { return };
+                if states.is_empty() {
                     return;
-                };
-                rest = &rest[states.len().clamp(1, chunk.len())..];
-                for (key, state) in chunk.iter().zip(states) {
-                    let Some(state) = state else { continue };
+                }
+                for state in states {
+                    let Some((key, state)) = keys.pop_first().zip(state) else { continue };
                     match &state.value {
                         Some(Detached::Whole(value)) => self.add_to_cache(value),
                         Some(Detached::Paged(_, _, trunk)) => self.add_cached_bytes(trunk.len()),
                         None => true,
                     };
-                    self.prefetched.borrow_mut().insert(key.clone(), (time, state));
+                    self.prefetched.borrow_mut().insert(key, (time, state));
                 }
             }
+            remote.retain(|_, keys| !keys.is_empty());
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kontiki_kv::command::Read;
+use kontiki_kv::command::functions::LibraryCache;
 use kontiki_kv::{Access, Base, Fetch, Fetched, Groups, Reply, decode_field};
 use kontiki_replica::{Answer, Ask, Caller, CrossSlot, RoutingTable, Target};
 use kontiki_types::{GroupId, Index, LogTime, Slot};
@@ -26,6 +27,7 @@ pub(super) struct NodeGroups {
     pub(super) states: Arc<dyn StateAccess>,
     pub(super) node: Arc<LocalNode>,
     pub(super) reservation: Arc<Reservation>,
+    pub(super) libraries: Arc<LibraryCache>,
     /// Whether the thread may block, because it executes only this batch.
     pub(super) may_wait: bool,
     /// Whether a read has failed only because the thread may not block.
@@ -40,8 +42,8 @@ impl NodeGroups {
         is_available
     }
 
-    /// Asks another node, and blocks until it answers or the request times out.
-    fn fetch_remotely(&self, group: GroupId, fetch: &Fetch) -> Option<Fetched> {
+    /// Sends a request to another node, unless the thread may not wait for the answer.
+    fn request(&self, group: GroupId, fetch: &Fetch) -> Option<oneshot::Receiver<Answer>> {
         if !self.may_wait {
             self.would_block.store(true, Ordering::Relaxed);
             return None;
@@ -50,10 +52,15 @@ impl NodeGroups {
         let caller = Caller { connection: 0, ticket: self.node.registry.register_call(sender) };
         let ask = Ask::Read(Read::Fetch { now: self.now, fetch: Box::new(fetch.clone()) });
         self.node.events.send(Input::Ask { to: Target::Group(group), caller, ask });
-        match receiver.blocking_recv().ok()? {
-            Answer::Reply(Reply::Bulk(bytes)) => decode_field(&bytes).ok(),
-            _ => None,
-        }
+        Some(receiver)
+    }
+}
+
+/// Blocks until a request is answered or times out.
+fn response(receiver: oneshot::Receiver<Answer>) -> Option<Fetched> {
+    match receiver.blocking_recv().ok()? {
+        Answer::Reply(Reply::Bulk(bytes)) => decode_field(&bytes).ok(),
+        _ => None,
     }
 }
 
@@ -88,7 +95,17 @@ impl Groups for NodeGroups {
         let mut fetched = None;
         let is_local = !self.is_remote(group)
             && self.look(group, &mut |state, _| fetched = Some(fetch.execute(state)));
-        if is_local || group == self.own { fetched } else { self.fetch_remotely(group, fetch) }
+        if is_local || group == self.own { fetched } else { response(self.request(group, fetch)?) }
+    }
+
+    fn fetch_all(&self, requests: &[(GroupId, Fetch)]) -> Vec<Option<Fetched>> {
+        let sent: Vec<_> =
+            requests.iter().map(|(group, fetch)| self.request(*group, fetch)).collect();
+        sent.into_iter().map(|receiver| response(receiver?)).collect()
+    }
+
+    fn libraries(&self) -> Option<&LibraryCache> {
+        Some(&self.libraries)
     }
 
     fn memory(&self) -> Option<u64> {

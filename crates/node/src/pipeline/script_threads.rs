@@ -61,6 +61,7 @@ struct Runner {
     slow: Arc<SlowScripts>,
     memory: Arc<ScriptMemory>,
     executions: Arc<ExecutionMemory>,
+    libraries: Arc<functions::LibraryCache>,
 }
 
 /// The running slow scripts and functions. An entry expires when its thread drops it.
@@ -291,6 +292,7 @@ impl Runner {
             states: Arc::clone(&self.states),
             node: Arc::clone(&self.node.local),
             reservation: Arc::new(self.executions.reservation()),
+            libraries: Arc::clone(&self.libraries),
             may_wait,
             would_block: AtomicBool::new(false),
         });
@@ -353,8 +355,14 @@ pub(crate) fn start(
     let (sender, work) = mailbox::<ScriptBatch>();
     let memory = Arc::new(ScriptMemory::new(memory_bytes));
     let executions = Arc::new(ExecutionMemory::new(memory_bytes));
-    let runner =
-        Runner { states, node: Arc::clone(node), slow: Arc::default(), memory, executions };
+    let runner = Runner {
+        states,
+        node: Arc::clone(node),
+        slow: Arc::default(),
+        memory,
+        executions,
+        libraries: Arc::default(),
+    };
     let run = move || {
         let _guard = FailOnPanic(runner.node.local.events.clone(), "scripts");
         let (mut items, mut engine) = (Vec::new(), None);

@@ -10,6 +10,7 @@ use kontiki_apply::{
     BackgroundJob, Event, ImportResult, LogRequest, Offloaded, Outputs, Stage, StageError,
     StageErrorKind, Task,
 };
+use kontiki_kv::command::functions::LibraryCache;
 use kontiki_kv::{Execution, Fetch, Machine, Store as _, execute_batch};
 use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_replica::ownership::owned_slots_of;
@@ -92,6 +93,7 @@ pub(super) struct ApplyStage {
     is_busy: bool,
     /// The script engine, created on first use.
     scripts: Option<Engine>,
+    libraries: Arc<LibraryCache>,
     /// The highest cluster version that the node supports.
     max_version: ClusterVersion,
     pub(super) snapshots_installed: u64,
@@ -119,6 +121,7 @@ impl ApplyStage {
             is_inline: false,
             is_busy: false,
             scripts: None,
+            libraries: Arc::default(),
             max_version: newest,
             snapshots_installed: 0,
             snapshots_built: 0,
@@ -241,7 +244,8 @@ impl ApplyStage {
         let groups: Vec<GroupId> = machines.iter_mut().map(|(group, _)| group).collect();
         let lent = groups.into_iter().filter_map(|group| Some((group, machines.remove(group)?)));
         let lent = Mutex::new(Lent { machines: lent.collect_btree(), ..Lent::default() });
-        let base = SimBase(Arc::new(SimGroups { job, lent }));
+        let base =
+            SimBase(Arc::new(SimGroups { job, lent, libraries: Arc::clone(&self.libraries) }));
         let engine = match &mut self.scripts {
             Some(engine) => engine,
             none => none.insert(Engine::new(log_time.0, ()).expect("memory for scripts")),

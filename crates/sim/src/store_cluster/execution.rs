@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use kontiki_kv::command::functions::LibraryCache;
 use kontiki_kv::{Access, Base, Fetch, Fetched, Groups, Machine, MachineError, encode_field};
 use kontiki_replica::RoutingTable;
 use kontiki_storage::engine::MemoryStore;
@@ -29,6 +30,7 @@ pub(super) struct Job {
 pub(super) struct SimGroups {
     pub(super) job: Job,
     pub(super) lent: Mutex<Lent>,
+    pub(super) libraries: Arc<LibraryCache>,
 }
 
 #[derive(Default)]
@@ -55,6 +57,10 @@ impl SimGroups {
 impl Groups for SimGroups {
     fn own(&self) -> GroupId {
         self.job.group
+    }
+
+    fn libraries(&self) -> Option<&LibraryCache> {
+        Some(&self.libraries)
     }
 
     fn may_span(&self) -> bool {

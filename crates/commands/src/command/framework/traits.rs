@@ -137,6 +137,12 @@ pub trait WriteCommand: Command {
         true
     }
 
+    /// Returns whether the command overwrites its keys without looking them up. This is only a hint,
+    /// which saves a coordinator from prefetching them.
+    fn is_blind(&self) -> bool {
+        false
+    }
+
     /// Returns a command on `key` alone that has the effect which this command had on it, given its
     /// `reply`. A command that spans groups is replicated that way. Without one, the key's whole
     /// value is replicated, so commands that modify a collection in place should provide it.

@@ -35,7 +35,7 @@ pub fn is_declared_in_reply(call: &Write, reply: &Reply) -> bool {
         Reply::Bulk(text) => is_declared_in(text),
         Reply::Array(libraries) => {
             let Some(call) = call.data::<super::functions::Fcall>() else { return false };
-            let [Reply::Bulk(library)] = &libraries[..] else { return false };
+            let [Reply::Bulk(library), ..] = &libraries[..] else { return false };
             let library = Library::read(library).ok();
             let function = library.as_ref().and_then(|library| library.function(&call.function));
             function.is_some_and(|function: &Function| function.is(NO_WRITES))

@@ -249,6 +249,10 @@ command! {
 }
 
 impl WriteCommand for MSet {
+    fn is_blind(&self) -> bool {
+        true
+    }
+
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         put_all(state, &self.pairs);
         Ok(Reply::Ok)
@@ -475,6 +479,10 @@ impl WriteCommand for Set {
 
     fn reads(&self, _: &Bytes) -> bool {
         self.get
+    }
+
+    fn is_blind(&self) -> bool {
+        !self.get && self.condition == Condition::Always && self.expiry != Expiry::Keep
     }
 }
 

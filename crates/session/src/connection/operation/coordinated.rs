@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::scripts::{self, ExecScripts, Lacked, ScriptText};
 use kontiki_kv::command::{Parsed, Read, Write, functions};
-use kontiki_types::{GroupId, Instant, Seq, Slot};
+use kontiki_types::{ClusterVersion, GroupId, Instant, Seq, Slot};
 
 use super::{Context, Operation, Progress, TxnAction, legacy_v2};
 use crate::connection::cluster::CROSS_SLOT;
@@ -35,6 +35,8 @@ pub(crate) struct CoordinatedTxn {
     pub(crate) unwraps_reply: bool,
     /// The read of the function libraries, until it is sent.
     libraries: Option<Read>,
+    /// The libraries, as long as the write has only references to them.
+    unsent_libraries: Option<Vec<Reply>>,
     /// The keys and scripts that the last attempt lacked.
     missing: Lacked,
     stage: Stage,
@@ -53,7 +55,8 @@ pub(crate) struct CoordinatedTxn {
 
 #[derive(Debug)]
 enum Stage {
-    FetchingLibraries,
+    /// Fetching the libraries of this many calls.
+    FetchingLibraries(usize),
     /// Fetching the script with this SHA-1 from a group. The listed groups are tried next.
     FetchingScript(Bytes, Vec<GroupId>),
     Executing,
@@ -65,6 +68,7 @@ impl CoordinatedTxn {
         Self {
             unwraps_reply: false,
             libraries: functions::libraries_of(&write),
+            unsent_libraries: None,
             missing: Lacked::default(),
             stage: Stage::Executing,
             record_slot: routing.coordinator_slot(&write),
@@ -146,7 +150,14 @@ impl CoordinatedTxn {
             return Progress::Running(Operation::Coordinated(self));
         }
         let next = match (std::mem::replace(&mut self.stage, Stage::Executing), answer) {
-            (Stage::FetchingLibraries, Answer::Reply(Reply::Array(libraries))) => {
+            (Stage::FetchingLibraries(calls), Answer::Reply(Reply::Array(mut libraries))) => {
+                let references = libraries.split_off(calls.min(libraries.len()));
+                if !references.is_empty()
+                    && references != libraries
+                    && context.host.routing_table().cluster_version() >= ClusterVersion::FIFTH
+                {
+                    self.unsent_libraries = Some(std::mem::replace(&mut libraries, references));
+                }
                 self.write = functions::with_libraries(&self.write, libraries);
                 self.next_action(context)
             }
@@ -200,7 +211,8 @@ impl CoordinatedTxn {
             return TxnAction::Done(error(CROSS_SLOT));
         }
         if let Some(read) = self.libraries.take() {
-            self.stage = Stage::FetchingLibraries;
+            let calls = read.data().map_or(0, |read: &functions::LibrariesOf| read.functions.len());
+            self.stage = Stage::FetchingLibraries(calls);
             return TxnAction::Send(Target::Slot(read.slot().unwrap_or_default()), Ask::Read(read));
         }
         let routing = context.host.routing_table();
@@ -251,6 +263,10 @@ impl CoordinatedTxn {
         };
         let TxnAction::Done(reply) = &next else { return next };
         let Some(missing) = Lacked::read(reply) else { return next };
+        if let Some(libraries) = self.unsent_libraries.take() {
+            self.write = functions::with_libraries(&self.write, libraries);
+            return self.next_action(context);
+        }
         if context.now >= self.retry_until {
             return TxnAction::Done(error(Failure::Overloaded.line()));
         }

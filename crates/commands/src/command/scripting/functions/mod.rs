@@ -2,6 +2,7 @@
 //!
 //! As with [scripts](super::scripts), the leader executes a function and replicates its effects.
 
+mod cache;
 mod dump;
 mod library;
 
@@ -21,6 +22,7 @@ use crate::command::numeric::text;
 use crate::command::{Parsed, Read, Write, glob};
 use crate::{Access, AccessMut};
 
+pub use cache::{LibraryCache, library_reference};
 pub(crate) use dump::parse_sources;
 pub use library::{BAD_NAME, FLAGS, Function, Library, header, is_name};
 pub(crate) use library::{find_by_function, load_readable};
@@ -145,6 +147,13 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Home;
 
+impl Home {
+    /// Returns the system key.
+    pub fn key() -> Bytes {
+        FUNCTIONS_KEY.clone()
+    }
+}
+
 impl Keys for Home {
     fn each<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
         visit(&FUNCTIONS_KEY);
@@ -168,7 +177,8 @@ command! {
         only_reads: bool,
         /// The client's selected database, which the keys refer to.
         database: u8,
-        /// The encoded library, or empty bytes if no library defines the function. With `None`, the
+        /// The encoded library or a [`library_reference`], or empty bytes if no library defines the
+        /// function. With `None`, the
         /// library is looked up where the call executes, which is correct in an unsharded store.
         library: Option<Bytes>,
         /// The encoded ACL user, or `None` for full permissions. See
@@ -257,7 +267,8 @@ command! {
 
 command! {
     /// An internal read that fetches libraries for calls in a sharded store. Replies with each
-    /// function's library, or nil for an unknown function.
+    /// function's library, or nil for an unknown function. The gateway's cache may append a
+    /// [`library_reference`] for each.
     read 162 since SECOND: LibrariesOf [home] { home: Home, functions: Vec<Bytes> }
 }
 
