@@ -36,8 +36,8 @@ pub(crate) enum Input {
         /// The time of submission, if the batch is sampled for the `queue` stage metric.
         at: Option<kontiki_types::Instant>,
     },
-    /// A pub/sub message from a client, for the subscribers on all nodes.
-    Publish(Message),
+    /// A pub/sub message from a client, for the subscribers on all nodes but these.
+    Publish(Message, Vec<NodeId>),
     /// The keys that a range of applied entries has changed, for the peers' client-side caches.
     KeysChanged { group: GroupId, range: (Index, Index), txn: Option<TxnId>, keys: ChangedKeys },
     /// A notice that a connection has left work in the cluster view.

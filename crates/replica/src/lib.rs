@@ -56,8 +56,8 @@ pub use kontiki_session::routing_table::{GroupPlacement, Laggard, RoutingTable, 
 pub use kontiki_session::subscriptions::{Message, Push, Subscriptions, Topic};
 pub use kontiki_session::tracking::{Invalidations, Tracking, TrackingOptions};
 pub use kontiki_session::types::{
-    Answer, Ask, Caller, ChangeFailure, ChangeKind, ClientKind, FIRST_GROUP, Failure, NodeInfo,
-    PendingRead, RETENTION_MILLIS, Readiness, Request, SessionWrite, Target,
+    Answer, Ask, Caller, ChangeFailure, ChangeKind, ClientKind, Coordination, FIRST_GROUP, Failure,
+    NodeInfo, PendingRead, RETENTION_MILLIS, Readiness, Request, SessionWrite, Target,
 };
 pub use migrator::{
     Inspection, InspectionResult, Migrator, MigratorLimits, MigratorOutput, Report,

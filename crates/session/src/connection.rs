@@ -38,7 +38,7 @@ use kontiki_types::{ClientId, Instant, Slot};
 use crate::host::{AsHost, CrossSlot, Description, Host};
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Message, Push};
-use crate::types::{Answer, Request};
+use crate::types::{Answer, Coordination, Request};
 use accounting::{Accounting, CommandRecord};
 use backlog::Backlogs;
 use blocking::Blocked;
@@ -485,12 +485,15 @@ impl Connection {
     }
 
     fn planner<'a>(&self, routing: &'a RoutingTable, host: &dyn Host) -> Planner<'a> {
+        let coordination = routing.is_sharded().then(|| host.coordination());
         Planner {
             routing,
             may_span: host.cross_slot() == CrossSlot::Allow,
             node: routing.is_sharded().then(|| self.cluster.visible_node(host)).flatten(),
             entry_bytes: self.limits.entry_bytes,
             reply_bytes: self.queue.reply_bytes_max(),
+            coordinator: (coordination == Some(Coordination::Gateway)).then(|| host.node_id()),
+            splits_runs: coordination == Some(Coordination::SplitRuns),
         }
     }
 

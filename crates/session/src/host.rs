@@ -23,7 +23,7 @@ use crate::cluster_view::ClusterView;
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Message, Subscriptions};
 use crate::tracking::{Invalidations, Tracking};
-use crate::types::Port;
+use crate::types::{Coordination, Port};
 
 /// All node-wide services that a connection needs. Implemented for every type that has all roles.
 pub trait Host:
@@ -117,6 +117,11 @@ pub trait Topology {
     /// Returns the number of followers guaranteed to hold every acknowledged write: a majority
     /// minus one.
     fn replicas_in_quorum(&self) -> usize;
+
+    /// Returns the policy for cross-group writes, as `Core::coordination` in `kontiki-replica` does.
+    fn coordination(&self) -> Coordination {
+        Coordination::default()
+    }
 
     /// Returns whether the store is known to reject writes that need memory.
     fn is_out_of_memory(&self) -> bool {

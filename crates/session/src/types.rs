@@ -2,11 +2,13 @@
 //! metadata.
 
 mod change;
+mod coordination;
 mod failure;
 mod node_info;
 mod request;
 
 pub use change::{ChangeFailure, ChangeKind};
+pub use coordination::Coordination;
 pub use failure::Failure;
 pub use node_info::{ClientKind, NodeInfo, Port, Readiness};
 pub use request::{

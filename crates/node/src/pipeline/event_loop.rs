@@ -288,9 +288,9 @@ impl EventLoop {
                     core.request(to, Caller { connection, ticket }, ask);
                 }
             }
-            Input::Publish(message) => {
+            Input::Publish(message, skipped) => {
                 self.sequenced_publishes += u64::from(ControlMessage::decode(&message).is_none());
-                core.publish(&message);
+                core.publish_except(&message, &skipped);
             }
             Input::KeysChanged { group, range, txn, keys } => {
                 core.keys_changed(group, range, txn, keys);
@@ -694,6 +694,7 @@ impl EventLoop {
         view.log_time_at.store(now.0, Ordering::Release);
         view.log_time.store(self.core.latest_log_time().0, Ordering::Release);
         view.pending.store(self.core.pending_writes(), Ordering::Relaxed);
+        view.set_coordination(self.core.coordination());
 
         if self
             .milestones

@@ -37,6 +37,8 @@ impl ClientServices {
 
     /// Broadcasts the users to the other nodes.
     pub(crate) fn broadcast_users(&self, users: &Users) {
-        self.local.events.send(Input::Publish(ControlMessage::Users(users.to_bytes()).encode()));
+        self.local
+            .events
+            .send(Input::Publish(ControlMessage::Users(users.to_bytes()).encode(), Vec::new()));
     }
 }

@@ -12,8 +12,8 @@ use kontiki_replica::host::{
     Telemetry, Topology,
 };
 use kontiki_replica::{
-    AclDenial, Call, ClusterView, CrossSlot, Description, Invalidations, KillFilter, Message,
-    Pause, Port, Redirect, RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking,
+    AclDenial, Call, ClusterView, Coordination, CrossSlot, Description, Invalidations, KillFilter,
+    Message, Pause, Port, Redirect, RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking,
 };
 use kontiki_types::{Instant, LogTime, NodeId, Slot};
 
@@ -61,6 +61,10 @@ impl Topology for Shared {
 
     fn knows_topology(&self) -> bool {
         self.local.knows_topology()
+    }
+
+    fn coordination(&self) -> Coordination {
+        self.local.published.coordination()
     }
 
     fn replicas_in_quorum(&self) -> usize {
@@ -199,7 +203,9 @@ impl PubSub for Shared {
         }
         self.clients.publish_counts.count_publish();
         let receivers = self.clients.deliver_to_subscribers(&message);
-        self.local.events.send(Input::Publish(message));
+        let mut skipped = Vec::new();
+        self.clients.update_view(|view| skipped = view.peers_to_skip(&message, clock::now()));
+        self.local.events.send(Input::Publish(message, skipped));
         receivers
     }
 

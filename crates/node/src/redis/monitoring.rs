@@ -28,7 +28,7 @@ impl ClientServices {
             }
             if is_remote {
                 let command = ControlMessage::ScriptCommand(database, args.into());
-                self.local.events.send(Input::Publish(command.encode()));
+                self.local.events.send(Input::Publish(command.encode(), Vec::new()));
             }
         }
     }
@@ -36,7 +36,9 @@ impl ClientServices {
     /// Renews the subscription to the other nodes' script commands, if it is due.
     pub(crate) fn renew_monitor_subscription(&self) {
         if self.monitors.should_renew(clock::now()) {
-            self.local.events.send(Input::Publish(ControlMessage::MonitorSubscribe.encode()));
+            self.local
+                .events
+                .send(Input::Publish(ControlMessage::MonitorSubscribe.encode(), Vec::new()));
         }
     }
 }

@@ -8,7 +8,9 @@ use kontiki_health::StatusReport;
 use kontiki_kv::command::Read;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_replica::health::ClusterHealth;
-use kontiki_replica::{Answer, Ask, Caller, Failure, RedisMode, RoutingTable, Target};
+use kontiki_replica::{
+    Answer, Ask, Caller, Coordination, Failure, RedisMode, RoutingTable, Target,
+};
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, SplitMix64};
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -80,6 +82,22 @@ pub(crate) struct PublishedState {
     pub(crate) storage_full: AtomicBool,
     /// The number of local clients' writes that are not yet applied.
     pub(crate) pending: AtomicUsize,
+    /// The policy for cross-group writes, as an index into [`COORDINATIONS`].
+    coordination: AtomicUsize,
+}
+
+const COORDINATIONS: [Coordination; 3] =
+    [Coordination::LowestGroup, Coordination::Gateway, Coordination::SplitRuns];
+
+impl PublishedState {
+    pub(crate) fn coordination(&self) -> Coordination {
+        COORDINATIONS[self.coordination.load(Ordering::Relaxed)]
+    }
+
+    pub(crate) fn set_coordination(&self, policy: Coordination) {
+        let index = COORDINATIONS.iter().position(|it| *it == policy);
+        self.coordination.store(index.unwrap_or_default(), Ordering::Relaxed);
+    }
 }
 
 impl LocalNode {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::TxnId;
+use kontiki_kv::{Reply, TxnId};
 use kontiki_session::types::{Caller, ChangeKind, Target};
 use kontiki_shard::Observed;
 use kontiki_types::{GroupId, NodeId, Slot, Term};
@@ -29,6 +29,23 @@ pub(super) enum InternalCaller {
     /// A step of 2PC recovery at cluster version 2, with its sequence number if it is a write.
     LegacyV2(RecoveryStep, Option<u64>),
     Reconciler(ReconcilerCall),
+    Libraries(LibraryRead),
+}
+
+/// A connection's request for the libraries of these functions.
+#[derive(Debug)]
+pub(super) struct LibraryCall {
+    pub(super) caller: Caller,
+    pub(super) functions: Vec<Bytes>,
+}
+
+/// The purpose of one of the library cache's reads.
+#[derive(Debug)]
+pub(super) enum LibraryRead {
+    /// The version of the libraries' key, for these calls.
+    Version(Vec<LibraryCall>),
+    /// The libraries that the cache lacked at this version.
+    Code(LibraryCall, Vec<Reply>),
 }
 
 /// An outstanding recovery request of cluster version 2.

@@ -16,6 +16,7 @@ mod health;
 mod internal;
 mod invalidation;
 mod legacy_v2;
+mod libraries;
 mod membership;
 mod pubsub;
 mod reconciler;
@@ -52,11 +53,13 @@ use crate::pubsub::PubSub;
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
 use crate::routed_request::{Returned, Routed};
 use crate::routing::{Forwarder, Router, WriteBatcher};
+use crate::txn::contention::Contention;
 use crate::txn::messages::TxnOutput;
 use fence::Fence;
 use internal::InternalRequests;
 use invalidation::HeldReplies;
 use legacy_v2::TxnRecovery;
+use libraries::LibraryReads;
 use membership::MembershipState;
 use reconciler::Reconciler;
 
@@ -118,6 +121,8 @@ pub struct Core {
 
     // Requests.
     batcher: WriteBatcher<Routed>,
+    contention: Contention,
+    libraries: LibraryReads,
     router: Router,
     forwarder: Forwarder,
     seen_frames: SeenFrames,
@@ -190,6 +195,8 @@ impl Core {
             fence: Fence::default(),
             reconciler: Reconciler::default(),
             batcher: WriteBatcher::new(),
+            contention: Contention::default(),
+            libraries: LibraryReads::default(),
             router: Router::default(),
             forwarder: Forwarder::default(),
             seen_frames: SeenFrames::default(),
@@ -374,6 +381,7 @@ impl Core {
             self.reconciler_deadline(),
             self.batcher.deadline(self.now),
             self.router.deadline(),
+            self.libraries.deadline(self.now),
             self.blocked_clients.deadline(),
             self.wait_queues.deadline(),
             self.feed_subscriber.deadline(),
@@ -395,6 +403,7 @@ impl Core {
         self.enforce_limit();
         self.drain_returned();
         self.poll_router();
+        self.validate_libraries();
         let recorded = self.effects.len();
         self.batcher.record_answers(&self.effects, self.now);
         if !self.batcher.is_holding(self.now) {
@@ -415,6 +424,7 @@ impl Core {
         self.reconciler.follow(self.gossip.routing_version(), self.now);
         self.batcher.record_answers(self.effects.get(recorded..).unwrap_or_default(), self.now);
         self.batcher.start_round(self.replicas.pending_writes(), self.now);
+        self.record_load();
         std::mem::swap(&mut self.effects, effects);
     }
 
@@ -468,6 +478,7 @@ impl Core {
             supported_version: self.nodes.me().level.max(self.next_version),
             chunk_bytes: self.chunk_bytes,
             wait_queues: &self.wait_queues,
+            contention: &mut self.contention,
             txn_outputs: &mut self.queues.txn_outputs,
             now: self.now,
             wall: self.wall,

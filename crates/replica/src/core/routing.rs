@@ -55,6 +55,11 @@ impl Core {
     fn accept_request(&mut self, to: Target, caller: Caller, request: Ask, attempts: u32) {
         // A single-group store keeps no load statistics.
         if let (Target::Slot(slot), Some(_)) = (to, self.gossip.epoch()) {
+            if let Ask::Read(read) = &request
+                && let Some(libraries) = read.data()
+            {
+                return self.libraries.push(caller, libraries);
+            }
             self.load.count(slot, &request);
         }
         let request = match request {
@@ -238,6 +243,7 @@ impl Core {
                 self.on_legacy_v2_result(step, seq, Some(answer))
             }
             Some(InternalCaller::Reconciler(call)) => self.on_reconciler_answer(call, Some(answer)),
+            Some(InternalCaller::Libraries(purpose)) => self.on_library_answer(purpose, answer),
         }
     }
 
@@ -304,6 +310,9 @@ impl Core {
                         }
                     };
                     return self.frames.to(node).answer(asker, &answer);
+                }
+                Some(cache @ InternalCaller::Libraries(_)) => {
+                    self.internal.insert(routed.caller.ticket, cache);
                 }
                 Some(InternalCaller::Probe(caller, to)) => {
                     routed.caller = caller;

@@ -1,7 +1,7 @@
 //! The transport between coordinators and their participants.
 
 use kontiki_kv::Execution;
-use kontiki_session::types::{PendingRead, Target};
+use kontiki_session::types::{Coordination, PendingRead, Target};
 use kontiki_types::{ClusterVersion, GroupId, NodeId, Term};
 
 use super::Core;
@@ -48,6 +48,21 @@ impl Core {
     /// called while transactions are in progress.
     pub fn set_chunk_bytes(&mut self, bytes: usize) {
         self.chunk_bytes = bytes.max(1);
+    }
+
+    /// Returns the policy for the cross-group writes of this node's clients.
+    pub fn coordination(&self) -> Coordination {
+        self.contention.coordination(self.now)
+    }
+
+    /// Sets the number of requests in flight from which conflicts lead to [`Coordination::SplitRuns`].
+    pub fn set_busy_requests(&mut self, requests: usize) {
+        self.contention.busy_requests = requests;
+    }
+
+    pub(super) fn record_load(&mut self) {
+        let requests = self.replicas.pending_writes() + self.routed_requests();
+        self.contention.record_load(requests.saturating_sub(self.internal.len()), self.now);
     }
 
     /// Holds reads that have found a key locked, until a transaction of the group is resolved.

@@ -43,6 +43,7 @@ use crate::effect::Effect;
 use crate::health::ClusterHealth;
 use crate::peer::{Frames, Notice};
 use crate::routed_request::{ReturnReason, Returned, Routed};
+use crate::txn::contention::Contention;
 use crate::txn::locks::LockTable;
 use crate::txn::messages::TxnOutput;
 use coordinator::Coordinator;
@@ -154,6 +155,7 @@ pub(crate) struct Node<'a> {
     pub(crate) wait_queues: &'a WaitQueues,
     /// The requests and messages of coordinators.
     pub(crate) txn_outputs: &'a mut VecDeque<TxnOutput>,
+    pub(crate) contention: &'a mut Contention,
     pub(crate) has_tracking_clients: bool,
     /// Whether reads are disk-bound, and worth prefetching.
     pub(crate) reads_are_slow: bool,

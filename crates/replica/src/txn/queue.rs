@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use kontiki_kv::command::run;
 use kontiki_kv::{Footprint, LockSet};
+use kontiki_session::types::Coordination;
 use kontiki_types::{ClientId, GroupId, Instant, Seq};
 
 use super::locks::QueuedWrite;
@@ -51,6 +52,8 @@ pub(crate) struct Request {
     pub(crate) is_import: bool,
     /// Its [weight](run::weight), if it is a run.
     pub(crate) run_weight: Option<usize>,
+    /// Whether it is a run that its gateway would now send in pieces.
+    is_splittable: bool,
     not_before: Instant,
     /// Since when it has been waiting for an unavailable group or slot.
     stalled_since: Option<Instant>,
@@ -73,6 +76,7 @@ impl Request {
             is_isolated: false,
             is_import: false,
             run_weight: None,
+            is_splittable: false,
             not_before: now,
             stalled_since: None,
         }
@@ -86,6 +90,11 @@ impl Request {
             self.stalled_since.get_or_insert(now);
             self.back_off(now);
         }
+    }
+
+    /// Returns a short run to its gateway instead of attempting it again.
+    pub(crate) fn decline_if_splittable(&mut self) {
+        self.is_splittable = self.run_weight.is_some_and(|it| it <= Coordination::PIECES_MAX);
     }
 
     pub(crate) fn back_off(&mut self, now: Instant) {
@@ -172,6 +181,10 @@ impl RequestQueue {
 
     pub(crate) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    pub(crate) fn waiting_mut(&mut self) -> impl Iterator<Item = &mut Request> {
+        self.waiting.iter_mut()
     }
 
     pub(crate) fn contains(&self, id: Id) -> bool {
@@ -307,6 +320,7 @@ fn is_declined(suspects: &BTreeMap<GroupId, bool>, request: &Request) -> bool {
     request.run_weight.is_some()
         && (request.conflicts >= ESCALATE_AFTER
             || request.is_slow
+            || request.is_splittable
             || is_suspected(suspects, request))
 }
 

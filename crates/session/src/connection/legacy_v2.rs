@@ -32,6 +32,8 @@ impl NativeTxn {
             node: None,
             entry_bytes: usize::MAX,
             reply_bytes: usize::MAX,
+            coordinator: None,
+            splits_runs: false,
         }
         .native(write)
     }

@@ -9,7 +9,9 @@ use kontiki_replica::host::{
     AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PipelineOrder, PubSub, ServerConfig,
     Telemetry, Topology,
 };
-use kontiki_replica::{Core, Description, KillFilter, Redirect, RedisMode, RoutingTable};
+use kontiki_replica::{
+    Coordination, Core, Description, KillFilter, Redirect, RedisMode, RoutingTable,
+};
 use kontiki_types::{Instant, LogTime, NodeId};
 
 use crate::random::Random;
@@ -17,6 +19,7 @@ use crate::random::Random;
 /// A snapshot of a node's clocks and routing table. Settings and admin commands are stubs.
 pub(super) struct SimHost<'a> {
     id: NodeId,
+    coordination: Coordination,
     log_time: LogTime,
     wall: LogTime,
     now: Instant,
@@ -35,6 +38,7 @@ impl<'a> SimHost<'a> {
     ) -> Self {
         Self {
             id: core.me().id,
+            coordination: core.coordination(),
             log_time,
             wall,
             now,
@@ -72,6 +76,10 @@ impl Topology for SimHost<'_> {
 
     fn routing_table(&self) -> Arc<RoutingTable> {
         Arc::clone(self.routing_table)
+    }
+
+    fn coordination(&self) -> Coordination {
+        self.coordination
     }
 
     fn replicas_in_quorum(&self) -> usize {

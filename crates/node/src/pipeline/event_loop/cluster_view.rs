@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use kontiki_net::PeerEvent;
-use kontiki_types::Instant;
+use kontiki_types::{ClusterVersion, Instant};
 
 use super::{EventLoop, ITERATION_INTERVAL_MAX};
 
@@ -40,6 +40,9 @@ impl EventLoop {
         let (clients, registry) = (&self.node.clients, &self.node.local.registry);
         let mut view = clients.pubsub.view();
         view.set_peers(&self.core.view_peers());
+        view.enable_leases(
+            self.node.local.routing_table().cluster_version() >= ClusterVersion::FIFTH,
+        );
         for (from, packet) in &packets {
             view.receive(*from, packet, &*self.node, now);
         }

@@ -6,7 +6,7 @@ use kontiki_kv::{
     Body, Commit, CommitRecord, LockSet, Payload, Plan, PlannedPart, Proposal, Reply, Step, Txn,
 };
 use kontiki_raft::Reason;
-use kontiki_session::types::Failure;
+use kontiki_session::types::{Coordination, Failure};
 use kontiki_types::injection::{HandoverBug, InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Index, Seq};
 
@@ -16,7 +16,7 @@ use crate::group::handoff::HOLD_MAX;
 use crate::group::{Group, Node};
 use crate::peer::Refusal;
 use crate::txn::messages::{LockMessageKind, Purpose, StepResult};
-use crate::txn::queue::Lane;
+use crate::txn::queue::{Lane, Request};
 
 impl Planned {
     fn part(&self, group: GroupId) -> &PlannedPart {
@@ -270,6 +270,9 @@ impl Group {
             match &batch.phase {
                 Phase::Committing { planned, decision: Decision::Committed, .. } => {
                     if !planned.plan.participants.is_empty() {
+                        if batch.locks.0.is_empty() {
+                            node.contention.record_commit(node.now);
+                        }
                         let record = self.commit_record(planned, node);
                         batch.footprint.0.remove(&self.id);
                         self.deliver(record, batch.footprint, node);
@@ -288,6 +291,16 @@ impl Group {
         if setback == Setback::Conflict && batch.lane == Lane::Distributed {
             self.coordinator.pessimistic_until = node.now + PESSIMISTIC_FOR;
             self.coordinator.cautious_until = node.now + CAUTIOUS_FOR;
+            let backs_off = batch.locks.0.is_empty() && node.contention.record_conflict(node.now);
+            if backs_off && node.contention.coordination(node.now) == Coordination::SplitRuns {
+                let others = self.coordinator.batches.values_mut().flat_map(|it| &mut it.requests);
+                let requests = batch
+                    .requests
+                    .iter_mut()
+                    .chain(others)
+                    .chain(self.coordinator.queue.waiting_mut());
+                requests.for_each(Request::decline_if_splittable);
+            }
         }
         for request in &mut batch.requests {
             match setback {

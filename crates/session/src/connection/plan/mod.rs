@@ -2,6 +2,7 @@
 //!
 //! A plan is a pure function of the request, the routing table and the settings.
 
+mod coordinator;
 mod legacy_v2;
 pub(crate) mod run;
 
@@ -22,6 +23,7 @@ use crate::connection::operation::snapshot_read::SnapshotRead;
 use crate::connection::operation::{Context, Operation, Progress};
 use crate::routing_table::RoutingTable;
 use crate::types::{FIRST_GROUP, Target};
+use coordinator::Involved;
 
 /// An execution strategy.
 #[derive(Debug)]
@@ -65,6 +67,10 @@ pub(crate) struct Planner<'a> {
     pub(crate) entry_bytes: usize,
     /// The maximum size of a reply.
     pub(crate) reply_bytes: usize,
+    /// The gateway, if a group that it leads should coordinate.
+    pub(crate) coordinator: Option<NodeId>,
+    /// Whether short runs are split by group, to avoid conflicts.
+    pub(crate) splits_runs: bool,
 }
 
 impl Planner<'_> {
@@ -201,7 +207,13 @@ impl Planner<'_> {
     fn coordinate(&self, txn: CoordinatedTxn) -> Plan {
         match txn.legacy_v2 {
             None if txn.is_one_request() => {
-                Plan::SingleGroup(Parsed::Write(txn.write), Target::Slot(txn.record_slot))
+                let mut involved = Involved::default();
+                if self.coordinator.is_some() {
+                    txn.write.each_key(&mut |key| involved.add(Slot::of(key), self.routing));
+                }
+                let home =
+                    involved.home_slot(self.coordinator, self.routing).unwrap_or(txn.record_slot);
+                Plan::SingleGroup(Parsed::Write(txn.write), Target::Slot(home))
             }
             None => Plan::Coordinated(Box::new(txn)),
             Some(_) => legacy_v2::replan(self, txn),

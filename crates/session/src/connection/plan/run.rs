@@ -5,11 +5,13 @@ use std::collections::vec_deque::Iter;
 use kontiki_kv::command::functions::{accesses_system_key, libraries_of};
 use kontiki_kv::command::scripts::{self, Eval};
 use kontiki_kv::command::{Parsed, run};
-use kontiki_types::{ClusterVersion, GroupId, Slot};
+use kontiki_types::{ClusterVersion, Slot};
 
 use super::Planner;
+use super::coordinator::Involved;
 use crate::connection::args::{has_key_patterns, is_whole_keyspace};
 use crate::connection::data_command::{DataCommand, transaction};
+use crate::types::Coordination;
 
 /// The most bytes of arguments in a run.
 pub(crate) const RUN_BYTES_MAX: usize = 1 << 20;
@@ -128,26 +130,17 @@ impl Planner<'_> {
         if !routing.is_sharded() {
             return Some((commands.count(), Slot::default(), false));
         }
-        // The groups involved, each with one of its slots, and the changes from one to another.
-        let (mut groups, mut pieces, mut last) = (Vec::<(Option<GroupId>, Slot)>::new(), 0, None);
+        let mut involved = Involved::default();
         for waiting in commands.clone() {
-            waiting.each_slot(|slot| {
-                let group = routing.owner(slot);
-                if last.replace(group) != Some(group) {
-                    pieces += 1;
-                    if let Err(at) = groups.binary_search_by_key(&group, |(group, _)| *group) {
-                        groups.insert(at, (group, slot));
-                    }
-                }
-            });
+            waiting.each_slot(|slot| involved.add(slot, routing));
         }
-        let is_up = |group: GroupId| routing.group_fault(group).is_none();
-        if pieces > PIECES_MAX
-            && self.may_span
-            && groups.iter().all(|(it, _)| it.is_some_and(is_up))
-        {
-            // As for any transaction, the lowest group coordinates, so that related requests meet.
-            return Some((commands.count(), groups.first()?.1, true));
+        // Commands that span groups need a coordinator anyway, and are cheaper together.
+        let is_split = involved.pieces <= PIECES_MAX
+            || self.splits_runs
+                && involved.pieces <= Coordination::PIECES_MAX
+                && commands.clone().all(|it| it.group(routing).is_some());
+        if !is_split && self.may_span && involved.are_available(routing) {
+            return Some((commands.count(), involved.home_slot(self.coordinator, routing)?, true));
         }
         let (group, slot) = commands.clone().next()?.owner(routing)?;
         Some((commands.take_while(|it| it.group(routing) == Some(group)).count(), slot, false))

@@ -13,8 +13,15 @@ fn strategy(request: &str, routing: &RoutingTable, may_span: bool) -> &'static s
         parse(&args, 0).unwrap()
     };
     let commands: Vec<Parsed> = request.split_terminator(';').map(parse).collect();
-    let planner =
-        Planner { routing, may_span, node: None, entry_bytes: 256, reply_bytes: usize::MAX };
+    let planner = Planner {
+        routing,
+        may_span,
+        node: None,
+        entry_bytes: 256,
+        reply_bytes: usize::MAX,
+        coordinator: None,
+        splits_runs: false,
+    };
     let plan = match request.ends_with(';') {
         true => planner.alone(Parsed::Write(exec(Vec::new(), commands)), None),
         false => planner.alone(commands[0].clone(), commands[0].slot()),
@@ -80,6 +87,8 @@ fn leader_executes_whole_keyspace_transactions_of_one_group() {
             node: None,
             entry_bytes: 256,
             reply_bytes: usize::MAX,
+            coordinator: None,
+            splits_runs: false,
         };
         match planner.alone(Parsed::Write(exec(Vec::new(), vec![parse(&args, 0).unwrap()])), None) {
             Plan::SingleGroup(Parsed::Write(write), _) => needs_leader(&write),
