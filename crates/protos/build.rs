@@ -20,7 +20,7 @@ const SOURCES: [(&str, &[&str]); 3] = [
 ];
 
 /// The RPCs that a service gained after its first release.
-const ADDED_RPCS: [(&str, &str); 8] = [
+const ADDED_RPCS: [(&str, &str); 9] = [("Admin", "pause_moves"),
     ("Admin", "cordon"),
     ("Admin", "check_removal"),
     ("Kv", "command"),

@@ -1823,6 +1823,14 @@ pub struct CordonRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CordonResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PauseMovesRequest {
+    /// False ends a pause.
+    #[prost(bool, tag = "1")]
+    pub paused: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PauseMovesResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckRemovalRequest {
     #[prost(uint64, repeated, tag = "1")]
@@ -2044,6 +2052,16 @@ pub mod admin_client {
         ) -> std::result::Result<tonic::Response<super::CordonResponse>, tonic::Status> {
             crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/Cordon", request.into_request()).await
         }
+        /// Stops all automatic moves of replicas and slots, or ends that. Returns once it is committed.
+        pub async fn pause_moves(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PauseMovesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PauseMovesResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Admin/PauseMoves", request.into_request()).await
+        }
         /// Fails if too few nodes would remain after the removal of all of these. Changes nothing.
         pub async fn check_removal(
             &mut self,
@@ -2131,6 +2149,16 @@ pub mod admin_server {
             request: tonic::Request<super::CordonRequest>,
         ) -> std::result::Result<tonic::Response<super::CordonResponse>, tonic::Status> {
             Err(tonic::Status::unimplemented("cordon"))
+        }
+        /// Stops all automatic moves of replicas and slots, or ends that. Returns once it is committed.
+        async fn pause_moves(
+            &self,
+            request: tonic::Request<super::PauseMovesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PauseMovesResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("pause_moves"))
         }
         /// Fails if too few nodes would remain after the removal of all of these. Changes nothing.
         async fn check_removal(
@@ -2257,6 +2285,9 @@ pub mod admin_server {
                 }
                 "/kontiki.v1.Admin/Cordon" => {
                     crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::cordon(s, r))
+                }
+                "/kontiki.v1.Admin/PauseMoves" => {
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::pause_moves(s, r))
                 }
                 "/kontiki.v1.Admin/CheckRemoval" => {
                     crate::unary::serve(settings, req, &self.inner, |s, r| <T as Admin>::check_removal(s, r))
