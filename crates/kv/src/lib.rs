@@ -91,7 +91,7 @@ pub use kontiki_values::value::{Held, Row, Value};
 pub use locks::TxnCounts;
 pub use lookup_stats::LookupCounts;
 pub use machine::{Asked, Machine, OffloadedRead, Register};
-pub use migration::{SizeEstimate, SizeEstimator, SlotChanges, SlotPiece};
+pub use migration::{SizeEstimate, SizeEstimator, SlotChanges, SlotPiece, SlotSizes};
 pub use outcome::{MachineError, Outcome, QueryAnswer, Verdict};
 pub use ownership::{Gate, OwnershipFactory, SlotOwnership, SlotRows, SlotSums};
 pub use sessions::RETRY_WINDOW_MAX_MS;

@@ -23,6 +23,7 @@ pub(crate) mod garbage;
 mod item;
 mod running_checksums;
 mod scan;
+mod slot_sizes;
 mod source;
 mod staging;
 
@@ -30,6 +31,7 @@ use bytes::Bytes;
 use kontiki_types::Index;
 
 pub use estimate::{SizeEstimate, SizeEstimator};
+pub use slot_sizes::SlotSizes;
 
 /// A chunk of exported rows.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,8 +5,7 @@
 //! contiguous. Planning is deterministic, and planning a balanced configuration yields an empty
 //! plan.
 //!
-//! Load alone never triggers a migration, by design. Slot counts determine how many slots migrate
-//! and load only determines which, so plans do not oscillate.
+//! [`plan_weighted`] then swaps slots between the groups, to even out their bytes and load too.
 
 mod batch;
 mod by_load;
@@ -14,6 +13,7 @@ mod concurrency;
 mod leaders;
 mod placement;
 mod policy;
+mod skew;
 
 use std::collections::BTreeMap;
 
@@ -25,6 +25,7 @@ pub use concurrency::runnable_moves;
 pub use leaders::leaders;
 pub use placement::{Placements, choose, drain, spread};
 pub use policy::PlacementPolicy;
+pub use skew::{Skew, plan_weighted};
 
 use crate::SlotSet;
 use crate::controller::{Configuration, Move, Phase};
