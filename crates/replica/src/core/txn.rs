@@ -55,9 +55,9 @@ impl Core {
         self.contention.coordination(self.now)
     }
 
-    /// Sets the number of requests in flight from which conflicts lead to [`Coordination::SplitRuns`].
-    pub fn set_busy_requests(&mut self, requests: usize) {
-        self.contention.busy_requests = requests;
+    /// Makes a small cluster with few clients use every [`Coordination`], for tests.
+    pub fn spread_coordinators_eagerly(&mut self) {
+        self.contention.is_eager = true;
     }
 
     pub(super) fn record_load(&mut self) {

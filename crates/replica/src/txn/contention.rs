@@ -22,7 +22,10 @@ const BACKOFF_MAX: Duration = Duration::from_secs(32);
 /// A node's recent conflicts and load.
 #[derive(Debug)]
 pub(crate) struct Contention {
-    pub(crate) busy_requests: usize,
+    /// Whether this node has every group. More coordinators would then only add to its entries.
+    pub(crate) has_all_groups: bool,
+    /// Whether a small cluster acts like a large one, for tests.
+    pub(crate) is_eager: bool,
     busy_until: Instant,
     score: u8,
     backoff: Duration,
@@ -32,7 +35,8 @@ pub(crate) struct Contention {
 impl Default for Contention {
     fn default() -> Self {
         Self {
-            busy_requests: BUSY_REQUESTS,
+            has_all_groups: false,
+            is_eager: false,
             busy_until: Instant(0),
             score: 0,
             backoff: BACKOFF_MIN,
@@ -44,6 +48,7 @@ impl Default for Contention {
 impl Contention {
     pub(crate) fn coordination(&self, now: Instant) -> Coordination {
         match (now < self.backoff_until, now < self.busy_until) {
+            _ if self.has_all_groups && !self.is_eager => Coordination::LowestGroup,
             (false, _) => Coordination::Gateway,
             (true, false) => Coordination::LowestGroup,
             (true, true) => Coordination::SplitRuns,
@@ -52,7 +57,7 @@ impl Contention {
 
     /// Records the number of local clients' requests in flight.
     pub(crate) fn record_load(&mut self, requests: usize, now: Instant) {
-        if requests >= self.busy_requests {
+        if requests >= if self.is_eager { 3 } else { BUSY_REQUESTS } {
             self.busy_until = now + BUSY_FOR;
         }
     }

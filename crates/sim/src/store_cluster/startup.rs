@@ -129,8 +129,7 @@ pub(super) fn open(
     core.set_reads_slow(config.reads_are_slow);
     // Small chunks, so that modest values are staged.
     core.set_chunk_bytes(4 << 10);
-    // A few clients count as many, so that conflicts split their runs.
-    core.set_busy_requests(3);
+    core.spread_coordinators_eagerly();
     core.init_limit(config.limit);
     // Open each replica. One whose state is lost does not serve until a peer restores it.
     let mut opener = Opener {
