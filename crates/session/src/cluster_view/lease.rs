@@ -21,7 +21,8 @@ pub(super) const QUIET_FOR: Duration = Duration::from_millis(200);
 /// A lease on a peer's subscriptions. Its id is the time of its request.
 #[derive(Debug, Default)]
 pub(super) struct HeldLease {
-    requested_at: Option<Instant>,
+    /// The times of the first and the last request. Other ids are from before a restart or a release.
+    requested: Option<(Instant, Instant)>,
     until: Instant,
 }
 
@@ -32,12 +33,15 @@ impl HeldLease {
 
     /// Returns the id of a request to send, if one is due.
     pub(super) fn renew(&mut self, now: Instant) -> Option<u64> {
-        let is_due = self.requested_at.is_none_or(|at| at + HELD_FOR / 2 <= now);
-        is_due.then(|| self.requested_at.insert(now).0)
+        let is_due = self.requested.is_none_or(|(_, last)| last + HELD_FOR / 8 <= now);
+        is_due.then(|| {
+            self.requested.get_or_insert((now, now)).1 = now;
+            now.0
+        })
     }
 
     pub(super) fn on_grant(&mut self, id: u64) {
-        if self.requested_at == Some(Instant(id)) {
+        if self.requested.is_some_and(|(first, last)| (first.0..=last.0).contains(&id)) {
             self.until = Instant(id) + HELD_FOR;
         }
     }
