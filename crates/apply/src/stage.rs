@@ -14,7 +14,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use kontiki_kv::{Asked, EventFlags, Gate, Limit, Machine, OffloadedRead, QueryAnswer};
+use kontiki_kv::{
+    Asked, EventFlags, Gate, Limit, Machine, MachineError, OffloadedRead, QueryAnswer, SlotSizes,
+};
 use kontiki_raft::{Base, Config, Entries, EntryData, Membership, Recovered, SnapshotMeta};
 use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
 use kontiki_replica::{Answer, Caller, Failure, Opened, PendingRead};
@@ -23,7 +25,7 @@ use kontiki_storage::disk::Disk;
 use kontiki_storage::engine::Engine;
 use kontiki_storage::snapshot::SnapshotError;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, GroupId, GroupMap, Index, LogId, LogTime, Member};
+use kontiki_types::{ClusterVersion, GroupId, GroupMap, Index, LogId, LogTime, Member, Slot};
 use tracing::{info, warn};
 
 use crate::error::StageError;
@@ -216,6 +218,9 @@ pub struct Stage<E: Engine, D: Disk> {
     events: (EventFlags, LogTime),
     /// The store-wide `maxmemory` limit.
     limit: Limit,
+    /// The voters of the groups that are about to be bootstrapped with more than one.
+    initial_voters: BTreeMap<GroupId, Vec<Member>>,
+    slot_sizes: BTreeMap<GroupId, SlotSizes>,
 }
 
 impl<E: Engine, D: Disk> Stage<E, D> {
@@ -239,7 +244,27 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             waits_for_disk: false,
             events: (EventFlags::NONE, LogTime(0)),
             limit: Limit::default(),
+            initial_voters: BTreeMap::new(),
+            slot_sizes: BTreeMap::new(),
         }
+    }
+
+    /// Sets the voters for the group's next [`Task::Begin`], which otherwise has only its own member.
+    pub fn set_initial_voters(&mut self, group: GroupId, voters: Vec<Member>) {
+        self.initial_voters.insert(group, voters);
+    }
+
+    /// Runs [`Machine::sample_slot_sizes`] on a group's state, if it is here.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn sample_slot_sizes(
+        &mut self,
+        group: GroupId,
+    ) -> Result<Option<Vec<(Slot, u64)>>, MachineError> {
+        self.slot_sizes.retain(|id, _| self.members.contains_key(id));
+        let Some(machine) = self.machines.get(group) else { return Ok(None) };
+        machine.sample_slot_sizes(self.slot_sizes.entry(group).or_default())
     }
 
     /// Adds a replica opened at startup, with its membership as of the applied index.
@@ -674,7 +699,10 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             let configuration = Some(configuration);
             outputs.events.push(Event::Stewarded { group, configuration });
         }
-        let membership = Arc::new(Membership::new([member], []));
+        let membership = Arc::new(Membership::new(
+            self.initial_voters.remove(&group).unwrap_or_else(|| vec![member]),
+            [],
+        ));
         let base = Base { id: BEGINS_AFTER, membership, ..Base::default() };
         self.add(group, machine, (base.membership_id, Arc::clone(&base.membership)));
         let applied = BEGINS_AFTER.index;

@@ -2,7 +2,7 @@
 
 use kontiki_net::proto::{
     AddReplicaRequest, CheckRemovalRequest, ClusterStatusRequest, CordonRequest, HealthRequest,
-    RemoveReplicaRequest, ReshapeRequest, SlotsRequest, TransferRequest,
+    PauseMovesRequest, RemoveReplicaRequest, ReshapeRequest, SlotsRequest, TransferRequest,
 };
 
 use crate::client::Client;
@@ -83,6 +83,18 @@ impl Client {
     pub async fn set_cordoned(&self, node: u64, cordoned: bool) -> Result<(), Error> {
         let attempt = |node: Node, request| async move { node.admin().cordon(request).await };
         self.call(Kind::Idempotent, CordonRequest { node, cordoned }, attempt).await.map(drop)
+    }
+
+    /// Stops all automatic moves of replicas and slots, or allows them again. Those in progress finish.
+    ///
+    /// # Errors
+    /// [`Error::NotApplied`] below cluster version 5.
+    ///
+    /// # Cancel safety
+    /// The change may take effect after the future is dropped.
+    pub async fn set_moves_paused(&self, paused: bool) -> Result<(), Error> {
+        let attempt = |node: Node, request| async move { node.admin().pause_moves(request).await };
+        self.call(Kind::Idempotent, PauseMovesRequest { paused }, attempt).await.map(drop)
     }
 
     /// Checks that enough nodes would remain without all of `nodes`. A server before 0.5.0 checks nothing.

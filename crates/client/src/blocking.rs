@@ -178,6 +178,14 @@ impl Client {
         self.runtime.block_on(self.client.set_cordoned(node, cordoned))
     }
 
+    /// See [`crate::Client::set_moves_paused`].
+    ///
+    /// # Errors
+    /// See [`crate::Client::set_moves_paused`].
+    pub fn set_moves_paused(&self, paused: bool) -> Result<(), Error> {
+        self.runtime.block_on(self.client.set_moves_paused(paused))
+    }
+
     /// See [`crate::Client::check_removal`].
     ///
     /// # Errors

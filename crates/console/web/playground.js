@@ -118,6 +118,7 @@ export function playgroundPage(context) {
           button("Isolate the leader and write", () => isolateAndWrite(leader), {
             disabled: nodes.find(({ id }) => id === leader)?.state !== "running",
           }),
+          button("Add a node", () => act("add")),
           button("Migrate slots", () => act("migrate"), { disabled: counter.group === null }),
         ),
         nodes.map((node) => controls(node, leader)),

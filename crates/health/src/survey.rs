@@ -39,6 +39,9 @@ impl Survey {
         };
         let reports: BTreeMap<u64, NodeReport> = responses.filter_map(report).collect_btree();
         let mut groups = groups(routing);
+        for id in planner.forming_groups() {
+            groups.remove(&id.0);
+        }
         if !routing.is_sharded() {
             // A node that has just joined may not know yet that the store has more groups.
             for &group in reports.values().flat_map(|report| report.replicas.keys()) {
@@ -54,6 +57,7 @@ impl Survey {
                 .map(|(id, nodes)| (id.0, ids(nodes)))
                 .collect_btree(),
             slots: slots(routing),
+            progress: planner.progress(),
             groups,
             reports,
             ..Self::default()

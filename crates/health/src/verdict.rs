@@ -69,6 +69,8 @@ pub struct Survey {
     pub(crate) reports: BTreeMap<u64, NodeReport>,
     /// The polling node's view of the sick nodes.
     pub(crate) health: Arc<ClusterHealth>,
+    /// The descriptions of the automatic moves.
+    pub(crate) progress: Vec<String>,
 }
 
 /// The index that each group's replicas must have on disk to count as caught up.
@@ -103,7 +105,8 @@ impl Survey {
             .filter_map(text::advice)
             .chain(recovery_advice(&groups))
             .chain(zone_advice(&nodes, &groups))
-            .chain(self.size_advice());
+            .chain(self.size_advice())
+            .chain(self.progress.iter().cloned());
         let mut verdict = HealthResponse {
             summary,
             failures_tolerated: weakest.map_or(-1, |group| group.failures_tolerated),

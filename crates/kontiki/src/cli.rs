@@ -11,7 +11,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::bench::BenchArgs;
-use crate::config::{ConfigArgs, LogFormat, parse_size};
+use crate::config::{ConfigArgs, Groups, LogFormat, parse_size};
 use crate::connect::AddressArgs;
 use crate::mr::MrArgs;
 use crate::sim::SimArgs;
@@ -116,9 +116,9 @@ pub(crate) struct UpArgs {
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) nodes: Option<u64>,
     /// Number of data groups in a new store. With more than 1, the store is sharded and has a
-    /// controller [default: 3].
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=4096))]
-    pub(crate) groups: Option<u32>,
+    /// controller. With `auto`, also for an existing store, it follows the number of nodes [default: 3].
+    #[arg(long)]
+    pub(crate) groups: Option<Groups>,
     /// Replicas per group in a new store, at most the number of nodes [default: 3, or the number of
     /// nodes if that is less].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9))]
@@ -255,9 +255,9 @@ pub(crate) struct RestoreArgs {
     /// With --dir: number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) nodes: u64,
-    /// With --dir: number of data groups.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=4096))]
-    pub(crate) groups: u32,
+    /// With --dir: number of data groups, or `auto`.
+    #[arg(long, default_value = "3")]
+    pub(crate) groups: Groups,
     /// Verify the file without restoring it.
     #[arg(long, conflicts_with = "dir")]
     pub(crate) check: bool,
@@ -417,6 +417,10 @@ pub(crate) enum ClusterCommand {
     Cordon(CordonArgs),
     /// Allow a cordoned node to lead again.
     Uncordon(CordonArgs),
+    /// Stop all automatic moves of replicas and slots, until `resume`. Those in progress finish.
+    Pause(PauseArgs),
+    /// Allow automatic moves again.
+    Resume(PauseArgs),
     /// Transfer a group's leadership to another node. A sharded store soon rebalances its leaders; see
     /// `cordon`.
     Transfer {
@@ -590,6 +594,15 @@ pub(crate) struct CordonArgs {
     /// Node id.
     #[arg(long, alias = "node")]
     pub(crate) id: u64,
+    /// Print JSON.
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) address: AddressArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct PauseArgs {
     /// Print JSON.
     #[arg(long)]
     pub(crate) json: bool,

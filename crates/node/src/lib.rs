@@ -56,6 +56,7 @@ pub use error::StartError;
 pub use health::import::reports_import;
 pub use kontiki_health::render::{condition_name, health_json};
 pub use kontiki_replica::host::PipelineOrder;
+pub use kontiki_replica::membership::{AutomationSettings, auto_group_count};
 pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};
 #[doc(hidden)]
 pub use kontiki_storage::disk::DiskState;

@@ -218,6 +218,9 @@ impl Node {
 
         let budgets = Budgets::new(settings.memory_bytes);
         let mut directory = directory;
+        let automation = *management.automation.borrow();
+        let automation =
+            automation.since_bootstrap(membership::was_always_auto(&mut directory, automation)?);
         let backups = backup::restore::initial_status(&mut directory, &management)?;
         // Recover storage in order: the state engine, the log, then each replica.
         let reserve = disk_full::open_reserve(&settings.dir);
@@ -391,6 +394,7 @@ impl Node {
         core.set_time(clock::now(), clock::wall_time());
         core.set_chunk_bytes((settings.entry_bytes_max / 2).min(1 << 20));
         core.init_limit(settings.limit);
+        core.set_automation(automation);
         core.init_events(key_events);
         node.clients.pubsub.set_events(key_events.flags);
         core.set_messages_before_restart(node.clients.publish_counts.open(&settings.dir, boot));
@@ -618,6 +622,10 @@ fn spawn_management(
     let replicas = management.replicas.subscribe();
     spawn(Box::pin(introduction::run(Arc::clone(&node.control), settings.clone())));
     spawn(Box::pin(membership::feed_settings(Arc::clone(&node.control))));
+    spawn(Box::pin(membership::feed_capacity(
+        Arc::clone(&node.control),
+        management.automation.subscribe(),
+    )));
     spawn(Box::pin(metadata_exchange::run(Arc::clone(&node.control))));
     spawn(Box::pin(metadata_notes::run(
         Arc::clone(&node.control),

@@ -118,6 +118,11 @@ pub trait Topology {
     /// minus one.
     fn replicas_in_quorum(&self) -> usize;
 
+    /// Returns whether the store shards itself, so that cluster clients must see a cluster from the start.
+    fn has_auto_groups(&self) -> bool {
+        false
+    }
+
     /// Returns the policy for cross-group writes, as `Core::coordination` in `kontiki-replica` does.
     fn coordination(&self) -> Coordination {
         Coordination::default()

@@ -14,7 +14,7 @@ use kontiki_client::{
 use kontiki_terminal::{Connector, client_error};
 use serde_json::{Value, json};
 
-use crate::cli::{ClusterArgs, ClusterCommand, CordonArgs, ReplicaArgs};
+use crate::cli::{ClusterArgs, ClusterCommand, CordonArgs, PauseArgs, ReplicaArgs};
 use crate::commands::{decommission, health, remote_groups, reshard};
 use crate::connect::{AddressArgs, connect};
 
@@ -51,6 +51,8 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
         }
         ClusterCommand::Cordon(args) => set_cordoned(args, true),
         ClusterCommand::Uncordon(args) => set_cordoned(args, false),
+        ClusterCommand::Pause(args) => set_paused(args, true),
+        ClusterCommand::Resume(args) => set_paused(args, false),
         ClusterCommand::AddReplica(args) => change_membership(args, Client::add_replica),
         ClusterCommand::RemoveReplica(args) => change_membership(args, Client::remove_replica),
         ClusterCommand::Readmit { node, json, address } => {
@@ -101,6 +103,18 @@ fn set_cordoned(CordonArgs { id, json, address }: &CordonArgs, is_cordoned: bool
         println!("{}", json!({ "node": id, "cordoned": is_cordoned }));
     } else {
         println!("node {id} is {}", if is_cordoned { "cordoned" } else { "uncordoned" });
+    }
+    Ok(())
+}
+
+fn set_paused(PauseArgs { json, address }: &PauseArgs, is_paused: bool) -> Result<()> {
+    let connector = address.connector()?;
+    connector.cluster_status()?;
+    connector.admin_client()?.set_moves_paused(is_paused).map_err(client_error)?;
+    if *json {
+        println!("{}", json!({ "paused": is_paused }));
+    } else {
+        println!("automatic moves are {}", if is_paused { "paused" } else { "resumed" });
     }
     Ok(())
 }

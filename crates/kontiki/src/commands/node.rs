@@ -15,14 +15,13 @@ use kontiki_node::{
     Addresses, BackupSchedule, DiskState, GroupConfig, Management, Membership, RaftLimits,
     Settings, StartError,
 };
-use kontiki_shard::GROUPS_MAX;
 use kontiki_terminal::progress::print_stderr;
 use kontiki_types::NodeId;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{LogArgs, NodeArgs};
 use crate::commands::reload::{Reloader, security};
-use crate::config::{Config, OFF, Size, unknown_variables};
+use crate::config::{Config, Groups, OFF, Size, unknown_variables};
 use crate::parent::die_with;
 
 pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
@@ -47,6 +46,7 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
         host: settings.peer_host(),
         security: live,
         replicas: management.replicas.clone(),
+        automation: management.automation.clone(),
     };
     let mut runtime = match settings.io_threads {
         // Sockets and the event loop share one thread, which avoids cross-thread wake-ups.
@@ -196,10 +196,9 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
         None if config.bootstrap || config.is_single_node() => Membership::Found,
         None => Membership::Formatted,
     };
-    if config.groups > GROUPS_MAX {
-        bail!("groups: {}\nhint: at most {GROUPS_MAX}", config.groups);
+    if let Groups::Fixed(count) = config.groups {
+        settings.groups = count;
     }
-    settings.groups = config.groups;
     settings.level_max = config.cluster_version_max;
     settings.security = security(config)?;
     settings.client_certificates = config.tls_client_certificates;
@@ -270,6 +269,7 @@ pub(super) fn management(config: &Config, settings: &Settings) -> Result<Managem
     management.cluster_size = config.cluster_size;
     management.is_single_node = config.is_single_node();
     management.replicas.send_replace(config.replicas);
+    management.automation.send_replace(config.automation());
     management.zone = config.zone.clone().map(|zone| zone.0).unwrap_or_default();
     management.sentinel_name.clone_from(&config.sentinel_name);
     management.sentinel_listen = config.listen_sentinel.as_deref().map(resolve).transpose()?;

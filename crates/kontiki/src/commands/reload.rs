@@ -1,4 +1,4 @@
-//! Reloading of credentials and `replicas` on SIGHUP, and of credentials when their files change.
+//! Reloading of credentials and placement on SIGHUP, and of credentials when their files change.
 //!
 //! The node rereads them from the same sources as at startup. Open connections are not affected.
 
@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail};
 use kontiki_net::{CertificateFault, LiveSecurity, Secret, Security, Tls};
+use kontiki_node::AutomationSettings;
 use kontiki_terminal::error_chain;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
@@ -43,6 +44,7 @@ pub(crate) struct Reloader {
     pub(crate) host: Option<String>,
     pub(crate) security: LiveSecurity,
     pub(crate) replicas: watch::Sender<Option<usize>>,
+    pub(crate) automation: watch::Sender<AutomationSettings>,
 }
 
 impl Reloader {
@@ -139,6 +141,10 @@ impl Reloader {
         if config.replicas != current.replicas {
             self.replicas.send_replace(config.replicas);
             changes.push("replicas");
+        }
+        if config.automation() != current.automation() {
+            self.automation.send_replace(config.automation());
+            changes.push("groups, replace-after");
         }
         let mut text = match changes.is_empty() {
             true => "no password, secret or certificate has changed".to_owned(),

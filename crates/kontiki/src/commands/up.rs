@@ -10,6 +10,7 @@ mod topology;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::ops::RangeInclusive;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,7 +22,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{LogArgs, UpArgs};
 use crate::commands::reload::Terminals;
-use crate::config::{Config, ConfigArgs};
+use crate::config::{Config, ConfigArgs, Groups};
 use children::{Children, Event, LocalNode, NodeState};
 use topology::Topology;
 
@@ -42,8 +43,11 @@ const CLUSTER_PORT_OFFSET: u16 = 160;
 pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
     let topology = Topology::resolve(args)?;
     check_ports(args.base_port, topology.nodes)?;
-    let nodes = plan_nodes(args, topology.nodes)?;
+    let nodes = plan_nodes(args, 1..=topology.nodes)?;
     format_directories(args, &topology, &nodes)?;
+    if args.groups == Some(Groups::Auto) {
+        fs::write(args.dir.join(topology::AUTO_FILE), "").context("cannot record --groups auto")?;
+    }
     let (events, inbox) = mpsc::channel();
     watch_signals(events.clone())?;
     let mut children = Children::start(nodes, (args, log), events.clone())?;
@@ -51,7 +55,10 @@ pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
         Some(()) => {
             let console = console::start(args, &children, events)?;
             print_table(&children.nodes, console)?;
-            children.supervise(&inbox);
+            children.supervise(&inbox, |id| {
+                check_ports(args.base_port, id)?;
+                Ok(plan_nodes(args, id..=id)?.remove(0))
+            });
         }
         None => eprintln!("stopped before it was ready"),
     }
@@ -66,7 +73,7 @@ fn check_ports(base: u16, nodes: u64) -> Result<()> {
     Ok(())
 }
 
-fn plan_nodes(args: &UpArgs, nodes: u64) -> Result<Vec<LocalNode>> {
+fn plan_nodes(args: &UpArgs, ids: RangeInclusive<u64>) -> Result<Vec<LocalNode>> {
     let mut free = FreePorts::default();
     let mut port = |offset: u16, id: u64| -> Result<u16> {
         let fixed = args.base_port + offset + id as u16;
@@ -80,19 +87,19 @@ fn plan_nodes(args: &UpArgs, nodes: u64) -> Result<Vec<LocalNode>> {
         }
         free.choose(|_| true).context("cannot find a free port")
     };
-    (1..=nodes)
-        .map(|id| {
-            Ok(LocalNode {
-                id,
-                dir: args.dir.join(format!("node-{id}")),
-                resp: port(0, id)?,
-                cluster: port(CLUSTER_PORT_OFFSET, id)?,
-                grpc: port(100, id)?,
-                http: port(200, id)?,
-                pid: 0,
-            })
+    ids.map(|id| {
+        Ok(LocalNode {
+            id,
+            dir: args.dir.join(format!("node-{id}")),
+            resp: port(0, id)?,
+            cluster: port(CLUSTER_PORT_OFFSET, id)?,
+            grpc: port(100, id)?,
+            http: port(200, id)?,
+            pid: 0,
+            join: None,
         })
-        .collect()
+    })
+    .collect()
 }
 
 /// Formats the data directories of a new cluster. An existing cluster is left untouched: a node
@@ -190,7 +197,7 @@ fn await_ready(children: &Children<'_>, inbox: &mpsc::Receiver<Event>) -> Result
             }
             Ok(Event::Stop) => return Ok(None),
             // The nodes are starting, so they load their credentials anyway.
-            Ok(Event::Reload | Event::Act(..)) => {}
+            Ok(Event::Reload | Event::Act(..) | Event::Add(_)) => {}
             Err(_) => bail!("the nodes did not listen within {READY_TIMEOUT:?}"),
         }
     }

@@ -11,6 +11,7 @@ use kontiki_net::ClientCertificates;
 use kontiki_node::{CrossSlot, PipelineOrder, Redirect, RedisMode};
 use kontiki_types::ClusterVersion;
 
+use super::groups::Groups;
 use super::value::{Label, LogFormat, OrZero, Peer, Seconds, Setting, Size, Value};
 
 /// Metadata and accessors of a configuration key.
@@ -182,12 +183,18 @@ sections! {
         /// Bootstrap a new cluster with the nodes in `peer`. Has no effect once the data directory
         /// belongs to a cluster, or with `join`.
         bootstrap: bool = false, "true";
-        /// In a new cluster: the number of data groups to shard the slots over. Must be the same on
-        /// all initial members. With 1, the store is unsharded, and sharding can be enabled later.
-        groups: usize = 1, "3";
+        /// The number of data groups to shard the slots over. With `"auto"`, it
+        /// [follows the number of nodes](../operate/deploy.md#automatic-sharding), once all nodes have
+        /// that value. A number applies only to a new cluster, and must be the same on all initial
+        /// members. With 1, the store is unsharded. SIGHUP reloads the setting.
+        groups: Groups = Groups::Fixed(1), "\"auto\"";
+        /// Downtime after which a node's replicas are [rebuilt](../operate/deploy.md#repair) on other
+        /// nodes. `0s` disables that. A value takes effect once all nodes have it, and SIGHUP reloads
+        /// it. Default: 10 minutes with `groups = "auto"`, and otherwise disabled.
+        replace_after: Option<OrZero<Duration>> = None, "\"10m\"";
         /// [Replicas per group](../operate/deploy.md#replication-factor), at most one per node. The
         /// setting is cluster-wide. The latest change wins, whether it comes from `CONFIG SET`,
-        /// SIGHUP or a restart. Default: a new store gets 3 if it is sharded, and otherwise one on
+        /// SIGHUP or a restart. Default: a new store gets 3 unless `groups` is 1, and otherwise one on
         /// each node.
         replicas: Option<usize> = None, "5";
         /// Join an existing cluster through the node at this gRPC address. Has no effect once the

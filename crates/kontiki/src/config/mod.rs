@@ -10,6 +10,7 @@
 mod args;
 mod environment;
 mod file;
+mod groups;
 mod keys;
 mod members;
 mod print;
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use args::ConfigArgs;
 pub(crate) use environment::unknown_variables;
+pub(crate) use groups::Groups;
 pub(crate) use keys::Config;
 #[cfg(test)]
 pub(crate) use print::reference_markdown;
@@ -30,7 +32,7 @@ pub(crate) use redis_conf::advice as redis_advice;
 pub(crate) use value::{LogFormat, Size, parse_size, parse_size_or_zero};
 
 use kontiki_net::Secret;
-use kontiki_node::{Redirect, RedisMode};
+use kontiki_node::{AutomationSettings, Redirect, RedisMode};
 use kontiki_shard::NODES_PER_GROUP_MAX;
 
 use keys::{Key, keys};
@@ -122,6 +124,11 @@ impl Config {
 
     fn set(&mut self, key: &Key, value: &Value, location: &str) -> Result<(), ConfigError> {
         (key.set)(self, value).map_err(|problem| ConfigError::new(location, problem))
+    }
+
+    /// Returns the settings for automatic moves.
+    pub(crate) fn automation(&self) -> AutomationSettings {
+        AutomationSettings::new(self.groups == Groups::Auto, self.replace_after.map(|it| it.0))
     }
 
     /// Returns the client password, from the setting or its file. It includes the previous password
@@ -223,7 +230,9 @@ impl Config {
 }
 
 /// The settings that SIGHUP reloads.
-const RELOADABLE: [&str; 11] = [
+const RELOADABLE: [&str; 13] = [
+    "groups",
+    "replace_after",
     "replicas",
     "requirepass",
     "requirepass_file",

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
 use crate::audit::Actor;
-use crate::cluster::decommission::cordon;
+use crate::cluster::decommission::{cordon, pause_moves};
 use crate::cluster::handshake::{check_hello, from_proto, single_node_refusal, to_proto};
 use crate::cluster::reshard;
 use crate::cluster::state_recovery::SnapshotServer;
@@ -270,6 +270,20 @@ impl Admin for AdminService {
             .record(Actor::Grpc(caller_address(&request)), &[action, &format!("node {node}")]);
         cordon(&self.node.local, NodeId(node), cordoned).await?;
         Ok(Response::new(proto::CordonResponse {}))
+    }
+
+    #[inline]
+    async fn pause_moves(
+        &self,
+        request: Request<proto::PauseMovesRequest>,
+    ) -> RpcResult<proto::PauseMovesResponse> {
+        let is_paused = request.get_ref().paused;
+        self.node.local.audit.record(
+            Actor::Grpc(caller_address(&request)),
+            &[if is_paused { "pause" } else { "resume" }],
+        );
+        pause_moves(&self.node.local, is_paused).await?;
+        Ok(Response::new(proto::PauseMovesResponse {}))
     }
 
     #[inline]

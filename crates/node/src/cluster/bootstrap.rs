@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use kontiki_apply::{membership, notes};
 use kontiki_net::{ClusterId, Limits, Local, PeerConfig, PeerTransport, proto, serve_node};
 use kontiki_replica::discovery::{Discovery, DiscoveryStep, InitialLayout};
+use kontiki_replica::membership::{SHARDED_REPLICAS, auto_group_count};
 use kontiki_replica::{NodeInfo, Readiness};
 use kontiki_storage::directory::{Directory, DirectoryError, Expected, Format};
 use kontiki_storage::disk::{RealDisk, replace_file};
@@ -160,7 +161,7 @@ async fn discover(
     let hints = Hints::default();
     former.iter().flatten().for_each(|peer| hints.add(peer.id, &peer.grpc));
     let me = local_node_info(settings, addresses, load_or_create_incarnation(settings)?);
-    let layout = InitialLayout {
+    let mut layout = InitialLayout {
         nodes: match management.cluster_size {
             Some(size) => (1..=size).map(NodeId).collect_btree(),
             None => settings.peers.iter().map(|(id, _)| *id).chain([me.id]).collect_btree(),
@@ -168,6 +169,10 @@ async fn discover(
         groups: settings.groups.max(1),
         replicas: *management.replicas.borrow(),
     };
+    if management.automation.borrow().has_auto_groups() {
+        layout.groups =
+            auto_group_count(layout.nodes.len(), layout.replicas.unwrap_or(SHARDED_REPLICAS));
+    }
     let description = proto::DescribeResponse {
         node: Some(to_proto(&me)),
         zone: management.zone.clone(),

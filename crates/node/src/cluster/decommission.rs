@@ -1,4 +1,4 @@
-//! Operator requests that change a node's entry in the roster: its removal, its return and its cordon.
+//! Operator requests that change the roster: a node's removal, return or cordon, and a pause.
 
 use std::time::Duration;
 
@@ -71,13 +71,7 @@ pub(super) async fn cordon(node: &LocalNode, id: NodeId, is_cordoned: bool) -> R
             Failure::not_applied(FailureCode::NotFound, format!("there is no node {id}")).into()
         );
     }
-    if let Some(refusal) = routing.laggard.and_then(|it| it.refusal(ClusterVersion::FIFTH)) {
-        return Err(Failure::not_applied(
-            FailureCode::Conflict,
-            refusal.trim_start_matches("ERR "),
-        )
-        .into());
-    }
+    require_version_5(node)?;
     let change = if is_cordoned { RosterChange::Cordon } else { RosterChange::Uncordon };
     while planner(node).await?.roster().is_cordoned(id) != is_cordoned {
         request(node, (id, change), deadline)?;
@@ -88,6 +82,27 @@ pub(super) async fn cordon(node: &LocalNode, id: NodeId, is_cordoned: bool) -> R
     let _ =
         timeout_at(deadline, checks.wait_for(|it| it.cordoned.contains(&id) == is_cordoned)).await;
     Ok(())
+}
+
+/// Sets whether automatic moves are paused, and waits until the roster shows that.
+pub(super) async fn pause_moves(node: &LocalNode, is_paused: bool) -> Result<(), Status> {
+    require_version_5(node)?;
+    let (change, deadline) = (
+        if is_paused { RosterChange::Pause } else { RosterChange::Resume },
+        Instant::now() + WAIT_MAX,
+    );
+    while planner(node).await?.roster().is_paused() != is_paused {
+        request(node, (node.id, change), deadline)?;
+        sleep(RETRY_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn require_version_5(node: &LocalNode) -> Result<(), Failure> {
+    let refusal = node.routing_table().laggard.and_then(|it| it.refusal(ClusterVersion::FIFTH));
+    refusal.map_or(Ok(()), |it| {
+        Err(Failure::not_applied(FailureCode::Conflict, it.trim_start_matches("ERR ")))
+    })
 }
 
 fn request(

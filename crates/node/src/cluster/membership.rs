@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-use kontiki_replica::membership::{ClusterSettings, NodeSettings};
+use kontiki_replica::membership::{AutomationSettings, ClusterSettings, NodeSettings};
+use kontiki_storage::directory::{Directory, DirectoryError};
 use kontiki_storage::disk::RealDisk;
 use kontiki_types::{CollectBTree, Incarnation, NodeId};
 use tokio::sync::watch;
@@ -11,6 +13,12 @@ use tracing::warn;
 
 use crate::input::Input;
 use crate::shared::ControlPlane;
+
+/// The directory note of a store that has had `groups = "auto"` since its bootstrap.
+const AUTO_NOTE: &str = "auto-groups";
+
+/// The interval between measurements of the free disk space.
+const DISK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Passes the nodes' settings to the planner whenever they change.
 pub(crate) async fn feed_settings(node: Arc<ControlPlane>) {
@@ -27,6 +35,43 @@ pub(crate) async fn feed_settings(node: Arc<ControlPlane>) {
         node.local.events.send(Input::ClusterSettings(settings));
         if changes.changed().await.is_err() {
             return;
+        }
+    }
+}
+
+/// Marks the directory of a store that is bootstrapped with `auto`, and returns whether it was.
+/// Must be called before the log is created.
+pub(crate) fn was_always_auto(
+    directory: &mut Directory<RealDisk>,
+    settings: AutomationSettings,
+) -> Result<bool, DirectoryError> {
+    let is_new = directory.initials().next().is_some()
+        && matches!(directory.log_path().try_exists(), Ok(false));
+    if is_new && settings.has_auto_groups() {
+        directory.set_note(AUTO_NOTE, "bootstrap")?;
+    } else if !settings.has_auto_groups() && directory.note(AUTO_NOTE).is_some() {
+        directory.remove_note(AUTO_NOTE)?;
+    }
+    Ok(directory.note(AUTO_NOTE).is_some())
+}
+
+/// Passes the free disk space and reloaded settings to the planner.
+pub(crate) async fn feed_capacity(
+    node: Arc<ControlPlane>,
+    mut settings: watch::Receiver<AutomationSettings>,
+) {
+    loop {
+        let dir = node.local.settings.dir.clone();
+        if let Ok(Ok(disk)) = tokio::task::spawn_blocking(move || rustix::fs::statvfs(dir)).await {
+            node.local
+                .events
+                .send(Input::FreeDiskBytes(disk.f_bavail.saturating_mul(disk.f_frsize)));
+        }
+        tokio::select! {
+            Ok(()) = settings.changed() => {
+                node.local.events.send(Input::Automation(*settings.borrow_and_update()));
+            }
+            () = tokio::time::sleep(DISK_INTERVAL) => {}
         }
     }
 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 use kontiki_kv::Reply as KvReply;
 use kontiki_net::proto::reshape_request::Change;
 use kontiki_net::{Failure, FailureCode, Outcome, proto};
-use kontiki_replica::membership::SHARDED_REPLICAS;
+
 use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
 use kontiki_replica::{Answer as CoreAnswer, Ask, Caller, RoutingTable, SessionWrite, Target};
-use kontiki_shard::balance::{self, BatchLimits, Loads, PlacementPolicy, Placements};
+use kontiki_shard::balance::{self, BatchLimits, Loads, Placements};
 use kontiki_shard::{
     Answer, Call, Configuration, GroupRef, Move, Observed, Op, Phase, Query, Refusal, Reply,
     SlotSet, Then, Told, Why,
@@ -41,6 +41,9 @@ const ALIVE_POLL: Duration = Duration::from_millis(20);
 
 /// The maximum number of planning attempts when the epoch changes concurrently.
 const PLAN_ATTEMPTS_MAX: usize = 8;
+
+/// The most heavy slots that one `rebalance` swaps.
+const SWAPS_MAX: usize = 128;
 
 /// A consistent snapshot of the controller's state.
 pub(crate) struct Overview {
@@ -228,15 +231,19 @@ pub(crate) async fn reshape(
     node: &ControlPlane,
     change: Change,
 ) -> Result<proto::ReshapeResponse, Status> {
+    if matches!(change, Change::Join(_) | Change::Leave(_))
+        && planner(&node.local).await?.roster().has_auto_groups()
+    {
+        return Err(conflict(
+            "the store has `groups = \"auto\"`, so its groups follow the number of nodes\n\
+             hint: add or remove a node, or set `groups` to a number on all nodes",
+        ));
+    }
     match change {
         Change::Join(join) => {
             let state = read_overview(&node.local).await?;
             let nodes = match join.nodes.is_empty() {
-                true => balance::choose(
-                    &state.configuration,
-                    &live_nodes(&node.local.routing_table()),
-                    node.metadata.view().replicas().unwrap_or(SHARDED_REPLICAS),
-                ),
+                true => planner(&node.local).await?.place_group(&state.configuration),
                 false => wait_until_live(node, &join.nodes).await?,
             };
             let op = Op::Join { groups: vec![(GroupId(join.group), nodes)] };
@@ -258,65 +265,19 @@ pub(crate) async fn reshape(
                 return Ok(reshape_response(node.local.routing_table().epoch(), [], []));
             }
             wait_until_live(node, &[add.node]).await?;
-            let policy = planner(&node.local).await?.policy().clone();
-            let plan = |state: &Overview, nodes: &[NodeId]| {
-                Ok(match policy.is_active() {
-                    true => PlacementPolicy { balances: true, ..policy.clone() }
-                        .plan(&placements(&state.configuration)),
-                    false => balance::spread(&state.configuration, nodes),
-                })
-            };
-            set_placement(node, plan).await
+            let planner = planner(&node.local).await?;
+            if planner.roster().has_auto_groups() {
+                return Ok(reshape_response(node.local.routing_table().epoch(), [], []));
+            }
+            set_placement(node, |state, _| Ok(planner.plan_spread(&state.configuration))).await
         }
         Change::Drain(drain) => {
-            let policy = planner(&node.local).await?.policy().clone();
-            let plan = |state: &Overview, nodes: &[NodeId]| {
-                plan_drain(&state.configuration, NodeId(drain.node), nodes, &policy)
-            };
-            set_placement(node, plan).await
+            let planner = planner(&node.local).await?;
+            set_placement(node, |state, _| {
+                planner.plan_drain(&state.configuration, NodeId(drain.node)).map_err(conflict)
+            })
+            .await
         }
-    }
-}
-
-/// Returns the desired placements of all data groups.
-fn placements(configuration: &Configuration) -> Placements {
-    configuration.groups().map(|(id, group)| (id, group.nodes.clone())).collect()
-}
-
-/// Returns placements that move all replicas off a node.
-fn plan_drain(
-    configuration: &Configuration,
-    drained: NodeId,
-    nodes: &[NodeId],
-    policy: &PlacementPolicy,
-) -> Result<Placements, Status> {
-    let planned = balance::drain(configuration, drained, nodes).map_err(|group| {
-        conflict(format!(
-            "no other node can take the replica of group {group}: each has one\n\
-             hint: start another node with --join first"
-        ))
-    })?;
-    if !policy.is_active() {
-        return Ok(planned);
-    }
-    let mut without = policy.clone();
-    without.retired.insert(drained);
-    let planned = without.plan(&placements(configuration));
-    let mut after: BTreeMap<_, _> = placements(configuration).into_iter().collect_btree();
-    let floor = |group| after[group].len().min(policy.replicas.unwrap_or(usize::MAX));
-    if let Some((group, _)) = planned.iter().find(|(group, nodes)| nodes.len() < floor(group)) {
-        return Err(conflict(format!(
-            "no other node can take the replica of group {group}: the rest are leaving or stopping"
-        )));
-    }
-    after.extend(planned.clone());
-    let next = policy.plan(&after.into_iter().collect());
-    match next.iter().find(|(_, nodes)| nodes.contains(&drained)) {
-        None => Ok(planned),
-        Some((group, _)) => Err(conflict(format!(
-            "`zone` or `cluster-size` would move a replica of group {group} back to node \
-             {drained}\nhint: use `remove-node`, or stop the node first"
-        ))),
     }
 }
 
@@ -549,7 +510,8 @@ async fn balance_slots(
     let mut attempts = 0;
     loop {
         let state = read_overview(&node.local).await?;
-        let plan = balance::plan(&state.configuration, state.migrations.iter(), loads);
+        let plan =
+            balance::plan_weighted(&state.configuration, &state.migrations, loads, SWAPS_MAX);
         let opened = start_migrations(node, state.configuration.epoch(), &plan).await;
         attempts += 1;
         match opened {

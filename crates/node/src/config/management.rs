@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kontiki_client::Options;
 use kontiki_replica::host::PipelineOrder;
+use kontiki_replica::membership::AutomationSettings;
 use tokio::sync::watch;
 
 /// The management settings of a node. By default, it changes nothing on its own.
@@ -25,6 +26,9 @@ pub struct Management {
     /// The configured replication factor. A value that is sent while the node runs becomes the
     /// cluster's.
     pub replicas: watch::Sender<Option<usize>>,
+    /// The settings `groups = "auto"` and `replace-after`, which may change while the node runs. With
+    /// the former, [`Settings::groups`](crate::Settings::groups) is ignored.
+    pub automation: watch::Sender<AutomationSettings>,
     /// The node's failure domain; empty if it has none.
     pub zone: String,
     /// The initial order of plain connections' pipelines, which an operator can change at runtime.
@@ -56,6 +60,7 @@ impl Default for Management {
             cluster_size: None,
             is_single_node: false,
             replicas: watch::Sender::new(None),
+            automation: watch::Sender::default(),
             zone: String::new(),
             pipeline_order: PipelineOrder::default(),
             sentinel_name: "mymaster".to_owned(),

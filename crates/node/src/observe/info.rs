@@ -100,7 +100,10 @@ fn section_lines(node: &Shared, mode: RedisMode, section: &str) -> Vec<String> {
         }
         "latencystats" => latencies(statistics),
         "cluster" => {
-            vec![format!("cluster_enabled:{}", u8::from(node.local.is_cluster_enabled()))]
+            vec![format!(
+                "cluster_enabled:{}",
+                u8::from(mode == RedisMode::Cluster || node.local.is_cluster_enabled())
+            )]
         }
         "keyspace" => keyspace(visible_keys(node, mode), node),
         _ => Vec::new(),

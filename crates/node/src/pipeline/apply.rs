@@ -302,6 +302,13 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
                     warn!(%error, "cannot remove a peer from peers.json");
                 }
             }
+            StageRequest::InitialVoters { group, voters } => {
+                self.stage.set_initial_voters(group, voters)
+            }
+            StageRequest::SampleSizes { group } => match self.stage.sample_slot_sizes(group) {
+                Ok(sizes) => self.node.local.events.send(Input::SlotSizes(group, sizes)),
+                Err(error) => warn!(%group, %error, "cannot estimate the sizes of slots"),
+            },
             StageRequest::TableFiles(reply) => {
                 // The requester may be gone.
                 drop(reply.send(self.stage.engine().table_files()));

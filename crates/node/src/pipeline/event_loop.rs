@@ -386,6 +386,9 @@ impl EventLoop {
             Input::LimitWriteRate { group, bytes_per_second } => {
                 core.limit_write_rate(group, bytes_per_second)
             }
+            Input::Automation(settings) => core.set_automation(settings),
+            Input::FreeDiskBytes(bytes) => core.set_free_disk_bytes(bytes),
+            Input::SlotSizes(group, sizes) => core.record_slot_sizes(group, sizes),
             Input::Loads(sender) => drop(sender.send(core.loads())),
             Input::DescribeReplica { group, reply } => {
                 let (traffic, now) = (core.traffic(group), self.iteration_start);
@@ -684,6 +687,7 @@ impl EventLoop {
             self.peers.refuse(removed.chain(self.core.roster().removed()));
             let voters = routing.data_groups().map(|(_, placement)| placement.nodes.len()).min();
             let view = &self.node.local.published;
+            view.set_auto_groups(self.core.auto_groups());
             view.voters.store(voters.unwrap_or(0), Ordering::Relaxed);
             view.serving.store(u32::from(routing.unserved().is_none()), Ordering::Relaxed);
             self.node.set_routing_table(Arc::new(routing));
@@ -737,6 +741,9 @@ impl EventLoop {
                         self.node.local.recorder.journal().record(EventKind::Node, text);
                     }
                 }
+            }
+            if let Some(group) = self.core.next_group_to_sample() {
+                self.apply.request(StageRequest::SampleSizes { group });
             }
             self.core.share_key_counts(&self.node.local.key_counts());
             self.node.local.set_remote_keys(self.core.remote_key_counts());

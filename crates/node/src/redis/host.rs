@@ -63,6 +63,10 @@ impl Topology for Shared {
         self.local.knows_topology()
     }
 
+    fn has_auto_groups(&self) -> bool {
+        self.local.published.auto_groups().is_some()
+    }
+
     fn coordination(&self) -> Coordination {
         self.local.published.coordination()
     }

@@ -8,6 +8,7 @@ use kontiki_health::StatusReport;
 use kontiki_kv::command::Read;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_replica::health::ClusterHealth;
+use kontiki_replica::membership::AutoGroups;
 use kontiki_replica::{
     Answer, Ask, Caller, Coordination, Failure, RedisMode, RoutingTable, Target,
 };
@@ -84,12 +85,21 @@ pub(crate) struct PublishedState {
     pub(crate) pending: AtomicUsize,
     /// The policy for cross-group writes, as an index into [`COORDINATIONS`].
     coordination: AtomicUsize,
+    auto_groups: Mutex<Option<AutoGroups>>,
 }
 
 const COORDINATIONS: [Coordination; 3] =
     [Coordination::LowestGroup, Coordination::Gateway, Coordination::SplitRuns];
 
 impl PublishedState {
+    pub(crate) fn auto_groups(&self) -> Option<AutoGroups> {
+        *self.auto_groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_auto_groups(&self, groups: Option<AutoGroups>) {
+        *self.auto_groups.lock().unwrap_or_else(PoisonError::into_inner) = groups;
+    }
+
     pub(crate) fn coordination(&self) -> Coordination {
         COORDINATIONS[self.coordination.load(Ordering::Relaxed)]
     }
@@ -232,7 +242,10 @@ impl LocalNode {
     /// on the ordinary port before they request the slot map.
     pub(crate) fn is_cluster_enabled(&self) -> bool {
         match self.settings.redis_mode {
-            RedisMode::Auto => self.routing_table().is_sharded(),
+            RedisMode::Auto => self
+                .published
+                .auto_groups()
+                .map_or_else(|| self.routing_table().is_sharded(), |it| it.was_sharded),
             mode => mode == RedisMode::Cluster,
         }
     }

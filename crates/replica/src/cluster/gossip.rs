@@ -127,7 +127,11 @@ impl GossipState {
     pub(crate) fn adopt_configuration(&mut self, configuration: Arc<Configuration>) -> bool {
         let is_newer = self.epoch().is_none_or(|known| known < configuration.epoch());
         if is_newer {
-            self.configuration = Some(configuration);
+            // A departed group's voters must not count as hosts, nor its term against a successor.
+            let before = self.configuration.replace(Arc::clone(&configuration));
+            let had_group = |id| before.as_ref().is_some_and(|it| it.group(id).is_some());
+            self.remote_leaders
+                .retain(|id, _| configuration.group(*id).is_some() || !had_group(*id));
             self.routing_changed();
         }
         is_newer

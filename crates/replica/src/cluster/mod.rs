@@ -1,5 +1,6 @@
 //! A node's view of the cluster, and its own startup and shutdown.
 
+mod capacity;
 mod catch_up;
 pub(crate) mod disk_space;
 pub(crate) mod drain;
@@ -11,6 +12,7 @@ mod nodes;
 mod slot_load;
 mod version;
 
+pub(crate) use capacity::Capacity;
 pub(crate) use catch_up::CatchUp;
 pub(crate) use drain::Drain;
 pub(crate) use duplicates::{Duplicates, Origin};

@@ -1,8 +1,7 @@
 //! Per-slot load statistics, measured in recent requests.
 //!
 //! Each node counts its own clients' requests, halves the counts whenever it gossips them, and sums
-//! the counts of all nodes. They feed operator-initiated rebalancing; load alone never triggers a
-//! migration.
+//! the counts of all nodes. They feed rebalancing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

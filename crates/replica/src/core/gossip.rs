@@ -32,6 +32,8 @@ impl Core {
         if !self.gossip.adopt_configuration(configuration) {
             return false;
         }
+        let mut groups = self.gossip.configuration().into_iter().flat_map(|it| it.groups());
+        self.contention.has_all_groups = groups.all(|(_, it)| it.nodes.contains(&self.nodes.id()));
         self.router.schedule_reroute(self.now);
         if is_removed {
             self.effects.push(Effect::Dismissed);
@@ -94,9 +96,13 @@ impl Core {
         self.remote_keys.total(|peer| self.nodes.is_alive(peer, self.now))
     }
 
-    /// Returns the load per slot: the requests of the last few seconds, summed over all nodes.
+    /// Returns each slot's estimated bytes, and its requests of the last few seconds on all nodes.
     pub fn loads(&self) -> Loads {
-        self.load.loads(self.now)
+        let mut loads = self.load.loads(self.now);
+        if let Some(configuration) = self.gossip.configuration() {
+            self.capacity.add_bytes(configuration, &mut loads);
+        }
+        loads
     }
 
     /// Handles a change of a local replica's role, term, leader or voters.

@@ -70,7 +70,10 @@ pub(super) enum ReconcilerCall {
     Register(GroupId, Term),
     ReadObserved,
     Observe(GroupId, Observed),
+    /// An operation whose result arrives as a new configuration.
     Place,
+    /// The call that enables sharding in the first group.
+    Share,
     Change(GroupId, ChangeKind),
 }
 

@@ -103,19 +103,21 @@ impl Core {
         let (mut voters, leader) =
             (local.or_else(gossiped).unwrap_or_default(), self.metadata_leader());
         voters.sort_indirect_by_key(|voter| Some(*voter) != leader);
-        let is_long_down = |node| {
-            let contact = self.nodes.clocks().last_contact(node);
-            let silence = self.now.since(contact.unwrap_or(self.membership.enabled_at));
-            node != self.nodes.id() && silence >= RETIRE_AFTER
-        };
+        let is_long_down = |node| node != self.nodes.id() && self.silence(node) >= RETIRE_AFTER;
         let planner = Planner {
             roster: Arc::clone(self.gossip.roster()),
             configuration: self.gossip.shared_configuration(),
             nodes: self.nodes(),
+            seen: self.observations(),
             voters,
             ..Planner::default()
         };
         planner.with_policy(&self.membership.settings, self.nodes.me(), is_long_down)
+    }
+
+    /// Returns the time since a peer's last frame, or since this node's start.
+    pub(super) fn silence(&self, peer: NodeId) -> Duration {
+        self.now.since(self.nodes.clocks().last_contact(peer).unwrap_or(self.membership.enabled_at))
     }
 
     fn metadata_group(&self) -> GroupId {
@@ -155,6 +157,8 @@ impl Core {
                 }
             }
             Message::Removed { group, member } => self.remove(group, member),
+            Message::Capacity { report } => self.on_capacity_report(from, report),
+            Message::Size { group, size } => drop(self.capacity.sizes.insert(group, size)),
             Message::Health { message } => {
                 self.health.tracker.receive(from, message, &self.nodes, self.now)
             }
@@ -198,6 +202,8 @@ impl Core {
     }
 
     fn broadcast_member_summary(&mut self) {
+        // A node gets replicas only after its summary, by when its settings must be known.
+        self.broadcast_capacity();
         let summary = MemberSummary {
             incarnation: self.nodes.me().incarnation,
             roster: self.gossip.roster().version,

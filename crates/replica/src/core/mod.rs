@@ -4,6 +4,7 @@
 //! module has the event loop's entry points. Its submodules coordinate the parts, one subject each,
 //! and determine the order of effects.
 
+mod automation;
 mod blocking;
 mod change_feed;
 mod cluster;
@@ -44,7 +45,9 @@ use self::health::HealthState;
 use crate::blocking::{BlockedClients, WaitQueues};
 use crate::change_feed::{Publisher, Subscriber};
 use crate::clock::GroupClock;
-use crate::cluster::{CatchUp, Drain, Duplicates, GossipState, LoadStats, Nodes, RemoteKeys};
+use crate::cluster::{
+    Capacity, CatchUp, Drain, Duplicates, GossipState, LoadStats, Nodes, RemoteKeys,
+};
 use crate::effect::Effect;
 use crate::group::{Group, GroupConfig, Node};
 use crate::maxmemory::MaxMemory;
@@ -111,6 +114,7 @@ pub struct Core {
     gossip: GossipState,
     remote_keys: RemoteKeys,
     load: LoadStats,
+    capacity: Capacity,
     catch_up: CatchUp,
     drain: Drain,
     duplicates: Duplicates,
@@ -187,6 +191,7 @@ impl Core {
             gossip: GossipState::default(),
             remote_keys: RemoteKeys::default(),
             load: LoadStats::default(),
+            capacity: Capacity::default(),
             catch_up: CatchUp::default(),
             drain: Drain::default(),
             duplicates: Duplicates::default(),

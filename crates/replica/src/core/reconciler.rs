@@ -12,16 +12,20 @@ use kontiki_kv::command::Write;
 use kontiki_kv::{Register, Reply};
 use kontiki_raft::Status;
 use kontiki_session::types::{
-    Answer, Ask, CONTROLLER, ChangeKind, Readiness, SessionWrite, Target,
+    Answer, Ask, CONTROLLER, ChangeKind, FIRST_GROUP, Readiness, SessionWrite, Target,
 };
-use kontiki_shard::{Call, Observed, Op, Query};
-use kontiki_types::{ClientId, GroupId, Instant, NodeId, Seq, Slot, Term};
+use kontiki_shard::{Call, GroupRef, Observed, Op, Query, Told};
+use kontiki_types::{ClientId, GroupId, Instant, Member, NodeId, Seq, Slot, Term};
 
 use super::Core;
 use super::internal::{InternalCaller, ReconcilerCall};
 use crate::group::Group;
 use crate::membership::message::MembershipMessage;
-use crate::membership::{MembershipEvent, NodeState, Planner, Roster, RosterChange};
+use crate::membership::pacing::{ControllerState, Paced, Pacing};
+use crate::membership::reshape::ReshapeStep;
+use crate::membership::{
+    MembershipEvent, NodeState, Planner, Roster, RosterChange, describe_changes,
+};
 use crate::ownership;
 use crate::placement::{Pace, Placing, place, readmission};
 
@@ -37,6 +41,10 @@ const REQUESTS_MAX: usize = 64;
 /// The connection number in the reconciler's client id.
 const CONNECTION: u64 = u64::MAX - 4;
 
+/// The node that the first group records in place of the one to bootstrap the controller, if the
+/// roster lists several. The first such record wins over an operator's `enable-sharding`, or loses.
+const BY_ROSTER: NodeId = NodeId(0);
+
 #[derive(Debug, Default)]
 pub(super) struct Reconciler {
     run_at: Instant,
@@ -50,6 +58,9 @@ pub(super) struct Reconciler {
     observed: BTreeMap<GroupId, Observed>,
     /// Whether `observed` was read since the last pass that could send requests.
     is_observed_fresh: bool,
+    /// Whether that read found any migration.
+    is_migrating: bool,
+    pacing: Pacing,
     /// The register's value, and the leadership during which it was read.
     register: Option<((GroupId, Term), Bytes)>,
     /// An operator's request, with the version of the roster that it is for.
@@ -83,6 +94,8 @@ struct Pass {
     reads_register: Option<Term>,
     reads_observed: bool,
     is_waiting: bool,
+    /// The time of the next automatic step, if none is due earlier.
+    wake_at: Option<Instant>,
 }
 
 impl Core {
@@ -98,12 +111,17 @@ impl Core {
         if self.reconciler_deadline() > self.now {
             return;
         }
-        let (planner, mut pass) = (self.planner(), Pass::default());
+        let (mut planner, mut pass) = (self.planner(), Pass::default());
         self.reconciler.led.retain(|group, _| self.replicas.leads(*group));
         if self.replicas.leads(planner.metadata_group()) {
+            let overdue = self.overdue_nodes();
+            planner.seen.overdue = self.reconciler.pacing.confirm_overdue(overdue, self.now);
             self.plan_roster(&planner, &mut pass);
             plan_placements(&planner, &mut pass);
+        } else {
+            self.reconciler.pacing = Pacing::default();
         }
+        self.plan_controller(&mut pass);
         let preferred = self.preferred_leaders();
         for group in self.replicas.select(Group::is_leader) {
             let Some(status) = self.replica(group).map(|raft| raft.status()) else { continue };
@@ -121,7 +139,7 @@ impl Core {
         let has_requests =
             !pass.writes.is_empty() || pass.reads_register.is_some() || pass.reads_observed;
         let wait = if pass.is_waiting || has_requests { reconciler.backoff } else { IDLE_INTERVAL };
-        reconciler.run_at = self.now + wait;
+        reconciler.run_at = pass.wake_at.unwrap_or(Instant::MAX).min(self.now + wait);
         if reconciler.unanswered == 0 {
             self.send_requests(planner.metadata_group(), pass);
         }
@@ -140,6 +158,11 @@ impl Core {
         let stored = reconciler.register.as_ref().filter(|(read, _)| *read == (id, status.term));
         let Some((_, stored)) = stored else { return pass.reads_register = Some(status.term) };
 
+        if id != CONTROLLER && !planner.roster.automation.controller.is_empty() {
+            // The controller is about to take over, and its initial voters must stay members.
+            return;
+        }
+
         let lacks_observed = id == CONTROLLER && !reconciler.is_observed_fresh;
         pass.reads_observed |= lacks_observed && planner.is_draining();
         let has_replica = |node: NodeId| {
@@ -155,9 +178,65 @@ impl Core {
         };
         let change = reconciler.change.filter(|(version, ..)| *version == planner.roster.version);
         let change = change.map(|(_, node, change)| (node, change));
-        if let Some(next) = planner.next_roster(change, has_replica) {
-            let write = Register::compare_and_swap(stored, &next.to_bytes());
+        let (next, stored) = (planner.next_roster(change, has_replica), stored.clone());
+        if let Some(next) = next.or_else(|| self.plan_reshape(planner, &status, pass)) {
+            let write = Register::compare_and_swap(&stored, &next.to_bytes());
             pass.writes.push((ReconcilerCall::Register(id, status.term), write));
+        }
+    }
+
+    /// Takes the next step under `groups = "auto"`. Returns it if it is a change of the roster.
+    fn plan_reshape(
+        &mut self,
+        planner: &Planner,
+        status: &Status,
+        pass: &mut Pass,
+    ) -> Option<Roster> {
+        let is_current = |voter: &Member| self.incarnation(voter.node) == Some(voter.incarnation);
+        let is_settled = status.membership_id.index <= status.commit
+            && !status.membership.is_joint()
+            && status.membership.voters.iter().all(is_current);
+        if !planner.roster.has_auto_groups() || !is_settled || self.reconciler.unanswered > 0 {
+            pass.is_waiting |= planner.roster.has_auto_groups();
+            return None;
+        }
+        let mut pacing = std::mem::take(&mut self.reconciler.pacing);
+        let Reconciler { is_observed_fresh, is_migrating, ref observed, .. } = self.reconciler;
+        let controller = is_observed_fresh.then_some(ControllerState { is_migrating, observed });
+        let next = pacing.next(planner, controller, || self.loads(), self.now);
+        self.reconciler.pacing = pacing;
+        match next {
+            Paced::Idle(until) => pass.wake_at = Some(until),
+            Paced::Waiting => pass.is_waiting = true,
+            Paced::ReadController => pass.reads_observed = true,
+            Paced::Step(ReshapeStep::Decide(op)) => {
+                pass.writes.push((ReconcilerCall::Place, decide(op)))
+            }
+            Paced::Step(ReshapeStep::Store(automation)) => {
+                let version = planner.roster.next_version(planner.metadata_group());
+                return Some(Roster { version, automation, ..Roster::clone(&planner.roster) });
+            }
+        }
+        None
+    }
+
+    /// Enables sharding, if the roster lists this node as an initial voter of the controller.
+    fn plan_controller(&self, pass: &mut Pass) {
+        if self.pending_controller_replica().is_some() {
+            // Once the store is sharded, nobody reads the first group's roster again.
+            let is_informed =
+                |node| !self.nodes.is_alive(node, self.now) || self.current_summary(node).is_some();
+            let call = Call::Share {
+                group: GroupRef { id: FIRST_GROUP, joined: 0 },
+                controller: BY_ROSTER,
+            };
+            pass.writes.extend(
+                self.nodes
+                    .peer_ids()
+                    .all(is_informed)
+                    .then(|| (ReconcilerCall::Share, ownership::encode_command(&call))),
+            );
+            pass.is_waiting = true;
         }
     }
 
@@ -280,6 +359,7 @@ impl Core {
         }
         self.reconciler.unanswered = requests.len();
         for (call, request) in requests {
+            let to = if matches!(call, ReconcilerCall::Share) { FIRST_GROUP } else { to };
             let caller = self.internal.register(InternalCaller::Reconciler(call));
             self.request(Target::Group(to), caller, request);
         }
@@ -309,17 +389,23 @@ impl Core {
             (ReconcilerCall::Register(group, term), Reply::Bulk(bytes)) => {
                 let Some(roster) = Roster::from_bytes(&bytes) else { return };
                 self.reconciler.register = Some(((group, term), bytes));
+                let decisions = describe_changes(&self.roster().automation, &roster.automation);
                 if self.adopt_roster(roster.clone()) {
+                    self.membership
+                        .events
+                        .extend(decisions.into_iter().map(MembershipEvent::Decided));
                     self.broadcast_membership(&MembershipMessage::Roster { roster });
                 }
             }
             (ReconcilerCall::ReadObserved, reply) => {
                 let answer = ownership::decode_query_reply(&reply);
-                let Ok(kontiki_shard::Answer::Overview { observed, configuration, .. }) = answer
+                let Ok(kontiki_shard::Answer::Overview { observed, configuration, moves, .. }) =
+                    answer
                 else {
                     return;
                 };
                 self.set_configuration(configuration.into());
+                self.reconciler.is_migrating = !moves.is_empty();
                 (self.reconciler.observed, self.reconciler.is_observed_fresh) = (observed, true);
             }
             (ReconcilerCall::Observe(group, observed), _) => {
@@ -328,7 +414,14 @@ impl Core {
             (ReconcilerCall::Change(group, kind), _) => {
                 self.membership.events.push(MembershipEvent::ChangeCompleted(group, kind));
             }
-            // An accepted placement arrives as a new configuration.
+            (ReconcilerCall::Share, reply) => {
+                if let Ok(Told::Shares { controller: Some(BY_ROSTER), .. }) =
+                    ownership::decode_command_reply(&reply)
+                {
+                    self.bootstrap_controller();
+                }
+                return;
+            }
             (ReconcilerCall::Place | ReconcilerCall::Register(..), _) => return,
         }
         self.reconciler.wake(self.now);

@@ -14,6 +14,7 @@ use super::{Core, Opened};
 use crate::effect::Effect;
 use crate::group::{AppliedState, Group, GroupStatus};
 use crate::membership::NodeState;
+use crate::ownership::CONTROLLER;
 
 /// The most that a stalled follower delays a read. Each expiry of the timer wakes the event loop.
 const READ_HEDGE_DELAY: Duration = Duration::from_millis(2);
@@ -84,7 +85,13 @@ impl Core {
         let is_local = member.node == me.id
             && (member.incarnation == me.incarnation || injected(InjectedBug::WrongMemberVotes));
         let is_leaving = self.roster().state(me.id) == Some(NodeState::Leaving);
-        if is_local && !is_leaving && self.replicas.begin_create(group, member.replica) {
+        // An empty replica could never lead, which may be needed if the sender fails now.
+        let is_initial = group == CONTROLLER && self.pending_controller_replica() == Some(member);
+        if is_local
+            && !is_leaving
+            && !is_initial
+            && self.replicas.begin_create(group, member.replica)
+        {
             self.effects.push(Effect::Create { group, member });
         }
     }

@@ -3,6 +3,7 @@
 use kontiki_shard::wire;
 use kontiki_types::{GroupId, Incarnation, Member, NodeId, Term};
 
+use super::automation::{CapacityReport, GroupSize};
 use super::evidence::{Attestation, DurablePosition};
 use super::roster::{Roster, RosterChange};
 use crate::health::HealthMessage;
@@ -62,6 +63,14 @@ pub(crate) enum MembershipMessage {
     Health {
         message: HealthMessage,
     },
+    /// The inputs of automatic moves. Like the next, only for nodes with cluster version 5.
+    Capacity {
+        report: CapacityReport,
+    },
+    Size {
+        group: GroupId,
+        size: GroupSize,
+    },
 }
 
 wire!(struct MemberSummary { incarnation, roster, has_replicas });
@@ -75,4 +84,6 @@ wire!(enum MembershipMessage {
     7 => RemovalQuery { group, member, term },
     8 => Removed { group, member },
     9 => Health { message },
+    10 => Capacity { report },
+    11 => Size { group, size },
 });

@@ -4,25 +4,36 @@
 //!   controller or the only group of an unsharded store. That group's leader writes it, and every
 //!   node caches it.
 //! - The [`Planner`] derives the next roster and the desired placements from a node's view.
+//!   It also replaces lost nodes and chooses the groups, if its [settings](AutomationSettings) allow.
 //! - Each leader then changes its group's voters, one [step](crate::placement) at a time.
 //! - A starting node is fenced until its peers' evidence shows that its directory is no stale copy.
 //!
 //! All of it is off until the driver calls [`Core::enable_membership`](crate::Core::enable_membership).
 //! Below cluster version 4 there is no roster and no evidence, and the planner works from gossip.
 
+mod adoption;
+pub(crate) mod automation;
 pub(crate) mod evidence;
 pub(crate) mod message;
+pub(crate) mod pacing;
 mod planner;
+mod progress;
 pub(crate) mod removal;
+mod repair;
+mod requests;
+pub(crate) mod reshape;
 mod roster;
 #[cfg(test)]
 mod tests;
 
 use kontiki_session::types::ChangeKind;
-use kontiki_types::{GroupId, NodeId};
+use kontiki_types::{GroupId, Member, NodeId};
 
+pub use automation::{AutoGroups, AutomationSettings, auto_group_count};
 pub use evidence::BootTokens;
+pub(crate) use planner::Observations;
 pub use planner::{ClusterSettings, NodeSettings, Planner, SHARDED_REPLICAS};
+pub(crate) use progress::describe_changes;
 pub(crate) use roster::RosterEntry;
 pub use roster::{NodeState, Roster, RosterChange};
 
@@ -40,4 +51,8 @@ pub enum MembershipEvent {
     ChangeCompleted(GroupId, ChangeKind),
     /// The roster has a new state for a node.
     NodeChanged(NodeId, NodeState),
+    /// Bootstrap the local replica of the controller, with these voters. They host the first group.
+    BootstrapController(Member, Vec<Member>),
+    /// This node has committed a decision about automatic moves, described for the log.
+    Decided(String),
 }

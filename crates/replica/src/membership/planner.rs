@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kontiki_session::routing_table::GroupPlacement;
 use kontiki_session::types::{CONTROLLER, FIRST_GROUP, NodeInfo, Readiness};
 use kontiki_shard::balance::{PlacementPolicy, Placements};
 use kontiki_shard::{Configuration, REMOVED_NODES_MAX};
 use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId};
 
+use super::automation::CapacityReport;
 use super::roster::{NodeState, Roster, RosterChange, RosterEntry};
 use crate::placement::controller_nodes_in_zones;
 
@@ -54,6 +56,21 @@ pub struct Planner {
     /// The voters of the metadata group, starting with its leader.
     pub(crate) voters: Vec<NodeId>,
     pub(crate) policy: PlacementPolicy,
+    /// Whether this node has `cluster-size`.
+    pub(crate) has_cluster_size: bool,
+    pub(crate) seen: Observations,
+}
+
+/// The part of a node's view that only automatic moves need.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Observations {
+    /// The groups' leaders and voters.
+    pub(crate) groups: BTreeMap<GroupId, GroupPlacement>,
+    pub(crate) group_bytes: BTreeMap<GroupId, u64>,
+    pub(crate) reports: BTreeMap<NodeId, CapacityReport>,
+    pub(crate) sick: BTreeSet<NodeId>,
+    /// The nodes that have been down for `replace-after`.
+    pub(crate) overdue: BTreeSet<NodeId>,
 }
 
 impl Planner {
@@ -64,6 +81,7 @@ impl Planner {
         me: &NodeInfo,
         is_long_down: impl Fn(NodeId) -> bool,
     ) -> Self {
+        self.has_cluster_size = settings.is_automatic(me);
         let available = self.nodes.iter().filter_map(|(info, is_alive)| {
             let is_available = *is_alive && info.readiness != Readiness::Stopping;
             Some((info.id, settings.of(info).filter(|_| is_available)?))
@@ -75,8 +93,8 @@ impl Planner {
         let mut policy = PlacementPolicy {
             nodes: available.clone().map(|(id, it)| (id, it.zone.clone())).collect_btree(),
             retired: inactive.map(|(id, _)| *id).collect_btree(),
-            replicas: settings.replicas,
-            balances: settings.is_automatic(me),
+            replicas: settings.replicas.or_else(|| self.auto_replicas()),
+            balances: self.has_cluster_size || self.roster.has_auto_groups(),
         };
         if settings.is_automatic(me) {
             // While the setting changes node by node, the larger size holds.
@@ -205,12 +223,16 @@ impl Planner {
             entry.is_cordoned = match (entry.state, change) {
                 (NodeState::Removed | NodeState::Retired, _)
                 | (_, Some(RosterChange::Uncordon)) => false,
-                (_, Some(RosterChange::Cordon)) => self.roster.supports_cordons(),
+                (_, Some(RosterChange::Cordon)) => self.roster.has_version_5(),
                 _ => self.roster.is_cordoned(id),
             };
         }
         let former = self.roster.nodes.keys().rev().filter(|id| self.roster.has_left(**id));
         former.skip(REMOVED_NODES_MAX).for_each(|id| drop(next.nodes.remove(id)));
+
+        if self.roster.has_version_5() {
+            next.automation = self.next_automation(change.map(|(_, change)| change));
+        }
 
         let group = self.metadata_group();
         let has_changed = next != *self.roster || self.roster.group() != Some(group);
@@ -222,7 +244,34 @@ impl Planner {
         self.staying().count() < self.nodes.len()
     }
 
-    fn staying(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn is_alive(&self, node: NodeId) -> bool {
+        self.nodes.iter().any(|(info, is_alive)| info.id == node && *is_alive)
+    }
+
+    pub(super) fn is_ready(&self, node: NodeId) -> bool {
+        self.nodes.iter().any(|(info, is_alive)| {
+            info.id == node && *is_alive && info.readiness == Readiness::Ready
+        })
+    }
+
+    pub(super) fn has_live_leader(&self, group: GroupId) -> bool {
+        self.seen
+            .groups
+            .get(&group)
+            .and_then(|it| it.leader)
+            .is_some_and(|node| self.is_alive(node))
+    }
+
+    /// Returns the desired placements of the data groups, whether the store is sharded or not.
+    pub(super) fn placements(&self) -> Placements {
+        if self.configuration.is_some() {
+            return self.data_placements();
+        }
+        let stored = Some(&self.roster.placement).filter(|nodes| !nodes.is_empty());
+        vec![(FIRST_GROUP, stored.unwrap_or(&self.voters).clone())]
+    }
+
+    pub(super) fn staying(&self) -> impl Iterator<Item = NodeId> {
         let ids = self.nodes.iter().map(|(info, _)| info.id);
         ids.filter(|id| !self.policy.retired.contains(id))
     }
@@ -239,16 +288,25 @@ impl Planner {
             voters.sort_unstable();
             return controller_nodes_in_zones(configuration, &voters, &self.policy);
         }
-        if self.policy.replicas.is_none() && !self.is_draining() {
+        let is_manual = self.policy.replicas.is_none() && !self.is_draining();
+        if is_manual && self.roster.automation.lost.is_empty() {
             return Vec::new();
         }
-        let stored = Some(&self.roster.placement).filter(|nodes| !nodes.is_empty());
-        let current = stored.unwrap_or(&self.voters).clone();
-        self.plan(&vec![(FIRST_GROUP, current.clone())]).pop().map_or(current, |(_, nodes)| nodes)
+        let mut current = self.placements();
+        let changes =
+            if is_manual { self.plan_repairs(&current, Vec::new()) } else { self.plan(&current) };
+        current.extend(changes);
+        let planned = current.pop().map(|(_, nodes)| nodes).unwrap_or_default();
+        // After a repair, operators change such a group directly again.
+        if is_manual && are_same_nodes(&planned, &self.voters) { Vec::new() } else { planned }
+    }
+
+    fn plan(&self, current: &Placements) -> Placements {
+        self.plan_repairs(current, self.apply_policy(current))
     }
 
     /// Applies the policy. A replica stays on a leaving node while its replacement is down.
-    fn plan(&self, current: &Placements) -> Placements {
+    fn apply_policy(&self, current: &Placements) -> Placements {
         if !self.policy.is_active() {
             return Vec::new();
         }
@@ -264,4 +322,8 @@ impl Planner {
         changes.retain(|(id, nodes)| nodes.len() >= sizes[id].min(floor));
         changes
     }
+}
+
+pub(super) fn are_same_nodes(one: &[NodeId], other: &[NodeId]) -> bool {
+    one.len() == other.len() && one.iter().all(|node| other.contains(node))
 }

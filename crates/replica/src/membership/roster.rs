@@ -6,6 +6,8 @@ use kontiki_session::types::{CONTROLLER, FIRST_GROUP, NodeInfo, Readiness};
 use kontiki_shard::wire;
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, NodeId};
 
+use super::automation::Automation;
+
 /// The version of the encoding.
 const FORMAT: u8 = 1;
 
@@ -39,6 +41,10 @@ pub enum RosterChange {
     Cordon,
     /// Ends a cordon.
     Uncordon,
+    /// Stops all automatic moves, whichever node it names. Needs cluster version 5.
+    Pause,
+    /// Ends a pause.
+    Resume,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +92,7 @@ pub struct Roster {
     pub(crate) nodes: BTreeMap<NodeId, RosterEntry>,
     /// Empty if operators change the group's replicas directly.
     pub(crate) placement: Vec<NodeId>,
+    pub(crate) automation: Automation,
 }
 
 impl Roster {
@@ -109,8 +116,18 @@ impl Roster {
         self.nodes.get(&node).is_some_and(|entry| entry.is_cordoned)
     }
 
-    /// Returns whether all members can decode a roster with a cordon.
-    pub(crate) fn supports_cordons(&self) -> bool {
+    /// Returns whether an operator has paused the automatic moves.
+    pub fn is_paused(&self) -> bool {
+        self.automation.is_paused
+    }
+
+    /// Returns whether the store has adopted `groups = "auto"`.
+    pub fn has_auto_groups(&self) -> bool {
+        self.automation.groups.is_some()
+    }
+
+    /// Returns whether all members can decode a roster with a cordon or with automation.
+    pub(crate) fn has_version_5(&self) -> bool {
         self.exists()
             && self
                 .nodes
@@ -174,5 +191,36 @@ impl wire::Wire for RosterEntry {
 }
 
 wire!(enum NodeState { 1 => Active {}, 2 => Leaving {}, 3 => Removed {}, 4 => Retired {} });
-wire!(enum RosterChange { 1 => Decommission {}, 2 => Recommission {}, 3 => Cordon {}, 4 => Uncordon {} });
-wire!(struct Roster { version, nodes, placement });
+wire!(enum RosterChange {
+    1 => Decommission {},
+    2 => Recommission {},
+    3 => Cordon {},
+    4 => Uncordon {},
+    5 => Pause {},
+    6 => Resume {},
+});
+
+/// The flag of a roster with automation, in its version. Others keep their released encoding.
+const AUTOMATED: u64 = 1 << 62;
+
+impl wire::Wire for Roster {
+    fn put(&self, out: &mut Vec<u8>) {
+        let is_automated = self.automation != Automation::default();
+        (self.version | if is_automated { AUTOMATED } else { 0 }).put(out);
+        self.nodes.put(out);
+        self.placement.put(out);
+        if is_automated {
+            self.automation.put(out);
+        }
+    }
+
+    fn take(reader: &mut wire::Reader<'_>) -> Result<Self, wire::BadBytes> {
+        let (version, (nodes, placement)): (u64, _) = wire::Wire::take(reader)?;
+        let automation = if version & AUTOMATED == 0 {
+            Automation::default()
+        } else {
+            Automation::take(reader)?
+        };
+        Ok(Self { version: version & !AUTOMATED, nodes, placement, automation })
+    }
+}

@@ -146,7 +146,9 @@ pub fn controller_nodes_in_zones(
     let mut current: Vec<NodeId> =
         members.iter().copied().filter(|it| hosts.contains(it)).collect();
     if current.len() < count || current.iter().any(|node| !policy.nodes.contains_key(node)) {
-        let added = hosts.into_iter().filter(|node| !members.contains(node));
+        let (up, down): (Vec<&NodeId>, _) =
+            hosts.into_iter().partition(|node| policy.nodes.contains_key(node));
+        let added = up.into_iter().chain(down).filter(|node| !members.contains(node));
         current = current.into_iter().chain(added.copied()).take(count).collect();
     }
     unsharded_nodes(current, &policy)

@@ -188,7 +188,8 @@ impl ClusterState {
     pub(crate) fn reported_mode(&self, host: &dyn Host) -> RedisMode {
         match host.redis_mode() {
             RedisMode::Auto
-                if host.routing_table().is_sharded() && self.is_cluster_client(host) =>
+                if (host.routing_table().is_sharded() || host.has_auto_groups())
+                    && self.is_cluster_client(host) =>
             {
                 RedisMode::Cluster
             }

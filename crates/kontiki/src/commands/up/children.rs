@@ -13,6 +13,7 @@ use kontiki_terminal::progress::print_stderr;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::{oneshot, watch};
 
+use super::topology::{NODES_MAX, has_auto_groups};
 use crate::cli::{LogArgs, UpArgs};
 use crate::config::LogFormat;
 use crate::memory;
@@ -32,6 +33,8 @@ pub(super) enum Event {
     Reload,
     /// The playground asks for an action on a node, and for the reason if that fails.
     Act(u64, Action, oneshot::Sender<Result<(), String>>),
+    /// The playground asks for another node.
+    Add(oneshot::Sender<Result<LocalNode, String>>),
 }
 
 /// A node's directory, ports and PID.
@@ -44,6 +47,8 @@ pub(super) struct LocalNode {
     pub(super) grpc: u16,
     pub(super) http: u16,
     pub(super) pid: u32,
+    /// The gRPC port through which a new node joins.
+    pub(super) join: Option<u16>,
 }
 
 /// The state of a node's process.
@@ -110,7 +115,11 @@ impl<'a> Children<'a> {
     }
 
     /// Supervises the nodes until Ctrl-C. If a node exits, reports it and leaves the others running.
-    pub(super) fn supervise(&mut self, inbox: &mpsc::Receiver<Event>) {
+    pub(super) fn supervise(
+        &mut self,
+        inbox: &mpsc::Receiver<Event>,
+        plan_node: impl Fn(u64) -> Result<LocalNode>,
+    ) {
         for event in inbox {
             match event {
                 Event::Stop => return,
@@ -120,6 +129,9 @@ impl<'a> Children<'a> {
                         "node {id} has exited; the other nodes keep running"
                     ));
                 }
+                Event::Add(done) => {
+                    let _ = done.send(self.add(&plan_node).map_err(|error| format!("{error:#}")));
+                }
                 Event::Reload => self.signal(Signal::HUP),
                 Event::Listening(id) => self.set_state(id, NodeState::Running),
                 Event::Act(id, action, done) => {
@@ -127,6 +139,20 @@ impl<'a> Children<'a> {
                 }
             }
         }
+    }
+
+    fn add(&mut self, plan_node: impl Fn(u64) -> Result<LocalNode>) -> Result<LocalNode> {
+        let index = self.nodes.len();
+        if index as u64 >= NODES_MAX {
+            bail!("A local cluster has at most {NODES_MAX} nodes.");
+        }
+        let running = self.states.borrow().iter().position(|state| *state == NodeState::Running);
+        let join = Some(self.nodes[running.context("No node is running.")?].grpc);
+        self.nodes.push(LocalNode { join, ..plan_node(index as u64 + 1)? });
+        let process = self.spawn(index).inspect_err(|_| self.nodes.truncate(index))?;
+        self.processes.push(process);
+        self.states.send_modify(|states| states.push(NodeState::Starting));
+        Ok(self.nodes[index].clone())
     }
 
     fn act(&mut self, id: u64, action: Action) -> Result<()> {
@@ -219,6 +245,12 @@ fn spawn_node(
         .args(["--parent", &std::process::id().to_string()]);
     for peer in nodes.iter().filter(|peer| peer.id != node.id) {
         command.args(["--peer", &format!("{}=127.0.0.1:{}", peer.id, peer.grpc)]);
+    }
+    if let Some(port) = node.join {
+        command.args(["--join", &format!("127.0.0.1:{port}")]);
+    }
+    if has_auto_groups(&args.dir) {
+        command.args(["--groups", "auto"]);
     }
     // Pass the default memory share only if neither a file nor the environment can set it, since a
     // flag would override both.

@@ -1,4 +1,4 @@
-//! The playground's API, which injects faults into a local cluster and migrates its slots.
+//! The playground's API, which injects faults into a local cluster, adds nodes and migrates slots.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -8,12 +8,12 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router};
-use kontiki_client::{Change, Client, MoveSlots, Options, SlotRange};
+use kontiki_client::{AddNode, Change, Client, MoveSlots, Options, SlotRange};
 use kontiki_console::{ApiError, Credentials, respond};
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
-use super::children::{Action, Children, Event, NodeState};
+use super::children::{Action, Children, Event, LocalNode, NodeState};
 use super::counter::{self, Counter, Pace};
 use super::direct_write;
 use crate::commands::reload::security;
@@ -41,7 +41,7 @@ const ACTIONS: [(&str, Action); 8] = [
 pub(super) struct Playground {
     config: Config,
     /// The nodes' gRPC addresses.
-    addresses: Vec<String>,
+    addresses: watch::Sender<Vec<String>>,
     states: watch::Receiver<Vec<NodeState>>,
     events: mpsc::Sender<Event>,
     counter: Arc<Counter>,
@@ -56,7 +56,13 @@ impl Playground {
         let addresses =
             children.nodes.iter().map(|node| format!("127.0.0.1:{}", node.grpc)).collect();
         let (states, counter) = (children.states.subscribe(), Arc::default());
-        let playground = Arc::new(Self { config, addresses, states, events, counter });
+        let playground = Arc::new(Self {
+            config,
+            addresses: watch::Sender::new(addresses),
+            states,
+            events,
+            counter,
+        });
         Router::new().route("/api/playground", get(status).post(act)).with_state(playground)
     }
 
@@ -82,23 +88,50 @@ impl Playground {
 
     /// Sends one write to the counter's group through a node, and describes the outcome.
     async fn write(&self, node: Option<u64>, options: &Options) -> Result<String, ApiError> {
-        let target = (1..).zip(&self.addresses).find(|(id, _)| Some(*id) == node);
+        let target = (1..).zip(self.addresses()).find(|(id, _)| Some(*id) == node);
         let (id, address) =
             target.ok_or_else(|| ApiError::invalid("The request needs an existing node."))?;
-        match direct_write::increment(address, counter::MANUAL_KEY, options).await {
+        match direct_write::increment(&address, counter::MANUAL_KEY, options).await {
             Ok(true) => Ok(format!("Node {id} acknowledged the write.")),
             Ok(false) => Ok(format!("Node {id} did not acknowledge the write.")),
             Err(error) => Err(ApiError::unavailable(error.to_string())),
         }
     }
 
-    /// Migrates the slots around the counter's to the next group.
-    async fn migrate(&self, options: Options) -> Result<String, kontiki_client::Error> {
-        let client = Client::connect(
-            &self.addresses,
+    fn addresses(&self) -> Vec<String> {
+        self.addresses.borrow().clone()
+    }
+
+    async fn connect(&self, options: Options) -> Result<Client, kontiki_client::Error> {
+        Client::connect(
+            &self.addresses(),
             Options { attempt_timeout: Options::default().attempt_timeout, ..options },
         )
-        .await?;
+        .await
+    }
+
+    /// Starts another node, and gives it its share of the replicas.
+    async fn add_node(&self, options: Options) -> Result<String, String> {
+        let client = self.connect(options).await.map_err(|error| error.to_string())?;
+        let (done, result) = oneshot::channel();
+        let _ = self.events.send(Event::Add(done));
+        let LocalNode { id, resp, grpc, .. } =
+            result.await.map_err(|_| "The cluster is stopping.")??;
+        self.addresses.send_modify(|addresses| addresses.push(format!("127.0.0.1:{grpc}")));
+        let _ = self
+            .states
+            .clone()
+            .wait_for(|states| states[id as usize - 1] != NodeState::Starting)
+            .await;
+        Ok(match client.reshape(Change::AddNode(AddNode { node: id })).await {
+            Ok(_) => format!("Node {id} has joined, on port {resp}."),
+            Err(error) => format!("Node {id} was started, but has no replicas: {error}"),
+        })
+    }
+
+    /// Migrates the slots around the counter's to the next group.
+    async fn migrate(&self, options: Options) -> Result<String, kontiki_client::Error> {
+        let client = self.connect(options).await?;
         let slots = client.slots(None).await?;
         let owner = counter::owner(&slots);
         let others =
@@ -122,7 +155,7 @@ async fn status(State(playground): State<Arc<Playground>>, headers: HeaderMap) -
         let Playground { addresses, states, counter, .. } = &*playground;
         std::future::ready(playground.authorize(credentials.as_ref()).map(|options| {
             if is_stream {
-                counter.keep_running(addresses, options);
+                counter.keep_running(&addresses.borrow(), options);
             }
             let node = |(id, state): (u64, &NodeState)| json!({ "id": id, "state": format!("{state:?}").to_lowercase() });
             let nodes: Vec<Value> = (1..).zip(&*states.borrow()).map(node).collect();
@@ -143,6 +176,11 @@ async fn act(
         let message =
             playground.migrate(options).await.map_err(|error| conflict(error.to_string()))?;
         return Ok(Json(json!({ "message": message })));
+    }
+    if request["action"] == "add" {
+        return Ok(Json(
+            json!({ "message": playground.add_node(options).await.map_err(conflict)? }),
+        ));
     }
     if request["action"] == "write" {
         let message = playground.write(request["node"].as_u64(), &options).await?;

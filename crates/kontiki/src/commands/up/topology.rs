@@ -4,10 +4,11 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use kontiki_node::{Bootstrapped, initial_layout, is_formatted};
+use kontiki_node::{Bootstrapped, auto_group_count, initial_layout, is_formatted};
 use kontiki_types::NodeId;
 
 use crate::cli::UpArgs;
+use crate::config::Groups;
 
 /// Defaults for a new store.
 const NODES: u64 = 3;
@@ -15,7 +16,14 @@ const GROUPS: u32 = 3;
 const REPLICAS: u64 = 3;
 
 /// The maximum that `--nodes` accepts.
-const NODES_MAX: u64 = 9;
+pub(super) const NODES_MAX: u64 = 9;
+
+/// The empty file by which a local cluster remembers `--groups auto`.
+pub(super) const AUTO_FILE: &str = "auto-groups";
+
+pub(super) fn has_auto_groups(dir: &Path) -> bool {
+    dir.join(AUTO_FILE).exists()
+}
 
 /// The topology to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +55,11 @@ fn new_topology(args: &UpArgs) -> Result<Topology> {
     if replicas > nodes {
         bail!("--replicas {replicas} on {nodes} nodes\nhint: at most one replica per node");
     }
-    let groups = args.groups.unwrap_or(GROUPS) as usize;
+    let groups = match args.groups {
+        Some(Groups::Auto) => auto_group_count(nodes as usize, replicas as usize),
+        Some(Groups::Fixed(count)) => count,
+        None => GROUPS as usize,
+    };
     Ok(Topology { nodes, groups, replicas: replicas as usize })
 }
 
@@ -87,8 +99,13 @@ impl ExistingStore {
             Some(bootstrap) => (bootstrap.groups, bootstrap.replicas),
             None => (GROUPS as usize, REPLICAS as usize),
         };
-        if let Some(requested) = args.groups
-            && requested as usize != groups
+        if matches!(args.groups, Some(Groups::Fixed(_))) && has_auto_groups(&args.dir) {
+            bail!(
+                "the store in {dir} has automatic sharding\nhint: omit --groups; to turn it off, delete {dir}/{AUTO_FILE}"
+            );
+        }
+        if let Some(Groups::Fixed(requested)) = args.groups
+            && requested != groups
         {
             let original = match groups {
                 1 => "one group".to_owned(),

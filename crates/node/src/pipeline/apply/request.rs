@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use kontiki_apply::scheduler::{self, DriverRequest};
 use kontiki_replica::{Inspection, InspectionResult, NodeInfo};
 use kontiki_storage::engine::TableFile;
-use kontiki_types::{GroupId, NodeId};
+use kontiki_types::{GroupId, Member, NodeId};
 use tokio::sync::oneshot;
 
 use crate::views::PendingView;
@@ -23,6 +23,15 @@ pub(crate) enum StageRequest {
     ForgetPeer(NodeId),
     /// Lists the SSTables of all states.
     TableFiles(mpsc::Sender<Vec<(GroupId, TableFile)>>),
+    /// Runs a round of sampling the sizes of the group's slots.
+    SampleSizes {
+        group: GroupId,
+    },
+    /// Sets the voters with which the next task bootstraps the group.
+    InitialVoters {
+        group: GroupId,
+        voters: Vec<Member>,
+    },
     TakeView {
         group: GroupId,
         reply: oneshot::Sender<PendingView>,
@@ -38,6 +47,8 @@ impl DriverRequest for StageRequest {
     fn group(&self) -> GroupId {
         match self {
             Self::PersistEngine { group }
+            | Self::SampleSizes { group }
+            | Self::InitialVoters { group, .. }
             | Self::TakeView { group, .. }
             | Self::ReadState { group, .. } => *group,
             Self::RememberPeer(_) | Self::ForgetPeer(_) | Self::TableFiles(_) => GroupId(u32::MAX),

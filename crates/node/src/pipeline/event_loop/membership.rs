@@ -1,11 +1,14 @@
 //! The core's membership events.
 
-use kontiki_replica::ChangeKind;
+use kontiki_apply::Task;
 use kontiki_replica::membership::{MembershipEvent, NodeState};
-use tracing::{error, info};
+use kontiki_replica::ownership::{CONTROLLER, InitialOwnership};
+use kontiki_replica::{ChangeKind, FIRST_GROUP};
+use tracing::{error, info, warn};
 
 use super::{EventLoop, LoopExit, change};
 use crate::audit::Actor;
+use crate::pipeline::apply::{StageRequest, Work};
 use crate::recorder::journal::EventKind;
 
 impl EventLoop {
@@ -47,6 +50,19 @@ impl EventLoop {
                         let text = format!("Node {node} {predicate} the cluster.");
                         self.node.local.recorder.journal().record(EventKind::Membership, text);
                     }
+                }
+                MembershipEvent::BootstrapController(member, voters) => {
+                    info!(%member, "bootstrapping the controller");
+                    let (group, nodes) =
+                        (CONTROLLER, voters.iter().map(|voter| voter.node).collect());
+                    let beginning =
+                        InitialOwnership::AdoptingController { group: FIRST_GROUP, nodes };
+                    self.apply.request(StageRequest::InitialVoters { group, voters });
+                    self.apply.submit(vec![Work::Task(Task::Begin { group, member, beginning })]);
+                }
+                MembershipEvent::Decided(text) => {
+                    warn!("{text}");
+                    self.node.local.recorder.journal().record(EventKind::Membership, text);
                 }
                 _ => {}
             }
