@@ -27,6 +27,10 @@ pub struct ChaosArgs {
     /// `recover-with-loss` from a random majority.
     #[arg(long, conflicts_with_all = ["history", "timeline"])]
     pub(crate) operations: bool,
+    /// With --operations: adopt `groups = "auto"` and a short `replace-after`, and add lost and
+    /// flapping nodes, a lost zone, and pauses.
+    #[arg(long, requires = "operations")]
+    pub(crate) auto_groups: bool,
     /// Start the nodes with `pipeline-order = "slot"`, the order that cluster clients get.
     #[arg(long)]
     pub(crate) order_per_slot: bool,

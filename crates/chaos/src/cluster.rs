@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_node::DiskState;
 use kontiki_platform::free_ports::FreePorts;
+use kontiki_sim::operations::AutomaticMoves;
 use kontiki_sim::random::Random;
 use kontiki_types::{ClusterVersion, CollectBTree, NodeId};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
@@ -34,6 +35,7 @@ pub(super) struct Shape {
     pub(super) has_partitions: bool,
     pub(super) orders_per_slot: bool,
     pub(super) groups: u64,
+    pub(super) moves: Option<AutomaticMoves>,
     pub(super) replicas: u64,
 }
 
@@ -285,6 +287,7 @@ impl Cluster {
     ///
     /// Must be called from a long-lived thread: the kernel kills the child when that thread exits.
     pub(super) fn start(&mut self, id: u64) -> Result<()> {
+        let moves = self.shape.moves;
         let peers: Vec<String> = self
             .nodes
             .iter()
@@ -318,6 +321,10 @@ impl Cluster {
             .args(["--parent", &std::process::id().to_string()]);
         for peer in peers {
             command.args(["--peer", &peer]);
+        }
+        if let Some(AutomaticMoves { replace_after, zones, .. }) = moves {
+            command.args(["--groups", "auto", "--zone", &(id % zones).to_string()]);
+            command.args(["--replace-after", &format!("{}ms", replace_after.as_millis())]);
         }
         if let Some(size) = node.cluster_size {
             command.args([

@@ -36,6 +36,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fmt, fs};
 
 use anyhow::{Context, Result, bail, ensure};
+use kontiki_sim::operations::AutomaticMoves;
 use kontiki_sim::random::Random;
 use kontiki_terminal::check_outputs;
 use kontiki_terminal::progress::ProgressLine;
@@ -109,6 +110,7 @@ fn shape(args: &ChaosArgs) -> Result<Shape> {
         version: if args.binary.is_some() { ClusterVersion::THIRD } else { ClusterVersion::NEWEST },
         has_partitions: !args.operations,
         orders_per_slot: args.order_per_slot,
+        moves: args.auto_groups.then(|| AutomaticMoves::new(true, 3)),
         spares: if args.operations { SPARE_NODES } else { 0 },
         nodes,
         groups,

@@ -40,6 +40,9 @@ pub(super) fn run(
     }
     let (nodes_max, replicas) = (testbed.cluster.nodes.len(), testbed.cluster.shape.replicas);
     let mut operator = Operator::new(args.nodes, nodes_max as u64, replicas as usize, random);
+    if let Some(moves) = testbed.cluster.shape.moves {
+        operator = operator.expecting(moves);
+    }
     let mut fleet = RealFleet { testbed, clients, dir, images: 0, started: Instant::now() };
     let result = operate(&mut operator, &mut fleet, period);
     // The clients are still writing, so that transactions are in every phase.
@@ -151,6 +154,19 @@ impl Fleet for RealFleet<'_, '_> {
 
     fn set_replicas(&mut self, via: NodeId, replicas: usize) -> bool {
         self.command(via, &["CONFIG", "SET", "replicas", &replicas.to_string()])
+    }
+
+    fn set_paused(&mut self, via: NodeId, is_paused: bool) -> bool {
+        let address = self.testbed.cluster.node(via.0).grpc();
+        self.testbed
+            .cluster
+            .run_command(&[
+                "cluster",
+                if is_paused { "pause" } else { "resume" },
+                "--addr",
+                &address,
+            ])
+            .is_ok()
     }
 
     fn verdict(&mut self, via: NodeId) -> Result<Option<Health>, Violation> {

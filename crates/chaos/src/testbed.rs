@@ -61,8 +61,14 @@ impl<'a> Testbed<'a> {
 
     /// Restores a backup into a new cluster of one node, under `dir`.
     pub(super) fn restore_elsewhere(&mut self, file: &Path, dir: &Path) -> Result<Self> {
-        let shape =
-            Shape { nodes: 1, spares: 0, replicas: 1, groups: 1, ..self.cluster.shape.clone() };
+        let shape = Shape {
+            nodes: 1,
+            spares: 0,
+            replicas: 1,
+            groups: 1,
+            moves: None,
+            ..self.cluster.shape.clone()
+        };
         let copy = Self::start(self.runtime, &dir.join("restored"), shape, self.random.fork())?;
         copy.cluster.operate(&["restore"], file)?;
         Ok(copy)

@@ -19,7 +19,7 @@ use kontiki_types::NodeId;
 
 use crate::invariants::{Checked, Violation};
 use crate::labs::Lab;
-pub use operator::Operator;
+pub use operator::{AutomaticMoves, Operator};
 pub(crate) use simulated::SimulatedFleet;
 
 /// The named scenarios.
@@ -33,6 +33,11 @@ pub const SCENARIOS: &[Lab] = &[
         name: "operations-shards",
         about: "generated operator actions on three groups lose nothing",
         run: |seed| simulated::run(seed, 3),
+    },
+    Lab {
+        name: "operations-auto",
+        about: "automatic sharding and repair converge, despite flapping nodes and a lost zone",
+        run: simulated::run_automatic,
     },
 ];
 
@@ -53,6 +58,12 @@ pub trait Fleet {
     fn decommission(&mut self, via: NodeId, node: NodeId) -> bool;
     /// Sets the replication factor. Returns whether that was accepted.
     fn set_replicas(&mut self, via: NodeId, replicas: usize) -> bool;
+    /// Pauses or resumes automatic moves. Returns whether that was accepted.
+    fn set_paused(&mut self, via: NodeId, is_paused: bool) -> bool {
+        let _ = (via, is_paused);
+        false
+    }
+
     /// Returns a node's verdict, if it gives one.
     fn verdict(&mut self, via: NodeId) -> Result<Option<HealthResponse>, Violation>;
     /// Returns whether a request for all groups succeeds.

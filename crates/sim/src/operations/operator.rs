@@ -1,5 +1,7 @@
 //! The generator of operator actions.
 
+mod outages;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -9,6 +11,8 @@ use kontiki_types::{CollectBTree, NodeId};
 use super::Fleet;
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
+
+pub use outages::AutomaticMoves;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time within which the cluster must converge, or accept a request.
@@ -31,6 +35,7 @@ pub struct Operator<F: Fleet> {
     /// Old copies of the disks that are in use.
     copies: BTreeMap<NodeId, F::Image>,
     log: Vec<String>,
+    moves: Option<AutomaticMoves>,
 }
 
 impl<F: Fleet> Operator<F> {
@@ -38,7 +43,17 @@ impl<F: Fleet> Operator<F> {
     pub fn new(nodes: u64, nodes_max: u64, replicas: usize, random: Random) -> Self {
         let members = (1..=nodes).map(|id| (NodeId(id), nodes)).collect_btree();
         let (leaving, removed_disks, copies, log) = Default::default();
-        Self { random, nodes_max, members, leaving, replicas, removed_disks, copies, log }
+        Self {
+            random,
+            nodes_max,
+            members,
+            leaving,
+            replicas,
+            removed_disks,
+            copies,
+            log,
+            moves: None,
+        }
     }
 
     /// Returns the nodes that should stay.
@@ -57,6 +72,11 @@ impl<F: Fleet> Operator<F> {
     /// A property is violated.
     pub fn act(&mut self, fleet: &mut F) -> Checked {
         let node = self.pick(&self.members());
+        if let Some(moves) = self.moves
+            && self.random.chance(400)
+        {
+            return self.provoke_moves(fleet, node, moves);
+        }
         match self.random.below(20) {
             0..8 if self.members.len() < 3 => self.grow(fleet),
             0..3 => self.grow(fleet),
@@ -109,6 +129,7 @@ impl<F: Fleet> Operator<F> {
             has_size && !group.reconfiguring && group.replicas.iter().all(|replica| replica.voter)
         };
         health.failures_tolerated >= 0
+            && self.have_moves_ended(health)
             && health.nodes.iter().map(|node| NodeId(node.id)).eq(self.members())
             && health.nodes.iter().all(|node| node.condition() == Condition::Healthy)
             && health.groups.iter().all(is_complete)
@@ -145,6 +166,10 @@ impl<F: Fleet> Operator<F> {
         if self.random.chance(300) {
             self.stop_if_safe(fleet, node)?;
         }
+        self.remove(fleet, node)
+    }
+
+    fn remove(&mut self, fleet: &mut F, node: NodeId) -> Checked {
         self.record(fleet, format!("remove node {node}"));
         self.members.remove(&node);
         self.leaving.insert(node);

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_net::proto::HealthResponse;
-use kontiki_replica::GroupConfig;
+use kontiki_replica::membership::AutomationSettings;
+use kontiki_replica::{GroupConfig, RoutingTable};
 use kontiki_resp::Reply;
 use kontiki_types::{Instant, NodeId};
 
-use super::{Fleet, Operator};
+use super::{AutomaticMoves, Fleet, Operator};
 use crate::history::{Outcome, Request};
 use crate::invariants::{Checked, Violation};
 use crate::list_append::{Invocation, ListAppend};
@@ -40,9 +41,35 @@ pub(crate) struct SimulatedFleet {
 pub(super) fn run(seed: u64, shards: u32) -> Checked {
     let mut random = Random::new(seed);
     let voters = if random.chance(250) { 1 } else { 3 };
-    let mut fleet = SimulatedFleet::new(voters, NODES_MAX - voters, shards, &mut random)?;
+    let fleet = SimulatedFleet::new(voters, NODES_MAX - voters, shards, &mut random)?;
     let replicas = if shards == 0 { usize::MAX } else { 3 };
-    let mut operator = Operator::new(voters, NODES_MAX, replicas, random);
+    operate_with_log(Operator::new(voters, NODES_MAX, replicas, random), fleet)
+}
+
+/// Runs one seed with `replace-after`, and usually with `groups = "auto"`.
+pub(super) fn run_automatic(seed: u64) -> Checked {
+    let mut random = Random::new(seed);
+    let (voters, shards) = [(1, 0), (3, 0), (3, 0), (3, 3)][random.below(4) as usize];
+    let moves = AutomaticMoves::new(
+        shards == 0 || random.chance(500),
+        if random.chance(400) { 3 } else { 0 },
+    );
+    let config = StoreConfig {
+        voters,
+        spares: NODES_MAX - voters,
+        shards,
+        may_share: shards == 0,
+        ..Default::default()
+    };
+    let mut fleet = SimulatedFleet::with_config(config, &mut random)?;
+    fleet.cluster.automate(
+        AutomationSettings::new(moves.has_auto_groups, Some(moves.replace_after)),
+        moves.zones,
+    );
+    operate_with_log(Operator::new(voters, NODES_MAX, 3, random).expecting(moves), fleet)
+}
+
+fn operate_with_log(mut operator: Operator<SimulatedFleet>, mut fleet: SimulatedFleet) -> Checked {
     operate(&mut operator, &mut fleet).map_err(|Violation { property, seen }| {
         Violation::new(property, format!("{seen}\n  {}", operator.log().join("\n  ")))
     })
@@ -62,8 +89,11 @@ impl SimulatedFleet {
         shards: u32,
         random: &mut Random,
     ) -> Result<Self, Violation> {
-        let group = GroupConfig { log_keep_bytes: 16 << 10, ..GroupConfig::default() };
-        let mut config = StoreConfig { voters, spares, shards, group, ..Default::default() };
+        Self::with_config(StoreConfig { voters, spares, shards, ..Default::default() }, random)
+    }
+
+    fn with_config(mut config: StoreConfig, random: &mut Random) -> Result<Self, Violation> {
+        config.group = GroupConfig { log_keep_bytes: 16 << 10, ..GroupConfig::default() };
         config.raft.quiesce_after = random.chance(800).then_some(config.raft.heartbeat);
         config.raft.commits_can_wait = true;
         let mut cluster = StoreCluster::managed(config, random.number())?;
@@ -173,6 +203,10 @@ impl Fleet for SimulatedFleet {
         true
     }
 
+    fn set_paused(&mut self, via: NodeId, is_paused: bool) -> bool {
+        self.cluster.set_paused(via, is_paused)
+    }
+
     fn verdict(&mut self, via: NodeId) -> Result<Option<HealthResponse>, Violation> {
         let Some(first) = self.cluster.survey(via) else { return Ok(None) };
         self.run(CATCH_UP_TIME)?;
@@ -180,8 +214,12 @@ impl Fleet for SimulatedFleet {
     }
 
     fn serves_all_keys(&mut self, via: NodeId) -> Result<bool, Violation> {
-        // One key in each third of the slots.
-        let write = Request::command(&["MSET", "a", "1", "b", "1", "c", "1"]);
+        let routing =
+            RoutingTable { configuration: self.cluster.configuration(), ..Default::default() };
+        let keys =
+            routing.key_in_each_group(|number| format!("probe{number}").into()).into_values();
+        let pairs = keys.chain(["a".into()]).flat_map(|key| [key, "1".into()]);
+        let write = Request::Command([Bytes::from("MSET")].into_iter().chain(pairs).collect());
         Ok(self.cluster.serving_nodes().contains(&via) && self.call(via, write)?.is_some())
     }
 

@@ -77,16 +77,19 @@ impl StoreCluster {
         if has_left || running.core.replica(group).is_some() {
             return;
         }
-        let generation = generation_of(replica);
+        self.begin_generation(group, generation_of(replica));
+        let member = Member::new(node, self.incarnation(node), replica);
+        self.log_trace(|| format!("g{group} n{node} bootstrapped its replica"));
+        self.with_node(node, |node| node.input(Input::Bootstrap { group, member, beginning }));
+    }
+
+    pub(super) fn begin_generation(&mut self, group: GroupId, generation: u64) {
         if self.joined.insert(group, generation) != Some(generation) {
             // A new generation of the group starts a new log, so reset its checks.
             self.checks.insert(group, Checks::beginning_after(BEGINS_AFTER.index));
             self.highest_applied.remove(&group);
             self.ownership.forgets(group);
         }
-        let member = Member::new(node, self.incarnation(node), replica);
-        self.log_trace(|| format!("g{group} n{node} bootstrapped its replica"));
-        self.with_node(node, |node| node.input(Input::Bootstrap { group, member, beginning }));
     }
 
     /// Removes the replicas of groups that are no longer in the controller's configuration.

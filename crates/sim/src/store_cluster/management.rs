@@ -11,13 +11,15 @@ use kontiki_replica::discovery::{
     Discovery, DiscoveryStep, InitialLayout, PeerStatus, Registration,
 };
 use kontiki_replica::membership::{
-    ClusterSettings, MembershipEvent, NodeSettings, NodeState, RosterChange,
+    AutomationSettings, ClusterSettings, MembershipEvent, NodeSettings, NodeState, RosterChange,
 };
+use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{Core, NodeInfo};
+use kontiki_shard::GroupRef;
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::{Crash, SimDisk};
 use kontiki_storage::engine::MemoryEngine;
-use kontiki_types::{CollectBTree, Incarnation, NodeId};
+use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId};
 
 use super::node::Input;
 use super::{StoreCluster, StoreConfig, startup};
@@ -37,6 +39,15 @@ pub(super) struct Managed {
     discovery: Option<Discovery>,
     /// The settings that the core has received.
     settings: ClusterSettings,
+}
+
+/// The nodes' common settings for automatic moves.
+#[derive(Default)]
+pub(super) struct AutomationSetup {
+    settings: AutomationSettings,
+    /// The number of zones, over which the nodes are dealt by id. 0 for none.
+    zones: u64,
+    claims: BTreeMap<GroupId, (NodeId, Incarnation)>,
 }
 
 /// A copy of a node's disk.
@@ -70,7 +81,10 @@ impl StoreCluster {
         let managed = self.managed.entry(id).or_default();
         (managed.cluster_size, managed.settings) = (cluster_size, ClusterSettings::default());
         if is_formatted.unwrap_or(false) && !managed.is_stale {
-            return self.start(id).map_err(|error| Violation::new("A node starts", error));
+            self.start(id).map_err(|error| Violation::new("A node starts", error))?;
+            let automation = self.automation.settings;
+            self.with_core(id, move |core| core.set_automation(automation));
+            return Ok(());
         }
         let discovery = Discovery::new(id, Incarnation(0), layout(cluster_size));
         let discovery = managed.discovery.insert(discovery);
@@ -127,6 +141,18 @@ impl StoreCluster {
         self.replicas = Some(replicas);
     }
 
+    /// Sets `groups`, `replace-after` and the number of zones. Must precede the first management tasks.
+    pub(crate) fn automate(&mut self, settings: AutomationSettings, zones: u64) {
+        (self.automation.settings, self.automation.zones) = (settings, zones);
+    }
+
+    /// Requests a pause of automatic moves, or its end. Returns whether the roster shows that.
+    pub(crate) fn set_paused(&mut self, via: NodeId, is_paused: bool) -> bool {
+        let change = if is_paused { RosterChange::Pause } else { RosterChange::Resume };
+        self.with_core(via, move |core| core.change_roster(via, change));
+        self.core(via).is_some_and(|core| core.roster().is_paused() == is_paused)
+    }
+
     pub(crate) fn survey(&self, via: NodeId) -> Option<Survey> {
         let running: Vec<&Core> = self.nodes.keys().filter_map(|id| self.core(*id)).collect();
         Some(Survey::of_cores(self.core(via)?, &running, &self.waiting_nodes()))
@@ -144,8 +170,10 @@ impl StoreCluster {
     pub(crate) fn serving_nodes(&self) -> Vec<NodeId> {
         let running =
             self.nodes.iter().filter_map(|(id, node)| Some((*id, node.running.as_ref()?)));
-        let knowing =
-            running.filter(|(_, it)| it.routing_table.is_sharded() == self.config.is_sharded());
+        let knowing = running.filter(|(_, it)| {
+            it.routing_table.is_sharded()
+                || self.config.shards == 0 && self.configuration().is_none()
+        });
         knowing.map(|(id, _)| id).collect()
     }
 
@@ -176,7 +204,27 @@ impl StoreCluster {
             self.dial(from, to);
         }
         self.serving_nodes().into_iter().for_each(|id| self.exchange_settings(id));
+        self.bootstrap_joined_groups();
+        self.remove_departed_groups();
         Ok(())
+    }
+
+    /// Bootstraps each new group on the first data directory that claims it.
+    fn bootstrap_joined_groups(&mut self) {
+        let configuration = self.configuration();
+        for (id, group) in
+            configuration.iter().flat_map(|it| it.groups()).filter(|(_, it)| it.joined > 0)
+        {
+            let Some(&first) = group.nodes.first().filter(|node| self.is_running(**node)) else {
+                continue;
+            };
+            let claim = (first, self.incarnation(first));
+            let (node, incarnation) = *self.automation.claims.entry(id).or_insert(claim);
+            // The controller honours a claim only until the group reports other voters.
+            if self.incarnation(node) == incarnation && !self.highest_applied.contains_key(&id) {
+                self.bootstrap_group(GroupRef { id, joined: group.joined }, node);
+            }
+        }
     }
 
     /// Returns whether the transport delivers frames: the sender has the receiver's address, and
@@ -207,6 +255,10 @@ impl StoreCluster {
                 let started = self.start_managed(id, self.managed[&id].cluster_size);
                 self.check(started);
             }
+            MembershipEvent::BootstrapController(member, voters) => {
+                self.begin_generation(CONTROLLER, 0);
+                self.with_node(id, |node| node.input(Input::BootstrapController(member, voters)));
+            }
             event => self.log_trace(|| format!("n{id} membership: {event:?}")),
         }
     }
@@ -231,13 +283,20 @@ impl StoreCluster {
         for peer in self.running().into_iter().filter(|peer| self.is_connected(id, *peer)) {
             let (incarnation, cluster_size) =
                 (self.incarnation(peer), self.managed[&peer].cluster_size);
-            settings
-                .nodes
-                .insert(peer, NodeSettings { incarnation, cluster_size, ..Default::default() });
+            let zone = peer
+                .0
+                .checked_rem(self.automation.zones)
+                .map(|it| it.to_string())
+                .unwrap_or_default();
+            settings.nodes.insert(peer, NodeSettings { incarnation, zone, cluster_size });
         }
         if settings != self.managed[&id].settings {
             self.managed.entry(id).or_default().settings = settings.clone();
-            self.with_core(id, |core| core.set_cluster_settings(settings));
+            let automation = self.automation.settings;
+            self.with_core(id, move |core| {
+                core.set_automation(automation);
+                core.set_cluster_settings(settings);
+            });
         }
     }
 

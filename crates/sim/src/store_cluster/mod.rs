@@ -203,6 +203,7 @@ pub struct StoreCluster {
     nodes: BTreeMap<NodeId, Node>,
     /// Empty without automatic membership.
     managed: BTreeMap<NodeId, management::Managed>,
+    automation: management::AutomationSetup,
     /// The replication factor of a cluster with automatic membership.
     replicas: Option<usize>,
     clients: BTreeMap<ClientId, Client>,
@@ -285,6 +286,7 @@ impl StoreCluster {
             random,
             nodes,
             managed: BTreeMap::new(),
+            automation: management::AutomationSetup::default(),
             replicas: None,
             clients: BTreeMap::new(),
             connections: BTreeMap::new(),

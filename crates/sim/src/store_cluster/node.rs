@@ -15,7 +15,7 @@ use kontiki_kv::{Execution, Fetch, decode_field, encode_field};
 use kontiki_raft::{ElectionEvent, Role, SnapshotMeta};
 use kontiki_replica::host::PipelineOrder;
 use kontiki_replica::membership::MembershipEvent;
-use kontiki_replica::ownership::InitialOwnership;
+use kontiki_replica::ownership::{CONTROLLER, InitialOwnership};
 use kontiki_replica::{
     Answer, Ask, Caller, ChangeFailure, ChangeKind, Connection, ConnectionLimits, Core, Effect,
     FrameError, MigratorOutput, NativeTxn, NodeInfo, Report, Request, RoutingTable, ScriptTrace,
@@ -37,6 +37,8 @@ use threads::Threads;
 
 /// An input to the event loop.
 pub(super) enum Input {
+    /// The controller's local replica, and its initial voters.
+    BootstrapController(Member, Vec<Member>),
     /// A completion from the log or the apply stage.
     Event(Event),
     /// The result of executing the batch with this term and number.
@@ -559,6 +561,12 @@ impl Running {
                     let task = Task::Begin { group, member, beginning };
                     self.work.push(Work::Task(task));
                 }
+            }
+            Input::BootstrapController(member, voters) => {
+                let (group, nodes) = (CONTROLLER, voters.iter().map(|it| it.node).collect());
+                self.stage.stage.set_initial_voters(group, voters);
+                let beginning = InitialOwnership::AdoptingController { group: super::GROUP, nodes };
+                self.work.push(Work::Task(Task::Begin { group, member, beginning }));
             }
             Input::Call(call) => call(core),
             Input::Remove { group, member } => core.remove(group, member),

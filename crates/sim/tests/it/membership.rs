@@ -30,7 +30,7 @@ fn emptied_and_new_nodes_become_voters() {
 #[ignore = "nightly"]
 fn generated_operator_actions_lose_nothing() {
     each_seed("generated_operator_actions_lose_nothing", 10, |seed| {
-        let scenario = &kontiki_sim::operations::SCENARIOS[seed as usize % 2];
+        let scenario = &kontiki_sim::operations::SCENARIOS[seed as usize % 3];
         (scenario.run)(seed).unwrap_or_else(|violation| panic!("{violation}"));
     });
 }
