@@ -116,7 +116,8 @@ pub(crate) struct UpArgs {
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) nodes: Option<u64>,
     /// Number of data groups in a new store. With more than 1, the store is sharded and has a
-    /// controller. With `auto`, also for an existing store, it follows the number of nodes [default: 3].
+    /// controller. With `auto`, also for an existing store, it follows the number of nodes,
+    /// which a larger --nodes then raises [default: 3].
     #[arg(long)]
     pub(crate) groups: Option<Groups>,
     /// Replicas per group in a new store, at most the number of nodes [default: 3, or the number of

@@ -41,7 +41,7 @@ pub(crate) fn resize(size: u64, options: &ReshapeArgs) -> Result<()> {
     }
     surplus.iter().rev().try_for_each(|id| remove(&client, *id, options))?;
     if !options.json && !options.no_wait {
-        println!("the cluster has no node above {size}");
+        println!("resized: no node with an id above {size} is left");
     }
     Ok(())
 }

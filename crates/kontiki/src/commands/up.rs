@@ -42,9 +42,11 @@ const CLUSTER_PORT_OFFSET: u16 = 160;
 
 pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
     let topology = Topology::resolve(args)?;
-    check_ports(args.base_port, topology.nodes)?;
-    let nodes = plan_nodes(args, 1..=topology.nodes)?;
-    format_directories(args, &topology, &nodes)?;
+    check_ports(args.base_port, topology.nodes + topology.added)?;
+    let mut nodes = plan_nodes(args, 1..=topology.nodes + topology.added)?;
+    let (members, added) = nodes.split_at_mut(topology.nodes as usize);
+    added.iter_mut().for_each(|node| node.join = Some(members[0].grpc));
+    format_directories(args, &topology, members)?;
     if args.groups == Some(Groups::Auto) {
         fs::write(args.dir.join(topology::AUTO_FILE), "").context("cannot record --groups auto")?;
     }

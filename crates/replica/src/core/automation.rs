@@ -32,7 +32,8 @@ impl Core {
     pub fn auto_groups(&self) -> Option<AutoGroups> {
         let own = self.capacity.own.settings;
         // A new store or node serves clients before it has a roster that says so.
-        let is_early = own.has_auto_groups && own.was_always_auto;
+        let is_joining = !self.roster().exists() && self.nodes.me().level >= ClusterVersion::FIFTH;
+        let is_early = own.has_auto_groups && (own.was_always_auto || is_joining);
         self.roster()
             .automation
             .groups

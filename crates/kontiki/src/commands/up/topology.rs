@@ -31,6 +31,8 @@ pub(super) struct Topology {
     pub(super) nodes: u64,
     pub(super) groups: usize,
     pub(super) replicas: usize,
+    /// The number of nodes that join an existing store.
+    pub(super) added: u64,
 }
 
 impl Topology {
@@ -60,7 +62,7 @@ fn new_topology(args: &UpArgs) -> Result<Topology> {
         Some(Groups::Fixed(count)) => count,
         None => GROUPS as usize,
     };
-    Ok(Topology { nodes, groups, replicas: replicas as usize })
+    Ok(Topology { nodes, groups, replicas: replicas as usize, added: 0 })
 }
 
 /// An existing store in `--dir`.
@@ -94,7 +96,9 @@ impl ExistingStore {
 
     fn topology(&self, args: &UpArgs) -> Result<Topology> {
         let Self { dir, bootstrap, .. } = self;
-        let nodes = self.nodes(args.nodes)?;
+        let may_grow = args.groups == Some(Groups::Auto) || has_auto_groups(&args.dir);
+        let added = args.nodes.filter(|_| may_grow).unwrap_or(0).saturating_sub(self.nodes(None)?);
+        let nodes = self.nodes(args.nodes.map(|nodes| nodes - added))?;
         let (groups, replicas) = match bootstrap {
             Some(bootstrap) => (bootstrap.groups, bootstrap.replicas),
             None => (GROUPS as usize, REPLICAS as usize),
@@ -129,7 +133,7 @@ impl ExistingStore {
                  {replicas}\nhint: omit --replicas, or choose another --dir"
             );
         }
-        Ok(Topology { nodes, groups, replicas })
+        Ok(Topology { nodes, groups, replicas, added })
     }
 
     /// Returns the node count. It includes initial members that lost their directory, for which
@@ -172,7 +176,7 @@ mod tests {
     #[test]
     fn new_store_uses_flags_or_defaults() {
         let dir = tempfile::tempdir().expect("create temp dir");
-        let expected = |nodes, groups, replicas| Topology { nodes, groups, replicas };
+        let expected = |nodes, groups, replicas| Topology { nodes, groups, replicas, added: 0 };
         assert_eq!(resolve(dir.path(), &[]).expect("new"), expected(3, 3, 3));
         assert_eq!(resolve(dir.path(), &["--groups", "1"]).expect("new"), expected(3, 1, 3));
         assert_eq!(resolve(dir.path(), &["--nodes", "1"]).expect("new"), expected(1, 3, 1));
@@ -185,7 +189,7 @@ mod tests {
     fn existing_store_keeps_its_topology() {
         let dir = tempfile::tempdir().expect("create temp dir");
         format_store(dir.path(), 5, 3, 1);
-        let existing = Topology { nodes: 5, groups: 1, replicas: 3 };
+        let existing = Topology { nodes: 5, groups: 1, replicas: 3, added: 0 };
         assert_eq!(resolve(dir.path(), &[]).expect("exists"), existing);
         let same = ["--nodes", "5", "--groups", "1", "--replicas", "3"];
         assert_eq!(resolve(dir.path(), &same).expect("exists"), existing);
