@@ -150,3 +150,10 @@ test("a verdict that cannot be refreshed is withdrawn", async () => {
   await heading.getByText(/^Healthy/).waitFor();
   await direct.close();
 });
+
+test("an added node gets replicas", async () => {
+  await press("Add a node");
+  await page.getByText(/Node 4 has joined/).waitFor();
+  await page.getByRole("button", { name: "Kill node 4" }).waitFor();
+  await assertCounting();
+});

@@ -244,12 +244,18 @@ static MAPREDUCE: [Item; 12] = [
     },
 ];
 
-static MOVES: [Item; 10] = [
+static MOVES: [Item; 11] = [
     Item {
         name: "clients",
         title: "clients of Redis Cluster work unchanged before, during and after a rebalance",
         timeout: minutes(12),
         tests: &[("kontiki", "acceptance::moves::clients::")],
+    },
+    Item {
+        name: "scale-out",
+        title: "nine nodes against three, by the CPU time of the busiest",
+        timeout: minutes(15),
+        tests: &[],
     },
     Item {
         name: "big-move",

@@ -1,3 +1,5 @@
+mod automation;
+
 use std::sync::Arc;
 
 use kontiki_session::types::{CONTROLLER, FIRST_GROUP, NodeInfo};

@@ -23,7 +23,7 @@ use crate::host::{
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Push, Subscriptions};
 use crate::tracking::{Invalidations, Tracking};
-use crate::types::{Ask, Failure, RETENTION_MILLIS, Target};
+use crate::types::{Ask, Coordination, Failure, RETENTION_MILLIS, Target};
 
 mod blocking;
 mod client_reply;
@@ -45,6 +45,7 @@ struct FakeHost {
     redirect: Redirect,
     cross_slot: CrossSlot,
     has_connection_order: bool,
+    coordination: Coordination,
     redis_mode: RedisMode,
     lacks_topology: bool,
     now: Instant,
@@ -86,6 +87,10 @@ impl Topology for FakeHost {
 
     fn routing_table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.routing_table)
+    }
+
+    fn coordination(&self) -> Coordination {
+        self.coordination
     }
 
     fn knows_topology(&self) -> bool {

@@ -32,6 +32,7 @@ mod recovery;
 mod restarts;
 mod restore_from;
 mod round_trips;
+mod scaling;
 mod shards;
 mod sick_nodes;
 mod single_node;

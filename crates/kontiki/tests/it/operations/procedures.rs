@@ -58,7 +58,7 @@ fn start(nodes: &mut Nodes, id: u64, size: u64, groups: u64) {
     let settings = settings.replace("dir = \"/var/lib/kontiki\"\n", "");
     let settings = settings.replace("0.0.0.0:7001", &nodes.resp(id));
     let settings = settings.replace("cluster-size = 3", &format!("cluster-size = {size}"));
-    start_with(nodes, id, &format!("{settings}groups = {groups}\n"));
+    start_with(nodes, id, &settings.replace("\"auto\"", &groups.to_string()));
 }
 
 fn cluster(size: u64, groups: u64) -> Option<Nodes> {

@@ -1,6 +1,6 @@
 //! Incremental size estimation of migrating slots.
 
-use kontiki_kv::{SizeEstimate, SizeEstimator};
+use kontiki_kv::{SizeEstimate, SizeEstimator, SlotSizes};
 use kontiki_types::Slot;
 
 use crate::support::group::Group;
@@ -51,4 +51,21 @@ fn flushed_slots_have_no_size() {
     let (mut group, slots) = three_slots();
     group.run("FLUSHALL");
     assert_eq!(estimate(&group, &slots, 500), (SizeEstimate::Light, 1));
+}
+
+#[test]
+fn sampling_finds_large_slots_first_and_then_stops() {
+    let (mut group, _) = three_slots();
+    for number in 0..100 {
+        group.run(&format!("SET small{number} 1"));
+        group.run(&format!("RPUSH list {}", "v".repeat(VALUE)));
+    }
+    let mut sizes = SlotSizes::default();
+    let mut rounds = std::iter::from_fn(|| group.machine.sample_slot_sizes(&mut sizes).unwrap());
+    let first = rounds.next().unwrap();
+    for (key, bytes) in [("bar", 10_000..12_000), ("list", 50_000..200_000), ("small7", 1..200)] {
+        let (_, found) = first.iter().find(|(slot, _)| *slot == Slot::of(key.as_bytes())).unwrap();
+        assert!(bytes.contains(found), "{key}: {found}");
+    }
+    assert!(rounds.take(10).count() < 10);
 }

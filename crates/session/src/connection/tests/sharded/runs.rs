@@ -171,3 +171,28 @@ fn backlog_is_bounded_by_the_write_in_flight() {
     client.serve("one a", [Reply::Nil]);
     assert_eq!((0..50).filter(|_| client.send(&set)).count(), 5);
 }
+
+#[test]
+fn coordination_chooses_the_group_and_splits_only_runs() {
+    use Coordination::{Gateway, LowestGroup, SplitRuns};
+    const SETS: &str = "SET c 1; SET b 1; SET a 1";
+    for (coordination, pipeline, slot, keys) in [
+        (LowestGroup, SETS, B, 3),
+        (Gateway, SETS, A, 3),
+        (SplitRuns, SETS, C, 1),
+        (Gateway, "MSET b 1 a 1", A, 2),
+        (Gateway, "MSET c 1 b 1", B, 2),
+        (SplitRuns, "SET c 1; MSET a 1 b 1", B, 3),
+    ] {
+        let host =
+            FakeHost { coordination, routing_table: routing_table([2, 3, 1]).into(), ..host() };
+        let mut client = client_of(host, pipeline);
+        assert_eq!(
+            client.requests[0].to,
+            Target::Slot(Slot::new(slot).unwrap()),
+            "{coordination:?} {pipeline}"
+        );
+        let (.., command) = &client.take_requests()[0];
+        assert_eq!(command.keys().len(), keys, "{coordination:?} {pipeline}");
+    }
+}
