@@ -1,0 +1,105 @@
+#!/usr/bin/env python3
+"""The capacity of nine nodes relative to three, estimated on one machine. Linux only.
+
+On separate hosts, the busiest node limits a store. So the figure is that node's CPU time, less its
+idle use, divided by the requests of all nodes. Each size has one group per node and three replicas.
+"""
+
+import binascii
+import itertools
+import os
+import statistics
+import time
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
+
+import runner
+from runner import Json, Run
+from runner.client import Client
+from runner.load import redis_benchmark
+from runner.systems import Kontiki, cpu_seconds
+
+SIZES = (3, 9)
+IDLE_SECONDS = 3
+PAIR = "KEY " + "x" * 128
+LIBRARY = "#!lua name=a\nredis.register_function('f', function(k) return redis.call('incr', k[1]) end)"
+# The nodes compete for cores, which must not cause elections or retries.
+TIMEOUTS = {"ELECTION_TIMEOUT": "2s", "HEARTBEAT": "400ms", "RETRY_AFTER": "3s", "WRITE_DEADLINE": "10s", "REQUEST_TIMEOUT": "20s"}
+
+
+class Workload(NamedTuple):
+    command: str
+    depth: int
+    # The pipelines that each client sends.
+    rounds: int
+    # Whether clients use their key's leader, as a cluster library does.
+    is_routed: bool = False
+
+
+WORKLOADS = {
+    "pipelined_set": Workload(f"SET {PAIR}", 16, 8),
+    "mset": Workload("MSET" + f" {PAIR}" * 4, 1, 16),
+    "cluster_pipelined_set": Workload(f"SET {PAIR}", 16, 16, is_routed=True),
+    "cluster_fcall": Workload("FCALL f 1 KEY", 1, 40, is_routed=True),
+    "cluster_spublish": Workload(f"SPUBLISH {PAIR}", 16, 80, is_routed=True),
+}
+
+
+def leaders(store: Kontiki) -> dict[int, str]:
+    """Returns each leader's cluster port, with a hash tag of its group."""
+    tags: dict[int, str] = {}
+    for first, last, leader, *_ in Client(store.ports[0]).call("CLUSTER", "SLOTS"):
+        slots = ((tag, binascii.crc_hqx(b"%d" % tag, 0) % 16384) for tag in itertools.count())
+        tags[leader[1]] = next(f"{{{tag}}}" for tag, slot in slots if first <= slot <= last)
+    return tags
+
+
+def busiest_micros(store: Kontiki, workload: Workload, clients: int, idle_share: float) -> float:
+    targets = leaders(store) if workload.is_routed else dict.fromkeys(store.ports, "")
+    requests = clients * workload.depth * workload.rounds
+
+    def load(port: int) -> None:
+        key = f"{workload.command.split()[0]}{targets[port]}__rand_int__"
+        words = workload.command.replace("KEY", key).split()
+        redis_benchmark(port, clients, requests, "-P", workload.depth, *words, keys=1_000_000)
+
+    before = {pid: cpu_seconds(pid) for pid in store.pids()}
+    started = time.monotonic()
+    with ThreadPoolExecutor(len(targets)) as pool:
+        list(pool.map(load, targets))
+    # Followers defer applying.
+    time.sleep(0.15)
+    busiest = max(cpu_seconds(pid) - seconds for pid, seconds in before.items())
+    return (busiest - idle_share * (time.monotonic() - started)) * 1e6 / (requests * len(targets))
+
+
+def measure(run: Run, size: int) -> dict[str, float]:
+    store = Kontiki(run, f"nodes-{size}", "--groups", str(size), nodes=size)
+    store.wait_until(lambda: len(leaders(store)) == size, 0.5)
+    Client(store.ports[0]).call("FUNCTION", "LOAD", LIBRARY)
+    pids = store.pids()
+    before = sum(map(cpu_seconds, pids))
+    time.sleep(IDLE_SECONDS)
+    idle_share = (sum(map(cpu_seconds, pids)) - before) / size / IDLE_SECONDS
+    micros: dict[str, float] = {}
+    for name, workload in WORKLOADS.items():
+        samples = (busiest_micros(store, workload, run.arguments.clients, idle_share) for _ in range(run.rounds))
+        micros[name] = round(statistics.median(samples), 2)
+        print(f"{size} nodes, {name}: {micros[name]} µs at the busiest node", flush=True)
+    store.stop()
+    return micros
+
+
+def main() -> None:
+    parser = runner.parser(__doc__, "scale-out")
+    parser.add_argument("--clients", type=int, default=256, help="connections to each node")
+    os.environ.update({f"KONTIKI_{name}": value for name, value in TIMEOUTS.items()})
+    with runner.start(parser, "redis-benchmark") as run:
+        small, large = (measure(run, size) for size in SIZES)
+        capacity: Json = {name: round(small[name] / large[name], 2) for name in WORKLOADS}
+        print("relative capacity:", capacity)
+        run.publish(micros=dict(zip(SIZES, (small, large), strict=True)), comparisons=capacity)
+
+
+if __name__ == "__main__":
+    main()
