@@ -8,7 +8,7 @@ image:
 
 # Number of nodes. Before `helm upgrade` lowers it, a hook moves the replicas off the surplus pods.
 nodes: 3
-# Number of Raft groups. Applies only to a new cluster.
+# Number of Raft groups in a new cluster, or `auto`, which follows `nodes` and replaces lost replicas.
 groups: 3
 # Replicas per group, at most one per node. Five survive two failures.
 replicas: 3
