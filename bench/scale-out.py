@@ -50,7 +50,7 @@ def leaders(store: Kontiki) -> dict[int, str]:
     tags: dict[int, str] = {}
     for first, last, leader, *_ in Client(store.ports[0]).call("CLUSTER", "SLOTS"):
         slots = ((tag, binascii.crc_hqx(b"%d" % tag, 0) % 16384) for tag in itertools.count())
-        tags[leader[1]] = next(f"{{{tag}}}" for tag, slot in slots if first <= slot <= last)
+        tags[int(leader[1])] = next(f"{{{tag}}}" for tag, slot in slots if int(first) <= slot <= int(last))
     return tags
 
 
