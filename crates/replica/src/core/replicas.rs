@@ -260,7 +260,7 @@ impl Core {
             group.raft().snapshot_installed(node.now, meta, state.is_some());
             if let Some((log_time, next_due)) = state {
                 node.effects.extend(group.has_undelivered_messages().then_some(Effect::Missed));
-                group.installed(node.now, meta.id, log_time, next_due);
+                group.installed(node, meta.id, log_time, next_due);
             }
         });
     }

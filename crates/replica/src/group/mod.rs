@@ -821,18 +821,21 @@ impl Group {
     /// Records an installed snapshot, which moves the applied index to `applied`.
     pub(crate) fn installed(
         &mut self,
-        now: Instant,
+        node: &mut Node<'_>,
         applied: LogId,
         log_time: LogTime,
         next_due: Option<LogTime>,
     ) {
+        // The snapshot may cover membership entries.
+        self.refresh_voters();
+        node.leader_changes.push(self.id);
         // The snapshot covers the buffered entries.
         self.lag = Lag::default();
         self.last_emitted = self.last_emitted.max(applied.index);
         self.persisted = self.persisted.max(applied.index);
         self.outcomes_skipped();
         self.outbox.skipped(applied.index);
-        self.applied(now, applied, log_time, next_due);
+        self.applied(node.now, applied, log_time, next_due);
     }
 
     /// Returns all waiting requests to the router, and ends any membership change, before the

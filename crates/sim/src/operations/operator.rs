@@ -371,5 +371,6 @@ fn describe(health: Option<&HealthResponse>) -> String {
             group.id, group.leader
         )
     });
-    format!("\"{}\", nodes {nodes:?}{}", health.summary, groups.collect::<String>())
+    let (summary, advice) = (&health.summary, &health.advice);
+    format!("\"{summary}\" {advice:?}, nodes {nodes:?}{}", groups.collect::<String>())
 }

@@ -78,3 +78,12 @@ fn replica_removed_while_down_deletes_itself() {
     cluster.run(Duration::from_secs(5)).unwrap();
     assert!(cluster.status(removed).is_none());
 }
+
+/// In this run, a snapshot covers the removal of a voter, and no election follows.
+#[test]
+#[ignore = "nightly"]
+fn replica_learns_the_voters_from_a_snapshot() {
+    let mut scenarios = kontiki_sim::operations::SCENARIOS.iter();
+    let scenario = scenarios.find(|it| it.name == "operations-auto").expect("the scenario");
+    (scenario.run)(181).unwrap_or_else(|violation| panic!("{violation}"));
+}
