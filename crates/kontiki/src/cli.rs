@@ -522,7 +522,7 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         options: ReshapeArgs,
     },
-    /// Balance the slots evenly across the groups, migrating as few as possible.
+    /// Balance slots, bytes and load across the groups, migrating as few slots as possible.
     Rebalance {
         #[command(flatten)]
         options: ReshapeArgs,

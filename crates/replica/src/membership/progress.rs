@@ -47,7 +47,11 @@ impl Planner {
         Some(format!(
             "Replacing node {node}, which has been down for `replace-after`: {} of {total} replicas rebuilt.{}",
             total - left,
-            obstacle.unwrap_or_default()
+            if self.roster.is_paused() {
+                " The repair is paused.".to_owned()
+            } else {
+                obstacle.unwrap_or_default()
+            }
         ))
     }
 

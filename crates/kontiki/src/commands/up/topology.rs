@@ -144,7 +144,8 @@ impl ExistingStore {
         match requested {
             Some(requested) if requested != last => bail!(
                 "--nodes {requested}, but the store in {} has {last}\nhint: omit --nodes, and use \
-                 `kontiki node --join` to add a node; or choose another --dir",
+                 `kontiki node --join` to add a node or `kontiki cluster resize` to remove some; \
+                 or choose another --dir",
                 self.dir
             ),
             _ => Ok(last),
