@@ -22,9 +22,17 @@ from runner.systems import Kontiki, cpu_seconds
 SIZES = (3, 9)
 IDLE_SECONDS = 3
 PAIR = "KEY " + "x" * 128
-LIBRARY = "#!lua name=a\nredis.register_function('f', function(k) return redis.call('incr', k[1]) end)"
+LIBRARY = (
+    "#!lua name=a\nredis.register_function('f', function(k) return redis.call('incr', k[1]) end)"
+)
 # The nodes compete for cores, which must not cause elections or retries.
-TIMEOUTS = {"ELECTION_TIMEOUT": "2s", "HEARTBEAT": "400ms", "RETRY_AFTER": "3s", "WRITE_DEADLINE": "10s", "REQUEST_TIMEOUT": "20s"}
+TIMEOUTS = {
+    "ELECTION_TIMEOUT": "2s",
+    "HEARTBEAT": "400ms",
+    "RETRY_AFTER": "3s",
+    "WRITE_DEADLINE": "10s",
+    "REQUEST_TIMEOUT": "20s",
+}
 
 
 class Workload(NamedTuple):
@@ -50,7 +58,9 @@ def leaders(store: Kontiki) -> dict[int, str]:
     tags: dict[int, str] = {}
     for first, last, leader, *_ in Client(store.ports[0]).call("CLUSTER", "SLOTS"):
         slots = ((tag, binascii.crc_hqx(b"%d" % tag, 0) % 16384) for tag in itertools.count())
-        tags[int(leader[1])] = next(f"{{{tag}}}" for tag, slot in slots if int(first) <= slot <= int(last))
+        tags[int(leader[1])] = next(
+            f"{{{tag}}}" for tag, slot in slots if int(first) <= slot <= int(last)
+        )
     return tags
 
 
@@ -83,7 +93,10 @@ def measure(run: Run, size: int) -> dict[str, float]:
     idle_share = (sum(map(cpu_seconds, pids)) - before) / size / IDLE_SECONDS
     micros: dict[str, float] = {}
     for name, workload in WORKLOADS.items():
-        samples = (busiest_micros(store, workload, run.arguments.clients, idle_share) for _ in range(run.rounds))
+        samples = (
+            busiest_micros(store, workload, run.arguments.clients, idle_share)
+            for _ in range(run.rounds)
+        )
         micros[name] = round(statistics.median(samples), 2)
         print(f"{size} nodes, {name}: {micros[name]} µs at the busiest node", flush=True)
     store.stop()
