@@ -23,7 +23,7 @@ const EXTENSIONS: [&[u8]; 3] = [b"%", b"lbrace", b"rbrace"];
 /// | `{#}` | The item's number |
 /// | `{%}` | The slot's number |
 /// | `{lbrace}`, `{rbrace}` | `{`, `}` |
-/// | `{1}`, `{2/}` and so on | The same for one column, if there is a column separator |
+/// | `{1}`, `{2/}` and so on | The same for one column. Without a separator, `{1}` is the item |
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
     /// The escaped words.
@@ -33,6 +33,10 @@ pub struct Template {
     /// text in a template that release 0.3.0 has stored.
     #[serde(default)]
     is_extended: bool,
+    /// Whether `{1}` is the whole item if there is no separator. It is literal text in a template
+    /// that a release before 0.5.0 has stored.
+    #[serde(default)]
+    has_implicit_column: bool,
 }
 
 /// A parsed placeholder.
@@ -62,6 +66,7 @@ impl Template {
             words: words.iter().map(|word| escape(word)).collect(),
             column_separator,
             is_extended: true,
+            has_implicit_column: true,
         };
         let is_text =
             |placeholder: &Placeholder<'_>| placeholder.is_item() && placeholder.modifier != b"#";
@@ -124,6 +129,8 @@ impl Template {
                 inner.split_at(inner.iter().take_while(|byte| byte.is_ascii_digit()).count());
             let column = match digits {
                 [] => None,
+                // `${1}` is a shell's parameter, and higher numbers are common in regular expressions.
+                b"1" if self.has_implicit_column && !before.ends_with(b"$") => Some(1),
                 _ => Some(
                     std::str::from_utf8(digits)
                         .ok()?
@@ -265,11 +272,11 @@ mod tests {
 
     #[test]
     fn expands_placeholders_once() {
-        let all = ["x", "{}", "{.}", "{/}", "{//}", "{/.}.gz", "{#}", "{print}", "{1}"];
+        let all = ["x", "{}", "{.}", "{/}", "{//}", "{/.}.gz", "{#}", "{print}", "{2}"];
         for (item, expected) in [
-            ("d.x/a.b.txt", "x|d.x/a.b.txt|d.x/a.b|a.b.txt|d.x|a.b.gz|7|{print}|{1}"),
-            ("/.rc", "x|/.rc|/.rc|.rc|/|.rc.gz|7|{print}|{1}"),
-            ("$(a) {#}", "x|$(a) {#}|$(a) {#}|$(a) {#}|.|$(a) {#}.gz|7|{print}|{1}"),
+            ("d.x/a.b.txt", "x|d.x/a.b.txt|d.x/a.b|a.b.txt|d.x|a.b.gz|7|{print}|{2}"),
+            ("/.rc", "x|/.rc|/.rc|.rc|/|.rc.gz|7|{print}|{2}"),
+            ("$(a) {#}", "x|$(a) {#}|$(a) {#}|$(a) {#}|.|$(a) {#}.gz|7|{print}|{2}"),
         ] {
             assert_eq!(expand(&all, None, item).as_deref(), Ok(expected));
         }
@@ -277,6 +284,18 @@ mod tests {
         assert_eq!(expand(&["x"], Some(", "), "a, , c").as_deref(), Ok("x|a||c"));
         assert_eq!(expand(&["x", "{2/}"], Some(","), "a,b/c").as_deref(), Ok("x|c"));
         assert!(expand(&["x", "{3}"], Some(","), "a,b").unwrap_err().contains("no column 3"));
+    }
+
+    #[test]
+    fn item_without_separator_is_the_first_column() {
+        assert_eq!(expand(&["x", "{1}", "{1/.}"], None, "d/a b.c").as_deref(), Ok("x|d/a b.c|a b"));
+        assert_eq!(
+            expand(&["sh", "-c", "cat ${1}", "sh"], None, "a").as_deref(),
+            Ok("sh|-c|cat ${1}|sh|a")
+        );
+        let stored = r#"{"words":["x","{1}"],"column_separator":null,"is_extended":true}"#;
+        let words = serde_json::from_str::<Template>(stored).unwrap().expand(b"a", 1).unwrap();
+        assert_eq!(words.join(&b'|'), b"x|{1}|a");
     }
 
     #[test]
