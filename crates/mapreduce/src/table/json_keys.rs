@@ -21,9 +21,11 @@ pub(super) struct KeySearch<'a> {
 
 impl<'a> KeySearch<'a> {
     pub(super) fn new(projection: &'a Projection) -> Self {
-        let columns =
-            if projection.options.basic.fills_rows { 0 } else { projection.columns.len() };
-        Self { projection, missing: (0..columns).collect(), first_keys: None }
+        // A path would be null in every row, which `--fill-rows` must not hide.
+        let columns = projection.columns.iter().enumerate();
+        let checked =
+            columns.filter(|(_, name)| !projection.options.basic.fills_rows || name.contains('.'));
+        Self { projection, missing: checked.map(|(index, _)| index).collect(), first_keys: None }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -62,7 +64,11 @@ impl<'a> KeySearch<'a> {
     fn add(&mut self, row: &TableRow<'_>) {
         // A delimited table has all the columns.
         let Values::Object { line, fields, .. } = &row.values else { return self.missing.clear() };
-        self.first_keys.get_or_insert_with(|| json::keys(line));
+        let keys = self.first_keys.get_or_insert_with(|| json::keys(line));
+        if self.projection.options.basic.fills_rows {
+            let parent = |column: usize| self.projection.columns.get(column)?.split('.').next();
+            self.missing.retain(|column| keys.iter().any(|key| parent(*column) == Some(key)));
+        }
         self.missing.retain(|column| !fields.get(*column).is_some_and(JsonField::is_present));
     }
 
@@ -70,6 +76,12 @@ impl<'a> KeySearch<'a> {
     pub(super) fn error(&self) -> Option<String> {
         let column = self.projection.columns.get(*self.missing.first()?)?;
         let message = missing_column_error(column, self.first_keys.as_ref()?);
+        if column.contains('.') {
+            return Some(format!(
+                "{message}\nhint: nested keys are not supported; `jq -c '.[\"a.b\"] = .a.b'` \
+                 copies one to the top level"
+            ));
+        }
         Some(format!("{message}\nhint: pass --fill-rows if all files may lack the key"))
     }
 }

@@ -294,3 +294,15 @@ fn numeric_first_row_is_not_a_header() {
     let table = "name,what\na;b;c;d;e;f,x\nb,x\n";
     assert_eq!(run_query(&count_by(&["2"]), &[table.as_bytes()], 1000).as_deref(), Ok("x,2\n"));
 }
+
+#[test]
+fn nested_key_is_refused_even_with_fill_rows() {
+    let query = Query { by: vec!["user.id".into()], ..sum() };
+    for fills_rows in [false, true] {
+        let options = TableOptions { fills_rows, ..TableOptions::default() }.into();
+        let run = |row: &str| run_query_with(&options, &query, &[row.as_bytes()], 1000);
+        let error = run(r#"{"user":{"id":7},"amount":1}"#).unwrap_err();
+        assert!(error.contains("nested keys") && !error.contains("--fill-rows"), "{error}");
+        assert_eq!(run(r#"{"user":{"id":7},"amount":1,"user.id":7}"#).as_deref(), Ok("7,1\n"));
+    }
+}
