@@ -1,7 +1,8 @@
 //! The on-disk journal, stored as a single group in the write-ahead log that nodes use.
 //!
-//! An append is one frame and one `fdatasync`. On every start, the records are atomically replaced
-//! by a checkpoint in one frame, and the space before it is reclaimed.
+//! An append is one frame and one `fdatasync`. On every start, and whenever the journal has doubled,
+//! the records are atomically replaced by a checkpoint in one frame, and the space before it is
+//! reclaimed.
 
 use std::io;
 use std::path::Path;
@@ -27,6 +28,7 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 pub struct DiskJournal {
     log: Log<RealDisk>,
     last: u64,
+    checkpoint_bytes: u64,
 }
 
 impl DiskJournal {
@@ -55,7 +57,7 @@ impl DiskJournal {
                 records.push(record);
             }
         }
-        Ok((Self { log, last }, records))
+        Ok((Self { log, last, checkpoint_bytes: 0 }, records))
     }
 
     fn entries(&mut self, records: &[Record]) -> Vec<Entry<Bytes>> {
@@ -77,7 +79,13 @@ impl DiskJournal {
         let entries = self.entries(records);
         self.log.update(&[(GROUP, Update { base, entries, ..Update::default() })])?;
         while self.log.maintain()? {}
+        self.checkpoint_bytes = self.log.group_bytes(GROUP);
         Ok(())
+    }
+
+    /// Returns whether the journal has grown enough to compact it with [`DiskJournal::replace`].
+    pub(super) fn needs_compaction(&self) -> bool {
+        self.log.group_bytes(GROUP) > (2 * self.checkpoint_bytes).max(SEGMENT_BYTES)
     }
 }
 
@@ -152,6 +160,23 @@ mod tests {
                 expected.extend(batch);
             }
         }
+    }
+
+    #[test]
+    fn journal_of_a_running_coordinator_stays_small() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let (journal, _) = DiskJournal::open(dir.path()).expect("opened");
+        let mut journal = super::super::AnyJournal::Disk(Box::new(journal));
+        for bytes in [1 << 20, 3 << 20, 6 << 20].repeat(6) {
+            let outcome = Outcome::Failed("x".repeat(bytes));
+            journal.append(&[Record::Ended { job: JobId(1), outcome }]).expect("written");
+            journal.compact(|| vec![record(7)]).expect("compacted");
+        }
+        drop(journal);
+        let files = dir.path().join("journal").read_dir().expect("a directory").flatten();
+        let bytes: u64 = files.map(|file| file.metadata().expect("a file").len()).sum();
+        assert!(bytes < 20 << 20, "{bytes}");
+        assert!(DiskJournal::open(dir.path()).expect("opened").1 == [record(7)]);
     }
 
     #[test]

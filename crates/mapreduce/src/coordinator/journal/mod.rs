@@ -106,6 +106,7 @@ impl AnyJournal {
         checkpoint: impl FnOnce() -> Vec<Record>,
     ) -> Result<(), JournalError> {
         match self {
+            Self::Disk(journal) if journal.needs_compaction() => journal.replace(&checkpoint()),
             Self::Store(journal) if journal.needs_compaction() => journal.compact(&checkpoint()),
             _ => Ok(()),
         }
