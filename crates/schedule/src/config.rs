@@ -74,6 +74,12 @@ pub struct JobLimits {
     /// [retries left](crate::Assignment::retries_left), or is assigned with its only record skipped,
     /// is *set aside*: it commits a report as its output, and counts `kontiki.items_failed`.
     pub item_retries: Option<u32>,
+    /// Whether reducers run a [`CopyPhase`](crate::CopyPhase). They may then start while lost maps
+    /// run again.
+    pub has_copy_phase: bool,
+    /// Whether a worker must mark the output as complete before the job ends. See
+    /// [`Scheduler::awaits_job_commit`](crate::Scheduler::awaits_job_commit).
+    pub has_job_commit: bool,
 }
 
 /// The crashes after which an item is set aside.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kontiki_types::Instant;
 
-use crate::TaskId;
+use crate::{Phase, TaskId};
 
 /// The length of the first suspension, and the interval between trial tasks.
 const SUSPENSION_MIN: Duration = Duration::from_secs(1);
@@ -33,6 +33,18 @@ pub(crate) struct WorkerHealth {
     suspended_until: Instant,
     excluded_until: Instant,
     next_trial_at: Instant,
+    pub(crate) shuffle: ShuffleHealth,
+}
+
+/// A worker's faults in the shuffle, which successful tasks do not disprove.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ShuffleHealth {
+    /// The number of its outputs that were missing or corrupt, since `discarded_at`.
+    pub(crate) unreadable: u32,
+    /// The last time at which all its outputs were given up.
+    pub(crate) discarded_at: Option<Instant>,
+    /// The last time at which one of its reducers reached no other worker.
+    pub(crate) cut_off_at: Option<Instant>,
 }
 
 impl WorkerHealth {
@@ -44,6 +56,15 @@ impl WorkerHealth {
         now < self.excluded_until
     }
 
+    /// Returns whether the worker is excluded from the whole job, or from this side of the shuffle.
+    pub(crate) fn is_excluded_from(&self, phase: Phase, now: Instant) -> bool {
+        let fault = match phase {
+            Phase::Map => self.shuffle.discarded_at,
+            Phase::Reduce => self.shuffle.cut_off_at,
+        };
+        self.is_excluded(now) || fault.is_some_and(|at| now < at + EXCLUSION)
+    }
+
     pub(crate) fn record_start(&mut self, now: Instant) {
         if !self.suspension.is_zero() {
             self.next_trial_at = now + SUSPENSION_MIN;
@@ -51,7 +72,7 @@ impl WorkerHealth {
     }
 
     pub(crate) fn record_success(&mut self) {
-        *self = Self { has_succeeded: true, ..Self::default() };
+        *self = Self { has_succeeded: true, shuffle: self.shuffle, ..Self::default() };
     }
 
     pub(crate) fn record_failure(&mut self, task: TaskId, limit: u32, now: Instant) {

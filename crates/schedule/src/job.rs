@@ -36,6 +36,8 @@ pub(crate) struct Job {
     pub(crate) errors: VecDeque<TaskError>,
     /// The failed attempts, which a delayed heartbeat must not revive.
     pub(crate) failed_attempts: BTreeSet<AttemptId>,
+    /// The attempt whose worker has run the job commit.
+    pub(crate) committed_by: Option<AttemptId>,
     pub(crate) submitted_at: Instant,
     pub(crate) ended: Option<(Outcome, Instant)>,
     /// The grants issued before a coordinator restart, with the time until which they may be in
@@ -72,6 +74,7 @@ impl Job {
             active_at: now,
             errors: VecDeque::new(),
             failed_attempts: BTreeSet::new(),
+            committed_by: None,
             submitted_at: now,
             ended: None,
             old_grants: BTreeMap::new(),
@@ -113,6 +116,10 @@ impl Job {
     /// Returns whether all tasks that write the job's output are done.
     pub(crate) fn is_complete(&self) -> bool {
         self.reduces.all_done() && (self.spec.reduces > 0 || self.maps.all_done())
+    }
+
+    pub(crate) fn excludes(&self, worker: WorkerId, phase: Phase, now: Instant) -> bool {
+        self.health.get(&worker).is_some_and(|health| health.is_excluded_from(phase, now))
     }
 
     pub(crate) fn record_error(&mut self, mut error: TaskError) {

@@ -19,8 +19,8 @@
 //! on one *worker* under a *lease*. Workers pull work, reporting their running attempts and free
 //! slots. Messages in either direction may be lost, delayed or duplicated.
 //!
-//! - All map tasks complete before any reduce task starts, so a reduce never occupies a slot that a
-//!   map needs.
+//! - All map tasks complete before any reduce task starts. With a [`CopyPhase`], a reducer keeps what
+//!   it has copied, and lends its slot to the lost maps that it waits for.
 //! - Map output stays on the worker that produced it, and is valid while that worker is alive. When
 //!   the worker is lost, so are all its outputs, and their map tasks are re-executed.
 //! - A task that writes job output (a reduce, or a map in a map-only job) writes it under a
@@ -42,13 +42,14 @@
 //!   reduces.
 //!
 //! # Omitted on purpose
-//! Reduce tasks do not start fetching before the map phase ends, since that would break the rule
-//! that prevents deadlock. There is no locality-aware placement. Running tasks are not preempted.
+//! Reduce tasks do not start copying before the map phase ends. There is no locality-aware
+//! placement. Running tasks are not preempted.
 
 pub mod bisect;
 #[doc(hidden)]
 mod compat;
 mod config;
+mod copy_phase;
 mod counters;
 mod durations;
 mod health;
@@ -64,19 +65,20 @@ mod task;
 mod worker;
 
 pub use config::{Config, JobLimits, JobSpec, SLOTS_MAX, TASKS_MAX};
+pub use copy_phase::{CopyPhase, CopyReport, CopyStage, UnreachableWorker};
 pub use counters::{COUNTERS_MAX, Counters, NAME_BYTES_MAX};
 pub use ids::{
     AttemptId, AttemptRef, JobId, ParseJobIdError, Phase, TaskId, WorkerEpoch, WorkerId,
 };
 pub use job::{ERROR_BYTES_MAX, TaskError};
 pub use outcome::Outcome;
-pub use output::{Assignment, Output, Verdict, Work};
+pub use output::{Assignment, MapOutput, Output, Verdict, Work};
 pub use persist::{Journal, NoJournal, Receipt, WriteBatch, persist};
 pub use record::{BadRecord, Record};
 pub use retry::backoff;
 pub use scheduler::{
-    AttemptStatus, JobStatus, MapOutput, PhaseStatus, RecoverError, Scheduler, SubmitError,
-    WaitReason, WorkerStatus,
+    AttemptStatus, JobStatus, PhaseStatus, RecoverError, Scheduler, SubmitError, WaitReason,
+    WorkerStatus,
 };
 pub use task::Counts;
 pub use worker::{

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::{AttemptRef, JobId, Outcome, Phase, WorkerId, WriteBatch};
+use crate::{AttemptId, AttemptRef, JobId, Outcome, Phase, WorkerId, WriteBatch};
 
 /// An action for the driver. Outputs must be executed in order.
 #[derive(Debug)]
@@ -99,4 +99,15 @@ pub enum Verdict {
     Superseded,
     /// The coordinator does not know this worker epoch. The worker must register and report again.
     Unknown,
+}
+
+/// The location of a map task's output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MapOutput {
+    /// The map task.
+    pub map: u32,
+    /// The accepted attempt.
+    pub attempt: AttemptId,
+    /// The worker that holds the output.
+    pub worker: WorkerId,
 }

@@ -40,6 +40,8 @@ pub(crate) struct Task {
     pub(crate) is_abandoned: bool,
     /// The number of failed fetches of the accepted output.
     pub(crate) fetch_failures: u8,
+    /// The number of its outputs that a live worker could not deliver.
+    pub(crate) undelivered: u8,
     /// Whether the job's counters include an attempt of this task.
     pub(crate) counted: bool,
 }
@@ -65,6 +67,7 @@ pub(crate) struct Tasks {
     isolated: BTreeSet<u32>,
     retries: BTreeMap<u32, Retry>,
     done: u32,
+    counted: u32,
     pub(crate) searches: BTreeMap<u32, Bisect>,
     pub(crate) skipped: BTreeMap<u32, Vec<u64>>,
     pub(crate) counts: Counts,
@@ -99,6 +102,7 @@ impl Tasks {
             isolated: BTreeSet::new(),
             retries: BTreeMap::new(),
             done: 0,
+            counted: 0,
             searches: BTreeMap::new(),
             skipped: BTreeMap::new(),
             counts: Counts::default(),
@@ -269,7 +273,15 @@ impl Tasks {
 
     /// Marks the task as counted. Returns false if it already was.
     pub(crate) fn count_once(&mut self, number: u32) -> bool {
-        self.get_mut(number).is_some_and(|task| !std::mem::replace(&mut task.counted, true))
+        let is_new =
+            self.get_mut(number).is_some_and(|task| !std::mem::replace(&mut task.counted, true));
+        self.counted += u32::from(is_new);
+        is_new
+    }
+
+    /// Returns whether every task has completed, even if its output was lost since.
+    pub(crate) fn all_counted(&self) -> bool {
+        self.counted == self.count()
     }
 
     /// Checks the invariants, for tests.

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use kontiki_types::Instant;
 
-use crate::{AttemptId, AttemptRef, Counters, WorkerEpoch, WorkerId};
+use crate::{AttemptId, AttemptRef, CopyStage, Counters, WorkerEpoch, WorkerId};
 
 /// A worker's registration, sent at startup and whenever the coordinator does not know the worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,9 +180,18 @@ pub(crate) struct Attempt {
     pub(crate) is_backup: bool,
     /// Whether the attempt has requested a commit grant.
     pub(crate) ready: bool,
+    /// The stage of its copy phase, or `None` if it runs user code.
+    pub(crate) copy_stage: Option<CopyStage>,
+    /// The start, or the end of the last wait for map output. Stragglers are judged from then on.
+    pub(crate) active_since: Instant,
 }
 
 impl Attempt {
+    /// Returns whether the attempt waits for map output, so that a lost map may use its slot.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.copy_stage == Some(CopyStage::Waiting)
+    }
+
     /// Stores a status message from user code.
     pub(crate) fn set_status(&mut self, status: &str) {
         if self.status != status {

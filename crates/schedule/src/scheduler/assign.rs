@@ -99,25 +99,44 @@ impl Scheduler {
         match self.claim_slot(worker, now) {
             Some((job, Claim::Run(task))) => Some((job.id, task)),
             Some((_, Claim::Drain)) => None,
-            None => self
-                .live_jobs()
-                .find_map(|job| Some((job.id, self.pick_straggler(job, worker, now)?))),
+            None => self.live_jobs().find_map(|job| {
+                let straggler = |phase| self.pick_straggler(job, phase, worker, now);
+                Some((job.id, self.phases_on(job, worker).find_map(straggler)?))
+            }),
         }
     }
 
-    /// Returns the phase whose tasks are runnable, if any.
-    pub(super) fn phase(&self, job: &Job) -> Option<Phase> {
-        if !job.maps.all_done() {
-            return Some(Phase::Map);
+    /// Returns whether a phase's tasks may start.
+    pub(super) fn is_runnable(&self, job: &Job, phase: Phase) -> bool {
+        let is_shuffling = job.limits.has_copy_phase && job.maps.all_counted();
+        match phase {
+            Phase::Map => !job.maps.all_done() && (!is_shuffling || self.needs_map_output(job)),
+            // Hold back reduces while workers are absent after a restart, since their outputs may
+            // be lost.
+            Phase::Reduce => {
+                job.spec.reduces > 0
+                    && self.absent.is_empty()
+                    && (is_shuffling || job.maps.all_done())
+            }
         }
-        // Hold back reduces while workers are absent after a restart, since their outputs may be
-        // lost.
-        (job.spec.reduces > 0 && self.absent.is_empty()).then_some(Phase::Reduce)
+    }
+
+    /// Returns the phases whose tasks may start on a worker, in order of priority.
+    pub(super) fn phases_on(&self, job: &Job, worker: WorkerId) -> impl Iterator<Item = Phase> {
+        let phases = [Phase::Map, Phase::Reduce].into_iter();
+        phases.filter(move |phase| {
+            self.is_runnable(job, *phase) && self.has_slot(worker, job, *phase)
+        })
     }
 
     /// Picks the oldest straggler that can get a backup attempt on this worker.
-    fn pick_straggler(&self, job: &Job, worker: WorkerId, now: Instant) -> Option<TaskId> {
-        let phase = self.phase(job)?;
+    fn pick_straggler(
+        &self,
+        job: &Job,
+        phase: Phase,
+        worker: WorkerId,
+        now: Instant,
+    ) -> Option<TaskId> {
         let tasks = job.tasks(phase);
         let allowed = backups_allowed(tasks.count(), self.config.backups_permille);
         if job.limits.has_no_backups || tasks.waiting() > 0 || tasks.counts.backups >= allowed {
@@ -127,11 +146,12 @@ impl Scheduler {
         let threshold = straggler_age(&tasks.durations, percent, min_age)?;
         let mut worst = None;
         for attempt in self.attempts.values() {
-            let age = now.since(attempt.started_at);
+            let age = now.since(attempt.active_since);
             let is_candidate = attempt.id.job == job.id && attempt.id.task.phase == phase;
             if !is_candidate
                 || attempt.is_probe
                 || attempt.ready
+                || attempt.is_waiting()
                 || attempt.worker == worker
                 || age < threshold
                 || Penalty::of(job, attempt.id.task, worker, now) != Penalty::default()

@@ -87,10 +87,9 @@ impl Scheduler {
     /// Counts a worker's death against the tasks that it was running. Call it before the worker is
     /// removed.
     pub(super) fn count_crash(&mut self, worker: WorkerId, now: Instant) {
-        let running = self.workers.get(&worker).into_iter().flat_map(|state| &state.running);
-        let attempts = running.filter_map(|id| self.attempts.get(id));
-        // The user code of an attempt that is ready to commit has already ended.
-        let suspects: Vec<_> = attempts.filter(|it| !it.ready).map(|it| it.id).collect();
+        // Neither an attempt that is ready to commit nor one that waits runs user code.
+        let attempts = self.attempts_on(worker).filter(|it| !it.ready && !it.is_waiting());
+        let suspects: Vec<_> = attempts.map(|it| it.id).collect();
         for id in suspects {
             let Some(job) = self.jobs.get_mut(&id.job) else { continue };
             let limits = job.limits;

@@ -6,6 +6,7 @@ mod expiry;
 mod placement;
 mod recovery;
 mod reports;
+mod shuffle;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,9 +19,9 @@ use crate::ids::ATTEMPT_BITS;
 use crate::job::Job;
 use crate::worker::{Attempt, Pull, Worker};
 use crate::{
-    AttemptId, AttemptRef, Config, Heartbeat, HeartbeatReply, JobId, JobSpec, Outcome, Output,
-    Phase, Receipt, Record, Registration, Running, TaskId, UnknownWorker, Verdict, WorkerEpoch,
-    WorkerId, WriteBatch,
+    AttemptId, AttemptRef, Config, CopyStage, Heartbeat, HeartbeatReply, JobId, JobSpec, MapOutput,
+    Outcome, Output, Phase, Receipt, Record, Registration, Running, TaskId, UnknownWorker, Verdict,
+    WorkerEpoch, WorkerId, WriteBatch,
 };
 
 pub use recovery::RecoverError;
@@ -510,6 +511,9 @@ impl Scheduler {
             is_probe,
             is_backup,
             ready: false,
+            copy_stage: (job.limits.has_copy_phase && attempt_ref.task.phase == Phase::Reduce)
+                .then_some(CopyStage::Copying),
+            active_since: now,
         };
         self.attempts.insert(attempt_ref.attempt, attempt);
     }
@@ -565,15 +569,4 @@ impl Scheduler {
         }
         Ok(())
     }
-}
-
-/// The location of a map task's output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MapOutput {
-    /// The map task.
-    pub map: u32,
-    /// The accepted attempt.
-    pub attempt: AttemptId,
-    /// The worker that holds the output.
-    pub worker: WorkerId,
 }

@@ -6,6 +6,7 @@
 use kontiki_types::Instant;
 
 use crate::job::Job;
+use crate::worker::Attempt;
 use crate::{Phase, Scheduler, TaskId, WorkerId};
 
 /// The number of waiting tasks that are scanned for one that the worker may run.
@@ -26,7 +27,7 @@ impl Penalty {
         }
         let health = job.health.get(&worker);
         Self {
-            is_excluded: health.is_some_and(|health| health.is_excluded(now)),
+            is_excluded: job.excludes(worker, task.phase, now),
             has_failed_task: job.tasks(task.phase).failed_workers(task.number).contains(&worker),
             is_suspended: health.is_some_and(|health| health.is_suspended(now)),
         }
@@ -49,9 +50,17 @@ impl Scheduler {
             if job.limits.running_max.is_some_and(|limit| running >= limit) {
                 return None;
             }
-            Some(((running, last_served), job, self.claim(job, worker, now)?))
+            let claim = self
+                .phases_on(job, worker)
+                .find_map(|phase| self.claim(job, phase, worker, now))?;
+            Some(((running, last_served), job, claim))
         });
         claims.min_by_key(|(usage, ..)| *usage).map(|(_, job, claim)| (job, claim))
+    }
+
+    pub(super) fn attempts_on(&self, worker: WorkerId) -> impl Iterator<Item = &Attempt> {
+        let running = self.workers.get(&worker).into_iter().flat_map(|state| &state.running);
+        running.filter_map(|id| self.attempts.get(id))
     }
 
     pub(super) fn live_jobs(&self) -> impl Iterator<Item = &Job> {
@@ -68,8 +77,7 @@ impl Scheduler {
         pool.map(own).fold((0, 0), |total, usage| (total.0 + usage.0, total.1.max(usage.1)))
     }
 
-    fn claim(&self, job: &Job, worker: WorkerId, now: Instant) -> Option<Claim> {
-        let phase = self.phase(job)?;
+    fn claim(&self, job: &Job, phase: Phase, worker: WorkerId, now: Instant) -> Option<Claim> {
         let tasks = job.tasks(phase);
         // Isolated tasks go last, since they may leave no workers for the others.
         let Some(last) = tasks.runnable().last() else {
@@ -97,20 +105,22 @@ impl Scheduler {
         now: Instant,
     ) -> Option<Claim> {
         let task = TaskId { phase, number: *job.tasks(phase).isolated().first()? };
-        if self.workers.get(&worker)?.running.is_empty() {
+        let load = |worker| self.attempts_on(worker).filter(|it| !it.is_waiting()).count();
+        if load(worker) == 0 {
             return self.may_run(job, task, worker, now).then_some(Claim::Run(task));
         }
-        let (best, _) = self
-            .workers
-            .iter()
-            .min_by_key(|(id, state)| (Penalty::of(job, task, **id, now), state.running.len()))?;
+        let best =
+            self.workers.keys().min_by_key(|id| (Penalty::of(job, task, **id, now), load(**id)))?;
         (*best == worker).then_some(Claim::Drain)
     }
 
     /// Returns whether an isolated task has the worker to itself.
     pub(super) fn is_reserved(&self, worker: WorkerId) -> bool {
         let first_task = || {
-            let attempt = self.attempts.get(self.workers.get(&worker)?.running.first()?)?;
+            let attempt = self
+                .attempts_on(worker)
+                .find(|it| it.copy_stage.is_none())
+                .or_else(|| self.attempts_on(worker).find(|it| !it.is_waiting()))?;
             self.jobs.get(&attempt.id.job)?.task(attempt.id.task)
         };
         first_task().is_some_and(crate::Task::is_isolated)

@@ -51,6 +51,7 @@ impl Scheduler {
                 Some(Verdict::Accepted)
             }
             (Report::Ready, None) if commits => self.request_grant(worker, attempt_ref, now),
+            (Report::Committed(_), None) if self.awaits_job_commit(attempt_ref) => None,
             (Report::Committed(counters), None) if commits => {
                 Some(self.handle_commit(worker, attempt_ref, &counters, now))
             }
@@ -59,6 +60,40 @@ impl Scheduler {
         };
         if let Some(verdict) = verdict {
             self.send_verdict(worker, attempt_ref, verdict);
+        }
+    }
+
+    /// Returns whether the attempt's [`Report::Committed`] would end a job that has yet to be marked
+    /// as complete. The report gets no verdict until [`Scheduler::record_job_commit`]. If the worker
+    /// dies first, the duty passes to the task's next attempt.
+    pub fn awaits_job_commit(&self, attempt: AttemptRef) -> bool {
+        let Some(job) = self.jobs.get(&attempt.job).filter(|job| job.is_live()) else {
+            return false;
+        };
+        let tasks = job.tasks(attempt.task.phase);
+        let old_grant = job.old_grants.get(&attempt.task).map(|(granted, _)| *granted);
+        job.limits.has_job_commit
+            && job.committed_by != Some(attempt.attempt)
+            && job.commits(attempt.task.phase)
+            && tasks.done() + 1 == tasks.count()
+            && job.task(attempt.task).is_some_and(|task| {
+                !task.is_done()
+                    && task.granted.or(old_grant).is_none_or(|granted| granted == attempt.attempt)
+            })
+    }
+
+    /// Records the result of a job commit. An error is only reported, since all parts are written.
+    pub fn record_job_commit(
+        &mut self,
+        worker: WorkerId,
+        id: AttemptRef,
+        result: Result<(), String>,
+    ) {
+        let error = result.err().map(|error| self.name_worker(&error, worker));
+        let Some(job) = self.jobs.get_mut(&id.job) else { return };
+        job.committed_by = Some(id.attempt);
+        if let Some(error) = error {
+            job.record_error(TaskError { task: id.task, attempt: id.attempt, worker, error });
         }
     }
 
@@ -126,7 +161,7 @@ impl Scheduler {
         if attempt.id != attempt_ref || attempt.worker != worker || attempt.is_probe {
             return Some(Verdict::Superseded);
         }
-        attempt.ready = true;
+        (attempt.ready, attempt.copy_stage) = (true, None);
         // The worker trusts a grant until its own lease ends, which heartbeats may have renewed
         // before the assignment arrived. The attempt's lease must not end earlier.
         attempt.lease_until = attempt.lease_until.max(now + self.config.lease);
@@ -204,7 +239,7 @@ impl Scheduler {
         now: Instant,
     ) {
         let duration =
-            self.attempts.get(&attempt_ref.attempt).map(|attempt| now.since(attempt.started_at));
+            self.attempts.get(&attempt_ref.attempt).map(|attempt| now.since(attempt.active_since));
         self.count_completion(attempt_ref, worker, counters, now);
         let Some(job) = self.jobs.get_mut(&attempt_ref.job) else { return };
         job.add_counters(attempt_ref.task, counters);

@@ -153,17 +153,28 @@ impl Scheduler {
         if running > 0 || now.since(job.active_at) < WAIT_REPORTED_AFTER {
             return None;
         }
-        Some(match self.phase(job) {
-            _ if self.workers.is_empty() => WaitReason::NoWorkers,
-            None => WaitReason::AbsentWorkers,
-            Some(_) => WaitReason::NoSlot,
-        })
+        Some(
+            match [Phase::Map, Phase::Reduce].into_iter().any(|phase| self.is_runnable(job, phase))
+            {
+                _ if self.workers.is_empty() => WaitReason::NoWorkers,
+                false => WaitReason::AbsentWorkers,
+                true => WaitReason::NoSlot,
+            },
+        )
     }
 
-    /// Returns the workers that a live job excludes, because they failed tasks that others finished.
+    /// Returns the workers that a live job excludes, because they failed tasks that others finished,
+    /// or their part in the shuffle.
     pub fn excluded_workers(&self, job: JobId, now: Instant) -> Vec<WorkerId> {
         let health = self.jobs.get(&job).into_iter().flat_map(|job| &job.health);
-        health.filter(|(_, health)| health.is_excluded(now)).map(|(worker, _)| *worker).collect()
+        health
+            .filter(|(_, health)| {
+                [Phase::Map, Phase::Reduce]
+                    .into_iter()
+                    .any(|phase| health.is_excluded_from(phase, now))
+            })
+            .map(|(worker, _)| *worker)
+            .collect()
     }
 
     /// Returns whether an attempt is running, as far as the scheduler knows.
@@ -217,7 +228,9 @@ impl Scheduler {
 
 fn phase_status(job: &Job, phase: Phase) -> PhaseStatus {
     let tasks = job.tasks(phase);
-    let (total, done) = (tasks.count(), tasks.done());
+    let total = tasks.count();
+    // A map does not run again if all reducers had copied its lost output.
+    let done = if matches!(job.ended, Some((Outcome::Done, _))) { total } else { tasks.done() };
     let remaining = total.saturating_sub(done);
     // An ended job has no running tasks.
     let waiting = if job.ended.is_some() { remaining } else { tasks.waiting() };
