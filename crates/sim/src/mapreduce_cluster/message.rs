@@ -1,7 +1,7 @@
 //! Messages between the coordinator and the workers.
 
 use kontiki_schedule::{
-    Assignment, AttemptRef, Heartbeat, HeartbeatReply, JobId, MapOutput, Registration, Report,
+    Assignment, AttemptRef, CopyReport, Heartbeat, HeartbeatReply, MapOutput, Registration, Report,
     Verdict, WorkerEpoch, WorkerId,
 };
 use kontiki_types::Instant;
@@ -16,7 +16,9 @@ pub(super) enum Request {
     Heartbeat(Heartbeat, Instant),
     Pull(Heartbeat, u32, Instant),
     Report(WorkerId, WorkerEpoch, AttemptRef, Report),
-    Outputs(WorkerId, JobId, u64),
+    /// A reducer's report, with its position in the list of map outputs.
+    Copy(WorkerId, AttemptRef, CopyReport, u64),
+    JobCommitted(WorkerId, AttemptRef),
 }
 
 /// A response from the coordinator to a worker. An `Instant` is the send time of the request.
@@ -27,22 +29,24 @@ pub(super) enum Response {
     Unknown,
     Assigned(u64, Vec<Assignment>),
     Verdict(AttemptRef, Verdict),
-    Outputs(JobId, u64, Option<(Vec<MapOutput>, u64)>),
+    Copy(AttemptRef, CopyReply),
+    CommitJob(AttemptRef),
 }
 
-/// A shuffle message between workers.
+/// The reply to a reducer's report.
+#[derive(Clone, Debug)]
+pub(super) struct CopyReply {
+    /// The map outputs from position `since` to `next`.
+    pub(super) outputs: Vec<MapOutput>,
+    pub(super) since: u64,
+    pub(super) next: u64,
+    pub(super) may_reduce: bool,
+}
+
+/// A shuffle message between workers, on behalf of a reduce attempt.
 #[derive(Clone, Debug)]
 pub(super) enum Fetch {
-    /// Requests a bucket of the map attempt `of`, for the reduce attempt `by`.
-    Request { map_attempt: AttemptRef, bucket: u32, reduce_attempt: AttemptRef },
-    /// The response; `data` is `None` if the output is missing.
-    Response { map_attempt: AttemptRef, reduce_attempt: AttemptRef, data: Option<Got> },
-}
-
-/// A fetched bucket.
-#[derive(Clone, Debug)]
-pub(super) enum Got {
-    Intact(Counts),
-    /// The bucket failed its checksum.
-    Corrupt,
+    Request(AttemptRef, Vec<MapOutput>),
+    /// The buckets, with `None` for a missing or corrupt one.
+    Response(AttemptRef, Vec<(MapOutput, Option<Counts>)>),
 }

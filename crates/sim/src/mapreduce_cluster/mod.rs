@@ -9,11 +9,15 @@
 //! - The counters reflect exactly one run of each task.
 //! - The scheduler's internal invariants hold after every step.
 //! - The job finishes once the faults stop.
+//! - In a large job, only the work of faulty workers is repeated.
 //! - Workers that fail every task cost a few attempts, and no result.
 //! - A *poison* task, which kills every worker, is set aside or fails its job after a few crashes.
 
+mod copier;
+mod faults;
 mod message;
 mod toy;
+mod trace;
 mod worker;
 mod world;
 
@@ -21,7 +25,9 @@ use std::time::Duration;
 
 use crate::invariants::Violation;
 use crate::labs::Lab;
-use world::{Faults, World};
+use faults::Faults;
+use worker::SLOTS;
+use world::{LARGE_WORKERS, World};
 
 const fn scenario(
     name: &'static str,
@@ -67,6 +73,15 @@ pub const SCENARIOS: &[Lab] = &[
             let faults = Faults { broken_workers: 1, poison: true, item_retries, ..Faults::all() };
             World::new(seed, faults).run().map(drop)
         },
+    ),
+    scenario("mr-firewalls", "some or all workers cannot call each other", |seed| {
+        let firewalled = [300, 600, 1000][(seed % 3) as usize];
+        World::new(seed, Faults { firewalled, ..Faults::default() }).run().map(drop)
+    }),
+    scenario(
+        "mr-large",
+        "1,000 maps on 50 workers, with churn, lost scratch space and firewalls",
+        large,
     ),
     scenario("mr-all", "all faults", |seed| World::new(seed, Faults::all()).run().map(drop)),
 ];
@@ -129,6 +144,34 @@ fn poison(seed: u64) -> Result<(), Violation> {
         format!("{stats:?}")
     })?;
     demand("A poison task kills few workers", stats.killed <= killed_max, || format!("{stats:?}"))
+}
+
+/// Runs a large job. The seed's low bits disable its faults, so eight seeds cover all combinations.
+fn large(seed: u64) -> Result<(), Violation> {
+    let [churn, scratch, has_firewalls] = [1, 2, 4].map(|bit| seed & bit == 0);
+    let firewalled = if has_firewalls { 50 } else { 0 };
+    let faults =
+        Faults { large: true, churn, scratch, firewalled, failures: false, ..Faults::default() };
+    let stats = World::new(seed, faults).run()?;
+    let (shuffle, details) = (stats.shuffle, || format!("{stats:?}"));
+    let repeated = stats.mapped - stats.maps;
+    demand(
+        "Only the maps of faulty workers run again",
+        repeated <= shuffle.affected_maps,
+        details,
+    )?;
+    let attempts_max = stats.reduces + SLOTS * shuffle.affected_workers;
+    demand(
+        "Only the reduces of faulty workers run again",
+        shuffle.reduce_attempts <= attempts_max,
+        details,
+    )?;
+    let calls_max = shuffle.reduce_attempts * (LARGE_WORKERS + 2 * repeated);
+    demand(
+        "A reducer calls each worker once, and again only for lost maps",
+        shuffle.calls <= calls_max,
+        details,
+    )
 }
 
 fn demand(

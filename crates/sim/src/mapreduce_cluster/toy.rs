@@ -18,7 +18,7 @@ impl Toy {
     pub(super) fn new(maps: u32, reduces: u32, random: &mut Random) -> Self {
         let split = |random: &mut Random| {
             let length = random.between(0, 30);
-            (0..length).map(|_| random.below(20)).collect()
+            (0..length).map(|_| random.below(reduces.max(20).into())).collect()
         };
         Self { splits: (0..maps).map(|_| split(random)).collect(), reduces }
     }

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_schedule::{
-    Assignment, AttemptId, AttemptRef, Cause, Counters, Failure, Heartbeat, HeartbeatReply,
-    HeldOutput, JobId, MapOutput, Phase, Registration, Report, Running, TaskId, Verdict,
+    Assignment, AttemptRef, Cause, CopyPhase, CopyStage, Counters, Failure, Heartbeat,
+    HeartbeatReply, HeldOutput, MapOutput, Phase, Registration, Report, Running, TaskId, Verdict,
     WorkerEpoch, WorkerId,
 };
 use kontiki_types::Instant;
 
-use super::message::{Fetch, Got, Request, Response};
+use super::copier::Copier;
+use super::message::{Fetch, Request, Response};
 use super::toy::{Counts, Toy};
 use crate::random::Random;
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(500);
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
-const FETCH_TRIES: u32 = 3;
 
 /// The output of a task, or `None` for the report of a failed item.
 pub(super) type TaskOutput = Option<Counts>;
@@ -29,6 +29,8 @@ pub(super) enum WorkerAction {
     Fetch(WorkerId, Fetch),
     /// Commits a task's output by renaming it into place. The grant is valid until the given time.
     Rename(AttemptRef, TaskOutput, Instant),
+    /// Marks the job's output as complete.
+    CommitJob(AttemptRef),
     /// Records that a map ran to completion.
     Mapped(AttemptRef),
     /// Records that an attempt failed because the worker is broken.
@@ -51,7 +53,7 @@ enum AttemptState {
         until: Instant,
         retries_left: Option<u32>,
     },
-    Fetch(Fetching),
+    Copy(Copier),
     Reduce {
         until: Instant,
         output: Counts,
@@ -76,15 +78,6 @@ enum AttemptState {
     },
 }
 
-#[derive(Debug)]
-struct Fetching {
-    outputs: u64,
-    next_request: Instant,
-    next: u32,
-    tries: u32,
-    sum: Counts,
-}
-
 /// A worker process.
 #[derive(Debug)]
 pub(super) struct Worker {
@@ -97,6 +90,10 @@ pub(super) struct Worker {
     pub(super) user_fails: bool,
     /// Whether user code always fails, and does so at once.
     pub(super) is_broken: bool,
+    /// Whether other workers' calls to it are dropped.
+    pub(super) is_unreachable: bool,
+    /// Whether its calls to other workers are dropped.
+    pub(super) reaches_nobody: bool,
     /// The task that kills the worker.
     pub(super) poison: Option<TaskId>,
     /// The multiplier for task durations.
@@ -111,15 +108,10 @@ pub(super) struct Worker {
     lease_start: Instant,
     pull: Option<(u64, Instant)>,
     running: BTreeMap<AttemptRef, (AttemptState, u64)>,
-    known_outputs: BTreeMap<JobId, KnownOutputs>,
     random: Random,
 }
 
-/// A job's known map outputs (the accepted attempt of each map, and its worker), and the position
-/// reached in the coordinator's output list.
-type KnownOutputs = (BTreeMap<u32, (AttemptId, WorkerId)>, u64);
-
-const SLOTS: u32 = 2;
+pub(super) const SLOTS: u32 = 2;
 
 impl Worker {
     pub(super) fn new(id: WorkerId, random: Random) -> Self {
@@ -131,6 +123,8 @@ impl Worker {
             paused_until: Instant(0),
             user_fails: false,
             is_broken: false,
+            is_unreachable: false,
+            reaches_nobody: false,
             poison: None,
             slowness: 1,
             sequence: 0,
@@ -141,7 +135,6 @@ impl Worker {
             lease_start: Instant(0),
             pull: None,
             running: BTreeMap::new(),
-            known_outputs: BTreeMap::new(),
             random,
         }
     }
@@ -155,7 +148,6 @@ impl Worker {
         self.next_register = now;
         self.pull = None;
         self.running.clear();
-        self.known_outputs.clear();
     }
 
     pub(super) fn kill(&mut self) {
@@ -202,7 +194,10 @@ impl Worker {
                 let sign = self.sign();
                 actions.push(WorkerAction::Send(Request::Heartbeat(sign, now)));
             }
-            let free = SLOTS.saturating_sub(self.running.len() as u32);
+            let busy = self.running.values().filter(|(state, _)| {
+                !matches!(state, AttemptState::Copy(copier) if copier.phase.stage() == CopyStage::Waiting)
+            });
+            let free = SLOTS.saturating_sub(busy.count() as u32);
             let has_pull = self.pull.is_some_and(|(_, since)| now.since(since) < PULL_TIMEOUT);
             if free > 0 && !has_pull {
                 let sign = self.sign();
@@ -232,7 +227,7 @@ impl Worker {
                 actions.push(WorkerAction::Botched);
                 *state = user_failure(*retries_left, now);
             }
-            AttemptState::Fetch(_) if self.is_broken => {
+            AttemptState::Copy(_) if self.is_broken => {
                 actions.push(WorkerAction::Botched);
                 *state = user_failure(None, now);
             }
@@ -260,43 +255,26 @@ impl Worker {
                 };
                 *state = AttemptState::Ended { report, next_request: now };
             }
-            AttemptState::Fetch(fetching) if now >= fetching.next_request => {
-                fetching.next_request = now + RETRY;
-                let known_outputs = self.known_outputs.entry(attempt.job).or_default();
-                if known_outputs.1 < fetching.outputs {
-                    actions.push(WorkerAction::Send(Request::Outputs(
+            AttemptState::Copy(copier) if copier.may_reduce => {
+                let output = std::mem::take(&mut copier.sum);
+                let time = self.random.time(Duration::from_millis(20), Duration::from_secs(2));
+                *state = AttemptState::Reduce { until: now + time * self.slowness, output };
+            }
+            AttemptState::Copy(copier) => {
+                while let Some((holder, outputs)) = copier.next_call(now) {
+                    actions.push(WorkerAction::Fetch(holder, Fetch::Request(attempt, outputs)));
+                }
+                // The first report only asks for the map outputs, which a real worker has cached.
+                if let Some(mut report) = copier.phase.next_report(now) {
+                    if copier.position == 0 {
+                        report.stage = CopyStage::Copying;
+                    }
+                    actions.push(WorkerAction::Send(Request::Copy(
                         id,
-                        attempt.job,
-                        known_outputs.1,
+                        attempt,
+                        report,
+                        copier.position,
                     )));
-                    return;
-                }
-                if fetching.next == toy.maps() {
-                    let output = std::mem::take(&mut fetching.sum);
-                    let time = self.random.time(Duration::from_millis(20), Duration::from_secs(2));
-                    *state = AttemptState::Reduce { until: now + time * self.slowness, output };
-                    return;
-                }
-                let map = fetching.next;
-                fetching.tries += 1;
-                match known_outputs.0.get(&map) {
-                    Some((from, holder)) if fetching.tries <= FETCH_TRIES => {
-                        let map_attempt =
-                            AttemptRef { job: attempt.job, task: TaskId::map(map), attempt: *from };
-                        let bucket = attempt.task.number;
-                        actions.push(WorkerAction::Fetch(
-                            *holder,
-                            Fetch::Request { map_attempt, bucket, reduce_attempt: attempt },
-                        ));
-                    }
-                    other => {
-                        let from = other.map_or(AttemptId(0), |(from, _)| *from);
-                        let cause = Cause::Fetch { map, from, corrupt: false };
-                        *state = AttemptState::Ended {
-                            report: failed("not reached", cause),
-                            next_request: now,
-                        };
-                    }
                 }
             }
             AttemptState::Reduce { until, output } if now >= *until => {
@@ -351,7 +329,12 @@ impl Worker {
         }
     }
 
-    pub(super) fn on_response(&mut self, answer: Response, now: Instant) {
+    pub(super) fn on_response(
+        &mut self,
+        answer: Response,
+        toy: &Toy,
+        now: Instant,
+    ) -> Option<WorkerAction> {
         match answer {
             Response::Registered(ack, sent_at) => {
                 self.registered = true;
@@ -374,13 +357,20 @@ impl Worker {
                 if self.pull.is_some_and(|(latest, _)| latest == pull) {
                     self.pull = None;
                     for assignment in assignments {
-                        self.start_attempt(&assignment, now);
+                        self.start_attempt(&assignment, toy, now);
                     }
                 }
             }
             Response::Verdict(attempt, verdict) => self.on_verdict(attempt, verdict, now),
-            Response::Outputs(job, since, outputs) => self.on_map_outputs(job, since, outputs),
+            Response::Copy(attempt, reply) => self.copier(attempt)?.on_reply(reply),
+            Response::CommitJob(attempt) => {
+                return self
+                    .running
+                    .contains_key(&attempt)
+                    .then_some(WorkerAction::CommitJob(attempt));
+            }
         }
+        None
     }
 
     fn cancel(&mut self, ack: &HeartbeatReply) {
@@ -390,7 +380,7 @@ impl Worker {
         }
     }
 
-    fn start_attempt(&mut self, assignment: &Assignment, now: Instant) {
+    fn start_attempt(&mut self, assignment: &Assignment, toy: &Toy, now: Instant) {
         let state = match assignment.attempt.task.phase {
             Phase::Map if !assignment.skip.is_empty() => user_failure(Some(0), now),
             Phase::Map => {
@@ -400,34 +390,16 @@ impl Worker {
                     retries_left: assignment.retries_left(),
                 }
             }
-            Phase::Reduce => AttemptState::Fetch(Fetching {
-                outputs: assignment.outputs,
-                next_request: now,
-                next: 0,
-                tries: 0,
-                sum: Counts::new(),
-            }),
+            Phase::Reduce => {
+                AttemptState::Copy(Copier::new(CopyPhase::new(self.id, toy.maps(), now)))
+            }
         };
         self.running.entry(assignment.attempt).or_insert((state, 0));
     }
 
-    fn on_map_outputs(&mut self, job: JobId, since: u64, outputs: Option<(Vec<MapOutput>, u64)>) {
-        let Some((list, next)) = outputs else { return };
-        let known_outputs = self.known_outputs.entry(job).or_default();
-        if known_outputs.1 != since {
-            return;
-        }
-        known_outputs.1 = next;
-        for output in list {
-            known_outputs.0.insert(output.map, (output.attempt, output.worker));
-        }
-        for (attempt, (state, _)) in &mut self.running {
-            if attempt.job == job
-                && let AttemptState::Fetch(fetching) = state
-            {
-                fetching.next_request = Instant(0);
-            }
-        }
+    fn copier(&mut self, attempt: AttemptRef) -> Option<&mut Copier> {
+        let (AttemptState::Copy(copier), _) = self.running.get_mut(&attempt)? else { return None };
+        Some(copier)
     }
 
     fn on_verdict(&mut self, attempt: AttemptRef, verdict: Verdict, now: Instant) {
@@ -466,47 +438,22 @@ impl Worker {
         now: Instant,
     ) -> Option<WorkerAction> {
         match fetch {
-            Fetch::Request { map_attempt, bucket, reduce_attempt } => {
-                let output = self.disk.outputs.get(&map_attempt);
-                let data =
-                    output.map(|(buckets, _, is_corrupt)| match buckets.get(bucket as usize) {
-                        Some(counts) if !is_corrupt => Got::Intact(counts.clone()),
-                        _ => Got::Corrupt,
-                    });
-                Some(WorkerAction::Fetch(
-                    from,
-                    Fetch::Response { map_attempt, reduce_attempt, data },
-                ))
+            Fetch::Request(reduce, outputs) => {
+                let read = |output: MapOutput| {
+                    let id = AttemptRef {
+                        job: reduce.job,
+                        task: TaskId::map(output.map),
+                        attempt: output.attempt,
+                    };
+                    let (buckets, ..) =
+                        self.disk.outputs.get(&id).filter(|(_, _, is_corrupt)| !is_corrupt)?;
+                    buckets.get(reduce.task.number as usize).cloned()
+                };
+                let buckets = outputs.into_iter().map(|output| (output, read(output))).collect();
+                Some(WorkerAction::Fetch(from, Fetch::Response(reduce, buckets)))
             }
-            Fetch::Response { map_attempt, reduce_attempt, data } => {
-                let (state, _) = self.running.get_mut(&reduce_attempt)?;
-                let AttemptState::Fetch(fetching) = state else { return None };
-                let map = map_attempt.task.number;
-                if map != fetching.next {
-                    return None;
-                }
-                match data {
-                    Some(Got::Intact(counts)) => {
-                        for (number, count) in counts {
-                            *fetching.sum.entry(number).or_default() += count;
-                        }
-                        (fetching.next, fetching.tries, fetching.next_request) = (map + 1, 0, now);
-                    }
-                    Some(Got::Corrupt) => {
-                        let cause = Cause::Fetch { map, from: map_attempt.attempt, corrupt: true };
-                        *state = AttemptState::Ended {
-                            report: failed("damaged", cause),
-                            next_request: now,
-                        };
-                    }
-                    None => {
-                        let cause = Cause::Fetch { map, from: map_attempt.attempt, corrupt: false };
-                        *state = AttemptState::Ended {
-                            report: failed("not there", cause),
-                            next_request: now,
-                        };
-                    }
-                }
+            Fetch::Response(reduce, buckets) => {
+                self.copier(reduce)?.on_buckets(from, buckets, now);
                 None
             }
         }

@@ -4,74 +4,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kontiki_schedule::{
-    AttemptRef, Config, JobId, JobLimits, JobSpec, Journal, Outcome, Output, Phase, Record,
+    AttemptRef, Config, JobId, JobLimits, JobSpec, Journal, Outcome, Output, Phase, Record, Report,
     Scheduler, TaskId, Verdict, WorkerEpoch, WorkerId, WriteBatch, persist,
 };
 use kontiki_types::{CollectBTree, Instant, NodeId};
 
 use super::JOB_TIMEOUT;
-use super::message::{Fetch, Request, Response};
+use super::faults::Faults;
+use super::message::{CopyReply, Fetch, Request, Response};
 use super::toy::Toy;
+use super::trace::Trace;
 use super::worker::{TaskOutput, Worker, WorkerAction};
 use crate::invariants::{Checked, Violation};
 use crate::network::{Kind, Network, Quality};
 use crate::random::Random;
 use crate::schedule::Schedule;
-
-/// The enabled faults.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Faults {
-    pub(super) network: bool,
-    pub(super) workers: bool,
-    pub(super) coordinator: bool,
-    pub(super) rot: bool,
-    pub(super) straggler: bool,
-    /// Whether user code fails occasionally.
-    pub(super) failures: bool,
-    /// Whether the coordinator crashes and workers pause right after a grant or an acceptance.
-    pub(super) critical_points: bool,
-    /// Not a fault: whether the job is map-only, so that the maps commit its outputs.
-    pub(super) maps_only: bool,
-    /// The number of additional workers that fail every task.
-    pub(super) broken_workers: u32,
-    /// Whether one task kills every worker that runs it.
-    pub(super) poison: bool,
-    /// Not a fault: the retries per task, if the job is a list of items.
-    pub(super) item_retries: Option<u32>,
-}
-
-impl Default for Faults {
-    fn default() -> Self {
-        Self {
-            network: false,
-            workers: false,
-            coordinator: false,
-            rot: false,
-            straggler: false,
-            failures: true,
-            critical_points: false,
-            broken_workers: 0,
-            poison: false,
-            item_retries: None,
-            maps_only: false,
-        }
-    }
-}
-
-impl Faults {
-    pub(super) fn all() -> Self {
-        Self {
-            network: true,
-            workers: true,
-            coordinator: true,
-            rot: true,
-            straggler: true,
-            failures: true,
-            critical_points: true,
-            ..Self::default()
-        }
-    }
-}
 
 /// Statistics of a run.
 #[derive(Clone, Copy, Debug, Default)]
@@ -91,6 +38,18 @@ pub(super) struct RunStats {
     pub(super) killed: u32,
     /// The number of items that were set aside.
     pub(super) set_aside: u32,
+    pub(super) shuffle: ShuffleStats,
+}
+
+/// The work of a shuffle, and the damage that may justify it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ShuffleStats {
+    pub(super) calls: u32,
+    pub(super) reduce_attempts: u32,
+    /// The number of completed maps on workers that were replaced, lost files or are unreachable.
+    pub(super) affected_maps: u32,
+    /// The number of workers that were replaced or reach nobody.
+    pub(super) affected_workers: u32,
 }
 
 /// A task's output at its final location.
@@ -113,6 +72,7 @@ enum Event {
     /// A journal batch became durable. Holds the coordinator's start count when it was written.
     Synced(u32),
     Fault,
+    Churn,
     WorkerUp(WorkerId),
     CoordinatorUp,
     Submit,
@@ -149,6 +109,7 @@ pub(super) struct World {
     journal: Disk,
     writing: VecDeque<WriteBatch>,
     disk_free_at: Instant,
+    last_sync_start: Instant,
     workers: BTreeMap<WorkerId, Worker>,
     /// The job's output directory.
     committed: BTreeMap<u32, CommittedOutput>,
@@ -163,12 +124,23 @@ pub(super) struct World {
     poison: Option<TaskId>,
     botched: u32,
     killed: u32,
+    shuffle: ShuffleStats,
+    /// The workers that have lost their map outputs while running.
+    wiped: BTreeSet<WorkerId>,
+    reduce_attempts: BTreeSet<AttemptRef>,
+    is_marked_complete: bool,
+    trace: Trace,
 }
+
+/// The number of workers of a large job.
+pub(super) const LARGE_WORKERS: u32 = 50;
 
 const STEP: Duration = Duration::from_millis(20);
 const COORDINATOR: NodeId = NodeId(1000);
 /// The name of the output correctness property.
 const OUTPUT: &str = "The output is that of a sequential run";
+
+const JOB_COMMIT: &str = "The output is marked as complete between its last part and the job's end";
 
 fn node(worker: WorkerId) -> NodeId {
     NodeId(worker.0)
@@ -177,9 +149,12 @@ fn node(worker: WorkerId) -> NodeId {
 impl World {
     pub(super) fn new(seed: u64, faults: Faults) -> Self {
         let mut random = Random::new(seed);
-        let is_large = faults.straggler || faults.poison || faults.broken_workers > 0;
-        let maps = if is_large { random.between(10, 30) } else { random.between(0, 12) };
-        let mut toy = Toy::new(maps as u32, random.between(1, 6) as u32, &mut random);
+        let (maps, reduces) = match faults.straggler || faults.poison || faults.broken_workers > 0 {
+            _ if faults.large => (1000, 150),
+            true => (random.between(10, 30), random.between(1, 6)),
+            false => (random.between(0, 12), random.between(1, 6)),
+        };
+        let mut toy = Toy::new(maps as u32, reduces as u32, &mut random);
         if faults.maps_only || faults.item_retries.is_some() {
             toy.reduces = 0;
         }
@@ -199,12 +174,16 @@ impl World {
             number if number < maps => TaskId::map(number as u32),
             number => TaskId::reduce((number - maps) as u32),
         });
-        let sound_workers = random.between(2, 4);
+        let sound_workers = if faults.large { LARGE_WORKERS.into() } else { random.between(2, 4) };
         let mut workers: BTreeMap<_, _> = (1..=sound_workers + u64::from(faults.broken_workers))
             .map(|number| (WorkerId(number), Worker::new(WorkerId(number), random.fork())))
             .collect_btree();
         for worker in workers.values_mut() {
             worker.user_fails = faults.failures;
+            if faults.firewalled > 0 {
+                worker.is_unreachable = random.chance(faults.firewalled);
+                worker.reaches_nobody = random.chance(faults.firewalled);
+            }
             (worker.is_broken, worker.poison) = (worker.id.0 > sound_workers, poison);
         }
         if faults.straggler
@@ -226,6 +205,7 @@ impl World {
             journal: Disk::default(),
             writing: VecDeque::new(),
             disk_free_at: Instant(0),
+            last_sync_start: Instant(0),
             workers,
             committed: BTreeMap::new(),
             acknowledged: BTreeSet::new(),
@@ -237,11 +217,21 @@ impl World {
             poison,
             botched: 0,
             killed: 0,
+            shuffle: ShuffleStats::default(),
+            wiped: BTreeSet::new(),
+            reduce_attempts: BTreeSet::new(),
+            is_marked_complete: false,
+            trace: Trace::new(),
             random,
         }
     }
 
     pub(super) fn run(mut self) -> Result<RunStats, Violation> {
+        let (maps, reduces) = (self.toy.maps(), self.toy.reduces);
+        self.trace.add(self.now, format_args!("the job has {maps} maps and {reduces} reduces"));
+        if self.faults.churn {
+            self.events.add(self.now + Duration::from_secs(1), Event::Churn);
+        }
         self.events.add(self.now, Event::CoordinatorUp);
         for id in self.workers.keys().copied().collect::<Vec<_>>() {
             self.events.add(self.now, Event::WorkerUp(id));
@@ -273,7 +263,16 @@ impl World {
             _ => None,
         };
         let backups = status.map_or(0, |job| job.maps.counts.backups + job.reduces.counts.backups);
+        let mut shuffle =
+            ShuffleStats { reduce_attempts: self.reduce_attempts.len() as u32, ..self.shuffle };
+        for worker in self.workers.values() {
+            let is_affected =
+                !worker.is_up || worker.is_unreachable || self.wiped.contains(&worker.id);
+            shuffle.affected_maps += u32::from(is_affected) * worker.disk.outputs.len() as u32;
+            shuffle.affected_workers += u32::from(!worker.is_up || worker.reaches_nobody);
+        }
         Ok(RunStats {
+            shuffle,
             maps: self.toy.maps(),
             reduces: self.toy.reduces,
             mapped: self.mapped,
@@ -290,7 +289,16 @@ impl World {
         self.committed.values().filter(|output| output.counts.is_none()).count() as u32
     }
 
+    fn limits(&self) -> JobLimits {
+        let mut limits = JobLimits::distributed(self.faults.item_retries);
+        (limits.has_copy_phase, limits.has_job_commit) = (true, self.faults.item_retries.is_none());
+        limits
+    }
+
     fn handle_event(&mut self, event: Event) -> Checked {
+        // The check scans all tasks, which is too slow for each event of a large job.
+        let is_checked = !self.faults.large || matches!(event, Event::Tick);
+        let is_traced = self.trace.is_enabled() && matches!(event, Event::Tick | Event::Request(_));
         match event {
             Event::Request(request) => self.on_request(request),
             Event::Response(to, answer) => self.on_response(to, answer)?,
@@ -312,9 +320,17 @@ impl World {
                 }
             }
             Event::Fault => self.inject_fault(),
+            Event::Churn => self.replace_worker(),
             Event::WorkerUp(id) => {
                 if let Some(worker) = self.workers.get_mut(&id) {
                     worker.start(self.now);
+                    let event = match (worker.is_unreachable, worker.reaches_nobody) {
+                        (false, false) => "starts",
+                        (true, false) => "starts, unreachable for other workers",
+                        (false, true) => "starts, unable to call other workers",
+                        (true, true) => "starts, cut off from other workers",
+                    };
+                    self.trace.add_worker(self.now, id, event);
                     self.events.add(self.now, Event::Step(id));
                 }
             }
@@ -326,17 +342,25 @@ impl World {
                 }
             }
         }
-        self.drain()
+        let traced = self.scheduler.as_ref().zip(self.job).filter(|_| is_traced);
+        if let Some(status) = traced.and_then(|(scheduler, job)| scheduler.job(job, self.now)) {
+            self.trace.add_status(self.now, status);
+        }
+        self.drain()?;
+        let result =
+            self.scheduler.as_ref().filter(|_| is_checked).map_or(Ok(()), Scheduler::check);
+        result.map_err(|error| Violation::new("The scheduler's state is consistent", error))
     }
 
     fn coordinator_up(&mut self) -> Checked {
         self.starts += 1;
+        self.trace.add(self.now, format_args!("the coordinator starts"));
         let seed = self.random.number();
         let records = self.journal.0.clone();
         let mut scheduler = Scheduler::recover(self.config.clone(), seed, records, self.now)
             .map_err(|error| Violation::new("The journal is recoverable", error.to_string()))?;
         for status in scheduler.jobs(self.now).collect::<Vec<_>>() {
-            scheduler.set_limits(status.job, JobLimits::distributed(self.faults.item_retries));
+            scheduler.set_limits(status.job, self.limits());
         }
         if let Some(job) = self.job {
             let commits = |job: kontiki_schedule::JobStatus| {
@@ -353,12 +377,13 @@ impl World {
         }
         self.events.add(scheduler.next_deadline(), Event::Tick);
         self.scheduler = Some(scheduler);
-        self.disk_free_at = self.now;
+        (self.disk_free_at, self.last_sync_start) = (self.now, self.now);
         Ok(())
     }
 
     fn coordinator_down(&mut self) {
         self.scheduler = None;
+        self.trace.add(self.now, format_args!("the coordinator crashes"));
         // A prefix of the in-flight batches may have reached the disk.
         let arrived = self.random.between(0, self.writing.len() as u64) as usize;
         for batch in self.writing.drain(..).take(arrived) {
@@ -369,14 +394,10 @@ impl World {
         self.events.add(restart_at, Event::CoordinatorUp);
     }
 
-    /// Executes the scheduler's pending outputs, then checks its invariants.
+    /// Executes the scheduler's pending outputs.
     fn drain(&mut self) -> Checked {
-        while let Some(scheduler) = &mut self.scheduler {
-            let Some(output) = scheduler.poll(self.now) else {
-                let inconsistent =
-                    |error| Violation::new("The scheduler's state is consistent", error);
-                return scheduler.check().map_err(inconsistent);
-            };
+        while let Some(output) = self.scheduler.as_mut().and_then(|it| it.poll(self.now)) {
+            self.trace.add_output(self.now, &output);
             match output {
                 Output::Write(batch) => {
                     self.writing.push_back(batch);
@@ -384,7 +405,11 @@ impl World {
                     // Stall the disk occasionally, so that writes queue up.
                     let max_ms = if self.random.chance(200) { 600 } else { 8 };
                     let time = self.random.time(min, Duration::from_millis(max_ms));
-                    self.disk_free_at = self.disk_free_at.max(self.now) + time;
+                    // As in the coordinator, the batches that queue up behind a sync share the next one.
+                    if self.last_sync_start <= self.now {
+                        self.last_sync_start = self.disk_free_at.max(self.now);
+                        self.disk_free_at = self.last_sync_start + time;
+                    }
                     self.events.add(self.disk_free_at, Event::Synced(self.starts));
                 }
                 Output::Submitted { job } => {
@@ -399,6 +424,9 @@ impl World {
                         |task| task.phase == Phase::Map && self.accepted.contains(&task.number),
                     );
                     self.reruns += done.count() as u32;
+                    let reduces =
+                        assignments.iter().filter(|it| it.attempt.task.phase == Phase::Reduce);
+                    self.reduce_attempts.extend(reduces.map(|it| it.attempt));
                     self.send_response(worker, Response::Assigned(pull, assignments));
                 }
                 Output::Verdict { worker, attempt, verdict } => {
@@ -435,6 +463,7 @@ impl World {
             let pause = self.random.time(Duration::from_secs(1), self.config.lease);
             if let Some(worker) = self.workers.get_mut(&to) {
                 worker.paused_until = self.now + pause;
+                self.trace.add_worker(self.now, to, &format!("pauses for {pause:.1?}"));
             }
         }
     }
@@ -452,6 +481,9 @@ impl World {
             return Err(Violation::new("Faults do not fail a job", format!("{outcome:?}")));
         }
         self.done = true;
+        if self.limits().has_job_commit && self.toy.outputs() > 0 && !self.is_marked_complete {
+            return Err(Violation::new(JOB_COMMIT, "the job is done without the mark".to_owned()));
+        }
         let is_set_aside =
             |output: &u32| self.committed.get(output).is_some_and(|placed| placed.counts.is_none());
         let (set_aside, outputs): (Vec<_>, Vec<_>) =
@@ -496,7 +528,7 @@ impl World {
     }
 
     fn on_request(&mut self, request: Request) {
-        let now = self.now;
+        let (now, limits) = (self.now, self.limits());
         let Some(scheduler) = &mut self.scheduler else { return };
         let (worker, answer) = match request {
             // A retry can only move to a worker that has registered.
@@ -510,7 +542,7 @@ impl World {
                 let mut spec = JobSpec::new("toy", self.toy.maps(), self.toy.reduces);
                 (spec.token, spec.failures_max) = (self.token, 20);
                 if let Ok(job) = scheduler.submit(spec, now) {
-                    scheduler.set_limits(job, JobLimits::distributed(self.faults.item_retries));
+                    scheduler.set_limits(job, limits);
                 }
                 return;
             }
@@ -530,11 +562,24 @@ impl World {
                 let ack = ack.map(|ack| Response::Ack(ack, sent_at));
                 (sign.worker, ack.unwrap_or(Response::Unknown))
             }
+            Request::Report(worker, _, attempt, Report::Committed(_))
+                if scheduler.awaits_job_commit(attempt) =>
+            {
+                (worker, Response::CommitJob(attempt))
+            }
+            Request::JobCommitted(worker, attempt) => {
+                return scheduler.record_job_commit(worker, attempt, Ok(()));
+            }
             Request::Report(worker, epoch, attempt, report) => {
                 return scheduler.report(worker, epoch, attempt, report, now);
             }
-            Request::Outputs(worker, job, since) => {
-                (worker, Response::Outputs(job, since, scheduler.map_outputs(job, since)))
+            Request::Copy(worker, attempt, report, since) => {
+                self.trace.add_stage(now, worker, attempt, report.stage);
+                let may_reduce = scheduler.report_copy(worker, attempt, &report, now);
+                let Some((outputs, next)) = scheduler.map_outputs(attempt.job, since) else {
+                    return;
+                };
+                (worker, Response::Copy(attempt, CopyReply { outputs, since, next, may_reduce }))
             }
         };
         self.send_response(worker, answer);
@@ -549,8 +594,8 @@ impl World {
             self.events.add(worker.paused_until, Event::Response(to, answer));
             return Ok(());
         }
-        worker.on_response(answer, now);
-        Ok(())
+        let actions = worker.on_response(answer, &self.toy, now).into_iter().collect();
+        self.perform(to, actions)
     }
 
     fn on_fetch(&mut self, from: WorkerId, to: WorkerId, fetch: Fetch) -> Checked {
@@ -584,7 +629,28 @@ impl World {
         for action in actions {
             match action {
                 WorkerAction::Send(request) => self.send_request(node(by), request),
+                WorkerAction::CommitJob(attempt) => {
+                    if self.committed.len() < self.toy.outputs() as usize {
+                        return Err(Violation::new(
+                            JOB_COMMIT,
+                            format!("{attempt:?} is not the last"),
+                        ));
+                    }
+                    self.is_marked_complete = true;
+                    self.trace.add_attempt(self.now, by, attempt, "marks the output as complete");
+                    self.send_request(node(by), Request::JobCommitted(by, attempt));
+                }
+                WorkerAction::Fetch(to, fetch) if to == by => {
+                    self.events.add(self.now, Event::Fetch(by, to, fetch))
+                }
                 WorkerAction::Fetch(to, fetch) => {
+                    let is_call = matches!(fetch, Fetch::Request(..));
+                    self.shuffle.calls += u32::from(is_call);
+                    if is_call
+                        && (self.workers[&by].reaches_nobody || self.workers[&to].is_unreachable)
+                    {
+                        continue;
+                    }
                     for at in self.network.send(self.now, node(by), node(to), Kind::Request, 100) {
                         self.events.add(at, Event::Fetch(by, to, fetch.clone()));
                     }
@@ -596,6 +662,7 @@ impl World {
                 WorkerAction::Botched => self.botched += 1,
                 WorkerAction::Crash => {
                     self.killed += 1;
+                    self.trace.add_worker(self.now, by, "is killed by its task");
                     self.workers.entry(by).and_modify(Worker::kill);
                     let delay = self.random.time(2 * STEP, Duration::from_secs(15));
                     self.events.add(self.now + delay, Event::WorkerUp(by));
@@ -637,6 +704,32 @@ impl World {
         Ok(())
     }
 
+    /// Replaces a worker by a new one. The old one crashes, or leaves as after SIGTERM.
+    fn replace_worker(&mut self) {
+        let running: Vec<_> = self
+            .workers
+            .values()
+            .filter(|it| it.is_up && !self.done)
+            .map(|it| (it.id, it.epoch))
+            .collect();
+        let Some(&(old, epoch)) = self.random.pick(&running) else { return };
+        self.workers.entry(old).and_modify(Worker::kill);
+        let is_graceful = self.random.chance(500);
+        self.trace.add_worker(
+            self.now,
+            old,
+            if is_graceful { "leaves" } else { "crashes for good" },
+        );
+        if let Some(scheduler) = self.scheduler.as_mut().filter(|_| is_graceful) {
+            scheduler.leave(old, epoch, self.now);
+        }
+        let new = WorkerId(self.workers.len() as u64 + 1);
+        self.workers.insert(new, Worker::new(new, self.random.fork()));
+        self.events.add(self.now, Event::WorkerUp(new));
+        let interval = self.random.time(Duration::from_secs(1), Duration::from_secs(5));
+        self.events.add(self.now + interval, Event::Churn);
+    }
+
     fn inject_fault(&mut self) {
         if self.now >= self.faults_until {
             self.network.set_quality(Quality::good());
@@ -644,7 +737,7 @@ impl World {
         }
         let next = self.random.time(Duration::from_millis(200), Duration::from_secs(8));
         self.events.add(self.now + next, Event::Fault);
-        let kind = self.random.below(6);
+        let kind = self.random.below(if self.faults.scratch { 8 } else { 6 });
         let ids: Vec<_> = self.workers.keys().copied().collect();
         let Some(&id) = self.random.pick(&ids) else { return };
         let delay = self.random.time(Duration::from_millis(10), Duration::from_secs(15));
@@ -652,15 +745,31 @@ impl World {
         let Some(worker) = self.workers.get_mut(&id) else { return };
         match kind {
             0 | 1 if self.faults.workers && worker.is_up => {
+                self.trace.add_worker(
+                    self.now,
+                    id,
+                    if lost_disk { "crashes, and loses its disk" } else { "crashes" },
+                );
                 worker.kill();
                 if lost_disk {
                     worker.disk.outputs.clear();
                 }
                 self.events.add(self.now + delay, Event::WorkerUp(id));
             }
-            2 if self.faults.workers && worker.is_up => worker.paused_until = self.now + delay,
+            2 if self.faults.workers && worker.is_up => {
+                worker.paused_until = self.now + delay;
+                self.trace.add_worker(self.now, id, &format!("pauses for {delay:.1?}"));
+            }
             3 | 4 if self.faults.coordinator && self.scheduler.is_some() => self.coordinator_down(),
-            5 if self.faults.rot => worker.corrupt_output(),
+            5 if self.faults.rot => {
+                worker.corrupt_output();
+                self.trace.add_worker(self.now, id, "has a map output corrupted");
+            }
+            6 | 7 => {
+                self.shuffle.affected_maps += std::mem::take(&mut worker.disk.outputs).len() as u32;
+                self.wiped.insert(id);
+                self.trace.add_worker(self.now, id, "loses its scratch space");
+            }
             _ => {}
         }
     }
