@@ -20,7 +20,11 @@ const SOURCES: [(&str, &[&str]); 3] = [
 ];
 
 /// The RPCs that a service gained after its first release.
-const ADDED_RPCS: [(&str, &str); 9] = [("Admin", "pause_moves"),
+const ADDED_RPCS: [(&str, &str); 12] = [
+    ("Coordinator", "describe_task"),
+    ("Coordinator", "report_copy"),
+    ("Coordinator", "report_job_commit"),
+    ("Admin", "pause_moves"),
     ("Admin", "cordon"),
     ("Admin", "check_removal"),
     ("Kv", "command"),
@@ -38,12 +42,16 @@ fn main() -> Result<(), Box<dyn Error>> {
         tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
     }
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    let path = out.join("kontiki.v1.rs");
-    let mut code = fs::read_to_string(&path)?;
     for (service, method) in ADDED_RPCS {
+        let path = out.join(if service == "Coordinator" {
+            "kontiki.mapreduce.v1.rs"
+        } else {
+            "kontiki.v1.rs"
+        });
+        let mut code = fs::read_to_string(&path)?;
         provide_method(&mut code, service, method).ok_or(format!("no RPC {service}::{method}"))?;
+        fs::write(path, code)?;
     }
-    fs::write(path, code)?;
     for (file, net) in [("kontiki.v1.rs", "crate"), ("kontiki.mapreduce.v1.rs", "kontiki_net")] {
         let mut code = fs::read_to_string(out.join(file))?;
         erase_clients(&mut code, net).ok_or("tonic's generated clients have changed")?;

@@ -8,13 +8,14 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
 
 use crate::job::description::Description;
+use crate::job::payload::check_size;
 use crate::rpc::access::{Authenticated, Security};
-use crate::rpc::failover::Coordinators;
+use crate::rpc::failover::{Coordinators, root_cause};
 use crate::rpc::proto::coordinator_client::CoordinatorClient;
 use crate::rpc::proto::{
     JobId, JobStatus, MapOutputsRequest, StatusRequest, SubmitRequest, WaitRequest,
 };
-use crate::runtime::run_blocking;
+use crate::runtime::{blocking_io, run_blocking};
 use crate::storage::store;
 use crate::worker::{MapOutputs, PeerConnections};
 
@@ -34,6 +35,7 @@ type Coordinator = CoordinatorClient<Authenticated>;
 
 /// The [`JobStatus`] state of a job that succeeded. State 0 means that the job is still running.
 pub const JOB_DONE: u32 = 1;
+const JOB_FAILED: u32 = 2;
 
 /// Options for submitting a job.
 #[derive(Clone, Debug)]
@@ -171,6 +173,7 @@ impl Client {
         options: &SubmitOptions,
     ) -> Result<u64, ClientError> {
         let payload = description.encode().map_err(std::io::Error::from)?;
+        check_size(&payload)?;
         let request = SubmitRequest {
             name: options.name.clone(),
             maps: description.maps.len() as u32,
@@ -215,7 +218,8 @@ impl Client {
     }
 
     /// Submits a job and waits for it to end, tolerating coordinator restarts. Then removes the
-    /// reduce tasks' temporary files and, unless the job succeeded, its output.
+    /// reduce tasks' temporary files and, unless the job succeeded, its output. A job whose parts
+    /// do not all appear in this machine's output directory counts as failed.
     ///
     /// # Errors
     /// See [`ClientError`]. A failed or cancelled job is not an error: check the returned state.
@@ -226,14 +230,35 @@ impl Client {
     ) -> Result<JobStatus, ClientError> {
         let _views = store::keep_views_alive(&description.maps, true);
         let fenced = description.clone();
-        let fenced = run_blocking(move || fenced.prepare()).await;
-        let description = &fenced.map_err(std::io::Error::other)??;
+        let fenced = run_blocking(move || fenced.into_prepared()).await;
+        let description = &Arc::new(fenced.map_err(std::io::Error::other)??);
         let job = self.submit(description, options).await?;
         let result = loop {
             match self.poll(job, options.patience).await {
                 Ok(status) if status.state == 0 => {}
                 result => break result,
             }
+        };
+        if description.profile.has_job_commit
+            && matches!(result, Err(ClientError::Unreachable { .. }))
+        {
+            // The job completes by itself once the coordinator is back.
+            return result;
+        }
+        let result = match result {
+            // The parts of a wave are named after its items.
+            Ok(status)
+                if status.state == JOB_DONE && description.profile.item_retries.is_none() =>
+            {
+                let checked = Arc::clone(description);
+                Ok(match blocking_io(move || checked.check_parts()).await {
+                    Ok(()) => status,
+                    Err(error) => {
+                        JobStatus { state: JOB_FAILED, error: error.to_string(), ..status }
+                    }
+                })
+            }
+            other => other,
         };
         let is_done = result.as_ref().is_ok_and(|status| status.state == JOB_DONE);
         let (work, outputs) = (description.work(), description.outputs());
@@ -329,15 +354,7 @@ impl Client {
             | Code::Unimplemented
             | Code::OutOfRange
             | Code::Unauthenticated => Err(ClientError::Refused(status.message().to_owned())),
-            _ => {
-                let mut text = status.message().to_owned();
-                let mut cause = std::error::Error::source(&status);
-                while let Some(error) = cause {
-                    text = error.to_string();
-                    cause = error.source();
-                }
-                Ok(text)
-            }
+            _ => Ok(root_cause(&status)),
         }
     }
 }

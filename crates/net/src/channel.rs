@@ -113,7 +113,22 @@ pub fn connect_lazy(
     tls: Option<&Tls>,
     connect_timeout: Duration,
 ) -> Result<Authenticated, SecurityError> {
-    let channel = endpoint(address, tls)?.connect_with_connector_lazy(connector(connect_timeout));
+    connect_lazy_with_window(address, token, tls, connect_timeout, WINDOW_BYTES)
+}
+
+/// Like [`connect_lazy`], but buffers at most `window_bytes` of each reply that is not being read.
+///
+/// # Errors
+/// Fails if the TLS configuration or the address is invalid.
+pub fn connect_lazy_with_window(
+    address: &str,
+    token: Option<&Secret>,
+    tls: Option<&Tls>,
+    connect_timeout: Duration,
+    window_bytes: u32,
+) -> Result<Authenticated, SecurityError> {
+    let endpoint = endpoint(address, tls)?.initial_stream_window_size(window_bytes);
+    let channel = endpoint.connect_with_connector_lazy(connector(connect_timeout));
     Ok(InterceptedService::new(channel, Token::new(token)))
 }
 

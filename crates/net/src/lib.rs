@@ -34,7 +34,9 @@ mod tls_stream;
 pub mod unary;
 
 pub use certificate::{CertificateFault, CertificateReport};
-pub use channel::{Authenticated, ConnectError, Token, connect, connect_lazy};
+pub use channel::{
+    Authenticated, ConnectError, Token, connect, connect_lazy, connect_lazy_with_window,
+};
 pub use failure::{Failure, FailureCode, Outcome, never_sent};
 pub use import_epoch::{import_epoch_of, with_import_epoch};
 pub use incoming::{Connection, HttpListener};

@@ -125,6 +125,11 @@ impl AccessArgs {
         })
     }
 
+    /// Returns whether a worker may listen on a non-loopback address.
+    pub(super) fn may_expose(&self, server: &ServerArgs) -> bool {
+        self.secret_file.is_some() || server.tls_peer_certificates || server.insecure
+    }
+
     /// Returns the security settings for a coordinator (`accepts_jobs`) or a worker. Rejects a
     /// non-loopback `listen` without authentication, unless `--insecure` is set.
     pub(super) fn server(
@@ -142,9 +147,8 @@ impl AccessArgs {
             }
             tls.peer_certificates = server.tls_peer_certificates;
         }
-        let is_unauthenticated = security.secret.is_none() && !server.tls_peer_certificates;
         if !listen.ip().is_loopback() && !server.insecure {
-            if is_unauthenticated {
+            if !self.may_expose(server) {
                 bail!(
                     "{listen} is not a loopback address and no secret is set\nhint: set \
                      --secret-file (or mutual TLS), or --insecure"

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::client::Client;
 use kontiki_mapreduce::coordinator::{Coordinator, CoordinatorConfig};
 use kontiki_mapreduce::job::registry::Jobs;
+use kontiki_mapreduce::rpc::address::default_listen_address;
 use kontiki_mapreduce::worker::{Worker, WorkerConfig};
 use kontiki_schedule::{Config, JobId};
 use serde_json::Value;
@@ -113,7 +114,10 @@ pub(super) fn worker(args: &WorkerArgs) -> Result<()> {
     if let Some(parent) = args.parent {
         die_with(parent)?;
     }
-    let listen = resolve_address(&args.listen)?;
+    let listen = match &args.listen {
+        Some(listen) => resolve_address(listen)?,
+        None => default_listen_address(&args.coordinator, args.access.may_expose(&args.server)),
+    };
     let config = WorkerConfig {
         coordinator: args.coordinator.clone(),
         directory: args.dir.clone(),
@@ -215,7 +219,7 @@ pub(super) fn status(args: &StatusArgs) -> Result<()> {
         }
         for worker in list(&job["excluded_workers"]) {
             println!(
-                "  worker {} is excluded: it failed tasks that others finished",
+                "  worker {} is excluded: it failed tasks that others finished, or the shuffle",
                 to_text(&worker)
             );
         }
@@ -328,7 +332,9 @@ mod tests {
             let Command::Mr(mr) = cli.command else { continue };
             let (access, server, listen, accepts_jobs) = match &mr.command {
                 MrCommand::Coordinator(args) => (&args.access, &args.server, &args.listen, true),
-                MrCommand::Worker(args) => (&args.access, &args.server, &args.listen, false),
+                MrCommand::Worker(args) => {
+                    (&args.access, &args.server, args.listen.as_ref().expect("an address"), false)
+                }
                 _ => continue,
             };
             let listen = resolve_address(listen).expect("an address");

@@ -4,6 +4,7 @@ mod access;
 mod cat;
 mod cluster;
 mod data;
+mod detached;
 mod each;
 mod export;
 mod front_end;
@@ -65,6 +66,8 @@ enum MrCommand {
     Coordinator(CoordinatorArgs),
     /// Run a worker, which executes a coordinator's tasks, in the foreground.
     Worker(WorkerArgs),
+    /// Wait for a job on a coordinator, and report its result.
+    Wait(detached::WaitArgs),
     /// Cancel a job on a coordinator.
     Cancel(CancelArgs),
     /// Show a coordinator's jobs and workers.
@@ -196,6 +199,9 @@ struct RunArgs {
     /// The workers must see the input and output under the same paths.
     #[arg(long, value_name = "URL", conflicts_with_all = ["sequential", "workers", "memory"])]
     coordinator: Option<String>,
+    /// Print the job's id and exit once the coordinator has it. `kontiki mr wait` waits for it.
+    #[arg(long, requires = "coordinator", conflicts_with_all = ["json", "output_file", "sequential", "processes", "workers", "memory"])]
+    detach: bool,
     /// Fail the job after this many failed attempts of a task.
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     attempts: u32,
@@ -344,9 +350,10 @@ struct WorkerArgs {
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// Listen address for serving map output to other workers. Port 0 picks a free port. A
-    /// non-loopback address requires a secret (or mutual TLS), or --insecure.
-    #[arg(long, default_value = "127.0.0.1:0", value_name = "HOST:PORT")]
-    listen: String,
+    /// non-loopback address requires a secret (or mutual TLS), or --insecure [default: a free port
+    /// on loopback or, with one of those, on the interface that leads to the coordinator].
+    #[arg(long, value_name = "HOST:PORT")]
+    listen: Option<String>,
     /// Address at which other workers reach this one [default: the listen address].
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
@@ -469,6 +476,7 @@ pub(crate) fn run(args: MrArgs) -> Result<()> {
         MrCommand::Hadoop(args) => hadoop::run(&args),
         MrCommand::Coordinator(args) => cluster::coordinator(&args),
         MrCommand::Worker(args) => cluster::worker(&args),
+        MrCommand::Wait(args) => detached::wait(&args),
         MrCommand::Cancel(args) => cluster::cancel(&args),
         MrCommand::Status(args) => cluster::status(&args),
         MrCommand::Gen(args) => data::generate(&args),

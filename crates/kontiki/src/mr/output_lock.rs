@@ -6,17 +6,19 @@
 //! removing it, so a crash in between cannot make a finished result look like leftovers.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{ErrorKind, Seek, Write};
+use std::io::{Seek, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use kontiki_mapreduce::job::completion::remove_work_dir;
 pub(super) use kontiki_mapreduce::output::descriptor::INCOMPLETE_FILE as INCOMPLETE;
 use kontiki_mapreduce::output::descriptor::{LOCK_COMPLETE as COMPLETE, LOCK_FILE};
-use kontiki_mapreduce::output::names::{DESCRIPTOR_FILE, Names};
+pub(super) use kontiki_mapreduce::output::names::SUCCESS_FILE as SUCCESS;
+use kontiki_mapreduce::output::names::{DESCRIPTOR_FILE, Names, STAGED_FILE};
 use kontiki_mapreduce::table::{BAD_ROWS_FILE, SCHEMA_FILE};
 
-/// The completion marker for Hadoop-style outputs.
-pub(super) const SUCCESS: &str = "_SUCCESS";
+/// The suffix of the lock file after `--detach`.
+const DETACHED: &str = "detached\n";
 
 /// An exclusive lock on an output directory, released on drop.
 pub(super) struct OutputLock {
@@ -62,22 +64,37 @@ impl OutputLock {
     /// Returns the recorded coordinator URL and job id.
     pub(super) fn job(&self) -> Option<(String, u64)> {
         let text = self.contents();
-        let (job, url) = text.trim_end().split_once(' ')?;
+        let (job, url) = text.lines().next()?.split_once(' ')?;
         Some((url.to_owned(), job.parse().ok()?))
     }
 
     /// Records the remote job that writes to the directory, which keeps running if this process is
     /// killed.
-    pub(super) fn record_job(&self, url: &str, job: u64) -> std::io::Result<()> {
+    pub(super) fn record_job(&self, url: &str, job: u64, is_detached: bool) -> std::io::Result<()> {
         self.file.set_len(0)?;
         (&self.file).rewind()?;
-        (&self.file).write_all(format!("{job} {url}\n").as_bytes())
+        let suffix = if is_detached { DETACHED } else { "" };
+        (&self.file).write_all(format!("{job} {url}\n{suffix}").as_bytes())
+    }
+
+    /// Returns whether the recorded job was left running on purpose.
+    pub(super) fn is_detached(&self) -> bool {
+        self.contents().ends_with(DETACHED)
     }
 
     /// Durably marks the result as complete, so that no later run deletes it.
     pub(super) fn mark_complete(&self) -> std::io::Result<()> {
+        if !self.path.exists() {
+            // A worker has removed it with the job commit.
+            return Ok(());
+        }
         (&self.file).write_all(COMPLETE.as_bytes())?;
         self.file.sync_all()
+    }
+
+    /// Leaves the file to a job that outlives this process. It stays locked until the process exits.
+    pub(super) fn detach(self) {
+        std::mem::forget(self);
     }
 
     /// Returns whether the lock file is the directory's only entry.
@@ -115,7 +132,7 @@ pub(super) fn release(dir: &Path) {
 /// Removes everything that a run writes to its output directory, except the lock file.
 pub(super) fn clear(dir: &Path) -> std::io::Result<()> {
     // Remove the work directory first, since orphaned attempts may still commit outputs from it.
-    rename_and_remove(&dir.join("_work"))?;
+    remove_work_dir(&dir.join("_work"))?;
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         let text = name.to_string_lossy();
@@ -124,32 +141,13 @@ pub(super) fn clear(dir: &Path) -> std::io::Result<()> {
             continue;
         }
         let is_ours = text.starts_with("skipped-")
-            || ["_sequential", SUCCESS, DESCRIPTOR_FILE, SCHEMA_FILE, BAD_ROWS_FILE]
+            || ["_sequential", SUCCESS, DESCRIPTOR_FILE, STAGED_FILE, SCHEMA_FILE, BAD_ROWS_FILE]
                 .contains(&&*text);
         if is_ours || Names::number(&text).is_some() {
             fs::remove_file(dir.join(name))?;
         }
     }
     Ok(())
-}
-
-/// Removes a directory that other processes may still be writing to. It is renamed first, so that
-/// their paths stop resolving.
-pub(super) fn rename_and_remove(work: &Path) -> std::io::Result<()> {
-    let mut renamed_path = work.to_path_buf();
-    renamed_path.set_extension(std::process::id().to_string());
-    match fs::rename(work, &renamed_path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        renamed => renamed?,
-    }
-    loop {
-        match fs::remove_dir_all(&renamed_path) {
-            // A file was created concurrently. Retry.
-            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {}
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            result => return result,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -164,7 +162,7 @@ mod tests {
         let lock =
             OutputLock::acquire(dir).expect("acquire lock").expect("file system supports locks");
         assert!(OutputLock::acquire(dir).is_err(), "already locked");
-        lock.record_job("http://host:1,http://host:2", 7).expect("write lock file");
+        lock.record_job("http://host:1,http://host:2", 7, true).expect("write lock file");
         for work in ["_work/worker", "_work.7"] {
             fs::create_dir_all(dir.join(work)).expect("create dir");
         }

@@ -13,12 +13,13 @@ use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::client::{Client, ClientError, SubmitOptions};
 use kontiki_mapreduce::coordinator::{Coordinator, CoordinatorConfig};
 use kontiki_mapreduce::input::MapTask;
+use kontiki_mapreduce::job::completion::remove_work_dir;
 use kontiki_mapreduce::job::description::Description;
 use kontiki_mapreduce::output::destination::Destination;
 use kontiki_mapreduce::rpc::access::Security;
 use kontiki_mapreduce::rpc::proto::{JobStatus, Phase};
 use kontiki_mapreduce::storage::objects::is_url;
-use kontiki_schedule::Config;
+use kontiki_schedule::{Config, JobId};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -27,7 +28,6 @@ use super::access::AccessArgs;
 use super::cluster::runtime;
 use super::front_end::JobStats;
 use super::interrupt::{GRACE_PERIOD, Interrupt};
-use super::output_lock::rename_and_remove;
 use super::plan::{Plan, work_dir};
 use super::report::print_counters;
 
@@ -36,28 +36,31 @@ pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for cancelling a job after an interrupt.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 const CANCEL_UNCONFIRMED: &str = "the coordinator is not responding: the job may still be running";
-/// How long to wait for output written by other machines to become visible on this one.
-const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Runs the job on a coordinator, and reports the result.
-pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
+pub(super) fn run(args: &RunArgs, plan: &mut Plan, start: Instant) -> Result<()> {
     let runtime = runtime()?;
     let is_url = is_url(args.output.as_os_str().as_bytes());
     let output = args.output.as_path();
-    let description =
-        Description::new(plan.application.clone(), plan.tasks.clone(), plan.reduces, output);
+    // A plan may have millions of files, so it is not copied.
+    plan.files = Vec::new();
+    let tasks = std::mem::take(&mut plan.tasks);
+    let mut description = Description::new(plan.application.clone(), tasks, plan.reduces, output);
+    if args.coordinator.is_some() {
+        description = description.with_job_commit(plan.inherited.clone());
+    }
     let context = || format!("the output {}", output.display());
-    let description = description.with_names(plan.names).prepare().with_context(context)?;
+    let description = description.with_names(plan.names).into_prepared().with_context(context)?;
     let cancel_requested = Arc::new(Notify::new());
     let notify = Arc::clone(&cancel_requested);
     let interrupt = Interrupt::listen(GRACE_PERIOD, move || notify.notify_one())?;
+    let mut submitted = None;
     let result = runtime.block_on(async {
         match &args.coordinator {
             Some(url) => {
                 let security = args.access.client()?;
-                let on_submitted = |job| match &plan.lock {
-                    Some(lock) => lock.record_job(url, job),
-                    None => Ok(()),
+                let on_submitted = |job| {
+                    submitted = Some((url, JobId(job)));
+                    plan.lock.as_ref().map_or(Ok(()), |lock| lock.record_job(url, job, args.detach))
                 };
                 submit_and_wait(args, &description, url, &security, &cancel_requested, on_submitted)
                     .await
@@ -65,6 +68,23 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
             None => run_in_processes(args, &description, &cancel_requested).await,
         }
     });
+    let is_running = match &result {
+        Ok(status) => status.state == 0,
+        Err(error) => {
+            interrupt.caught().is_none()
+                && matches!(error.downcast_ref(), Some(ClientError::Unreachable { .. }))
+        }
+    };
+    if let Some((url, job)) = submitted.filter(|_| is_running) {
+        plan.detach();
+        let hint = format!("`kontiki mr wait {job} --coordinator {url}` waits for the job");
+        result.map_err(|error| anyhow!("{error}\nhint: once it is back, {hint}"))?;
+        println!("{job}");
+        if !args.quiet {
+            eprintln!("{hint}");
+        }
+        return Ok(());
+    }
     let result = match interrupt.caught() {
         Some(interrupted) => {
             let cause = anyhow::Error::from(interrupted);
@@ -75,14 +95,14 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
         }
         None => result,
     };
-    let cleanup = description.destination()?.end(plan.output_count()).with_context(context);
+    let cleanup = description.destination()?.end(description.outputs()).with_context(context);
     // Abandoned reduce attempts may have left temporary files.
     if !is_url {
-        let _ = rename_and_remove(&output.join("_work"));
+        let _ = remove_work_dir(&output.join("_work"));
     }
     let result = result.and_then(|status| {
-        if status.state == 1 && !is_url {
-            check_outputs(output, plan)?;
+        if status.state == 1 {
+            description.check_parts()?;
         }
         Ok(status)
     });
@@ -93,48 +113,33 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
             status
         }
         other => {
-            Destination::parse(output)?.remove_named(plan.output_count(), plan.names);
-            let status = other?;
-            if status.state == 3 {
-                bail!("the job was cancelled");
-            }
-            bail!("the job failed: {}", status.error);
+            Destination::parse(output)?.remove_named(description.outputs(), plan.names);
+            return Err(failure(&other?));
         }
     };
     if let Some(job) = &args.front_end {
         job.report_stats(JobStats::Cluster(&status));
     }
     if !args.quiet {
-        eprintln!("{}", format_summary(&status, start));
+        eprintln!("{}", format_summary(&status, start.elapsed().as_secs_f64()));
     }
     let counters = status.counters.iter();
     let counters: Vec<_> =
         counters.map(|counter| (&*counter.group, &*counter.name, counter.sum)).collect();
     print_counters(args, &counters, builtin_counter(&status, "map_emitted"));
     if args.json {
-        println!("{}", summary_json(&status, start));
+        println!("{}", summary_json(&status, start.elapsed().as_secs_f64()));
     }
     Ok(())
 }
 
-/// Checks that the output files are visible to this process. Workers on other machines may have
-/// written to an unshared directory with the same path.
-fn check_outputs(output: &Path, plan: &Plan) -> Result<()> {
-    let start = Instant::now();
-    for name in (0..plan.output_count()).map(|number| plan.names.file_name(number)) {
-        while !output.join(&name).is_file() {
-            // Network file systems can take a while to show new files.
-            if start.elapsed() > VISIBILITY_TIMEOUT {
-                bail!(
-                    "the workers wrote {name}, but it is not in {}\nhint: the output directory \
-                     must be shared by all machines",
-                    output.display()
-                );
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
+/// Returns the error for a job that has failed or was cancelled.
+pub(super) fn failure(status: &JobStatus) -> anyhow::Error {
+    if status.state == 3 {
+        anyhow!("the job was cancelled")
+    } else {
+        anyhow!("the job failed: {}", status.error)
     }
-    Ok(())
 }
 
 /// A worker process. It is killed on drop, since its map output is no longer needed.
@@ -198,7 +203,8 @@ fn spawn_worker(url: &str, dir: &PathBuf, args: &RunArgs) -> Result<Process> {
     Ok(Process(child))
 }
 
-/// Runs the job of `mr run` with [`supervise`], and prints its progress.
+/// Runs the job of `mr run` with [`supervise`], and prints its progress. With `--detach`, only
+/// submits it, and returns the status of a running job.
 async fn submit_and_wait(
     args: &RunArgs,
     description: &Description,
@@ -214,28 +220,57 @@ async fn submit_and_wait(
         skip_bad_records: args.skip_bad_records,
         patience: RECONNECT_TIMEOUT,
     };
-    let total: u64 = description.maps.iter().map(MapTask::bytes).sum();
-    let is_terminal = stderr().is_terminal();
-    let mut last_line = String::new();
-    let on_status = |status: &JobStatus| {
-        let line = format_progress(status, total);
-        if !args.quiet && line != last_line {
+    let client = connect(url, security)?;
+    if args.detach {
+        let job = client.submit(description, &options).await?;
+        on_submitted(job).context("cannot write to the output directory")?;
+        return Ok(JobStatus::default());
+    }
+    let mut progress =
+        ProgressLine::new(args.quiet, Some(description.maps.iter().map(MapTask::bytes).sum()));
+    supervise(&client, description, &options, cancel_requested, on_submitted, |status| {
+        progress.update(status)
+    })
+    .await
+}
+
+/// A job's progress on stderr. On a terminal, it is one line, which is erased on drop.
+pub(super) struct ProgressLine {
+    is_quiet: bool,
+    input_bytes: Option<u64>,
+    last: String,
+}
+
+impl ProgressLine {
+    pub(super) fn new(is_quiet: bool, input_bytes: Option<u64>) -> Self {
+        Self { is_quiet, input_bytes, last: String::new() }
+    }
+
+    pub(super) fn update(&mut self, status: &JobStatus) {
+        let [maps, reduces] = phases(status);
+        let size = self.input_bytes.map(|bytes| format!(" of {bytes} bytes")).unwrap_or_default();
+        let line = format!(
+            "map {}/{}{size}, reduce {}/{}",
+            maps.done, maps.total, reduces.done, reduces.total
+        );
+        if !self.is_quiet && line != self.last {
             // Progress output is best effort.
-            let _ = if is_terminal {
+            let _ = if stderr().is_terminal() {
                 write!(stderr(), "\r\x1b[K{line}")
             } else {
                 writeln!(stderr(), "{line}")
             };
-            last_line = line;
+            self.last = line;
         }
-    };
-    let client = connect(url, security)?;
-    let status =
-        supervise(&client, description, &options, cancel_requested, on_submitted, on_status).await;
-    if is_terminal && !last_line.is_empty() {
-        let _ = write!(stderr(), "\r\x1b[K");
     }
-    status
+}
+
+impl Drop for ProgressLine {
+    fn drop(&mut self) {
+        if stderr().is_terminal() && !self.last.is_empty() {
+            let _ = write!(stderr(), "\r\x1b[K");
+        }
+    }
 }
 
 /// Creates a client that warns when the coordinator does not answer, or a job waits for workers.
@@ -313,21 +348,13 @@ fn phases(status: &JobStatus) -> [Phase; 2] {
     [status.maps.unwrap_or_default(), status.reduces.unwrap_or_default()]
 }
 
-fn format_progress(status: &JobStatus, input_bytes: u64) -> String {
-    let [maps, reduces] = phases(status);
-    format!(
-        "map {}/{} of {input_bytes} bytes, reduce {}/{}",
-        maps.done, maps.total, reduces.done, reduces.total
-    )
-}
-
 pub(super) fn builtin_counter(status: &JobStatus, name: &str) -> i64 {
     let mut counters = status.counters.iter();
     let matching = counters.find(|counter| counter.group == "kontiki" && counter.name == name);
     matching.map_or(0, |counter| counter.sum)
 }
 
-fn format_summary(status: &JobStatus, start: Instant) -> String {
+pub(super) fn format_summary(status: &JobStatus, seconds: f64) -> String {
     let [maps, reduces] = phases(status);
     format!(
         "{} maps in {} attempts, {} reduces in {} attempts, in {:.2} s: {} bytes in {} lines; {} \
@@ -336,7 +363,7 @@ fn format_summary(status: &JobStatus, start: Instant) -> String {
         maps.started,
         reduces.total,
         reduces.started,
-        start.elapsed().as_secs_f64(),
+        seconds,
         builtin_counter(status, "map_input_bytes"),
         builtin_counter(status, "map_input_records"),
         builtin_counter(status, "map_emitted"),
@@ -347,7 +374,7 @@ fn format_summary(status: &JobStatus, start: Instant) -> String {
     )
 }
 
-fn summary_json(status: &JobStatus, start: Instant) -> serde_json::Value {
+pub(super) fn summary_json(status: &JobStatus, seconds: f64) -> serde_json::Value {
     let counters: Vec<serde_json::Value> = status
         .counters
         .iter()
@@ -368,7 +395,7 @@ fn summary_json(status: &JobStatus, start: Instant) -> serde_json::Value {
         })
     };
     serde_json::json!({
-        "seconds": start.elapsed().as_secs_f64(),
+        "seconds": seconds,
         "maps": phase(&maps),
         "reduces": phase(&reduces),
         "counters": counters,

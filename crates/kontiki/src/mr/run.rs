@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::apps::sample;
 use kontiki_mapreduce::input::{
-    InputFile, MapTask, enable_legacy_text, first_without_utf8, plan, plan_lines,
+    InputFile, MapTask, enable_legacy_text, first_without_utf8, inspect_objects, plan, plan_lines,
 };
+use kontiki_mapreduce::job::completion::remove_work_dir;
 use kontiki_mapreduce::job::registry::Jobs;
 use kontiki_mapreduce::job::spec::{Application, REDUCES};
 use kontiki_mapreduce::local::{self, LocalJob, Progress, Summary};
@@ -68,7 +69,7 @@ pub(super) fn run_command(mut args: RunArgs) -> Result<()> {
         args.export.write(&cat::list_outputs(&args.output)?, is_table)?;
     }
     match args.export.file() {
-        _ if args.quiet || exports_to_stdout || !is_listable => {}
+        _ if args.quiet || args.detach || exports_to_stdout || !is_listable => {}
         Some(file) => eprintln!("the result is in {}", file.display()),
         None if is_table => eprintln!(
             "`kontiki mr cat {output}` prints the output. With --header or --output-file FILE, it is \
@@ -92,12 +93,12 @@ pub(super) fn run(args: &RunArgs) -> Result<()> {
         if args.sequential {
             run_sequential(args, &plan, &*program, created)
         } else if args.processes || args.coordinator.is_some() {
-            super::remote::run(args, &plan, start)
+            super::remote::run(args, &mut plan, start)
         } else {
             run_local(args, &plan, &program, start)
         }
     });
-    if result.is_err() {
+    if result.is_err() && !plan.is_detached {
         plan.discard_description();
     }
     // Release the lock first, since its file is in the output directory.
@@ -158,6 +159,8 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
     for warning in warnings {
         eprintln!("warning: {warning}");
     }
+    let lines_per_task = args.front_end.as_ref().and_then(|job| job.lines_per_task());
+    inspect_objects(&mut files, lines_per_task.map_or(args.split_size, |_| 0))?;
     let reads_lines = args.mapper.is_some() && !args.streaming.raw_lines;
     if args.encoding.is_some() || reads_lines || query.is_some() {
         enable_legacy_text(&mut files, args.encoding.is_some())?;
@@ -172,7 +175,7 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
              `--encoding latin1` if it comes from Windows or a legacy program"
         );
     }
-    let mut tasks = match args.front_end.as_ref().and_then(|job| job.lines_per_task()) {
+    let mut tasks = match lines_per_task {
         Some(lines) => plan_lines(&files, lines)?,
         None => plan(&files, args.split_size),
     };
@@ -189,9 +192,20 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         }
         None => build_application(args, &files, &mut tasks, reduces)?,
     };
-    let _views = store::keep_views_alive(&tasks, true);
+    let views = store::keep_views_alive(&tasks, true);
     let (names, output) = (args.output_names.into(), args.output.clone());
-    Ok(Plan { files, tasks, reduces, application, inherited, lock, names, output, _views })
+    Ok(Plan {
+        files,
+        tasks,
+        reduces,
+        application,
+        inherited,
+        lock,
+        names,
+        output,
+        views,
+        is_detached: false,
+    })
 }
 
 /// Validates a streaming job's commands, and returns its number of reduce tasks.
@@ -315,10 +329,17 @@ fn check_output(args: &RunArgs) -> Result<Option<OutputLock>> {
     }
     let mut lock = if is_dir { OutputLock::acquire_stale(output)? } else { None };
     let job = lock.as_ref().and_then(OutputLock::job);
+    if let Some((url, job)) =
+        job.as_ref().filter(|_| lock.as_ref().is_some_and(OutputLock::is_detached))
+        && let Err(error) = super::detached::check_ended(&args.access, url, *job)
+    {
+        lock.into_iter().for_each(OutputLock::detach);
+        return Err(error.context(context()));
+    }
     if let Some((url, job)) = job
         && super::remote::cancel_abandoned(&args.access, output, &url, job)?
     {
-        output_lock::rename_and_remove(&output.join("_work"))?;
+        remove_work_dir(&output.join("_work"))?;
         descriptor::finish_abandoned(output).with_context(context)?;
         lock = None;
     }

@@ -3,20 +3,24 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kontiki_schedule::{JobId, JobSpec, Registration, UnknownWorker, WorkerEpoch, WorkerId};
+use kontiki_schedule::{
+    JobId, JobSpec, Registration, Report, Scheduler, UnknownWorker, WorkerEpoch, WorkerId,
+};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::core::{CallError, CoreHandle};
+use crate::job::payload;
 use crate::job::profile::Profile;
+use crate::rpc::address::check_advertised;
 use crate::rpc::proto::coordinator_server::Coordinator;
 use crate::rpc::proto::{
     self, Heard, JobDescription, JobStatus, MapOutputsReply, MapOutputsRequest, PullReply,
     PullRequest, RegisterRequest, ReportReply, ReportRequest, Sign, StatusReply, StatusRequest,
     SubmitRequest, WaitRequest, assignment_to_proto, attempt_from_proto, attempt_to_proto,
-    heartbeat_from_proto, held_output_from_proto, report_from_proto, status_to_proto,
-    verdict_to_proto,
+    copy_report_from_proto, heartbeat_from_proto, held_output_from_proto, report_from_proto,
+    status_to_proto, verdict_to_proto,
 };
 
 /// The maximum duration of a long poll.
@@ -47,6 +51,21 @@ fn missing_field() -> Status {
 
 fn job_not_found() -> Status {
     Status::not_found("there is no such job")
+}
+
+fn map_outputs(scheduler: &Scheduler, job: JobId, since: u64) -> Option<MapOutputsReply> {
+    let (list, next) = scheduler.map_outputs(job, since)?;
+    // The outputs of a worker that is absent after a restart are listed again when it registers.
+    let outputs = list.iter().filter_map(|output| {
+        let address = scheduler.address(output.worker)?.to_owned();
+        Some(proto::MapOutput {
+            map: output.map,
+            attempt: output.attempt.0,
+            worker: output.worker.0,
+            address,
+        })
+    });
+    Some(MapOutputsReply { outputs: outputs.collect(), next })
 }
 
 impl Service {
@@ -138,16 +157,21 @@ impl Coordinator for Service {
     }
 
     async fn register(&self, request: Request<RegisterRequest>) -> RpcResult<Heard> {
+        let caller = kontiki_net::caller_address(&request);
         let request = request.into_inner();
         if request.version != proto::VERSION {
             return Err(Status::unimplemented(format!(
-                "version mismatch: the worker runs {}, the coordinator runs {}",
+                "version mismatch: the worker runs {}, the coordinator runs {}\nhint: run the \
+                 same release on the coordinator and its workers",
                 request.version,
                 proto::VERSION
             )));
         }
         let heartbeat =
             request.sign.as_ref().and_then(heartbeat_from_proto).ok_or_else(missing_field)?;
+        if let Some(caller) = caller {
+            check_advertised(&request.address, caller.ip()).map_err(Status::aborted)?;
+        }
         let held: Option<Vec<_>> = request.held.iter().map(held_output_from_proto).collect();
         let registration = Registration {
             sign: heartbeat,
@@ -203,12 +227,18 @@ impl Coordinator for Service {
         let stderr = request.stderr;
         let (worker, epoch) = (WorkerId(request.worker), WorkerEpoch(request.life));
         let (sender, verdict) = oneshot::channel();
-        let result = self.core()?.send(move |core, now| {
+        let awaits_job_commit = self.core()?.call(move |core, now| {
+            if matches!(report, Report::Committed(_)) && core.scheduler.awaits_job_commit(attempt) {
+                return true;
+            }
             core.await_verdict(worker, attempt, sender);
             core.timeline.record_report(attempt, &report, stderr, now);
             core.scheduler.report(worker, epoch, attempt, report, now);
+            false
         });
-        result.map_err(call_failed)?;
+        if awaits_job_commit.await.map_err(call_failed)? {
+            return Ok(Response::new(ReportReply { verdict: proto::VERDICT_COMMIT_JOB }));
+        }
         let verdict = match timeout(WAIT_MAX, verdict).await {
             Ok(verdict) => Some(verdict.map_err(|_| call_failed(CallError::Stopped))?),
             Err(_) => None,
@@ -219,7 +249,7 @@ impl Coordinator for Service {
     async fn describe(&self, request: Request<proto::JobId>) -> RpcResult<JobDescription> {
         let job = JobId(request.into_inner().job);
         let description = self.core()?.call(move |core, now| {
-            let payload = core.scheduler.payload(job)?.to_vec();
+            let payload = payload::head(core.scheduler.payload(job)?).to_vec();
             let status = core.scheduler.job(job, now)?;
             let (maps, reduces) = (status.maps.total, status.reduces.total);
             Some(JobDescription { maps, reduces, payload: payload.into() })
@@ -230,17 +260,53 @@ impl Coordinator for Service {
 
     async fn map_outputs(&self, request: Request<MapOutputsRequest>) -> RpcResult<MapOutputsReply> {
         let request = request.into_inner();
-        let reply = self.core()?.call(move |core, _| {
-            let (list, next) = core.scheduler.map_outputs(JobId(request.job), request.since)?;
-            let outputs = list.iter().map(|output| proto::MapOutput {
-                map: output.map,
-                attempt: output.attempt.0,
-                worker: output.worker.0,
-                address: core.scheduler.address(output.worker).unwrap_or_default().to_owned(),
-            });
-            Some(MapOutputsReply { outputs: outputs.collect(), next })
+        let reply = self
+            .core()?
+            .call(move |core, _| map_outputs(&core.scheduler, JobId(request.job), request.since));
+        Ok(Response::new(reply.await.map_err(call_failed)?.ok_or_else(job_not_found)?))
+    }
+
+    async fn describe_task(
+        &self,
+        request: Request<proto::Attempt>,
+    ) -> RpcResult<proto::TaskDescription> {
+        let id = attempt_from_proto(request.get_ref());
+        let task = self.core()?.call(move |core, _| {
+            Some(payload::task(core.scheduler.payload(id.job)?, id.task.number)?.to_vec())
+        });
+        let payload = task.await.map_err(call_failed)?.ok_or_else(job_not_found)?.into();
+        Ok(Response::new(proto::TaskDescription { payload }))
+    }
+
+    async fn report_copy(
+        &self,
+        request: Request<proto::CopyReport>,
+    ) -> RpcResult<proto::CopyReportReply> {
+        let request = request.into_inner();
+        let id = attempt_from_proto(request.attempt.as_ref().ok_or_else(missing_field)?);
+        let (worker, since) = (WorkerId(request.worker), request.since);
+        let report = copy_report_from_proto(request).ok_or_else(missing_field)?;
+        let reply = self.core()?.call(move |core, now| {
+            let may_reduce = core.scheduler.report_copy(worker, id, &report, now);
+            Some(proto::CopyReportReply {
+                outputs: Some(map_outputs(&core.scheduler, id.job, since)?),
+                may_reduce,
+            })
         });
         Ok(Response::new(reply.await.map_err(call_failed)?.ok_or_else(job_not_found)?))
+    }
+
+    async fn report_job_commit(
+        &self,
+        request: Request<proto::JobCommitReport>,
+    ) -> RpcResult<proto::Empty> {
+        let request = request.into_inner();
+        let id = attempt_from_proto(request.attempt.as_ref().ok_or_else(missing_field)?);
+        let (worker, result) = (WorkerId(request.worker), request.error.map_or(Ok(()), Err));
+        let recorded =
+            self.core()?.call(move |core, _| core.scheduler.record_job_commit(worker, id, result));
+        recorded.await.map_err(call_failed)?;
+        Ok(Response::new(proto::Empty {}))
     }
 
     async fn leave(&self, request: Request<Sign>) -> RpcResult<proto::Left> {

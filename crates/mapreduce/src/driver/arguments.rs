@@ -52,9 +52,10 @@ pub(super) struct WorkerArguments {
     pub(super) url: String,
     /// Directory for map output.
     pub(super) dir: PathBuf,
-    /// Listen address for serving map output to other workers.
-    #[arg(long, default_value = "127.0.0.1:0", value_name = "IP:PORT")]
-    pub(super) listen: SocketAddr,
+    /// Listen address for serving map output to other workers [default: a free port on loopback or,
+    /// with a secret, on the interface that leads to the coordinator].
+    #[arg(long, value_name = "IP:PORT")]
+    pub(super) listen: Option<SocketAddr>,
     /// Address at which other workers reach this one [default: the listen address].
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) advertise: Option<String>,

@@ -30,7 +30,7 @@ use kontiki_schedule::Config;
 use tokio::runtime::Runtime;
 
 use crate::api::{Emit, Job, Output, Record, Values};
-use crate::client::{Client, JOB_DONE, SubmitOptions};
+use crate::client::{Client, ClientError, JOB_DONE, SubmitOptions};
 use crate::coordinator::{Coordinator, CoordinatorConfig};
 use crate::input::{SPLIT_BYTES, plan};
 use crate::job::description::Description;
@@ -41,6 +41,7 @@ use crate::output::descriptor::{self, Content};
 use crate::output::destination::Destination;
 use crate::output::upstream;
 use crate::rpc::access::Security;
+use crate::rpc::address::default_listen_address;
 use crate::task::{MEMORY_BYTES, create_dir_synced};
 use crate::worker::{Worker, WorkerConfig};
 use arguments::{Arguments, WorkerArguments, WorkerCommand};
@@ -111,9 +112,17 @@ fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
         create_dir_synced(dir)?;
     }
     let application = Application::Own { name: name.to_owned(), parameters: Vec::new() };
-    let description = Description::new(application, maps, arguments.reduces, output);
+    let mut description = Description::new(application, maps, arguments.reduces, output);
+    if arguments.coordinator.is_some() {
+        description = description.with_job_commit(inherited.clone());
+    }
     descriptor::begin(output, Content::Lines, &inherited)?;
-    execute(arguments, &description, jobs).inspect_err(|_| descriptor::discard(output))?;
+    execute(arguments, &description, jobs).inspect_err(|error| {
+        // The job may still be running, and its parts must not appear without the descriptor.
+        if !matches!(error.downcast_ref(), Some(ClientError::Unreachable { .. })) {
+            descriptor::discard(output);
+        }
+    })?;
     Ok(descriptor::finish(output, Content::Lines, &inherited)?)
 }
 
@@ -219,13 +228,16 @@ async fn run_in_processes(
 #[inline]
 fn run_worker(arguments: &WorkerArguments, jobs: Jobs) -> Fallible {
     let security = arguments.access.security()?;
-    if !arguments.listen.ip().is_loopback() && security.secret.is_none() {
+    let listen = arguments
+        .listen
+        .unwrap_or_else(|| default_listen_address(&arguments.url, security.secret.is_some()));
+    if !listen.ip().is_loopback() && security.secret.is_none() {
         return Err("a worker that listens on a non-loopback address needs --secret-file".into());
     }
     let config = WorkerConfig {
         coordinator: arguments.url.clone(),
         directory: arguments.dir.clone(),
-        listen: arguments.listen,
+        listen,
         advertise: arguments.advertise.clone(),
         slots: arguments.slots,
         memory_bytes: MEMORY_BYTES * u64::from(arguments.slots),

@@ -19,17 +19,25 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use kontiki_types::CollectBTree;
 use serde::{Deserialize, Serialize};
 
 use super::path_of;
 use super::source::{InputSource, RangeReader, Version};
 use crate::input_plan::{MapTask, Part};
-use crate::storage::objects::is_url;
+use crate::runtime::parallel::try_map;
+use crate::storage::objects::{CHUNK_BYTES, is_remote, is_url};
 
 /// The number of pieces in a sample, spread evenly over the file.
 const PIECES: u64 = 8;
 /// The size of each piece. A file no larger than all pieces together is checksummed in full.
 const PIECE_BYTES: u64 = 4096;
+
+/// The fetch size for objects of which only the start is needed.
+const HEAD_CHUNK_BYTES: u64 = 256 << 10;
+
+/// The checksum of each file's name and its sample, by input file index.
+pub(crate) type FileSamples = BTreeMap<u32, (u32, u32)>;
 
 /// The identity of a job's input files, as recorded at submission.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,8 +45,7 @@ pub(crate) struct InputIdentity {
     /// The base directory for relative names, or empty for the current directory.
     #[serde(rename = "folder")]
     base_dir: Vec<u8>,
-    /// The checksum of each file's name and its sample, by input file index.
-    samples: BTreeMap<u32, (u32, u32)>,
+    pub(crate) samples: FileSamples,
 }
 
 impl InputIdentity {
@@ -54,18 +61,30 @@ impl InputIdentity {
     /// # Errors
     /// Fails if a file can no longer be read.
     pub(crate) fn with_samples(&self, maps: &[MapTask]) -> io::Result<Self> {
-        let mut samples = BTreeMap::new();
-        for part in maps.iter().flat_map(|map| &map.parts) {
-            let is_object = is_url(&part.name) && !part.name.starts_with(b"file:");
-            if part.keys.is_some() || is_object || samples.contains_key(&part.file) {
-                continue;
-            }
+        let parts = maps.iter().flat_map(|map| &map.parts);
+        let mut files: Vec<&Part> =
+            parts.filter(|part| part.keys.is_none() && !is_remote(&part.name)).collect();
+        files.dedup_by_key(|part| part.file);
+        let read = |part: &&Part| {
             let (source, bytes) = InputSource::open(&self.resolve(&part.name))?;
-            if source.is_file() {
-                samples.insert(part.file, (crc32c::crc32c(&part.name), sample(&source, bytes)?));
-            }
+            sample(&source, bytes.min(part.file_bytes))
+        };
+        let mut identity = self.without_samples();
+        for (part, sample) in files.iter().zip(try_map(&files, read)) {
+            identity.samples.insert(part.file, (crc32c::crc32c(&part.name), sample?));
         }
-        Ok(Self { base_dir: self.base_dir.clone(), samples })
+        Ok(identity)
+    }
+
+    pub(crate) fn without_samples(&self) -> Self {
+        Self { base_dir: self.base_dir.clone(), samples: FileSamples::new() }
+    }
+
+    pub(crate) fn samples_of(&self, task: &MapTask) -> FileSamples {
+        task.parts
+            .iter()
+            .filter_map(|part| Some((part.file, *self.samples.get(&part.file)?)))
+            .collect_btree()
     }
 
     /// Resolves `name` against the base directory.
@@ -115,6 +134,9 @@ fn sample(source: &InputSource, bytes: u64) -> io::Result<u32> {
 #[derive(Debug, Default)]
 pub struct InputFiles {
     identity: InputIdentity,
+    /// The samples, which a worker may receive task by task.
+    samples: Mutex<FileSamples>,
+    reads_heads: bool,
     /// The version of each file that was opened, by name.
     versions: Mutex<BTreeMap<Vec<u8>, Version>>,
 }
@@ -127,7 +149,20 @@ impl InputFiles {
     }
 
     pub(crate) fn new(identity: InputIdentity) -> Self {
-        Self { identity, versions: Mutex::default() }
+        Self {
+            identity: identity.without_samples(),
+            samples: Mutex::new(identity.samples),
+            ..Self::default()
+        }
+    }
+
+    /// Creates an opener for planning, which downloads little more of an object than is read.
+    pub(crate) fn for_heads() -> Self {
+        Self { reads_heads: true, ..Self::default() }
+    }
+
+    pub(crate) fn add_samples(&self, samples: FileSamples) {
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner).extend(samples);
     }
 
     /// Reads the small file `name` in the directory of the input file `sibling`, if it exists.
@@ -151,11 +186,13 @@ impl InputFiles {
     /// Fails if the file is missing, or was modified or replaced.
     pub(super) fn open(&self, part: &Part) -> io::Result<(InputSource, u64)> {
         let name = self.identity.resolve(&part.name);
-        let (source, bytes) = InputSource::open(&name).map_err(|error| {
-            let is_same_name = name == part.name;
-            let message = || format!("{}: {error}", String::from_utf8_lossy(&name));
-            if is_same_name { error } else { io::Error::new(error.kind(), message()) }
-        })?;
+        let chunk_bytes = if self.reads_heads { HEAD_CHUNK_BYTES } else { CHUNK_BYTES };
+        let (source, bytes) =
+            InputSource::open_with_chunk_size(&name, chunk_bytes).map_err(|error| {
+                let is_same_name = name == part.name;
+                let message = || format!("{}: {error}", String::from_utf8_lossy(&name));
+                if is_same_name { error } else { io::Error::new(error.kind(), message()) }
+            })?;
         let version = source.version()?;
         let previous = {
             let seen = self.versions.lock().unwrap_or_else(PoisonError::into_inner);
@@ -172,11 +209,12 @@ impl InputFiles {
             }
             _ => {}
         }
-        let expected = self.identity.samples.get(&part.file);
+        let expected =
+            self.samples.lock().unwrap_or_else(PoisonError::into_inner).get(&part.file).copied();
         let expected = expected.filter(|(name, _)| *name == crc32c::crc32c(&part.name));
         // If the file cannot be verified, return its actual length. The reader rejects a mismatch.
         let is_verified = match expected.filter(|_| bytes >= part.file_bytes) {
-            Some((_, expected)) if sample(&source, part.file_bytes)? == *expected => true,
+            Some((_, expected)) if sample(&source, part.file_bytes)? == expected => true,
             Some(_) if has_grown => {
                 return Err(io::Error::other("the file changed during the job"));
             }

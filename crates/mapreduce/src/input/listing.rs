@@ -3,12 +3,14 @@
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
 
 use super::encoding::{LINE_ENDING_SAMPLE_BYTES, has_cr_line_endings};
 use super::format::{HEAD_BYTES, detect_format};
+use super::source::InputSource;
+use super::split::SPLIT_BYTES;
 use super::{glob, path_of};
 use crate::input_plan::{Codec, InputError, InputFile};
+use crate::runtime::parallel::try_map;
 use crate::storage::objects::{ObjectUrl, is_url};
 use crate::storage::store::{self, is_store};
 
@@ -29,15 +31,43 @@ fn display_name(name: &[u8]) -> String {
 /// Fails if an input is missing, matches nothing, or includes a file that cannot be opened.
 pub fn list<I: AsRef<[u8]>>(inputs: &[I]) -> Result<Vec<InputFile>, InputError> {
     let mut files = expand_inputs(inputs)?;
-    for file in files.iter_mut().filter(|file| file.keys.is_none() && !is_url(&file.name)) {
-        // Read the header now, so that an unreadable or unsupported file fails the job before it
-        // starts.
-        let head = read_head(&file.name, HEAD_BYTES);
-        let format = head.and_then(|head| detect_format(&file.name, &head));
-        let unreadable = |source| InputError::Unreadable { name: display_name(&file.name), source };
-        file.codec = format.map_err(unreadable)?.codec();
-    }
+    // An unreadable or unsupported file should fail the job before it starts. An object costs
+    // requests, so it is left to its task unless it would be split.
+    detect_codecs(&mut files, &|file| !is_url(&file.name) || file.bytes > SPLIT_BYTES)?;
     Ok(files)
+}
+
+/// Detects the formats of the listed objects that are split only because `split_bytes` is below the
+/// default.
+///
+/// # Errors
+/// Fails if one of them is unreadable or unsupported.
+pub fn inspect_objects(files: &mut [InputFile], split_bytes: u64) -> Result<(), InputError> {
+    detect_codecs(files, &|file| {
+        is_url(&file.name) && split_bytes < file.bytes && file.bytes <= SPLIT_BYTES
+    })
+}
+
+fn detect_codecs(
+    files: &mut [InputFile],
+    is_due: &(dyn Fn(&InputFile) -> bool + Sync),
+) -> Result<(), InputError> {
+    let mut due: Vec<_> = files.iter_mut().filter(|file| is_due(file)).collect();
+    let detect = |file: &&mut InputFile| {
+        detect_codec(file)
+            .map_err(|source| InputError::Unreadable { name: display_name(&file.name), source })
+    };
+    let codecs: Vec<Codec> = try_map(&due, detect).collect::<Result<_, _>>()?;
+    due.iter_mut().zip(codecs).for_each(|(file, codec)| file.codec = codec);
+    Ok(())
+}
+
+/// Returns the codec of a file, by its first bytes if it is assumed to be plain text.
+pub(crate) fn detect_codec(file: &InputFile) -> io::Result<Codec> {
+    if file.codec != Codec::Plain || file.keys.is_some() {
+        return Ok(file.codec);
+    }
+    Ok(detect_format(&file.name, &read_head(&file.name, HEAD_BYTES)?)?.codec())
 }
 
 /// Like [`list`], but returns only the names, and accepts files of any format.
@@ -49,9 +79,18 @@ pub fn list_names<I: AsRef<[u8]>>(inputs: &[I]) -> Result<Vec<Vec<u8>>, InputErr
 }
 
 fn expand_inputs<I: AsRef<[u8]>>(inputs: &[I]) -> Result<Vec<InputFile>, InputError> {
+    expand_names(&inputs.iter().map(AsRef::as_ref).collect::<Vec<_>>())
+}
+
+fn expand_names(inputs: &[&[u8]]) -> Result<Vec<InputFile>, InputError> {
+    let expand = |input: &&[u8]| {
+        let mut files = Vec::new();
+        add_input(input, &mut files).map(|()| files)
+    };
     let mut files = Vec::new();
-    for input in inputs {
-        add_input(input.as_ref(), &mut files)?;
+    // Stores are listed one by one, since their snapshot barriers would compete.
+    for batch in inputs.chunk_by(|a, b| !is_store(a) && !is_store(b)) {
+        try_map(batch, expand).try_for_each(|listed| listed.map(|listed| files.extend(listed)))?;
     }
     Ok(files)
 }
@@ -180,23 +219,31 @@ fn add_path(name: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
 /// # Errors
 /// Fails if a file can no longer be read.
 pub fn enable_legacy_text(files: &mut [InputFile], is_latin1: bool) -> io::Result<()> {
-    for file in files.iter_mut().filter(|file| file.keys.is_none()) {
-        if is_latin1 {
-            file.codec = Codec::Latin1;
-        } else if file.codec == Codec::Plain
-            && !is_url(&file.name)
-            && has_cr_line_endings(&read_head(&file.name, HEAD_BYTES)?)
-            && has_cr_line_endings(&read_head(&file.name, LINE_ENDING_SAMPLE_BYTES as usize)?)
-        {
-            file.codec = Codec::Returns;
-        }
-    }
+    let detect = |file: &InputFile| {
+        Ok(match file.codec {
+            codec if file.keys.is_some() => codec,
+            _ if is_latin1 => Codec::Latin1,
+            Codec::Plain
+                if !is_url(&file.name)
+                    && has_cr_line_endings(&read_head(&file.name, HEAD_BYTES)?)
+                    && has_cr_line_endings(&read_head(
+                        &file.name,
+                        LINE_ENDING_SAMPLE_BYTES as usize,
+                    )?) =>
+            {
+                Codec::Returns
+            }
+            codec => codec,
+        })
+    };
+    let codecs: Vec<Codec> = try_map(files, detect).collect::<io::Result<_>>()?;
+    files.iter_mut().zip(codecs).for_each(|(file, codec)| file.codec = codec);
     Ok(())
 }
 
 fn read_head(name: &[u8], bytes: usize) -> io::Result<Vec<u8>> {
     let mut head = vec![0; bytes];
-    let read = fs::File::open(path_of(name))?.read_at(&mut head, 0)?;
+    let read = InputSource::open_with_chunk_size(name, bytes as u64)?.0.read_at(&mut head, 0)?;
     head.truncate(read);
     Ok(head)
 }
@@ -234,6 +281,7 @@ fn add_directory(dir: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputErro
             Ok(metadata) if metadata.is_dir() => add_directory(&path, files)?,
             // Skip special files, such as sockets, and dangling symlinks.
             Ok(metadata) if !metadata.is_file() => {}
+            Ok(metadata) => files.push(InputFile::plain(path, metadata.len())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             _ => add_path(&path, files)?,
         }

@@ -141,8 +141,8 @@ impl<'a> BatchReader<'a> {
         Self { separates_members, ..self }
     }
 
-    /// Detects the format after the first read, and switches to a decoder if necessary. Objects are
-    /// not inspected during planning, so one that was planned as plain text may be compressed.
+    /// Detects the format after the first read, and switches to a decoder if necessary. Planning does
+    /// not inspect small objects, so one that was planned as plain text may be compressed.
     fn sniff_format(&mut self) -> Result<(), TaskError> {
         let failed = |source| input_error(self.part, source);
         let head = self.buffer.get(..self.filled).unwrap_or_default();

@@ -8,13 +8,19 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::input::{InputFiles, InputIdentity, MapTask, logical_current_dir};
+use crate::input_plan::KeyRange;
 use crate::job::profile::Profile;
 use crate::job::spec::Application;
+use crate::job::{completion, payload};
+use crate::output::descriptor::Inherited;
 use crate::output::destination::Destination;
 use crate::output::names::Names;
 use crate::storage::objects::is_url;
 use crate::storage::store::Fence;
 use crate::streaming::each::{EachJob, Item};
+
+/// The most input parts that are encoded inline, where all releases can read them.
+const INLINE_PARTS_MAX: usize = 256;
 
 /// A planned job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +47,12 @@ pub struct Description {
     names: Names,
     #[serde(default)]
     pub(crate) profile: Profile,
+    /// The properties that a job commit records in the output.
+    #[serde(default)]
+    inherited: Inherited,
+    /// A range of each view that the job reads, if `maps` is left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    views: Vec<KeyRange>,
 }
 
 impl Description {
@@ -64,6 +76,8 @@ impl Description {
             identity,
             has_output_dir,
             names: Names::default(),
+            inherited: Inherited::default(),
+            views: Vec::new(),
         }
     }
 
@@ -71,6 +85,46 @@ impl Description {
     #[must_use]
     pub fn with_names(self, names: Names) -> Self {
         Self { names, ..self }
+    }
+
+    /// Lets a worker mark the output as complete before the job ends, so that the driver may exit.
+    #[must_use]
+    pub fn with_job_commit(mut self, inherited: Inherited) -> Self {
+        self.profile.has_job_commit = true;
+        Self { inherited, ..self }
+    }
+
+    /// Checks that this machine sees all parts of a job that has succeeded. Blocking.
+    ///
+    /// # Errors
+    /// Fails if a part is still missing from the output directory after a minute.
+    pub fn check_parts(&self) -> std::io::Result<()> {
+        self.await_parts(self.maps.len() as u32)
+    }
+
+    /// Like [`Description::check_parts`], for a job with this number of maps.
+    pub(crate) fn await_parts(&self, maps: u32) -> std::io::Result<()> {
+        let names = (0..self.outputs_of(maps)).map(|number| self.names.file_name(number));
+        match self.destination()? {
+            // A client may name a directory that only the workers have.
+            Destination::Folder(dir) if !self.has_output_dir && !dir.is_dir() => Ok(()),
+            Destination::Folder(dir) => completion::await_parts(&dir, names),
+            Destination::Objects(url) => url
+                .file()
+                .filter(|dir| dir.is_dir())
+                .map_or(Ok(()), |dir| completion::await_parts(dir, names)),
+            Destination::Keys(_) => Ok(()),
+        }
+    }
+
+    pub(crate) fn complete(&self) -> std::io::Result<()> {
+        completion::complete(self.output(), &self.application, self.names, &self.inherited)
+    }
+
+    /// Returns key ranges that cover all views of the job.
+    pub(crate) fn key_ranges(&self) -> impl Iterator<Item = &KeyRange> {
+        let parts = self.maps.iter().flat_map(|map| &map.parts);
+        parts.filter_map(|part| part.keys.as_ref()).chain(&self.views)
     }
 
     /// Returns the naming scheme for output files.
@@ -97,8 +151,16 @@ impl Description {
     /// # Errors
     /// Fails if the output store is unreachable or an input file cannot be read.
     pub fn prepare(&self) -> std::io::Result<Self> {
+        self.clone().into_prepared()
+    }
+
+    /// Like [`Description::prepare`], without copying the map tasks.
+    ///
+    /// # Errors
+    /// Same as [`Description::prepare`].
+    pub fn into_prepared(self) -> std::io::Result<Self> {
         let identity = self.identity.with_samples(&self.maps)?;
-        Ok(Self { fence: self.destination()?.begin()?, identity, ..self.clone() })
+        Ok(Self { fence: self.destination()?.begin()?, identity, ..self })
     }
 
     /// Describes the job that runs the command of `job` for each of `items`.
@@ -152,7 +214,11 @@ impl Description {
 
     /// Returns the number of output files.
     pub fn outputs(&self) -> u32 {
-        if self.reduces == 0 { self.maps.len() as u32 } else { self.reduces }
+        self.outputs_of(self.maps.len() as u32)
+    }
+
+    pub(crate) fn outputs_of(&self, maps: u32) -> u32 {
+        if self.reduces == 0 { maps } else { self.reduces }
     }
 
     /// Returns the directory for uncommitted output. It is inside the output directory, so that a
@@ -165,9 +231,26 @@ impl Description {
     /// Serializes the description.
     ///
     /// # Errors
-    /// Not expected to fail, since all fields are plain data.
+    /// Fails if the result would be too large to submit.
     pub fn encode(&self) -> Result<Vec<u8>, serde_json::Error> {
-        serde_json::to_vec(self)
+        if self.maps.iter().map(|map| map.parts.len()).sum::<usize>() <= INLINE_PARTS_MAX {
+            return serde_json::to_vec(self);
+        }
+        let mut views: Vec<KeyRange> = self.key_ranges().cloned().collect();
+        views.dedup_by(|a, b| (&a.address, a.view) == (&b.address, b.view));
+        let head = Self {
+            application: self.application.clone(),
+            maps: Vec::new(),
+            output: self.output.clone(),
+            fence: self.fence.clone(),
+            identity: self.identity.without_samples(),
+            profile: self.profile.clone(),
+            inherited: self.inherited.clone(),
+            views,
+            ..*self
+        };
+        let tasks = self.maps.iter().map(|task| (task, self.identity.samples_of(task)));
+        payload::encode(&serde_json::to_vec(&head)?, tasks).map_err(serde_json::Error::io)
     }
 
     /// Deserializes a description.
@@ -175,6 +258,35 @@ impl Description {
     /// # Errors
     /// Fails if the bytes are malformed or come from an incompatible version.
     pub fn decode(bytes: &[u8]) -> Result<Self, serde_json::Error> {
-        serde_json::from_slice(bytes)
+        let mut description: Self = serde_json::from_slice(payload::head(bytes))?;
+        for task in (0..).map_while(|number| payload::task(bytes, number)) {
+            let (task, samples) = payload::decode_task(task)?;
+            description.maps.push(task);
+            description.identity.samples.extend(samples);
+            description.views.clear();
+        }
+        Ok(description)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::input::{InputFile, plan};
+
+    #[test]
+    fn large_plan_is_compact_and_divisible() {
+        let file =
+            |number| InputFile::plain(format!("/data/logs/2027/host-{number}.log").into(), 10);
+        let files: Vec<_> = (0..20_000).map(file).collect();
+        let mut description =
+            Description::new(Application::WordCount, plan(&files, 1 << 20), 3, Path::new("/out"));
+        description.identity.samples.extend((0..20_000).map(|file| (file, (file, 1))));
+        let bytes = description.encode().unwrap();
+        assert!(bytes.len() < 30 * files.len() && payload::head(&bytes).len() < 2000);
+        assert!(Description::decode(&bytes).unwrap() == description);
+        assert_eq!(Profile::from_payload(&bytes), description.profile);
+        let (task, samples) = payload::decode_task(payload::task(&bytes, 7).unwrap()).unwrap();
+        assert_eq!((&task, samples.len()), (&description.maps[7], task.parts.len()));
     }
 }

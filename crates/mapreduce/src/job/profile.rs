@@ -22,6 +22,7 @@ pub(crate) struct Profile {
     /// The time at which the driver described the job, in seconds since the Unix epoch.
     pub(crate) started: u64,
     pub(crate) has_no_backups: bool,
+    pub(crate) has_job_commit: bool,
     pub(crate) running_max: Option<u32>,
     pub(crate) pool: Option<u64>,
     pub(crate) item_retries: Option<u32>,
@@ -54,7 +55,9 @@ impl Profile {
         struct Description {
             profile: Profile,
         }
-        serde_json::from_slice(payload).map(|Description { profile }| profile).unwrap_or_default()
+        serde_json::from_slice(super::payload::head(payload))
+            .map(|Description { profile }| profile)
+            .unwrap_or_default()
     }
 
     /// Returns the number of the item that a map task runs, if the job is a wave.
@@ -67,6 +70,7 @@ impl Profile {
     pub(crate) fn limits(&self) -> JobLimits {
         let mut limits = JobLimits::distributed(self.item_retries);
         limits.pool = self.pool;
+        (limits.has_copy_phase, limits.has_job_commit) = (true, self.has_job_commit);
         (limits.has_no_backups, limits.running_max) = (self.has_no_backups, self.running_max);
         limits
     }

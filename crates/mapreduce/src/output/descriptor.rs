@@ -42,7 +42,7 @@ pub enum Content {
 }
 
 /// The properties that an output inherits from its job's inputs.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inherited {
     /// Whether a point in a number may be a thousands separator.
     #[serde(rename = "localized", default, skip_serializing_if = "std::ops::Not::not")]

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use crate::output::names::{DESCRIPTOR_FILE, Names, split_path};
+use crate::output::names::{DESCRIPTOR_FILE, Names, STAGED_FILE, SUCCESS_FILE, split_path};
 use crate::storage::directories::{rename_output, sync_directory};
 use crate::storage::objects::{ObjectUrl, Upload, is_url};
 use crate::storage::store::{Fence, KeysOutput, PreparedKeys, is_store};
@@ -162,9 +162,12 @@ impl Destination {
     pub(crate) fn write_file(&self, name: &str, content: Vec<u8>) -> io::Result<()> {
         match self {
             Self::Folder(dir) => {
-                let mut file = fs::File::create(dir.join(name))?;
+                // A rename is atomic, and also replaces a file of another user.
+                let staged = dir.join(STAGED_FILE);
+                let mut file = fs::File::create(&staged)?;
                 file.write_all(&content)?;
                 file.sync_all()?;
+                rename_output(&staged, dir, name)?;
                 sync_directory(dir)
             }
             Self::Objects(prefix) => prefix.child(name).write(content),
@@ -192,6 +195,10 @@ impl Destination {
             // Ignore errors: leftovers stay under the prefix, and the job is reported as failed.
             let _ = keys.remove_all();
             return;
+        }
+        if names == Names::Hadoop {
+            // The job commit may have overtaken a cancellation.
+            let _ = self.remove_file(SUCCESS_FILE);
         }
         let mut skipped = self.file_names().unwrap_or_default();
         skipped.retain(|name| name.starts_with("skipped-"));

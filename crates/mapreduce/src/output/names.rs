@@ -5,6 +5,12 @@ use serde::{Deserialize, Serialize};
 /// The file that describes an output. The dot keeps it out of `cat DIR/*`, and out of a job's input.
 pub const DESCRIPTOR_FILE: &str = ".output.json";
 
+/// The empty file that marks an output with Hadoop's names as complete.
+pub const SUCCESS_FILE: &str = "_SUCCESS";
+
+/// The temporary name of a file that describes an output.
+pub const STAGED_FILE: &str = ".staged";
+
 /// Splits a path or URL after its last slash.
 pub(crate) fn split_path(path: &[u8]) -> (&[u8], &[u8]) {
     path.split_at(memchr::memrchr(b'/', path).map_or(0, |slash| slash + 1))

@@ -9,10 +9,13 @@
 
 use std::time::Duration;
 
-use kontiki_net::connect_lazy;
+use kontiki_net::connect_lazy_with_window;
 pub use kontiki_net::{Authenticated, Secret, Security, Tls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The flow control window of a call, which a reducer with a slow disk holds in memory.
+const WINDOW_BYTES: u32 = 1 << 20;
 
 /// Creates a lazy, reconnecting channel to `http://HOST:PORT`, `https://HOST:PORT` or `HOST:PORT`.
 /// The channel authenticates with `token`, and uses TLS if `tls` is set.
@@ -32,7 +35,7 @@ pub(crate) fn connect(
         Some(_) => return Err(format!("{url} is not a valid address")),
         None => url,
     };
-    connect_lazy(address, token, tls, CONNECT_TIMEOUT)
+    connect_lazy_with_window(address, token, tls, CONNECT_TIMEOUT, WINDOW_BYTES)
         .map_err(|error| format!("{url} cannot be used: {error}"))
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tonic::Code;
+use tonic::{Code, Status};
 
 use crate::rpc::access::{Authenticated, Secret, Tls, connect};
 use crate::rpc::proto::MESSAGE_BYTES_MAX;
@@ -72,4 +72,10 @@ impl Coordinators {
             );
         }
     }
+}
+
+/// Returns the innermost error of a failed call, since the outer ones say only "transport error".
+pub(crate) fn root_cause(status: &Status) -> String {
+    let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }

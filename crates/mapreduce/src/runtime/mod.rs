@@ -5,6 +5,7 @@
 //! first, so that it is compiled once. No caller is on a per-record path.
 
 pub(crate) mod clock;
+pub(crate) mod parallel;
 
 use std::any::Any;
 use std::io;
@@ -67,6 +68,13 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 ) -> Result<T, JoinError> {
     let output = spawn_blocking(work).await?;
     Ok(*output.downcast::<T>().expect("`work` returns a `T`"))
+}
+
+/// Runs blocking disk or store I/O on tokio's blocking pool.
+pub(crate) async fn blocking_io<T: Send + 'static>(
+    run: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    run_blocking(run).await.map_err(io::Error::other)?
 }
 
 /// Starts a detached thread.

@@ -12,12 +12,16 @@ mod fetch;
 mod format;
 mod index;
 mod reader;
+mod spool;
+mod verifier;
 mod writer;
 
 pub use fetch::{Fetch, LocalFetch};
 pub use format::{Bucket, FileIdentity, Run, ShuffleFile};
 pub use reader::RunReader;
 pub(crate) use reader::decode_lengths;
+pub(crate) use spool::{Segment, Spool, SpooledPartition};
+pub(crate) use verifier::BucketVerifier;
 pub(crate) use writer::put_varint;
 pub use writer::{BLOCK_BYTES, ShuffleTotals, ShuffleWriter};
 

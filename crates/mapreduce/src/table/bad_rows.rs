@@ -1,6 +1,6 @@
 //! Rows that an aggregation sets aside instead of failing.
 //!
-//! Each map task writes its bad rows as its file of skipped records. After the job, the driver
+//! Each map task writes its bad rows as its file of skipped records. The job commit
 //! joins those files into [`BAD_ROWS_FILE`].
 
 use std::fs::{self, File};
@@ -113,6 +113,8 @@ pub fn collect_bad_rows(output: &Path) -> io::Result<()> {
     let destination = Destination::parse(output)?;
     let task = |name: &str| name.strip_prefix("skipped-")?.split('-').next()?.parse::<u32>().ok();
     let mut names = destination.file_names()?;
+    // An interrupted call may have removed some of the files that it had joined.
+    let is_joined = names.iter().any(|name| name == BAD_ROWS_FILE);
     names.retain(|name| task(name).is_some());
     if names.is_empty() {
         return Ok(());
@@ -122,6 +124,8 @@ pub fn collect_bad_rows(output: &Path) -> io::Result<()> {
     for name in &names {
         text.extend(destination.read_file(name)?);
     }
-    destination.write_file(BAD_ROWS_FILE, text)?;
+    if !is_joined {
+        destination.write_file(BAD_ROWS_FILE, text)?;
+    }
     names.iter().try_for_each(|name| destination.remove_file(name))
 }

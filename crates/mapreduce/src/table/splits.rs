@@ -13,10 +13,18 @@ use super::options::Escape;
 use super::quotes::QuoteTracker;
 use crate::input::InputSource;
 use crate::input_plan::{Codec, MapTask, Part};
-use crate::storage::objects::is_url;
+use crate::runtime::parallel::try_map;
+use crate::storage::objects::is_remote;
 
 /// The read size.
-const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// The fetch size for an object.
+const READ_AHEAD_BYTES: u64 = 16 << 20;
+
+/// The number of equal objects that are read sooner by a task each than by the driver's scan. An
+/// object with no greater share of the input stays whole.
+const SCANNED_OBJECTS_MAX: u64 = 8;
 
 /// The first line number of each part, by file number and start offset. Unsplit files are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,31 +52,42 @@ pub(super) struct Quoting {
 }
 
 /// Moves split boundaries forward to the next row boundary, in the files for which `quoting`
-/// returns a value. This may leave a part empty. Objects are not split at all, since scanning would
-/// download them twice.
+/// returns a value. This may leave a part empty.
 ///
 /// # Errors
 /// Fails if a file cannot be read.
 pub(super) fn align(
     tasks: &mut [MapTask],
-    quoting: &dyn Fn(&Part) -> Option<Quoting>,
+    quoting: &(dyn Fn(&Part) -> Option<Quoting> + Sync),
 ) -> io::Result<FirstLines> {
+    let total: u64 = tasks.iter().map(MapTask::bytes).sum();
     let mut files: BTreeMap<u32, Vec<&mut Part>> = BTreeMap::new();
     let parts = tasks.iter_mut().flat_map(|task| &mut task.parts);
-    for part in parts.filter(|part| part.codec == Codec::Plain && part.keys.is_none()) {
+    for part in parts.filter(|part| {
+        part.codec == Codec::Plain && part.keys.is_none() && part.bytes() < part.file_bytes
+    }) {
         files.entry(part.file).or_default().push(part);
     }
-    let mut lines = FirstLines::default();
-    for (file, mut parts) in files {
-        let [first, _, ..] = parts.as_slice() else { continue };
-        let Some(quoting) = quoting(first) else { continue };
-        let length = first.file_bytes;
+    let scan = |parts: &Vec<&mut Part>| {
+        let [first, _, ..] = parts.as_slice() else { return Ok(None) };
+        let Some(quoting) = quoting(first) else { return Ok(None) };
         let planned: Vec<u64> = parts.iter().skip(1).map(|part| part.start).collect();
-        let starts = if is_url(&first.name) {
-            vec![(length, 0); planned.len()]
-        } else {
-            row_starts(&first.name, length, quoting, &planned)?
-        };
+        if is_remote(&first.name) && first.file_bytes <= total / SCANNED_OBJECTS_MAX {
+            return Ok(Some(vec![(first.file_bytes, 0); planned.len()]));
+        }
+        row_starts(&first.name, first.file_bytes, quoting, &planned).map(Some)
+    };
+    let files: Vec<Vec<&mut Part>> = files.into_values().collect();
+    // The scan of an object is parallel by itself, and needs more memory.
+    let is_local =
+        |parts: &Vec<&mut Part>| parts.first().is_some_and(|part| !is_remote(&part.name));
+    let batches = files.chunk_by(|a, b| is_local(a) && is_local(b));
+    let scans: Vec<_> =
+        batches.flat_map(|batch| try_map(batch, scan)).collect::<io::Result<_>>()?;
+    let mut lines = FirstLines::default();
+    for (mut parts, starts) in files.into_iter().zip(scans) {
+        let first = parts.first().map(|part| (part.file, part.file_bytes));
+        let Some(((file, length), starts)) = first.zip(starts) else { continue };
         let ends = starts.iter().map(|(start, _)| *start).chain([length]);
         let part_starts = [0].into_iter().chain(starts.iter().map(|(start, _)| *start));
         for (part, (start, end)) in parts.iter_mut().zip(part_starts.zip(ends)) {
@@ -101,7 +120,7 @@ fn row_starts(
     quoting: Quoting,
     planned: &[u64],
 ) -> io::Result<Vec<(u64, u64)>> {
-    let (file, _) = InputSource::open(name)?;
+    let (file, _) = InputSource::open_with_chunk_size(name, READ_AHEAD_BYTES)?;
     let mut quotes = QuoteTracker::new(quoting.separator, quoting.escape);
     let mut buf = vec![0; CHUNK_BYTES];
     let (mut offset, mut line) = (0_u64, 1_u64);

@@ -22,7 +22,7 @@ use crate::input::{BatchReader, InputFiles, InputSource, plan};
 use crate::input_plan::{InputError, InputFile, MapTask, Part};
 use crate::output::descriptor::is_localized_part;
 use crate::output::names::{is_part, split_path};
-use crate::storage::objects::is_url;
+use crate::runtime::parallel::try_map;
 use crate::storage::store::is_store;
 
 /// The line length limit outside map tasks.
@@ -70,24 +70,23 @@ impl Tables {
         let is_same_output = |a: &InputFile, b: &InputFile| {
             is_part(&a.name) && is_part(&b.name) && split_path(&a.name).0 == split_path(&b.name).0
         };
-        for siblings in files.chunk_by(is_same_output) {
+        let groups: Vec<&[InputFile]> = files.chunk_by(is_same_output).collect();
+        let origins: Vec<_> =
+            try_map(&groups, |siblings| origin_of(siblings)).collect::<Result<_, _>>()?;
+        let members = groups
+            .iter()
+            .zip(&origins)
+            .flat_map(|(siblings, (origin, _))| siblings.iter().map(move |file| (file, origin)));
+        let members: Vec<_> = members.collect();
+        let mut detected = try_map(&members, |(file, origin)| match whole_part(file) {
+            Some(part) => detect_file(&InputFiles::for_heads(), &part, origin, &projection),
+            None => Ok((Layout::new(Shape::Empty, 0), FirstLine::default())),
+        });
+        for (siblings, &(ref origin, is_localized)) in groups.iter().zip(&origins) {
             let Some(InputFile { name, .. }) = siblings.first() else { continue };
-            if is_store(name) {
-                return Err(unreadable(
-                    name,
-                    io::Error::other("a Kontiki store cannot be read as a table"),
-                ));
-            }
-            let origin = Origin::of(&opener, name).map_err(|source| unreadable(name, source))?;
             has_outputs |= !matches!(origin, Origin::Foreign { .. });
-            // A schema is more precise, since it describes each column.
-            let is_localized = origin == Origin::Lines && is_localized_part(&opener, name);
             let mut bare_parts = BareParts::default();
-            for file in siblings {
-                let detected = match whole_part(file) {
-                    Some(part) => detect_file(&opener, &part, &origin, &projection),
-                    None => Ok((Layout::new(Shape::Empty, 0), FirstLine::default())),
-                };
+            for (file, detected) in siblings.iter().zip(&mut detected) {
                 let (mut layout, line) =
                     detected.map_err(|source| unreadable(&file.name, source))?;
                 for evidence in &mut layout.evidence {
@@ -105,6 +104,7 @@ impl Tables {
                 .check(&projection)
                 .map_err(|message| unreadable(name, io::Error::other(message)))?;
         }
+        drop(detected);
         // An empty output is a valid result, but an empty export is probably a mistake.
         if let ([Layout { shape: Shape::Empty, .. }], Some(file)) = (&layouts[..], files.first())
             && !has_outputs
@@ -140,10 +140,11 @@ impl Tables {
     fn align(&mut self, tasks: &mut [MapTask]) -> io::Result<()> {
         let quoting = |part: &Part| self.layout(part.file)?.quoting(&self.projection.options);
         self.lines = align(tasks, &quoting)?;
-        for part in tasks.iter().flat_map(|task| &task.parts) {
-            if part.start == 0 && part.end < part.file_bytes {
-                self.ends.insert(part.file, text_end(part)?);
-            }
+        let parts = tasks.iter().flat_map(|task| &task.parts);
+        let split: Vec<&Part> =
+            parts.filter(|part| part.start == 0 && part.end < part.file_bytes).collect();
+        for (part, end) in split.iter().zip(try_map(&split, |part| text_end(part))) {
+            self.ends.insert(part.file, end?);
         }
         Ok(())
     }
@@ -201,6 +202,22 @@ impl Tables {
     }
 }
 
+/// Returns the origin of a file or of an output's parts, and whether their numbers may be localized.
+fn origin_of(siblings: &[InputFile]) -> Result<(Origin, bool), InputError> {
+    let (name, opener) =
+        (siblings.first().map_or(&[][..], |file| &file.name), InputFiles::default());
+    if is_store(name) {
+        return Err(unreadable(
+            name,
+            io::Error::other("a Kontiki store cannot be read as a table"),
+        ));
+    }
+    let origin = Origin::of(&opener, name).map_err(|source| unreadable(name, source))?;
+    // A schema is more precise, since it describes each column.
+    let is_localized = origin == Origin::Lines && is_localized_part(&opener, name);
+    Ok((origin, is_localized))
+}
+
 /// Returns a part that covers all of the file of `part`.
 pub(super) fn whole_file(part: &Part) -> Part {
     Part { start: 0, end: part.file_bytes, ..part.clone() }
@@ -236,9 +253,6 @@ pub(super) fn detect_file(
 /// Returns the offset at which a plain file's text ends, before any blank rows.
 fn text_end(part: &Part) -> io::Result<u64> {
     const TAIL_BYTES: u64 = 64 << 10;
-    if is_url(&part.name) {
-        return Ok(part.file_bytes);
-    }
     let start = part.file_bytes.saturating_sub(TAIL_BYTES);
     let mut tail = vec![0; (part.file_bytes - start) as usize];
     InputSource::open(&part.name)?.0.read_at(&mut tail, start)?;

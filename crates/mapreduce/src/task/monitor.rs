@@ -1,5 +1,7 @@
 //! Progress reporting and cancellation for task attempts.
 
+use std::path::Path;
+
 use crate::input::InputFiles;
 
 /// An observer of a running attempt, which may be shared with other threads.
@@ -23,6 +25,11 @@ pub trait Monitor: Send + Sync {
 
     /// Returns the id and address of the worker process that runs the attempt, if there is one.
     fn worker(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns a local directory for a reducer's spills, if the attempt's own is on shared storage.
+    fn scratch_dir(&self) -> Option<&Path> {
         None
     }
 

@@ -110,7 +110,7 @@ pub(crate) fn reduce_with(
     let name = format!("reduce-{}-{:016x}", task.number, attempt.attempt);
     let context = MergeContext {
         fetch,
-        dir: &attempt.folder,
+        dir: monitor.scratch_dir().unwrap_or(&attempt.folder),
         name: &name,
         memory_bytes: attempt.buffer_bytes(),
         monitor,

@@ -9,18 +9,18 @@ use std::time::Duration;
 use kontiki_schedule::{
     Assignment, AttemptRef, Cause, Counters, Failure, Phase, Report, Verdict, Work,
 };
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::fetch::{OutputLocations, WorkerFetch};
+use super::copy::copy_partition;
+use super::job_commit;
 use super::state::AttemptMonitor;
 use super::{Shared, WorkerJob};
 use crate::error::TaskError;
 use crate::input::InputFiles;
+use crate::rpc::proto::{VERDICT_COMMIT_JOB, verdict_from_proto};
 use crate::runtime::clock::now;
-use crate::runtime::{run_blocking, spawn_thread};
-use crate::shuffle::ShuffleError;
+use crate::runtime::{blocking_io, spawn_thread};
 use crate::task::{self, Attempt, MapOutput, MapStats, Monitor, ReduceStats, ReduceTask};
 
 /// The counter group of the built-in counters.
@@ -37,8 +37,7 @@ pub(super) async fn run(shared: Arc<Shared>, assignment: Assignment, monitor: Ar
         // The coordinator no longer needs a report.
         Err(TaskError::Cancelled) => shared.drop_output(&id),
         Err(error) => {
-            let locations = shared.locations(id.job);
-            let report = Report::Failed(to_failure(&error, &locations));
+            let report = Report::Failed(to_failure(&error));
             let (attempt, task, error) = (id.attempt, id.task, error_chain(&error));
             tracing::warn!(%attempt, %task, %error, "attempt failed");
             report_until_verdict(&shared, id, &report, &monitor).await;
@@ -86,6 +85,7 @@ struct InputMonitor<'a> {
     files: &'a InputFiles,
     worker: &'a str,
     retries_left: Option<u32>,
+    scratch_dir: Option<&'a Path>,
 }
 
 impl Monitor for InputMonitor<'_> {
@@ -107,6 +107,10 @@ impl Monitor for InputMonitor<'_> {
 
     fn worker(&self) -> Option<String> {
         Some(self.worker.to_owned())
+    }
+
+    fn scratch_dir(&self) -> Option<&Path> {
+        self.scratch_dir
     }
 
     fn said(&self, status: &str) {
@@ -132,20 +136,20 @@ async fn run_probe(
     let id = assignment.attempt;
     let dir = shared.dir.job_dir(id.job);
     let attempt = attempt_context(shared, job, assignment, &dir);
+    let task = shared.map_task(job, id).await?;
     let (thread_monitor, job) = (Arc::clone(monitor), Arc::clone(job));
     let worker = shared.name();
     let result = run_on_thread(id, move || {
         let failed = |source| TaskError::files("create", &dir, source);
         std::fs::create_dir_all(&dir).map_err(failed)?;
-        let task = job.description.maps.get(id.task.number as usize);
-        let task = task.ok_or(TaskError::Cancelled)?;
         let input_monitor = InputMonitor {
             inner: &thread_monitor,
             files: &job.files,
+            scratch_dir: None,
             worker: &worker,
             retries_left: None,
         };
-        job.program.probe(task, records, &attempt, &input_monitor)
+        job.program.probe(&task, records, &attempt, &input_monitor)
     });
     result.await?;
     report_until_verdict(shared, id, &Report::ProbePassed, monitor).await;
@@ -200,20 +204,20 @@ async fn run_map(
     let id = assignment.attempt;
     let attempt = attempt_context(shared, job, assignment, &dir);
     let (thread_monitor, thread_job) = (Arc::clone(monitor), Arc::clone(job));
+    let task = shared.map_task(job, id).await?;
     let (worker, retries_left) = (shared.name(), assignment.retries_left());
     let output = run_on_thread(id, move || {
         let failed = |source| TaskError::files("create", &dir, source);
         thread_job.description.create_work_dir(&dir).map_err(failed)?;
-        let task = thread_job.description.maps.get(id.task.number as usize);
-        let task = task.ok_or(TaskError::Cancelled)?;
         thread_monitor.expect(task.bytes());
         let input_monitor = InputMonitor {
             inner: &thread_monitor,
             files: &thread_job.files,
             worker: &worker,
             retries_left,
+            scratch_dir: None,
         };
-        let output = thread_job.program.map(task, &attempt, &input_monitor)?;
+        let output = thread_job.program.map(&task, &attempt, &input_monitor)?;
         // Publish skipped records before the report, so that the job cannot end without them.
         if let Some(file) = output.skipped.as_ref().filter(|_| !thread_monitor.is_cancelled()) {
             let name = format!("skipped-{}", id.task.number);
@@ -242,20 +246,26 @@ async fn run_reduce(
     monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
     let id = assignment.attempt;
-    let locations = shared.fetch_locations(id.job, assignment.outputs, monitor).await?;
-    let maps = job.description.maps.len() as u32;
-    let task = ReduceTask { number: id.task.number, maps };
+    let (partition, calls) = copy_partition(shared, assignment, job.maps, monitor).await?;
+    let task = ReduceTask { number: id.task.number, maps: job.maps };
     let dir = staging_directory(shared, job, &id);
     let attempt = attempt_context(shared, job, assignment, &dir);
-    let fetch = WorkerFetch::new(Arc::clone(shared), id.job, maps, locations, Handle::current());
+    let (worker, scratch_dir) = (shared.name(), shared.dir.job_dir(id.job));
     let (thread_monitor, thread_job) = (Arc::clone(monitor), Arc::clone(job));
     let output = run_on_thread(id, move || {
         let failed = |source| TaskError::files("create", &dir, source);
         thread_job.description.create_work_dir(&dir).map_err(failed)?;
-        thread_job.program.reduce(task, &fetch, &attempt, &*thread_monitor)
+        let monitor = InputMonitor {
+            inner: &thread_monitor,
+            files: &thread_job.files,
+            worker: &worker,
+            retries_left: None,
+            scratch_dir: Some(&scratch_dir),
+        };
+        thread_job.program.reduce(task, &partition, &attempt, &monitor)
     });
     let output = output.await?;
-    let counters = merge_counters(&output.counters, &reduce_counters(&output.figures));
+    let counters = merge_counters(&output.counters, &reduce_counters(&output.figures, calls));
     commit_output(shared, job, id, (&output.file, None), counters, monitor).await
 }
 
@@ -267,7 +277,7 @@ async fn commit_output(
     id: AttemptRef,
     (file, name): (&Path, Option<String>),
     counters: Counters,
-    monitor: &AttemptMonitor,
+    monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
     let name = name.unwrap_or_else(|| job.description.names().file_name(id.task.number));
     let result = commit_with_grant(shared, job, id, (file, name), counters, monitor).await;
@@ -287,7 +297,7 @@ async fn commit_with_grant(
     id: AttemptRef,
     (output, name): (&Path, String),
     counters: Counters,
-    monitor: &AttemptMonitor,
+    monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
     let failed = |source| TaskError::Files { action: "commit", path: output.to_path_buf(), source };
     let (thread_job, file) = (Arc::clone(job), output.to_path_buf());
@@ -329,25 +339,30 @@ async fn report_until_verdict(
     shared: &Arc<Shared>,
     id: AttemptRef,
     report: &Report,
-    monitor: &AttemptMonitor,
+    monitor: &Arc<AttemptMonitor>,
 ) -> Option<Verdict> {
+    let mut has_committed_job = false;
     loop {
-        match shared.report(id, report).await {
+        let number = shared.report(id, report).await;
+        match number.and_then(verdict_from_proto) {
             Some(Verdict::Unknown) => shared.register().await,
-            Some(verdict) => return Some(verdict),
+            Some(verdict) => {
+                if has_committed_job && verdict == Verdict::Accepted {
+                    job_commit::remove_fence(shared, id).await;
+                }
+                return Some(verdict);
+            }
+            None if number == Some(VERDICT_COMMIT_JOB)
+                && job_commit::run(shared, id, monitor).await.is_some() =>
+            {
+                has_committed_job = true
+            }
             None => sleep(RETRY_DELAY).await,
         }
         if monitor.is_cancelled() || shared.is_stopping() {
             return None;
         }
     }
-}
-
-/// Runs blocking disk or store I/O on tokio's blocking pool.
-async fn blocking_io<T: Send + 'static>(
-    run: impl FnOnce() -> std::io::Result<T> + Send + 'static,
-) -> std::io::Result<T> {
-    run_blocking(run).await.map_err(std::io::Error::other)?
 }
 
 /// Runs a task's blocking work, including user code, on a dedicated thread.
@@ -363,14 +378,10 @@ async fn run_on_thread<T: Send + 'static>(
     receiver.await.map_err(|_| TaskError::user("the task thread panicked"))?
 }
 
-fn to_failure(error: &TaskError, locations: &OutputLocations) -> Failure {
+fn to_failure(error: &TaskError) -> Failure {
     let cause = match error {
-        TaskError::Shuffle(shuffle) => Cause::Fetch {
-            map: shuffle.map(),
-            from: locations.attempt(shuffle.map()),
-            corrupt: matches!(shuffle, ShuffleError::Damaged { .. }),
-        },
-        TaskError::Files { .. } | TaskError::Unfit(_) => Cause::Worker,
+        // A reducer reads only its own copy, which was intact when it arrived.
+        TaskError::Shuffle(_) | TaskError::Files { .. } | TaskError::Unfit(_) => Cause::Worker,
         TaskError::User { suspects, .. } => Cause::User { suspects: suspects.clone() },
         _ => Cause::User { suspects: None },
     };
@@ -416,8 +427,9 @@ fn map_counters(stats: &MapStats) -> [(&'static str, u64); 11] {
     ]
 }
 
-fn reduce_counters(stats: &ReduceStats) -> [(&'static str, u64); 7] {
+fn reduce_counters(stats: &ReduceStats, calls: u64) -> [(&'static str, u64); 8] {
     [
+        ("reduce_shuffle_calls", calls),
         ("reduce_runs", stats.runs),
         ("reduce_fetched_bytes", stats.fetched_bytes),
         ("reduce_records", stats.records),

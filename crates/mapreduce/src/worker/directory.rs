@@ -52,7 +52,7 @@ impl WorkerDirectory {
 
     /// Returns the path of a map attempt's shuffle file.
     pub(super) fn output_path(&self, id: &AttemptRef) -> PathBuf {
-        self.job_dir(id.job).join(format!("map-{}-{:016x}", id.task.number, id.attempt.0))
+        self.job_dir(id.job).join(output_name(id.task.number, id.attempt.0))
     }
 
     fn counters_path(&self, id: &AttemptRef) -> PathBuf {
@@ -115,6 +115,10 @@ impl WorkerDirectory {
 fn parse_identity(text: &str) -> Option<(u64, u64)> {
     let (worker, epoch) = text.trim_end().split_once(' ')?;
     Some((u64::from_str_radix(worker, 16).ok()?, epoch.parse().ok()?))
+}
+
+pub(super) fn output_name(map: u32, attempt: u64) -> String {
+    format!("map-{map}-{attempt:016x}")
 }
 
 /// Parses a shuffle file's name into its attempt.

@@ -1,20 +1,19 @@
-//! Fetching of map output for reduce tasks, from the local disk or from other workers.
+//! The locations of map outputs, and random access to them for inspection.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_schedule::{AttemptId, AttemptRef, JobId, TaskId, WorkerId};
+use kontiki_schedule::{AttemptId, JobId, MapOutput, WorkerId};
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use super::shuffle_service::{READ_BYTES_MAX, reply_checksum};
-use super::{PeerConnections, Shared};
+use super::PeerConnections;
+use super::shuffle_service::READ_BYTES_MAX;
+use super::transfer::index_from_proto;
 use crate::rpc::proto::{BucketRequest, MapOutputsReply, ReadRequest};
 use crate::runtime::block_on;
-use crate::shuffle::{Bucket, Fetch, FileIdentity, LocalFetch, Run, ShuffleError};
+use crate::shuffle::{Bucket, Fetch, FileIdentity, ShuffleError};
 
 /// The number of tries before an unresponsive worker's output is reported as lost.
 const TRIES_MAX: u32 = 3;
@@ -33,6 +32,8 @@ pub(super) struct OutputLocation {
 #[derive(Clone, Debug, Default)]
 pub(super) struct OutputLocations {
     by_map: BTreeMap<u32, OutputLocation>,
+    /// The latest address of each worker.
+    pub(super) addresses: BTreeMap<WorkerId, String>,
     /// The position up to which the coordinator's output list has been read.
     pub(super) next: u64,
 }
@@ -42,13 +43,18 @@ impl OutputLocations {
         self.next = reply.next;
         for output in reply.outputs {
             let (attempt, worker) = (AttemptId(output.attempt), WorkerId(output.worker));
+            self.addresses.insert(worker, output.address.clone());
             let location = OutputLocation { attempt, worker, address: output.address };
             self.by_map.insert(output.map, location);
         }
     }
 
-    pub(super) fn attempt(&self, map: u32) -> AttemptId {
-        self.by_map.get(&map).map_or(AttemptId(0), |location| location.attempt)
+    pub(super) fn outputs(&self) -> impl Iterator<Item = MapOutput> {
+        self.by_map.iter().map(|(&map, it)| MapOutput {
+            map,
+            attempt: it.attempt,
+            worker: it.worker,
+        })
     }
 }
 
@@ -102,21 +108,13 @@ impl RemoteFetcher {
             let mut worker = peers.client(&location.address)?;
             worker.bucket(request).await.map(tonic::Response::into_inner)
         })?;
-        if reply_checksum(reply.buckets, &reply.runs) != reply.crc {
-            let reason = "run list CRC mismatch".to_owned();
-            return Err(ShuffleError::Damaged { map, offset: 0, what: reason });
-        }
-        let (job, attempt, buckets) = (self.job.0, location.attempt.0, reply.buckets);
-        let runs = reply.runs.iter().map(|run| Run {
-            offset: run.offset,
-            stored_bytes: run.stored_bytes,
-            decoded_bytes: run.decoded_bytes,
-            records: run.records,
-            largest_block: run.largest_block,
-            blocks: run.blocks,
-        });
-        let runs = runs.collect();
-        Ok(Bucket { file: FileIdentity { job, map, attempt, buckets }, bucket, runs })
+        let file = FileIdentity {
+            job: self.job.0,
+            map,
+            attempt: location.attempt.0,
+            buckets: reply.buckets,
+        };
+        index_from_proto(file, bucket, &reply)
     }
 
     fn read(
@@ -160,61 +158,6 @@ fn lost(map: u32, location: &OutputLocation, message: &str) -> ShuffleError {
 fn location_of(locations: &OutputLocations, map: u32) -> Result<&OutputLocation, ShuffleError> {
     let lost = || ShuffleError::Lost { map, reason: "no known location".into() };
     locations.by_map.get(&map).ok_or_else(lost)
-}
-
-/// A worker's access to all map outputs of a job, local or remote.
-pub(super) struct WorkerFetch {
-    shared: Arc<Shared>,
-    remote: RemoteFetcher,
-    locations: Arc<OutputLocations>,
-    local: LocalFetch,
-}
-
-impl WorkerFetch {
-    /// Creates a fetcher whose remote calls run on `runtime`. It must not be used on that runtime's
-    /// threads.
-    pub(super) fn new(
-        shared: Arc<Shared>,
-        job: JobId,
-        maps: u32,
-        locations: Arc<OutputLocations>,
-        runtime: Handle,
-    ) -> Self {
-        let path = |map| match locations.by_map.get(&map) {
-            Some(location) if location.worker == shared.tracker.worker => {
-                shared.dir.output_path(&AttemptRef {
-                    job,
-                    task: TaskId::map(map),
-                    attempt: location.attempt,
-                })
-            }
-            _ => PathBuf::new(),
-        };
-        let local = LocalFetch::new((0..maps).map(path).collect());
-        Self { local, shared, remote: RemoteFetcher { job, runtime }, locations }
-    }
-
-    fn is_local(&self, location: &OutputLocation) -> bool {
-        location.worker == self.shared.tracker.worker
-    }
-}
-
-impl Fetch for WorkerFetch {
-    fn bucket(&self, map: u32, bucket: u32) -> Result<Bucket, ShuffleError> {
-        let location = location_of(&self.locations, map)?;
-        if self.is_local(location) {
-            return self.local.bucket(map, bucket);
-        }
-        self.remote.bucket(&self.shared.peers, map, location, bucket)
-    }
-
-    fn read(&self, map: u32, offset: u64, buf: &mut [u8]) -> Result<(), ShuffleError> {
-        let location = location_of(&self.locations, map)?;
-        if self.is_local(location) {
-            return self.local.read(map, offset, buf);
-        }
-        self.remote.read(&self.shared.peers, map, location, offset, buf)
-    }
 }
 
 /// A snapshot of a job's available map outputs, for inspection by a client. It must not be used on

@@ -3,10 +3,13 @@
 //! Heartbeats run on threads that never execute user code.
 
 mod attempts;
+mod copy;
 mod directory;
 mod fetch;
+mod job_commit;
 mod shuffle_service;
 mod state;
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kontiki_net::{Limits, serve_routes};
-use kontiki_schedule::{AttemptRef, JobId, Report, SLOTS_MAX, Verdict};
+use kontiki_schedule::{AttemptRef, JobId, Report, SLOTS_MAX};
 use tokio::sync::{Notify, OnceCell, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -26,17 +29,20 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 
 use crate::error::TaskError;
-use crate::input::InputFiles;
+use crate::input::{InputFiles, MapTask};
 use crate::job::description::Description;
+use crate::job::payload;
 use crate::job::registry::Jobs;
 use crate::rpc::access::{Authenticated, Security, connect};
+use crate::rpc::address::advertised_address;
 use crate::rpc::failover::Coordinators;
+use crate::rpc::proto::partitions_server::PartitionsServer;
 use crate::rpc::proto::shuffle_client::ShuffleClient;
 use crate::rpc::proto::shuffle_server::ShuffleServer;
 use crate::rpc::proto::{
     self, Heard, MESSAGE_BYTES_MAX, MapOutputsRequest, PullRequest, RegisterRequest, ReportRequest,
     assignment_from_proto, attempt_from_proto, attempt_to_proto, heartbeat_to_proto,
-    held_output_to_proto, report_to_proto, verdict_from_proto,
+    held_output_to_proto, report_to_proto,
 };
 use crate::runtime::clock::now;
 use crate::runtime::spawn;
@@ -144,11 +150,17 @@ struct Shared {
 
 /// A worker's cached state for one job.
 struct WorkerJob {
+    /// The description, which may lack the map tasks.
     description: Description,
+    maps: u32,
     program: Arc<dyn Program>,
     files: InputFiles,
     /// A guard that keeps the job's input views alive, since map tasks may be re-executed.
     _views: ViewKeepAlive,
+}
+
+fn undecodable(error: serde_json::Error) -> TaskError {
+    TaskError::user(format!("cannot decode the job description: {error}"))
 }
 
 /// A pool of connections to other workers.
@@ -163,6 +175,10 @@ impl PeerConnections {
     }
 
     fn client(&self, address: &str) -> Result<ShuffleClient<Authenticated>, Status> {
+        Ok(ShuffleClient::new(self.channel(address)?).max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    fn channel(&self, address: &str) -> Result<Authenticated, Status> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let channel = match channels.get(address) {
             Some(channel) => channel.clone(),
@@ -174,7 +190,7 @@ impl PeerConnections {
                 channel
             }
         };
-        Ok(ShuffleClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX))
+        Ok(channel)
     }
 }
 
@@ -227,7 +243,9 @@ impl Worker {
             dir,
             peers: PeerConnections::new(config.security.clone()),
             coordinators,
-            address: config.advertise.unwrap_or_else(|| local.to_string()),
+            address: config
+                .advertise
+                .unwrap_or_else(|| advertised_address(local, &config.coordinator).to_string()),
             slots: config.slots,
             memory_bytes,
             slot_freed: Notify::new(),
@@ -303,9 +321,11 @@ impl Shared {
     ) -> [JoinHandle<()>; 4] {
         let service = ShuffleServer::new(shuffle_service::ShuffleService(Arc::clone(self)))
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let partitions = PartitionsServer::new(shuffle_service::ShuffleService(Arc::clone(self)))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let server = spawn(async move {
             let forever = std::future::pending();
-            let routes = Routes::new(service);
+            let routes = Routes::new(service).add_service(partitions);
             let result =
                 serve_routes(listener, routes, &security, &Limits::default(), forever).await;
             if let Err(error) = result {
@@ -385,7 +405,7 @@ impl Shared {
     async fn pull(self: Arc<Self>) {
         self.ensure_registered().await;
         loop {
-            let free = (self.slots as usize).saturating_sub(self.tracker.running());
+            let free = (self.slots as usize).saturating_sub(self.tracker.used_slots());
             if free == 0 {
                 self.slot_freed.notified().await;
                 continue;
@@ -523,8 +543,8 @@ impl Shared {
         }
     }
 
-    /// Sends a report once. Returns `None` if there is no verdict yet or the call failed.
-    async fn report(&self, id: AttemptRef, report: &Report) -> Option<Verdict> {
+    /// Sends a report once. Returns the verdict's number, or `None` if the call failed.
+    async fn report(&self, id: AttemptRef, report: &Report) -> Option<u32> {
         let request = ReportRequest {
             worker: self.tracker.worker.0,
             life: self.tracker.epoch.0,
@@ -533,7 +553,7 @@ impl Shared {
             stderr: self.tracker.stderr(&id),
         };
         let reply = self.call(self.coordinators.current().report(request)).await.ok()?;
-        verdict_from_proto(reply.verdict)
+        Some(reply.verdict)
     }
 
     /// Returns a job's state, fetching its description on first use.
@@ -553,15 +573,34 @@ impl Shared {
                     Err(_) => sleep(RETRY_DELAY).await,
                 }
             };
-            let description = Description::decode(&description.payload).map_err(|error| {
-                TaskError::user(format!("cannot decode the job description: {error}"))
-            })?;
+            let maps = description.maps;
+            let description = Description::decode(&description.payload).map_err(undecodable)?;
             let program = self.registry.program(&description.application)?;
-            let _views = store::keep_views_alive(&description.maps, false);
+            let _views = store::keep_ranges_alive(description.key_ranges(), false);
             let files = description.input_files();
-            Ok(Arc::new(WorkerJob { description, program, files, _views }))
+            Ok(Arc::new(WorkerJob { description, maps, program, files, _views }))
         };
         cell.get_or_try_init(fetch_job).await.map(Arc::clone)
+    }
+
+    /// Returns a map task's input, from the job's description or else from the coordinator.
+    async fn map_task(&self, job: &WorkerJob, id: AttemptRef) -> Result<MapTask, TaskError> {
+        if let Some(task) = job.description.maps.get(id.task.number as usize) {
+            return Ok(task.clone());
+        }
+        loop {
+            match self.call(self.coordinators.current().describe_task(attempt_to_proto(&id))).await
+            {
+                Ok(reply) => {
+                    let (task, samples) =
+                        payload::decode_task(&reply.payload).map_err(undecodable)?;
+                    job.files.add_samples(samples);
+                    return Ok(task);
+                }
+                Err(status) if status.code() == Code::NotFound => return Err(TaskError::Cancelled),
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
     }
 
     /// Returns the known locations of a job's map outputs.

@@ -1,15 +1,21 @@
-//! The gRPC service through which a worker serves its map output to reducers.
+//! The gRPC services through which a worker serves its map output.
 
 use std::sync::Arc;
 
 use kontiki_schedule::{AttemptId, AttemptRef, JobId, TaskId};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::Shared;
+use super::transfer::{ChunkReader, index_to_proto};
+use crate::rpc::proto::partitions_server::Partitions;
 use crate::rpc::proto::shuffle_server::Shuffle;
-use crate::rpc::proto::{self, BucketReply, BucketRequest, ReadReply, ReadRequest};
-use crate::runtime::run_blocking;
-use crate::shuffle::{self, ShuffleError, ShuffleFile};
+use crate::rpc::proto::{
+    BucketReply, BucketRequest, CopyChunk, CopyRequest, ReadReply, ReadRequest,
+};
+use crate::runtime::{run_blocking, spawn};
+use crate::shuffle::{ShuffleError, ShuffleFile};
 
 /// The maximum length of one read, in bytes.
 pub(super) const READ_BYTES_MAX: u64 = 4 << 20;
@@ -41,32 +47,6 @@ fn map_attempt(job: u64, map: u32, attempt: u64) -> AttemptRef {
     AttemptRef { job: JobId(job), task: TaskId::map(map), attempt: AttemptId(attempt) }
 }
 
-/// Computes the checksum of a bucket reply: a CRC32C over the bucket count and each run's six
-/// fields, all as little-endian `u64` values.
-pub(super) fn reply_checksum(buckets: u32, runs: &[proto::Run]) -> u32 {
-    let mut crc = crc32c::crc32c(&u64::from(buckets).to_le_bytes());
-    for run in runs {
-        let numbers = [run.offset, run.stored_bytes, run.decoded_bytes, run.records]
-            .into_iter()
-            .chain([u64::from(run.largest_block), u64::from(run.blocks)]);
-        for number in numbers {
-            crc = crc32c::crc32c_append(crc, &number.to_le_bytes());
-        }
-    }
-    crc
-}
-
-fn run_to_proto(run: &shuffle::Run) -> proto::Run {
-    proto::Run {
-        offset: run.offset,
-        stored_bytes: run.stored_bytes,
-        decoded_bytes: run.decoded_bytes,
-        records: run.records,
-        largest_block: run.largest_block,
-        blocks: run.blocks,
-    }
-}
-
 #[tonic::async_trait]
 impl Shuffle for ShuffleService {
     async fn bucket(
@@ -75,11 +55,7 @@ impl Shuffle for ShuffleService {
     ) -> Result<Response<BucketReply>, Status> {
         let BucketRequest { job, map, attempt: number, bucket } = request.into_inner();
         let id = map_attempt(job, map, number);
-        let reply = self.read_file(id, move |file| {
-            let runs: Vec<_> = file.bucket(bucket)?.runs.iter().map(run_to_proto).collect();
-            let buckets = file.identity().buckets;
-            Ok(BucketReply { buckets, crc: reply_checksum(buckets, &runs), runs })
-        });
+        let reply = self.read_file(id, move |file| Ok(index_to_proto(&file.bucket(bucket)?)));
         Ok(Response::new(reply.await?))
     }
 
@@ -95,5 +71,32 @@ impl Shuffle for ShuffleService {
             Ok(buf)
         });
         Ok(Response::new(ReadReply { bytes: bytes.await?.into() }))
+    }
+}
+
+#[tonic::async_trait]
+impl Partitions for ShuffleService {
+    type CopyStream = ReceiverStream<Result<CopyChunk, Status>>;
+
+    async fn copy(
+        &self,
+        request: Request<CopyRequest>,
+    ) -> Result<Response<Self::CopyStream>, Status> {
+        let request = request.into_inner();
+        if request.worker != self.0.tracker.worker.0 {
+            return Err(Status::unavailable("another worker answers at its address"));
+        }
+        let mut reader = ChunkReader::new(self.0.dir.job_dir(JobId(request.job)), request);
+        let (sender, chunks) = mpsc::channel(1);
+        // A slow reducer holds no thread, and only one chunk.
+        spawn(async move {
+            while let Ok(permit) = sender.reserve().await
+                && let Ok((Some(chunk), rest)) = run_blocking(move || (reader.next(), reader)).await
+            {
+                permit.send(Ok(chunk));
+                reader = rest;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(chunks)))
     }
 }

@@ -19,6 +19,8 @@ use crate::task::Monitor;
 pub(super) struct AttemptMonitor {
     progress: AtomicU64,
     cancelled: AtomicBool,
+    /// Whether a reducer waits for map output, and offers its slot meanwhile.
+    waiting: AtomicBool,
     /// The progress value when the attempt announced its remaining work, `total`. Both are 0 until
     /// then.
     baseline: AtomicU64,
@@ -34,6 +36,10 @@ const STDERR_BYTES_MAX: usize = 4096;
 impl AttemptMonitor {
     pub(super) fn new(is_probe: bool) -> Self {
         Self { is_probe, ..Self::default() }
+    }
+
+    pub(super) fn set_waiting(&self, is_waiting: bool) {
+        self.waiting.store(is_waiting, Relaxed);
     }
 
     /// Returns the completed fraction of the work, in thousandths.
@@ -196,6 +202,10 @@ impl AttemptTracker {
 
     pub(super) fn running(&self) -> usize {
         self.lock().running.len()
+    }
+
+    pub(super) fn used_slots(&self) -> usize {
+        self.lock().running.values().filter(|monitor| !monitor.waiting.load(Relaxed)).count()
     }
 
     /// Cancels an attempt. Returns whether it is running.

@@ -2,13 +2,14 @@
 //! process.
 
 use kontiki_mapreduce::client::{Client, SubmitOptions};
-use kontiki_mapreduce::input::{SPLIT_BYTES, list, plan};
+use kontiki_mapreduce::input::{SPLIT_BYTES, inspect_objects, list, plan};
 use kontiki_mapreduce::job::description::Description;
 use kontiki_mapreduce::job::spec::Application;
 use kontiki_mapreduce::local::{LocalJob, Progress, run};
 use kontiki_mapreduce::output::destination::Destination;
 use kontiki_mapreduce::storage::objects::ObjectUrl;
 use kontiki_mapreduce::streaming::{Commands, Streaming};
+use kontiki_mapreduce::table::align_to_rows;
 use kontiki_mapreduce::task::{Compiled, Program, output_name};
 
 use crate::cluster::{any_port, start_coordinator, start_worker, wait_for_end};
@@ -127,4 +128,27 @@ async fn workers_read_and_upload_objects() {
     }
     let entries: Vec<_> = std::fs::read_dir(root.path().join("out-index")).unwrap().collect();
     assert_eq!(entries.len(), 3, "nothing but outputs: {entries:?}");
+}
+
+#[test]
+fn compressed_object_without_an_extension_is_not_split() {
+    let url = "memory:///unnamed/log";
+    object(url).write(zstd::encode_all(&b"a line\n".repeat(99)[..], 1).unwrap()).unwrap();
+    let mut files = list(&[url]).unwrap();
+    inspect_objects(&mut files, 10).unwrap();
+    assert_eq!(plan(&files, 10).len(), 1);
+}
+
+#[test]
+fn table_object_is_split_between_rows_unless_it_is_one_of_many() {
+    const ROW: &str = "1,\"two\nlines\"\n";
+    let url = "memory:///rows/a.csv";
+    object(url).write(ROW.repeat(200_000)).unwrap();
+    for (copies, splits) in [(1, 4), (8, 8)] {
+        let mut maps = plan(&list(&vec![url; copies]).unwrap(), 700_003);
+        align_to_rows(&mut maps).unwrap();
+        let parts = || maps.iter().flat_map(|map| &map.parts).filter(|part| part.bytes() > 0);
+        assert_eq!(parts().count(), splits);
+        assert!(parts().all(|part| part.start % ROW.len() as u64 == 0));
+    }
 }

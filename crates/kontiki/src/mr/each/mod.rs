@@ -16,6 +16,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Args, value_parser};
 use kontiki_mapreduce::input::path_of;
+use kontiki_mapreduce::job::completion::remove_work_dir;
 use kontiki_mapreduce::output::descriptor::{self, Content};
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::streaming::each::{
@@ -27,7 +28,7 @@ use kontiki_mapreduce::task::create_dir_synced;
 use super::access::AccessArgs;
 use super::cluster::parse_timeout;
 use super::data::ignore_broken_pipe;
-use super::output_lock::{INCOMPLETE, OutputLock, rename_and_remove};
+use super::output_lock::{INCOMPLETE, OutputLock};
 use super::remote::cancel_abandoned;
 use super::run::parse_variable;
 
@@ -141,7 +142,7 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
         .with_context(context)?;
 
     let result = execute::run(args, &job, &manifest, output);
-    rename_and_remove(&work).and_then(|()| manifest.refresh()).with_context(context)?;
+    remove_work_dir(&work).and_then(|()| manifest.refresh()).with_context(context)?;
     if let Some(dir) = collect_written_files(&job.code, output).with_context(context)? {
         eprintln!(
             "warning: commands wrote files in their copy of --code, which are now in {}",
@@ -247,7 +248,7 @@ fn take_over(args: &EachArgs, output: &Path) -> Result<Option<OutputLock>> {
     // Release 0.3.0 recorded its wave in the lock file.
     abandoned.extend(lock.as_ref().and_then(OutputLock::job));
     // Without its lease file and its temporary files, the old job can neither start nor commit an item.
-    rename_and_remove(&output.join("_work")).with_context(context)?;
+    remove_work_dir(&output.join("_work")).with_context(context)?;
     let uncancelled = abandoned
         .iter()
         .find(|(url, job)| cancel_abandoned(&args.access, output, url, *job).is_err());

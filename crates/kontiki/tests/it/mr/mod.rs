@@ -15,6 +15,7 @@ mod observability;
 mod own_job;
 #[cfg(feature = "s3")]
 mod s3;
+mod shuffle;
 mod slowdown;
 mod store;
 mod streaming;

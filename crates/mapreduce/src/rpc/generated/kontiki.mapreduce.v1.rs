@@ -248,7 +248,8 @@ pub struct FetchFailure {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportReply {
-    /// 0 none yet, retry; 1 accepted; 2 granted; 3 superseded; 4 unknown worker.
+    /// 0 none yet, retry; 1 accepted; 2 granted; 3 superseded; 4 unknown worker; 5 commit the job,
+    /// then retry.
     #[prost(uint32, tag = "1")]
     pub verdict: u32,
 }
@@ -305,7 +306,7 @@ pub struct BucketReply {
     pub buckets: u32,
     #[prost(message, repeated, tag = "2")]
     pub runs: ::prost::alloc::vec::Vec<Run>,
-    /// The CRC32C of the bucket count and the runs' fields. See `shuffle_service`.
+    /// The CRC32C of the bucket count and the runs' fields. See `worker::transfer`.
     #[prost(fixed32, tag = "3")]
     pub crc: u32,
 }
@@ -341,6 +342,101 @@ pub struct ReadRequest {
 pub struct ReadReply {
     #[prost(bytes = "bytes", tag = "1")]
     pub bytes: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskDescription {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub payload: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyReport {
+    #[prost(uint64, tag = "1")]
+    pub worker: u64,
+    #[prost(message, optional, tag = "2")]
+    pub attempt: ::core::option::Option<Attempt>,
+    /// 0 copying, 1 waiting, 2 copied.
+    #[prost(uint32, tag = "3")]
+    pub stage: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub unreadable: ::prost::alloc::vec::Vec<UnreadableOutput>,
+    #[prost(message, repeated, tag = "5")]
+    pub unreachable: ::prost::alloc::vec::Vec<UnreachableWorker>,
+    #[prost(bool, tag = "6")]
+    pub reaches_nobody: bool,
+    /// The reducer's position in the list of map outputs.
+    #[prost(uint64, tag = "7")]
+    pub since: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnreadableOutput {
+    #[prost(uint32, tag = "1")]
+    pub map: u32,
+    #[prost(uint64, tag = "2")]
+    pub attempt: u64,
+    #[prost(uint64, tag = "3")]
+    pub worker: u64,
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnreachableWorker {
+    #[prost(uint64, tag = "1")]
+    pub worker: u64,
+    #[prost(uint64, tag = "2")]
+    pub milliseconds: u64,
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyReportReply {
+    #[prost(message, optional, tag = "1")]
+    pub outputs: ::core::option::Option<MapOutputsReply>,
+    #[prost(bool, tag = "2")]
+    pub may_reduce: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobCommitReport {
+    #[prost(uint64, tag = "1")]
+    pub worker: u64,
+    #[prost(message, optional, tag = "2")]
+    pub attempt: ::core::option::Option<Attempt>,
+    #[prost(string, optional, tag = "3")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyRequest {
+    /// The worker that the caller expects at this address.
+    #[prost(uint64, tag = "1")]
+    pub worker: u64,
+    #[prost(uint64, tag = "2")]
+    pub job: u64,
+    #[prost(uint32, tag = "3")]
+    pub bucket: u32,
+    /// The map tasks, and the attempt of each.
+    #[prost(uint32, repeated, tag = "4")]
+    pub maps: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint64, repeated, tag = "5")]
+    pub attempts: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyChunk {
+    #[prost(message, repeated, tag = "1")]
+    pub pieces: ::prost::alloc::vec::Vec<BucketPiece>,
+}
+/// A part of a bucket, whose runs are concatenated.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BucketPiece {
+    /// The map's position in the request.
+    #[prost(uint32, tag = "1")]
+    pub position: u32,
+    /// The bucket's index, in its first piece.
+    #[prost(message, optional, tag = "2")]
+    pub index: ::core::option::Option<BucketReply>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
+    /// The reason that the rest of the bucket cannot be read.
+    #[prost(string, optional, tag = "4")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Generated client implementations.
 pub mod coordinator_client {
@@ -480,7 +576,7 @@ pub mod coordinator_client {
         ) -> std::result::Result<tonic::Response<super::ReportReply>, tonic::Status> {
             kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Report", request.into_request()).await
         }
-        /// Returns a job's description.
+        /// Returns a job's description. That of a large job lacks the input of its map tasks.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::JobId>,
@@ -503,6 +599,33 @@ pub mod coordinator_client {
             request: impl tonic::IntoRequest<super::Sign>,
         ) -> std::result::Result<tonic::Response<super::Left>, tonic::Status> {
             kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Leave", request.into_request()).await
+        }
+        /// Returns the input of a map task, if the job's description lacks it.
+        pub async fn describe_task(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Attempt>,
+        ) -> std::result::Result<
+            tonic::Response<super::TaskDescription>,
+            tonic::Status,
+        > {
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/DescribeTask", request.into_request()).await
+        }
+        /// Reports on a reducer's copy phase, and returns the map outputs that are new to it.
+        pub async fn report_copy(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CopyReport>,
+        ) -> std::result::Result<
+            tonic::Response<super::CopyReportReply>,
+            tonic::Status,
+        > {
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/ReportCopy", request.into_request()).await
+        }
+        /// Reports that the job's output is marked as complete, or why it is not.
+        pub async fn report_job_commit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::JobCommitReport>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
+            kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/ReportJobCommit", request.into_request()).await
         }
     }
 }
@@ -559,7 +682,7 @@ pub mod coordinator_server {
             &self,
             request: tonic::Request<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::ReportReply>, tonic::Status>;
-        /// Returns a job's description.
+        /// Returns a job's description. That of a large job lacks the input of its map tasks.
         async fn describe(
             &self,
             request: tonic::Request<super::JobId>,
@@ -574,6 +697,27 @@ pub mod coordinator_server {
             &self,
             request: tonic::Request<super::Sign>,
         ) -> std::result::Result<tonic::Response<super::Left>, tonic::Status>;
+        /// Returns the input of a map task, if the job's description lacks it.
+        async fn describe_task(
+            &self,
+            request: tonic::Request<super::Attempt>,
+        ) -> std::result::Result<tonic::Response<super::TaskDescription>, tonic::Status> {
+            Err(tonic::Status::unimplemented("describe_task"))
+        }
+        /// Reports on a reducer's copy phase, and returns the map outputs that are new to it.
+        async fn report_copy(
+            &self,
+            request: tonic::Request<super::CopyReport>,
+        ) -> std::result::Result<tonic::Response<super::CopyReportReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("report_copy"))
+        }
+        /// Reports that the job's output is marked as complete, or why it is not.
+        async fn report_job_commit(
+            &self,
+            request: tonic::Request<super::JobCommitReport>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
+            Err(tonic::Status::unimplemented("report_job_commit"))
+        }
     }
     /// The coordinator's service. Heartbeats and pulls from an unknown worker fail with
     /// FAILED_PRECONDITION, after which the worker must register.
@@ -690,6 +834,15 @@ pub mod coordinator_server {
                 "/kontiki.mapreduce.v1.Coordinator/Leave" => {
                     kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::leave(s, r))
                 }
+                "/kontiki.mapreduce.v1.Coordinator/DescribeTask" => {
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::describe_task(s, r))
+                }
+                "/kontiki.mapreduce.v1.Coordinator/ReportCopy" => {
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::report_copy(s, r))
+                }
+                "/kontiki.mapreduce.v1.Coordinator/ReportJobCommit" => {
+                    kontiki_net::unary::serve(settings, req, &self.inner, |s, r| <T as Coordinator>::report_job_commit(s, r))
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -731,6 +884,306 @@ pub mod coordinator_server {
     }
 }
 /// Generated client implementations.
+pub mod partitions_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The service through which a worker serves its map outputs to reducers.
+    #[derive(Debug, Clone)]
+    pub struct PartitionsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> PartitionsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PartitionsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            PartitionsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Streams one bucket of each requested map output, in the order of the request.
+        pub async fn copy(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CopyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::CopyChunk>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kontiki.mapreduce.v1.Partitions/Copy",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kontiki.mapreduce.v1.Partitions", "Copy"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod partitions_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with PartitionsServer.
+    #[async_trait]
+    pub trait Partitions: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Copy method.
+        type CopyStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::CopyChunk, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams one bucket of each requested map output, in the order of the request.
+        async fn copy(
+            &self,
+            request: tonic::Request<super::CopyRequest>,
+        ) -> std::result::Result<tonic::Response<Self::CopyStream>, tonic::Status>;
+    }
+    /// The service through which a worker serves its map outputs to reducers.
+    #[derive(Debug)]
+    pub struct PartitionsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> PartitionsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for PartitionsServer<T>
+    where
+        T: Partitions,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let settings = kontiki_net::unary::Settings {
+                compression: [self.accept_compression_encodings, self.send_compression_encodings],
+                bytes_max: [self.max_decoding_message_size, self.max_encoding_message_size],
+            };
+            match req.uri().path() {
+                "/kontiki.mapreduce.v1.Partitions/Copy" => {
+                    #[allow(non_camel_case_types)]
+                    struct CopySvc<T: Partitions>(pub Arc<T>);
+                    impl<
+                        T: Partitions,
+                    > tonic::server::ServerStreamingService<super::CopyRequest>
+                    for CopySvc<T> {
+                        type Response = super::CopyChunk;
+                        type ResponseStream = T::CopyStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CopyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Partitions>::copy(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CopySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for PartitionsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "kontiki.mapreduce.v1.Partitions";
+    impl<T> tonic::server::NamedService for PartitionsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
 pub mod shuffle_client {
     #![allow(
         unused_variables,
@@ -741,7 +1194,7 @@ pub mod shuffle_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// The service through which a worker serves its map outputs.
+    /// The service for random access to a worker's map outputs.
     #[derive(Debug, Clone)]
     pub struct ShuffleClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -851,7 +1304,7 @@ pub mod shuffle_server {
             request: tonic::Request<super::ReadRequest>,
         ) -> std::result::Result<tonic::Response<super::ReadReply>, tonic::Status>;
     }
-    /// The service through which a worker serves its map outputs.
+    /// The service for random access to a worker's map outputs.
     #[derive(Debug)]
     pub struct ShuffleServer<T> {
         inner: Arc<T>,

@@ -1,10 +1,12 @@
 //! Conversions between protobuf messages and scheduler types. Decoding returns `None` if a required
 //! field is missing.
 
+use std::time::Duration;
+
 use kontiki_schedule as schedule;
 use kontiki_schedule::{
-    AttemptId, AttemptRef, Cause, JobId, Outcome, Report, TaskId, Verdict, Work, WorkerEpoch,
-    WorkerId,
+    AttemptId, AttemptRef, Cause, CopyStage, JobId, Outcome, Report, TaskId, Verdict, Work,
+    WorkerEpoch, WorkerId,
 };
 
 use super::generated as wire;
@@ -168,6 +170,61 @@ pub(crate) fn report_from_proto(report: wire::report_request::Report) -> Option<
             };
             Report::Failed(schedule::Failure { error: failure.error, cause })
         }
+    })
+}
+
+/// The stages of a copy phase, by their number on the wire.
+const COPY_STAGES: [CopyStage; 3] = [CopyStage::Copying, CopyStage::Waiting, CopyStage::Copied];
+
+pub(crate) fn copy_report_to_proto(
+    worker: WorkerId,
+    attempt: &AttemptRef,
+    report: schedule::CopyReport,
+    since: u64,
+) -> wire::CopyReport {
+    let unreadable = report.unreadable.into_iter().map(|(output, error)| wire::UnreadableOutput {
+        map: output.map,
+        attempt: output.attempt.0,
+        worker: output.worker.0,
+        error,
+    });
+    let unreachable = report.unreachable.into_iter().map(|it| wire::UnreachableWorker {
+        worker: it.worker.0,
+        milliseconds: it.duration.as_millis() as u64,
+        error: it.error,
+    });
+    wire::CopyReport {
+        worker: worker.0,
+        attempt: Some(attempt_to_proto(attempt)),
+        stage: COPY_STAGES.iter().position(|stage| *stage == report.stage).unwrap_or(0) as u32,
+        unreadable: unreadable.collect(),
+        unreachable: unreachable.collect(),
+        reaches_nobody: report.reaches_nobody,
+        since,
+    }
+}
+
+pub(crate) fn copy_report_from_proto(report: wire::CopyReport) -> Option<schedule::CopyReport> {
+    let unreadable = report.unreadable.into_iter().map(|it| {
+        (
+            schedule::MapOutput {
+                map: it.map,
+                attempt: AttemptId(it.attempt),
+                worker: WorkerId(it.worker),
+            },
+            it.error,
+        )
+    });
+    let unreachable = report.unreachable.into_iter().map(|it| schedule::UnreachableWorker {
+        worker: WorkerId(it.worker),
+        duration: Duration::from_millis(it.milliseconds),
+        error: it.error,
+    });
+    Some(schedule::CopyReport {
+        stage: *COPY_STAGES.get(report.stage as usize)?,
+        unreadable: unreadable.collect(),
+        unreachable: unreachable.collect(),
+        reaches_nobody: report.reaches_nobody,
     })
 }
 

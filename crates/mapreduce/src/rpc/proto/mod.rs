@@ -4,8 +4,9 @@ mod convert;
 
 pub(crate) use convert::{
     assignment_from_proto, assignment_to_proto, attempt_from_proto, attempt_to_proto,
-    heartbeat_from_proto, heartbeat_to_proto, held_output_from_proto, held_output_to_proto,
-    report_from_proto, report_to_proto, status_to_proto, verdict_from_proto, verdict_to_proto,
+    copy_report_from_proto, copy_report_to_proto, heartbeat_from_proto, heartbeat_to_proto,
+    held_output_from_proto, held_output_to_proto, report_from_proto, report_to_proto,
+    status_to_proto, verdict_from_proto, verdict_to_proto,
 };
 pub use generated::*;
 
@@ -18,6 +19,9 @@ mod generated {
 /// The message size limit, which fits a job description with a million splits.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
+/// The verdict with which the coordinator asks for the job commit.
+pub(crate) const VERDICT_COMMIT_JOB: u32 = 5;
+
 /// The protocol version, which must match between a coordinator and its workers. It does not
 /// follow the crate's version, so that releases with the same protocol work together.
-pub const VERSION: &str = "0.1.0+mapreduce.1";
+pub const VERSION: &str = "0.5.0+mapreduce.2";

@@ -28,6 +28,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use tokio_stream::StreamExt;
 
+use crate::runtime::parallel::{THREADS, try_map};
 use crate::runtime::{self, storage_runtime};
 
 use multipart::PendingMultipart;
@@ -49,6 +50,11 @@ fn part_bytes(bytes: u64) -> u64 {
 pub fn is_url(name: &[u8]) -> bool {
     let scheme = name.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
     scheme > 1 && name.get(scheme..).is_some_and(|rest| rest.starts_with(b"://"))
+}
+
+/// Returns whether `name` is a URL of something other than a local file.
+pub(crate) fn is_remote(name: &[u8]) -> bool {
+    is_url(name) && !name.starts_with(b"file:")
 }
 
 fn block_on<T>(call: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
@@ -345,7 +351,21 @@ impl ObjectReader {
             let Backend::Store { store, path, .. } = &self.location.0 else {
                 return Err(io::Error::other("a local file cannot be read as an object"));
             };
-            *chunk = (offset, block_on(store.get_range(path, offset..end))?);
+            // One connection is slow, so a chunk beyond the usual size is fetched over several.
+            let step = if self.chunk_bytes > CHUNK_BYTES {
+                self.chunk_bytes / THREADS as u64
+            } else {
+                CHUNK_BYTES
+            };
+            let starts: Vec<u64> = (offset..end).step_by(step as usize).collect();
+            let fetch =
+                |start: &u64| block_on(store.get_range(path, *start..end.min(start + step)));
+            *chunk = Default::default();
+            let pieces: Vec<Bytes> = try_map(&starts, fetch).collect::<io::Result<_>>()?;
+            *chunk = (
+                offset,
+                if let [only] = &pieces[..] { only.clone() } else { pieces.concat().into() },
+            );
         }
         let (start, bytes) = &*chunk;
         let from = usize::try_from(offset - start).unwrap_or(usize::MAX);

@@ -33,6 +33,7 @@ pub use crate::input_plan::{KeyRange, ListedKeys};
 pub use fence::Fence;
 pub(crate) use input::{KeysReader, list, sample_lines};
 pub(crate) use output::{KeysOutput, PreparedKeys};
+pub(crate) use views::keep_ranges_alive;
 pub use views::{ViewKeepAlive, keep_views_alive};
 
 /// The URL scheme of a Kontiki store.

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::client;
-use crate::input_plan::MapTask;
+use crate::input_plan::{KeyRange, MapTask};
 use crate::runtime::{spawn_on, storage_runtime};
 
 /// The renewal interval, which is a quarter of a view's idle timeout.
@@ -31,7 +31,14 @@ pub struct ViewKeepAlive {
 /// Otherwise that is left to the process that opened them.
 pub fn keep_views_alive(maps: &[MapTask], close: bool) -> ViewKeepAlive {
     let parts = maps.iter().flat_map(|map| &map.parts);
-    let ranges = parts.filter_map(|part| part.keys.as_ref());
+    keep_ranges_alive(parts.filter_map(|part| part.keys.as_ref()), close)
+}
+
+/// Like [`keep_views_alive`], for the views of these ranges.
+pub(crate) fn keep_ranges_alive<'a>(
+    ranges: impl Iterator<Item = &'a KeyRange>,
+    close: bool,
+) -> ViewKeepAlive {
     let views: BTreeSet<_> =
         ranges.map(|range| (range.address.clone(), range.view)).collect_btree();
     let has_views = !views.is_empty();
@@ -56,6 +63,13 @@ async fn renew_views(mut views: BTreeSet<(String, u64)>) {
             }
         }
         views.retain(|entry| !expired.contains(entry));
+    }
+}
+
+impl ViewKeepAlive {
+    /// Leaves the views open when the guard is dropped, for a job that outlives its driver.
+    pub fn detach(&mut self) {
+        self.close = false;
     }
 }
 

@@ -1,0 +1,229 @@
+//! The driver of a reducer's [`CopyPhase`]: its calls to other workers and to the coordinator.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_schedule::{
+    Assignment, AttemptId, AttemptRef, CopyPhase, CopyReport, CopyStage, MapOutput, WorkerId,
+};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::Shared;
+use super::state::AttemptMonitor;
+use super::transfer::{ChunkReader, ChunkWriter};
+use crate::error::TaskError;
+use crate::rpc::failover::root_cause;
+use crate::rpc::proto::partitions_client::PartitionsClient;
+use crate::rpc::proto::{CopyChunk, CopyRequest, MESSAGE_BYTES_MAX, copy_report_to_proto};
+use crate::runtime::clock::now;
+use crate::runtime::{block_on, blocking_io, spawn_thread};
+use crate::shuffle::{Segment, Spool, SpooledPartition};
+use crate::task::Monitor;
+
+/// The longest wait for a chunk. Keepalives detect a dead worker sooner, so this is for a hung disk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The part of an attempt's memory that holds copies. It is small, since a waiting reducer keeps
+/// them while a map uses its slot.
+const MEMORY_DIVISOR: u64 = 8;
+
+/// Copies the partition of a reduce attempt. Returns it with the number of calls to other workers.
+pub(super) async fn copy_partition(
+    shared: &Arc<Shared>,
+    assignment: &Assignment,
+    maps: u32,
+    monitor: &Arc<AttemptMonitor>,
+) -> Result<(SpooledPartition, u64), TaskError> {
+    let id = assignment.attempt;
+    let path = shared.dir.job_dir(id.job).join(format!("copy-{:016x}", id.attempt.0));
+    let failed = |source| TaskError::files("write", &path, source);
+    let (spool_path, memory_bytes) = (path.clone(), shared.memory_bytes / MEMORY_DIVISOR);
+    let spool = Arc::new(
+        blocking_io(move || Spool::create(&spool_path, memory_bytes)).await.map_err(failed)?,
+    );
+    let mut copier = Copier::start(shared, assignment, maps, monitor).await?;
+    let (sender, mut ended) = mpsc::channel(1);
+    let mut calls = 0;
+    while !monitor.is_cancelled() {
+        while let Some((worker, outputs)) = copier.phase.next_call(now()) {
+            calls += u64::from(worker != shared.tracker.worker);
+            let call = Call {
+                shared: Arc::clone(shared),
+                monitor: Arc::clone(monitor),
+                spool: Arc::clone(&spool),
+                address: copier.addresses.get(&worker).cloned().unwrap_or_default(),
+                reduce: id,
+                sender: sender.clone(),
+            };
+            call.start(worker, outputs)?;
+        }
+        if let Some(report) = copier.phase.next_report(now()) {
+            if copier.report(report).await {
+                return Ok((SpooledPartition { spool, segments: copier.segments }, calls));
+            }
+            // A slow coordinator must not keep the calls from ending.
+            while let Ok(call) = ended.try_recv() {
+                copier.end_call(call.map_err(failed)?);
+            }
+        } else if let Ok(Some(call)) = timeout(CopyPhase::POLL_INTERVAL / 2, ended.recv()).await {
+            copier.end_call(call.map_err(failed)?);
+        }
+    }
+    Err(TaskError::Cancelled)
+}
+
+/// The state of one attempt's copy phase.
+struct Copier<'a> {
+    shared: &'a Shared,
+    monitor: &'a AttemptMonitor,
+    id: AttemptRef,
+    phase: CopyPhase,
+    /// The position in the coordinator's list of map outputs.
+    position: u64,
+    addresses: BTreeMap<WorkerId, String>,
+    segments: BTreeMap<u32, Segment>,
+}
+
+impl<'a> Copier<'a> {
+    async fn start(
+        shared: &'a Shared,
+        assignment: &Assignment,
+        maps: u32,
+        monitor: &'a AttemptMonitor,
+    ) -> Result<Self, TaskError> {
+        let id = assignment.attempt;
+        let known = shared.fetch_locations(id.job, assignment.outputs, monitor).await?;
+        let mut phase = CopyPhase::new(shared.tracker.worker, maps, now());
+        known.outputs().for_each(|output| phase.add_output(output));
+        let (position, addresses) = (known.next, known.addresses.clone());
+        Ok(Self { shared, monitor, id, phase, position, addresses, segments: BTreeMap::new() })
+    }
+
+    /// Sends a report once. Returns whether the attempt may start to reduce.
+    async fn report(&mut self, report: CopyReport) -> bool {
+        let (shared, missing) = (self.shared, self.phase.missing());
+        let is_waiting = report.stage == CopyStage::Waiting;
+        self.monitor.set_waiting(is_waiting);
+        self.monitor.said(&match missing {
+            0 => String::new(),
+            _ if is_waiting => format!("waiting for {missing} map outputs"),
+            _ => format!("copying {missing} map outputs"),
+        });
+        if is_waiting {
+            shared.slot_freed.notify_one();
+        }
+        let request = copy_report_to_proto(shared.tracker.worker, &self.id, report, self.position);
+        let reply = shared
+            .call_with_timeout(
+                shared.short_timeout(),
+                shared.coordinators.current().report_copy(request),
+            )
+            .await;
+        let Ok(reply) = reply else { return false };
+        let list = reply.outputs.unwrap_or_default();
+        self.position = list.next;
+        for output in list.outputs {
+            let worker = WorkerId(output.worker);
+            self.addresses.insert(worker, output.address);
+            self.phase.add_output(MapOutput {
+                map: output.map,
+                attempt: AttemptId(output.attempt),
+                worker,
+            });
+        }
+        reply.may_reduce
+    }
+
+    fn end_call(&mut self, call: EndedCall) {
+        for (output, bucket) in call.buckets {
+            match bucket {
+                Err(error) => self.phase.record_unreadable(output, error),
+                Ok(segment) if self.phase.record_copy(output.map) => {
+                    drop(self.segments.insert(output.map, segment))
+                }
+                Ok(_) => {}
+            }
+        }
+        self.phase.end_call(call.worker, call.result, now());
+    }
+}
+
+/// A call to one worker.
+struct Call {
+    shared: Arc<Shared>,
+    monitor: Arc<AttemptMonitor>,
+    spool: Arc<Spool>,
+    address: String,
+    reduce: AttemptRef,
+    sender: mpsc::Sender<io::Result<EndedCall>>,
+}
+
+struct EndedCall {
+    worker: WorkerId,
+    buckets: Vec<(MapOutput, Result<Segment, String>)>,
+    result: Result<(), String>,
+}
+
+type Chunks = Box<dyn Iterator<Item = Result<CopyChunk, Status>>>;
+
+impl Call {
+    /// Runs the call on its own thread. On the blocking pool, the calls of many slots could leave
+    /// no thread to serve those of other workers.
+    fn start(self, worker: WorkerId, outputs: Vec<MapOutput>) -> Result<(), TaskError> {
+        let runtime = Handle::current();
+        let thread = spawn_thread("copy".into(), move || {
+            let _context = runtime.enter();
+            // The attempt may have ended.
+            let _ = self.sender.blocking_send(self.run(worker, outputs));
+        });
+        thread.map_err(|error| TaskError::Unfit(format!("cannot spawn a thread: {error}")))
+    }
+
+    /// Copies as much as the worker delivers. Fails only if the spool cannot be written.
+    fn run(&self, worker: WorkerId, outputs: Vec<MapOutput>) -> io::Result<EndedCall> {
+        let (maps, attempts) = outputs.iter().map(|it| (it.map, it.attempt.0)).unzip();
+        let request = CopyRequest {
+            worker: worker.0,
+            job: self.reduce.job.0,
+            bucket: self.reduce.task.number,
+            maps,
+            attempts,
+        };
+        let mut writer = ChunkWriter::new(&request, &self.spool);
+        let chunks = self
+            .open(request.clone())
+            .unwrap_or_else(|status| Box::new(std::iter::once(Err(status))));
+        let mut error = (!outputs.is_empty()).then(|| "the stream ended early".to_owned());
+        for chunk in chunks.take_while(|_| !self.sender.is_closed()) {
+            let Ok(chunk) = chunk.map_err(|status| error = Some(root_cause(&status))) else {
+                break;
+            };
+            chunk.pieces.iter().try_for_each(|piece| writer.write(piece))?;
+            self.monitor.advanced(1);
+        }
+        let result = error.filter(|_| writer.buckets.is_empty()).map_or(Ok(()), Err);
+        Ok(EndedCall { worker, buckets: outputs.into_iter().zip(writer.buckets).collect(), result })
+    }
+
+    fn open(&self, request: CopyRequest) -> Result<Chunks, Status> {
+        if request.worker == self.shared.tracker.worker.0 {
+            return Ok(Box::new(
+                ChunkReader::new(self.shared.dir.job_dir(self.reduce.job), request).map(Ok),
+            ));
+        }
+        let client = PartitionsClient::new(self.shared.peers.channel(&self.address)?);
+        let mut stream =
+            wait(client.max_decoding_message_size(MESSAGE_BYTES_MAX).copy(request))?.into_inner();
+        Ok(Box::new(std::iter::from_fn(move || wait(stream.message()).transpose())))
+    }
+}
+
+fn wait<T>(reply: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let reply = block_on(&Handle::current(), timeout(CHUNK_TIMEOUT, reply));
+    reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")))
+}
