@@ -9,37 +9,17 @@ import json
 import shutil
 import signal
 import statistics
-import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import runner
 from runner import Json, options, output
-from runner.systems import System, address, free_ports
+from runner.mapreduce import MapReduce
 
 MAPS = 64
 
 
-class Cluster(System):
-    """A coordinator and single-slot workers."""
-
-    def __init__(self, run: runner.Run, workers: int) -> None:
-        super().__init__(run, f"workers-{workers}", run.kontiki)
-        self.run = run
-        listen = address(free_ports(1)[0])
-        self.connect = options(coordinator=f"http://{listen}")
-        flags = options(listen=listen, lease=10, dir=self.directory / "coordinator")
-        self.spawn(run.kontiki, "mr", "coordinator", *flags)
-        self.workers = [self.start_worker(number) for number in range(workers)]
-        self.wait_until(lambda: len(self.status()["workers"]) == workers)
-
-    def start_worker(self, number: int) -> subprocess.Popen[bytes]:
-        flags = options(slots=1, memory="64MiB", dir=self.directory / f"worker-{number}")
-        return self.spawn(self.run.kontiki, "mr", "worker", *self.connect, *flags)
-
-    def status(self) -> Json:
-        return dict(json.loads(output(self.run.kontiki, "mr", "status", "--json", *self.connect)))
-
+class Cluster(MapReduce):
     def count_words(self, kill_at: float = 0, throttle: bool = False) -> Json:
         """Returns a job's report. `kill_at` is a share of the map tasks."""
         out, split = self.directory / "out", (self.run.arguments.text_mib << 20) // MAPS

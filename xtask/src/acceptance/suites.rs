@@ -169,7 +169,7 @@ static SIMULATION: [Item; 6] = [
     },
 ];
 
-static MAPREDUCE: [Item; 12] = [
+static MAPREDUCE: [Item; 13] = [
     Item {
         name: "words",
         title: "word count and index: any split size matches an independent implementation",
@@ -193,6 +193,12 @@ static MAPREDUCE: [Item; 12] = [
         title: "a killed worker costs at most 35 %, one that is ten times slower at most 50 %",
         timeout: minutes(30),
         tests: &[("kontiki", "mr::slowdown::")],
+    },
+    Item {
+        name: "shuffle",
+        title: "1,000 maps and 100 reduces, and a sort whose workers are replaced",
+        timeout: minutes(40),
+        tests: &[("kontiki", "mr::shuffle::")],
     },
     Item {
         name: "damage",
