@@ -6,6 +6,7 @@
 #![expect(unsafe_code, reason = "calls foreign functions")]
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::{c_int, c_long};
 
 use kontiki_bench::allocations::Counting;
 use libmimalloc_sys as ffi;
@@ -18,6 +19,18 @@ const ALIGNMENT: usize = align_of::<usize>();
 static ALLOCATOR: Counting<MiMalloc> = Counting(MiMalloc);
 
 struct MiMalloc;
+
+/// Makes the allocator return freed memory to the system at once. A process whose threads keep
+/// changing otherwise holds about twice what it uses.
+pub fn release_memory_eagerly() {
+    /// `mi_option_purge_delay`, for which the bindings have no constant.
+    const PURGE_DELAY: c_int = 15;
+    unsafe extern "C" {
+        fn mi_option_set(option: c_int, value: c_long);
+    }
+    // SAFETY: the call stores an integer in mimalloc's table of options, and checks the index.
+    unsafe { mi_option_set(PURGE_DELAY, 0) }
+}
 
 // SAFETY: each call returns null, or a block of the requested size and at least the requested
 // alignment. `mi_free` and both forms of `mi_realloc` accept any such block, from any thread.

@@ -5,6 +5,8 @@
 
 mod allocator;
 
+pub use allocator::release_memory_eagerly;
+
 use std::pin::Pin;
 
 use kontiki_node::{Addresses, Management, Settings, StartError};

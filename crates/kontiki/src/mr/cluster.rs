@@ -111,6 +111,7 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<()> {
 
 /// Runs a worker until Ctrl-C or SIGTERM.
 pub(super) fn worker(args: &WorkerArgs) -> Result<()> {
+    kontiki_runtime::release_memory_eagerly();
     if let Some(parent) = args.parent {
         die_with(parent)?;
     }
