@@ -139,21 +139,23 @@ impl Scheduler {
     ) -> Option<TaskId> {
         let tasks = job.tasks(phase);
         let allowed = backups_allowed(tasks.count(), self.config.backups_permille);
-        if job.limits.has_no_backups || tasks.waiting() > 0 || tasks.counts.backups >= allowed {
+        if job.limits.has_no_backups || tasks.waiting() > 0 || self.config.backup_percent == 0 {
             return None;
         }
         let (percent, min_age) = (self.config.backup_percent, self.config.backup_age_min);
-        let threshold = straggler_age(&tasks.durations, percent, min_age)?;
+        let threshold = straggler_age(&tasks.durations, percent, min_age)
+            .filter(|_| tasks.counts.backups < allowed);
         let mut worst = None;
         for attempt in self.attempts.values() {
             let age = now.since(attempt.active_since);
+            let is_slow =
+                !attempt.is_waiting() && threshold.is_some_and(|threshold| age >= threshold);
             let is_candidate = attempt.id.job == job.id && attempt.id.task.phase == phase;
             if !is_candidate
                 || attempt.is_probe
                 || attempt.ready
-                || attempt.is_waiting()
                 || attempt.worker == worker
-                || age < threshold
+                || !(is_slow || self.is_presumed_dead(job, attempt.worker, now))
                 || Penalty::of(job, attempt.id.task, worker, now) != Penalty::default()
             {
                 continue;

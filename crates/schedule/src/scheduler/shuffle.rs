@@ -1,8 +1,6 @@
 //! The scheduler's side of the copy phase: the slots of waiting reducers, and the attribution of
 //! failed copies to workers.
 
-use std::time::Duration;
-
 use kontiki_types::Instant;
 
 use crate::job::Job;
@@ -87,10 +85,18 @@ impl Scheduler {
         }
     }
 
-    /// Returns how long a worker may be unreachable: three heartbeats, so that its own show
-    /// whether it is alive.
-    fn outage_max(&self) -> Duration {
-        self.config.lease * 3 / 10
+    /// Returns whether a worker has missed a heartbeat.
+    fn is_silent(&self, worker: WorkerId, now: Instant) -> bool {
+        self.workers
+            .get(&worker)
+            .is_none_or(|it| it.lease_until.since(now) < self.config.lease * 85 / 100)
+    }
+
+    /// Returns whether neither reducers nor the coordinator hear from a worker. Its attempts then
+    /// get backups, instead of holding up the job until their leases expire.
+    pub(super) fn is_presumed_dead(&self, job: &Job, worker: WorkerId, now: Instant) -> bool {
+        job.health.get(&worker).is_some_and(|it| it.shuffle.discarded_at.is_some())
+            && self.is_silent(worker, now)
     }
 
     /// Blames either the reducer's worker, or the workers that it cannot reach.
@@ -105,17 +111,15 @@ impl Scheduler {
         let is_overdue = |it: &&UnreachableWorker| {
             let Some(holder) = self.workers.get(&it.worker) else { return false };
             let discarded_at = job.health.get(&it.worker).and_then(|it| it.shuffle.discarded_at);
-            it.duration.min(now.since(discarded_at.unwrap_or(holder.registered_at)))
-                >= self.outage_max()
+            // A live worker may be unreachable for three heartbeats.
+            let outage_max = self.config.lease * 3 / 10;
+            now.since(discarded_at.unwrap_or(holder.registered_at)) >= outage_max
+                && (it.duration >= outage_max || self.is_silent(it.worker, now))
         };
         let overdue: Vec<_> = report.unreachable.iter().filter(is_overdue).collect();
         let Some(first) = overdue.first() else { return };
-        let is_alive = |id: &WorkerId| {
-            self.workers
-                .get(id)
-                .is_some_and(|it| it.lease_until + self.outage_max() > now + self.config.lease)
-        };
-        let witnesses = report.unreachable.iter().filter(|it| is_alive(&it.worker)).count();
+        let witnesses =
+            report.unreachable.iter().filter(|it| !self.is_silent(it.worker, now)).count();
         // Between two workers the fault could be either's, so the one that was blamed first yields.
         let witnesses_min = if job.excludes(worker, Phase::Map, now) { 1 } else { 2 };
         let can_take_over =

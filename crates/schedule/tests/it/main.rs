@@ -4,3 +4,4 @@ mod faulty;
 mod harness;
 mod rules;
 mod scale;
+mod shuffle;
