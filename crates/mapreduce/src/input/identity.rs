@@ -161,6 +161,14 @@ impl InputFiles {
         Self { reads_heads: true, ..Self::default() }
     }
 
+    /// Forgets the files that only this task reads, of which a worker may see millions.
+    pub(crate) fn forget_unsplit(&self, task: &MapTask) {
+        for part in task.parts.iter().filter(|part| part.bytes() == part.file_bytes) {
+            self.samples.lock().unwrap_or_else(PoisonError::into_inner).remove(&part.file);
+            self.versions.lock().unwrap_or_else(PoisonError::into_inner).remove(&part.name);
+        }
+    }
+
     pub(crate) fn add_samples(&self, samples: FileSamples) {
         self.samples.lock().unwrap_or_else(PoisonError::into_inner).extend(samples);
     }

@@ -218,6 +218,10 @@ async fn run_map(
             scratch_dir: None,
         };
         let output = thread_job.program.map(&task, &attempt, &input_monitor)?;
+        if thread_job.description.maps.is_empty() {
+            // A rerun fetches the task again, with its samples.
+            thread_job.files.forget_unsplit(&task);
+        }
         // Publish skipped records before the report, so that the job cannot end without them.
         if let Some(file) = output.skipped.as_ref().filter(|_| !thread_monitor.is_cancelled()) {
             let name = format!("skipped-{}", id.task.number);
