@@ -326,9 +326,9 @@ impl World {
                     worker.start(self.now);
                     let event = match (worker.is_unreachable, worker.reaches_nobody) {
                         (false, false) => "starts",
-                        (true, false) => "starts, unreachable for other workers",
-                        (false, true) => "starts, unable to call other workers",
-                        (true, true) => "starts, cut off from other workers",
+                        (true, false) => "starts, with inbound shuffle calls blocked",
+                        (false, true) => "starts, with outbound shuffle calls blocked",
+                        (true, true) => "starts, with all shuffle calls blocked",
                     };
                     self.trace.add_worker(self.now, id, event);
                     self.events.add(self.now, Event::Step(id));
