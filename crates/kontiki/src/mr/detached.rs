@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::access::AccessArgs;
 use super::cluster::{runtime, select_job};
 use super::remote::{
-    ProgressLine, RECONNECT_TIMEOUT, connect, failure, format_summary, summary_json,
+    ProgressLine, RECONNECT_TIMEOUT, connect, failure, print_summary, summary_json,
 };
 
 #[derive(Args, Debug)]
@@ -57,18 +57,17 @@ pub(super) fn wait(args: &WaitArgs) -> Result<()> {
     if let Some(error) = details["error"].as_str() {
         bail!("the job failed: {error}");
     }
-    // This machine need not see the output.
-    let output = details["output"].as_str().map(Path::new).filter(|output| output.is_dir());
-    if let Some(output) = output.filter(|output| check_complete(output).is_err()) {
-        eprintln!(
-            "warning: {} is not marked as complete\nhint: `kontiki mr status` shows the job's errors",
+    // This machine need not see the output. A wave of `mr each` is only a part of one.
+    let output = Path::new(details["output"].as_str().unwrap_or_default());
+    if output.is_dir() && details["name"] != "each" && check_complete(output).is_err() {
+        bail!(
+            "the job is done, but {} is not marked as complete\nhint: `kontiki mr status` shows \
+             the job's errors",
             output.display()
         );
     }
     let seconds = details["seconds"].as_f64().unwrap_or_default();
-    if !args.quiet {
-        eprintln!("{}", format_summary(&status, seconds));
-    }
+    print_summary(&status, output, seconds, args.quiet);
     if args.json {
         println!("{}", summary_json(&status, seconds));
     }
@@ -84,7 +83,7 @@ pub(super) fn check_ended(access: &AccessArgs, url: &str, job: u64) -> Result<()
                 JobId(job)
             ),
             Ok(_) | Err(ClientError::NoJob) => Ok(()),
-            Err(error) => Err(error.into()),
+            Err(error) => bail!("job {} may still write to it: {error}\nhint: choose another output, or empty this one", JobId(job)),
         }
     })
 }

@@ -120,17 +120,22 @@ pub(super) fn run(args: &RunArgs, plan: &mut Plan, start: Instant) -> Result<()>
     if let Some(job) = &args.front_end {
         job.report_stats(JobStats::Cluster(&status));
     }
-    if !args.quiet {
-        eprintln!("{}", format_summary(&status, start.elapsed().as_secs_f64()));
-    }
-    let counters = status.counters.iter();
-    let counters: Vec<_> =
-        counters.map(|counter| (&*counter.group, &*counter.name, counter.sum)).collect();
-    print_counters(args, &counters, builtin_counter(&status, "map_emitted"));
+    let seconds = start.elapsed().as_secs_f64();
+    print_summary(&status, output, seconds, args.quiet);
     if args.json {
-        println!("{}", summary_json(&status, start.elapsed().as_secs_f64()));
+        println!("{}", summary_json(&status, seconds));
     }
     Ok(())
+}
+
+/// Prints the statistics, counters and warnings of a job that has succeeded.
+pub(super) fn print_summary(status: &JobStatus, output: &Path, seconds: f64, is_quiet: bool) {
+    if !is_quiet {
+        eprintln!("{}", format_summary(status, seconds));
+    }
+    let counters: Vec<_> =
+        status.counters.iter().map(|it| (&*it.group, &*it.name, it.sum)).collect();
+    print_counters(output, is_quiet, &counters, builtin_counter(status, "map_emitted"));
 }
 
 /// Returns the error for a job that has failed or was cancelled.
@@ -222,6 +227,10 @@ async fn submit_and_wait(
     };
     let client = connect(url, security)?;
     if args.detach {
+        let status: serde_json::Value = serde_json::from_str(&client.status().await?)?;
+        if status["has_job_commit"] != true {
+            bail!("--detach needs a coordinator of release 0.5.0");
+        }
         let job = client.submit(description, &options).await?;
         on_submitted(job).context("cannot write to the output directory")?;
         return Ok(JobStatus::default());
@@ -354,7 +363,7 @@ pub(super) fn builtin_counter(status: &JobStatus, name: &str) -> i64 {
     matching.map_or(0, |counter| counter.sum)
 }
 
-pub(super) fn format_summary(status: &JobStatus, seconds: f64) -> String {
+fn format_summary(status: &JobStatus, seconds: f64) -> String {
     let [maps, reduces] = phases(status);
     format!(
         "{} maps in {} attempts, {} reduces in {} attempts, in {:.2} s: {} bytes in {} lines; {} \

@@ -1,12 +1,12 @@
 //! The final report of a job.
 
+use std::path::Path;
+
 use std::io::Write;
 
 use kontiki_mapreduce::local::Summary;
 use kontiki_mapreduce::streaming::{COUNTER_GROUP, UNSPLIT_LINES_COUNTER};
 use kontiki_mapreduce::table::{self, BAD_ROWS_COUNTER, BAD_ROWS_FILE, KEPT_TOTALS_COUNTER};
-
-use super::RunArgs;
 
 /// A job's task counts and duration.
 #[derive(Clone, Copy)]
@@ -23,19 +23,21 @@ pub(super) fn user_counters(summary: &Summary) -> impl Iterator<Item = (&str, &s
 
 /// Prints a job's counters, and the warnings and hints that they call for. `emitted` is the number
 /// of pairs that its mappers emitted.
-pub(super) fn print_counters(args: &RunArgs, counters: &[(&str, &str, i64)], emitted: i64) {
+pub(super) fn print_counters(
+    output: &Path,
+    is_quiet: bool,
+    counters: &[(&str, &str, i64)],
+    emitted: i64,
+) {
     for &(group, name, sum) in counters {
         match (group, name) {
             (table::COUNTER_GROUP, BAD_ROWS_COUNTER) => {
-                eprintln!(
-                    "warning: {name}: {sum}, in {}",
-                    args.output.join(BAD_ROWS_FILE).display()
-                );
+                eprintln!("warning: {name}: {sum}, in {}", output.join(BAD_ROWS_FILE).display());
             }
             (table::COUNTER_GROUP, KEPT_TOTALS_COUNTER) => {
                 eprintln!("warning: {name}: {sum}\nhint: pass --keep-totals or --skip-totals");
             }
-            _ if args.quiet => {}
+            _ if is_quiet => {}
             (table::COUNTER_GROUP, _) => eprintln!("note: {name}: {sum}"),
             (table::LAYOUT_COUNTER_GROUP, _) => eprintln!("note: {sum} in archives: {name}"),
             // No mapper output line contained the separator, which suggests a forgotten tab.

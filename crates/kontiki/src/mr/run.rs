@@ -62,6 +62,12 @@ pub(super) fn run_command(mut args: RunArgs) -> Result<()> {
     if args.export.output_file.is_some() && !is_listable {
         bail!("--output-file cannot be combined with a kontiki:// output");
     }
+    if args.detach && !is_listable {
+        bail!(
+            "--detach cannot be combined with a kontiki:// output: only the driver \
+             removes the keys of a failed job"
+        );
+    }
     run(&args)?;
     let is_table = tables::parse_aggregation(&args)?.is_some();
     let output = args.output.display();
@@ -472,7 +478,7 @@ fn run_local(
         eprintln!("{}", format_summary(&summary, totals));
     }
     let counters: Vec<_> = summary.counters.iter().collect();
-    print_counters(args, &counters, summary.map.emitted.cast_signed());
+    print_counters(&args.output, args.quiet, &counters, summary.map.emitted.cast_signed());
     if args.json {
         println!("{}", summary_json(&summary, totals));
     }

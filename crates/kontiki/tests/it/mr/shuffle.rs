@@ -102,7 +102,9 @@ fn large_plan_completes_without_a_driver_and_with_few_calls() {
     dir.fail("mr cat out", &["is not complete"]);
     cluster.replace_coordinator(Duration::ZERO);
     (0..2).for_each(|_| cluster.add_worker());
-    let report: Value = serde_json::from_str(&dir.succeed(&wait).0).expect("JSON");
+    let (report, warnings) = dir.succeed(&wait);
+    assert!(warnings.contains("warning: bad rows set aside: 1"), "{warnings}");
+    let report: Value = serde_json::from_str(&report).expect("JSON");
     assert_eq!(dir.succeed("mr cat --header out").0, "city,sum_amount\nOslo,600\n");
     assert!(dir.read("out/_bad-rows.csv").contains("7.csv") && dir.path("out/_SUCCESS").exists());
     let mut counters = report["counters"].as_array().expect("counters").iter();
