@@ -4,7 +4,7 @@
 //!   controller or the only group of an unsharded store. That group's leader writes it, and every
 //!   node caches it.
 //! - The [`Planner`] derives the next roster and the desired placements from a node's view.
-//!   It also replaces lost nodes and chooses the groups, if its [settings](AutomationSettings) allow.
+//!   The planner also replaces lost nodes and chooses the groups, by its [`AutomationSettings`].
 //! - Each leader then changes its group's voters, one [step](crate::placement) at a time.
 //! - A starting node is fenced until its peers' evidence shows that its directory is no stale copy.
 //!
