@@ -4,6 +4,9 @@
 //! follows the sender's counts in their stream, so its holder knows all subscriptions meanwhile. No
 //! skipped message thus has a subscriber. Without a lease, a node sends everything, and the receiver
 //! detects losses by their sequence numbers.
+//!
+//! Only busy publishers take leases. Many libraries publish right after sending `SUBSCRIBE` on another
+//! connection, without awaiting its confirmation, and a revocation would make them lose that race.
 
 use std::time::Duration;
 
@@ -18,11 +21,20 @@ const GRANTED_FOR: Duration = Duration::from_secs(1);
 /// The time after a subscription without grants, so that a burst of them needs one revocation.
 pub(super) const QUIET_FOR: Duration = Duration::from_millis(200);
 
+/// The interval in which a node sends at most one request.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The number of messages that a lease must save per renewal interval.
+pub(super) const SAVED_MESSAGES_MIN: u32 = 200;
+
 /// A lease on a peer's subscriptions. Its id is the time of its request.
 #[derive(Debug, Default)]
 pub(super) struct HeldLease {
     /// The times of the first and the last request. Other ids are from before a restart or a release.
     requested: Option<(Instant, Instant)>,
+    interval_end: Instant,
+    /// The messages in this interval for which the peer had no subscriber.
+    unwanted: u32,
     until: Instant,
 }
 
@@ -31,10 +43,13 @@ impl HeldLease {
         now < self.until
     }
 
-    /// Returns the id of a request to send, if one is due.
+    /// Counts a message without a subscriber. Returns the id of a request to send, if one is due.
     pub(super) fn renew(&mut self, now: Instant) -> Option<u64> {
-        let is_due = self.requested.is_none_or(|(_, last)| last + HELD_FOR / 8 <= now);
-        is_due.then(|| {
+        if self.interval_end <= now {
+            (self.interval_end, self.unwanted) = (now + RENEWAL_INTERVAL, 0);
+        }
+        self.unwanted = self.unwanted.saturating_add(1);
+        (self.unwanted == SAVED_MESSAGES_MIN).then(|| {
             self.requested.get_or_insert((now, now)).1 = now;
             now.0
         })

@@ -279,15 +279,15 @@ fn counts_converge_after_random_faults() {
 }
 
 impl Network {
-    /// Returns the peers that node 0 skips for a message.
-    fn skipped(&mut self, channel: &str) -> Vec<NodeId> {
+    /// Publishes a burst on node 0, and returns the peers that its last message skips.
+    fn skipped(&mut self, channel: &str, burst: u32) -> Vec<NodeId> {
         let message = Message {
             topic: Topic::Channel,
             channel: channel.to_owned().into(),
             payload: Bytes::new(),
         };
         self.nodes[0].view.enable_leases(true);
-        self.nodes[0].view.peers_to_skip(&message, self.now)
+        (0..burst).fold(Vec::new(), |_, _| self.nodes[0].view.peers_to_skip(&message, self.now))
     }
 }
 
@@ -295,13 +295,13 @@ impl Network {
 fn subscription_revokes_leases_without_waiting_for_them_to_expire() {
     let mut network = Network::new();
     network.subscribe(2, "a");
-    assert_eq!(network.skipped("b"), []);
+    assert_eq!(network.skipped("b", lease::SAVED_MESSAGES_MIN), []);
     network.settle();
-    assert_eq!(network.skipped("a"), [NodeId(1)]);
+    assert_eq!(network.skipped("a", lease::SAVED_MESSAGES_MIN), [NodeId(1)]);
     assert!(!network.nodes[1].view.admit_subscription(7));
     network.settle();
     assert!(network.nodes[1].view.admit_subscription(7));
-    assert_eq!(network.skipped("b"), [NodeId(2)]);
+    assert_eq!(network.skipped("b", lease::SAVED_MESSAGES_MIN), [NodeId(2)]);
 }
 
 #[test]
@@ -323,10 +323,22 @@ fn no_subscriber_is_skipped_under_loss_stalls_and_restarts() {
             25..=60 => network.now = network.now + TICK,
             _ => _ = (network.step(node), network.step(2)),
         }
-        if network.skipped("a").contains(&NodeId(1)) {
+        let burst = if step % 16 == 0 { lease::SAVED_MESSAGES_MIN } else { 1 };
+        if network.skipped("a", burst).contains(&NodeId(1)) {
             assert_eq!(network.nodes[1].table.count(Topic::Channel, b"a"), 0, "step {step}");
             skips += 1;
         }
     }
     assert!(skips > 1000 && subscriptions > 100, "{skips} {subscriptions}");
+}
+
+#[test]
+fn moderate_publishing_delays_no_subscription() {
+    let mut network = Network::new();
+    for _ in 0..20 {
+        assert_eq!(network.skipped("a", lease::SAVED_MESSAGES_MIN - 1), []);
+        network.settle();
+        network.now = network.now + std::time::Duration::from_millis(100);
+    }
+    assert!(network.nodes[1].view.admit_subscription(7));
 }
