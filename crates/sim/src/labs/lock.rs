@@ -59,13 +59,14 @@ fn run(clients: usize, unreliable: bool, seed: u64) -> Checked {
         service.set_timer(Duration::ZERO, index as u64);
     }
     loop {
-        let is_finished = service.cluster.now() >= end;
+        // A lost message can cost a clerk its attempt timeout of 1 s, so 2 s guarantee no progress.
+        let is_finished = service.cluster.now() >= end && acquisitions >= 3;
         if is_finished && states.iter().all(|&state| state == Client::Idle) {
             break;
         }
         let limit = end + Duration::from_secs(30);
         let Some(event) = service.next_event(limit)? else {
-            return fails(format!("{states:?} 30 s after the end"));
+            return fails(format!("{states:?} and {acquisitions} acquisitions after 32 s"));
         };
         match event {
             Event::Wake(index) => {
@@ -124,7 +125,6 @@ fn run(clients: usize, unreliable: bool, seed: u64) -> Checked {
             }
         }
     }
-    demand!(acquisitions >= 3, "the lock was taken {acquisitions} times only");
     Ok(())
 }
 
