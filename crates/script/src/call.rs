@@ -6,9 +6,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kontiki_commands::command::users::{Denied, User};
 use kontiki_commands::table::{Entry, Flag, help, lookup, parse_resolved};
-use kontiki_commands::{Emitted, Speculation};
-use kontiki_types::DATABASES;
+use kontiki_commands::{Access as _, Emitted, Speculation};
 use kontiki_types::SplitMix64;
+use kontiki_types::{ClusterVersion, DATABASES};
 use kontiki_values::Reply;
 use mlua::{Function, Lua, MultiValue, Result, Value};
 
@@ -66,7 +66,7 @@ impl CallContext {
         self.watchdog.check()?;
         let mut charge = Charge::new(lua, &self.watchdog);
         let effects = speculation.effect_count();
-        let (reply, was_counted) = match copy_args(args, &mut charge)? {
+        let (reply, was_counted) = match copy_args(args, &mut charge, speculation.level())? {
             Ok(argv) => (self.execute(&argv, speculation)?, true),
             Err(refusal) => (error(refusal.as_bytes()), false),
         };
@@ -82,7 +82,7 @@ impl CallContext {
                 truncate_message(text),
             ))));
         }
-        let value = to_lua(lua, &self.watchdog, &reply, self.protocol.get())?;
+        let value = to_lua(lua, &self.watchdog, &reply, self.protocol.get(), speculation.level())?;
         if let (Reply::Error(_), Value::Table(table)) = (&reply, &value)
             && was_counted
         {
@@ -191,6 +191,7 @@ impl CallContext {
 pub(crate) fn copy_args(
     args: &MultiValue,
     charge: &mut Charge<'_>,
+    version: ClusterVersion,
 ) -> Result<std::result::Result<Vec<Bytes>, &'static str>> {
     if args.is_empty() {
         return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
@@ -204,8 +205,13 @@ pub(crate) fn copy_args(
                 charge.add_output(text.len())?;
                 words.push(Bytes::copy_from_slice(&text));
             }
-            Value::Integer(number) => words.push(numbers::format_integer(*number, 17).into()),
-            Value::Number(number) => words.push(numbers::format(*number, 17).into()),
+            Value::Integer(number) if number.unsigned_abs() < 1 << 53 => {
+                words.push(number.to_string().into())
+            }
+            Value::Integer(number) => {
+                words.push(numbers::format_argument(*number as f64, version).into())
+            }
+            Value::Number(number) => words.push(numbers::format_argument(*number, version).into()),
             _ => {}
         }
     }

@@ -1,6 +1,8 @@
 //! Conversion between Redis replies and Lua values.
 
 use bytes::Bytes;
+use kontiki_commands::command::format_double_at;
+use kontiki_types::ClusterVersion;
 use kontiki_values::Reply;
 use mlua::{Lua, LuaString, Result, Table, Value};
 
@@ -35,6 +37,7 @@ pub(crate) fn to_lua(
     watchdog: &Watchdog,
     reply: &Reply,
     protocol: Protocol,
+    version: ClusterVersion,
 ) -> Result<Value> {
     watchdog.spend(1)?;
     let string = |bytes: &[u8]| Ok(Value::String(lua.create_string(bytes)?));
@@ -47,7 +50,7 @@ pub(crate) fn to_lua(
     let list = |items: &mut dyn Iterator<Item = &Reply>| {
         let table = lua.create_table()?;
         for (index, item) in items.enumerate() {
-            table.raw_set(index + 1, to_lua(lua, watchdog, item, protocol)?)?;
+            table.raw_set(index + 1, to_lua(lua, watchdog, item, protocol, version)?)?;
         }
         Ok(Value::Table(table))
     };
@@ -77,12 +80,12 @@ pub(crate) fn to_lua(
         }
         Reply::Decimal(digits) => string(digits),
         Reply::Double(number) if is_resp3 => tagged("double", Value::Number(*number)),
-        Reply::Double(number) => string(kontiki_commands::command::format_f64(*number).as_ref()),
+        Reply::Double(number) => string(format_double_at(version, *number).as_ref()),
         Reply::Array(items) => list(&mut items.iter()),
         Reply::Set(items) if is_resp3 => {
             let set = lua.create_table()?;
             for item in items {
-                set.raw_set(to_lua(lua, watchdog, item, protocol)?, true)?;
+                set.raw_set(to_lua(lua, watchdog, item, protocol, version)?, true)?;
             }
             tagged("set", Value::Table(set))
         }
@@ -91,8 +94,8 @@ pub(crate) fn to_lua(
             let map = lua.create_table()?;
             for (key, item) in pairs {
                 map.raw_set(
-                    to_lua(lua, watchdog, key, protocol)?,
-                    to_lua(lua, watchdog, item, protocol)?,
+                    to_lua(lua, watchdog, key, protocol, version)?,
+                    to_lua(lua, watchdog, item, protocol, version)?,
                 )?;
             }
             tagged("map", Value::Table(map))

@@ -1,5 +1,17 @@
 //! C-compatible number formatting and integer conversion.
 
+use kontiki_commands::command::format_double;
+use kontiki_types::ClusterVersion;
+
+/// Formats a number that a script passes to a command.
+pub(crate) fn format_argument(number: f64, version: ClusterVersion) -> String {
+    match version >= ClusterVersion::FIFTH && !number.is_nan() {
+        // Adding zero drops the sign of -0.
+        true => format_double(number + 0.0),
+        false => format(number, 17),
+    }
+}
+
 /// Formats an integer like C's `%.{digits}g`.
 pub(crate) fn format_integer(number: i64, digits: u32) -> String {
     let is_short = number.unsigned_abs() < 10_u64.pow(digits);
@@ -67,6 +79,12 @@ mod tests {
         ] {
             assert_eq!(format(number, digits), text);
         }
+    }
+
+    #[test]
+    fn arguments_get_shorter_at_version_5() {
+        assert_eq!(format_argument(19.99, ClusterVersion::FOURTH), "19.989999999999998");
+        assert_eq!(format_argument(19.99, ClusterVersion::FIFTH), "19.99");
     }
 
     #[test]

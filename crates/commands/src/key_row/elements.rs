@@ -13,7 +13,7 @@ use kontiki_values::collection::stream::{Id, Stream};
 use kontiki_values::{BadBytes, Kind};
 
 use crate::KeyRow;
-use crate::command::format_f64;
+use crate::command::format_double;
 
 impl KeyRow {
     /// Returns the value's elements in order, each as a list of strings: a hash field and its
@@ -42,7 +42,7 @@ impl KeyRow {
                 let members = set.range(0..set.len());
                 members
                     .map(|element| {
-                        vec![copy_bytes(&element.name), format_f64(element.score).into()]
+                        vec![copy_bytes(&element.name), format_double(element.score).into()]
                     })
                     .collect()
             }

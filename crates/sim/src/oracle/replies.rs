@@ -1,7 +1,7 @@
 //! Reply comparison, ignoring the details that Redis leaves unspecified.
 
 use bytes::Bytes;
-use kontiki_kv::command::format_f64;
+use kontiki_kv::command::format_double;
 use kontiki_resp::Reply;
 use kontiki_types::IndirectSort;
 
@@ -18,7 +18,7 @@ pub(super) fn to_resp2(reply: kontiki_kv::Reply) -> Reply {
         Stored::Nil | Stored::NilArray | Stored::Boolean(false) => Reply::Null,
         Stored::Boolean(true) => Reply::Integer(1),
         Stored::Integer(number) => Reply::Integer(number),
-        Stored::Double(number) => Reply::Bulk(format_f64(number).into()),
+        Stored::Double(number) => Reply::Bulk(format_double(number).into()),
         Stored::Bulk(text)
         | Stored::Decimal(text)
         | Stored::BigNumber(text)

@@ -42,6 +42,11 @@ impl Extended {
     /// Size of [`Extended::to_bytes`].
     pub const BYTES: usize = 11;
 
+    /// Returns the mantissa, and the power of two that it is multiplied by.
+    pub(super) fn parts(self) -> (u64, i32) {
+        (self.mantissa, self.exponent.into())
+    }
+
     /// Encodes the sign, exponent and mantissa, big-endian.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];

@@ -1,5 +1,7 @@
 //! Redis-compatible parsing and formatting of integers and doubles.
 
+use kontiki_types::ClusterVersion;
+
 use crate::command::Extended;
 pub(crate) use kontiki_values::integer::{format_i64, parse_i64};
 
@@ -19,7 +21,39 @@ pub(crate) fn parse_f64(text: &[u8]) -> Option<f64> {
     read_f64(text).filter(|number| !has_digits || (number.is_finite() && *number != 0.0))
 }
 
-/// Formats a double like C's `%.17g`, which gives every value a distinct text.
+/// Formats a double like Redis 7.4, with few digits.
+pub fn format_double(number: f64) -> String {
+    /// Up to this magnitude, Redis prints whole numbers exactly.
+    const INTEGER_MAX: f64 = (1_u64 << 62) as f64;
+    if number == 0.0 || !number.is_finite() {
+        return format_f64(number);
+    }
+    if number.abs() <= INTEGER_MAX && number as i64 as f64 == number {
+        return (number as i64).to_string();
+    }
+    let (digits, exponent) = super::grisu::to_decimal(number.abs());
+    let (sign, places) = (if number < 0.0 { "-" } else { "" }, exponent.unsigned_abs() as usize);
+    let magnitude = exponent + digits.ilog10().cast_signed();
+    let (mut text, point);
+    if (0..8).contains(&exponent) {
+        return format!("{sign}{digits}{}", "0".repeat(places));
+    } else if exponent < 0 && (exponent > -7 || magnitude.abs() < 4) {
+        text = format!("{sign}{digits:0width$}", width = places + 1);
+        point = Some(text.len() - places);
+    } else {
+        text = format!("{sign}{digits}e{magnitude:+}");
+        point = (digits > 9).then_some(sign.len() + 1);
+    }
+    point.into_iter().for_each(|at| text.insert(at, '.'));
+    text
+}
+
+/// Formats a double for a script or a logged reply, which all releases at `version` must agree on.
+pub fn format_double_at(version: ClusterVersion, number: f64) -> String {
+    if version >= ClusterVersion::FIFTH { format_double(number) } else { format_f64(number) }
+}
+
+/// Formats a double like C's `%.17g`, as Redis 7.0 does.
 pub fn format_f64(number: f64) -> String {
     let sign = if number.is_sign_negative() { "-" } else { "" };
     match number.abs() {
@@ -102,6 +136,7 @@ mod tests {
         let check = |number: f64| {
             for number in [number, -number] {
                 assert_eq!(format_f64(number), reference(number), "{:#x}", number.to_bits());
+                assert_eq!(format_double(number).parse(), Ok(number));
             }
         };
         for exponent in -323..=308 {

@@ -138,6 +138,26 @@ fn incrbyfloat_matches_redis() {
 }
 
 #[test]
+fn doubles_print_as_in_redis() {
+    let Some(server) = Server::start() else { return };
+    let (mut redis, mut random) = (server.connect(Protocol::Resp2), Random(7));
+    let script = "for i, x in ipairs(ARGV) do ARGV[i] = {double = tonumber(x)} end return ARGV";
+    let mut numbers: Vec<f64> = (-1022..1024).map(|exponent| 2_f64.powi(exponent)).collect();
+    for _ in 0..20_000 {
+        let digits = random.next() as i64 >> random.below(63) | 1;
+        numbers.push(format!("{digits}e{}", random.below(40) as i64 - 25).parse().unwrap());
+        numbers.push(f64::from_bits(random.below(f64::INFINITY.to_bits())));
+    }
+    let mut request = ["EVAL", script, "0"].map(String::from).to_vec();
+    request.extend(numbers.iter().map(|number| format!("{number:e}")));
+    let theirs = redis.call(&request);
+    for (index, number) in numbers.into_iter().enumerate() {
+        let ours = to_frame(&kontiki_kv::Reply::Double(number), Protocol::Resp2);
+        assert_eq!(ours, theirs.elements()[index]);
+    }
+}
+
+#[test]
 fn zscan_scores_match_redis() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server, Protocol::Resp2);

@@ -1,7 +1,7 @@
 //! A reference Redis server, and the conversion of our replies to its wire representation.
 
 use kontiki_kv::Reply;
-use kontiki_kv::command::format_f64;
+use kontiki_kv::command::format_double;
 use kontiki_testkit::redis::{RedisServer, Reference};
 use kontiki_testkit::resp;
 pub use kontiki_testkit::resp::Frame;
@@ -89,7 +89,7 @@ pub fn to_frame(reply: &Reply, protocol: Protocol) -> Frame {
         Reply::Decimal(digits) if resp3 => Frame::Line(b',', digits.to_vec()),
         Reply::BigNumber(digits) | Reply::Decimal(digits) => Frame::Bulk(b'$', digits.to_vec()),
         Reply::Double(number) => {
-            let text = format_f64(*number).into_bytes();
+            let text = format_double(*number).into_bytes();
             if resp3 { Frame::Line(b',', text) } else { Frame::Bulk(b'$', text) }
         }
         Reply::Keyed(pairs) if resp3 => {

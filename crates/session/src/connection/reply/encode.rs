@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use kontiki_kv::Reply;
-use kontiki_kv::command::format_f64;
+use kontiki_kv::command::format_double;
 use kontiki_resp::{Encoder, Protocol};
 
 /// Appends `reply` to `out`.
@@ -68,7 +68,7 @@ fn put(reply: &Reply, out: &mut Encoder<'_, BytesMut>) {
                 put(second, out);
             }
         }
-        Reply::Double(number) => out.digits(&format_f64(*number)),
+        Reply::Double(number) => out.digits(&format_double(*number)),
         Reply::Boolean(false) if out.protocol() == Protocol::Resp2 => out.null(),
         Reply::Boolean(value) => out.boolean(*value),
         Reply::Decimal(digits) => out.digits(&String::from_utf8_lossy(digits)),

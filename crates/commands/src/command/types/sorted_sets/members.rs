@@ -260,7 +260,7 @@ impl ReadCommand for ZScan {
             if !set.is_large() && is_integer {
                 text::format_i64(score as i64)
             } else {
-                text::format_f64(score).into()
+                text::format_double_at(state.level(), score).into()
             }
         };
         let step = |cursor, count| set.scan(cursor, count);
