@@ -171,6 +171,8 @@ pub(crate) struct SideEffects {
     monitor_lines: Vec<MonitorLine>,
     /// Whether [`INVALIDATE_ALL`] must follow the reply.
     invalidates_all: bool,
+    /// Whether the command is a non-blocking `XREADGROUP`.
+    is_poll: bool,
     /// The keys that the command reads, if the client may cache the reply.
     tracked_keys: Vec<Bytes>,
 }
@@ -222,6 +224,9 @@ pub struct Connection {
     sync: SyncState,
     /// The ticket of the last command that publishes or subscribes once it is first in the queue.
     last_deferred: Option<u64>,
+    /// The hash of the last non-blocking `XREADGROUP`.
+    last_poll: u64,
+    was_poll_empty: bool,
     /// Whether the client has closed its side of the connection.
     has_input_ended: bool,
     /// Whether the checks of `plain` have passed, since the last other command of this corked batch.
@@ -252,6 +257,8 @@ impl Connection {
             queued_audits: Vec::new(),
             sync: SyncState::default(),
             last_deferred: None,
+            last_poll: 0,
+            was_poll_empty: false,
             has_input_ended: false,
             is_plain_batch: false,
             may_redirect: false,

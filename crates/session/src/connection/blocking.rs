@@ -11,7 +11,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::streams::{XReadGroup, combine_xreads};
 use kontiki_kv::command::{Blocking, Parsed, Read};
@@ -51,6 +50,8 @@ pub(crate) struct Blocked {
     pending: PendingOp,
     /// Whether the client had to block, because there was no data at first.
     has_waited: bool,
+    /// Whether an `XREADGROUP` has found nothing, and so has refreshed its consumer.
+    has_polled: bool,
     /// The reply if no data is found, set by a timeout or by `CLIENT UNBLOCK`.
     final_reply: Option<Reply>,
 }
@@ -136,8 +137,14 @@ impl Blocked {
             paused_until: None,
             pending: if only_reads { PendingOp::InitialRead } else { PendingOp::Idle },
             has_waited: false,
+            has_polled: false,
             final_reply: None,
         }
+    }
+
+    /// Skips the wait: the command reads its keys, and makes an attempt only if that is of use.
+    pub(super) fn expire(&mut self) {
+        (self.pending, self.final_reply) = (PendingOp::FinalRead, Some(Reply::NilArray));
     }
 
     /// Returns the timeout, unless the command is already ending.
@@ -426,6 +433,9 @@ impl Connection {
         let first = self.queue.next_ticket();
         if let PendingOp::InitialRead = blocked.pending {
             blocked.read_parts(&mut self.queue, requests, |reads| Read::Begin { reads });
+        } else if let PendingOp::FinalRead = blocked.pending {
+            let read = |attempts| Read::Ready { attempts, watches: false };
+            blocked.read_parts(&mut self.queue, requests, read);
         } else {
             blocked.register_parts(&mut self.queue, Registration::First, requests);
         }
@@ -530,14 +540,11 @@ impl Connection {
     ) -> Option<Reply> {
         match answer {
             // Another client took the element.
-            Answer::Reply(Reply::Nil | Reply::NilArray) => {}
+            Answer::Reply(Reply::Nil | Reply::NilArray) => {
+                blocked.has_polled = blocked.attempts[0].data::<XReadGroup>().is_some();
+            }
             // The attempt had no effect. Wait for the next leader.
             Answer::Failed(Failure::Unavailable | Failure::NotHere) => {}
-            Answer::Reply(Reply::Error(line))
-                if blocked.has_waited && blocked.attempts[0].data::<XReadGroup>().is_some() =>
-            {
-                return Some(deleted_stream_error(line));
-            }
             answer => return Some(into_reply(answer)),
         }
         blocked.parts[part].state = PartState::Empty;
@@ -573,7 +580,7 @@ impl Connection {
             Answer::Reply(Reply::Array(counts)) => {
                 // A key of the wrong type fails a command, unless it has already blocked.
                 let has_data = |count: &Reply| match count {
-                    Reply::Integer(..0) => !blocked.has_waited,
+                    Reply::Integer(..0) => !blocked.has_waited && !blocked.has_polled,
                     count => *count != Reply::Integer(0),
                 };
                 let first =
@@ -727,18 +734,5 @@ impl Connection {
             Err(refusal) => return Some(refusal),
         }
         None
-    }
-}
-
-/// Maps the error of an `XREADGROUP` whose stream or group was deleted while it was blocked. The
-/// gateway cannot tell which it was; a client that gets `NOGROUP` recreates the group along with
-/// its stream.
-fn deleted_stream_error(line: Bytes) -> Reply {
-    if line.starts_with(b"NOGROUP") {
-        error("NOGROUP the stream or consumer group this client was blocked on no longer exists")
-    } else if line.starts_with(b"WRONGTYPE") {
-        error("UNBLOCKED the stream key no longer exists")
-    } else {
-        Reply::Error(line)
     }
 }

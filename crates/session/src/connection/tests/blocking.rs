@@ -116,22 +116,25 @@ fn blpop_does_not_block_in_multi() {
 }
 
 #[test]
-fn xreadgroup_reports_deleted_stream() {
-    for (error_line, expected) in [
-        ("NOGROUP No such key", "-NOGROUP the stream or consumer group this client was"),
-        ("WRONGTYPE Operation", "-UNBLOCKED the stream key no longer exists\r\n"),
+fn repeated_empty_poll_writes_only_if_its_read_calls_for_it() {
+    let mut client = Client::new();
+    let (write, read) = (|| Sent::Attempt("s".into()), || Sent::FinalRead(1));
+    let ready = |count| Reply::Array(vec![Reply::Integer(count)]);
+    for (steps, output) in [
+        (vec![(write(), Reply::NilArray)], "*-1\r\n"),
+        (vec![(read(), ready(0))], "*-1\r\n"),
+        // The consumer is stale, and on a slow store is so again at once.
+        (vec![(read(), ready(-1)), (write(), Reply::NilArray), (read(), ready(-1))], "*-1\r\n"),
+        (vec![(read(), ready(1)), (write(), Reply::Ok)], "+OK\r\n"),
+        (vec![(write(), Reply::Ok)], "+OK\r\n"),
     ] {
-        for has_waited in [true, false] {
-            let mut client = Client::new();
-            client.send("XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
-            if has_waited {
-                client.answer(0, REGISTERED);
-            }
-            client.answer(0, Reply::Integer(0));
-            client.answer(1, error(error_line));
-            let output = client.output();
-            assert!(output.contains(if has_waited { expected } else { error_line }), "{output}");
+        client.send("XREADGROUP GROUP g c STREAMS s >");
+        for (expected, answer) in steps {
+            let [(ticket, sent)] = &take_requests(&mut client)[..] else { panic!("{expected:?}") };
+            assert_eq!(*sent, expected);
+            client.answer(*ticket, answer);
         }
+        assert_eq!(client.output(), output);
     }
 }
 

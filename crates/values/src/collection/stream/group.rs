@@ -12,6 +12,9 @@ use crate::encoding::{Cursor, put_blob, put_varint};
 /// The approximate memory per consumer or pending entry.
 const OVERHEAD: usize = 128;
 
+/// A flag in the encoded number of consumers: each has an active time after its seen time.
+const HAS_ACTIVE_TIMES: u64 = 1 << 34;
+
 /// A consumer group.
 #[derive(Clone, Debug, Default)]
 pub struct Group {
@@ -27,6 +30,16 @@ pub struct Group {
     /// The consumers, ordered by name. Invariant: each pending entry is listed by its consumer, and
     /// by no other.
     consumers: Tree<Consumer>,
+    /// The active times that differ from the seen times, ordered by consumer. Empty below cluster
+    /// version 5.
+    active_times: Tree<ActiveTime>,
+}
+
+/// The time at which a consumer last acquired a pending entry.
+#[derive(Clone, Debug)]
+struct ActiveTime {
+    consumer: Bytes,
+    at: Option<u64>,
 }
 
 /// An entry that was delivered to a consumer, but not acknowledged.
@@ -60,6 +73,12 @@ impl TreeItem for Group {
 }
 
 impl TreeItem for Consumer {
+    fn bytes(&self) -> usize {
+        0
+    }
+}
+
+impl TreeItem for ActiveTime {
     fn bytes(&self) -> usize {
         0
     }
@@ -131,10 +150,42 @@ impl Group {
         is_new
     }
 
-    /// Updates a consumer's seen time, creating the consumer if needed.
+    /// Updates a consumer's seen and active times, creating the consumer if needed.
     pub fn touch_consumer(&mut self, name: &[u8], now: u64) {
-        if !self.create_consumer(name, now) {
-            self.consumers.update(self.consumer_index(name), |consumer| consumer.seen = now);
+        self.set_times(name, now, Some(now));
+    }
+
+    /// Updates only a consumer's seen time, creating the consumer if needed. Needs cluster version 5.
+    pub fn mark_seen(&mut self, name: &[u8], now: u64) {
+        self.set_times(name, now, self.active_time(name));
+    }
+
+    /// Returns when a consumer last acquired a pending entry, if ever.
+    pub fn active_time(&self, name: &[u8]) -> Option<u64> {
+        let stored =
+            self.active_times.get(self.active_index(name)).filter(|it| it.consumer == name);
+        stored.map_or_else(|| Some(self.consumer(name)?.seen), |it| it.at)
+    }
+
+    fn active_index(&self, name: &[u8]) -> usize {
+        self.active_times.partition_point(|it| it.consumer < name)
+    }
+
+    fn set_times(&mut self, name: &[u8], seen: u64, active: Option<u64>) {
+        if !self.create_consumer(name, seen) {
+            self.consumers.update(self.consumer_index(name), |consumer| consumer.seen = seen);
+        }
+        self.remove_active_time(name);
+        if active != Some(seen) {
+            let time = ActiveTime { consumer: Bytes::copy_from_slice(name), at: active };
+            self.active_times.insert(self.active_index(name), time);
+        }
+    }
+
+    fn remove_active_time(&mut self, name: &[u8]) {
+        let index = self.active_index(name);
+        if self.active_times.get(index).is_some_and(|it| it.consumer == name) {
+            self.active_times.remove(index);
         }
     }
 
@@ -142,6 +193,7 @@ impl Group {
     pub fn remove_consumer(&mut self, name: &[u8]) -> usize {
         let Some(consumer) = self.consumer(name).cloned() else { return 0 };
         self.consumers.remove(self.consumer_index(name));
+        self.remove_active_time(name);
         for id in consumer.pending.iter() {
             self.pending.remove(self.pending_index(*id));
         }
@@ -197,10 +249,17 @@ impl Group {
         self.last.put(out);
         // The counter is never negative, so shift it by one and use 0 for `None`.
         put_varint(out, self.read.map_or(0, |read| read.cast_unsigned().wrapping_add(1)));
-        put_varint(out, self.consumers.len() as u64);
+        let flag = if self.active_times.is_empty() { 0 } else { HAS_ACTIVE_TIMES };
+        put_varint(out, self.consumers.len() as u64 | flag);
         for consumer in self.consumers.iter() {
             put_blob(out, &consumer.name);
             put_varint(out, consumer.seen);
+            if flag != 0 {
+                put_varint(
+                    out,
+                    self.active_time(&consumer.name).map_or(0, |at| at.saturating_add(1)),
+                );
+            }
         }
         put_varint(out, self.pending.len() as u64);
         for pending in self.pending.iter() {
@@ -215,10 +274,20 @@ impl Group {
         let name = Bytes::copy_from_slice(&take_blob(cursor, encoded)?);
         let last = Id::take(cursor)?;
         let read = cursor.varint()?.checked_sub(1).map(u64::cast_signed);
-        let mut consumers = Vec::new();
-        for _ in 0..cursor.varint()? {
+        let (mut consumers, mut active_times) = (Vec::new(), Tree::default());
+        let count = cursor.varint()?;
+        for _ in 0..count & !HAS_ACTIVE_TIMES {
             let name = Bytes::copy_from_slice(&take_blob(cursor, encoded)?);
-            consumers.push((name, cursor.varint()?, Vec::new()));
+            let seen = cursor.varint()?;
+            let at = if count & HAS_ACTIVE_TIMES == 0 {
+                Some(seen)
+            } else {
+                cursor.varint()?.checked_sub(1)
+            };
+            if at != Some(seen) {
+                active_times.push(ActiveTime { consumer: name.clone(), at });
+            }
+            consumers.push((name, seen, Vec::new()));
         }
         let mut pending = Vec::new();
         for _ in 0..cursor.varint()? {
@@ -237,6 +306,13 @@ impl Group {
             pending: ids.into_iter().collect(),
         };
         let consumers = consumers.into_iter().map(consumer).collect();
-        Ok(Self { name, last, read, pending: pending.into_iter().collect(), consumers })
+        Ok(Self {
+            name,
+            last,
+            read,
+            pending: pending.into_iter().collect(),
+            consumers,
+            active_times,
+        })
     }
 }

@@ -4,6 +4,8 @@
 //! number of removed entries before it is. Trims only remove a prefix. `XDEL` leaves gaps, of which
 //! the stream records only the last.
 
+use kontiki_types::ClusterVersion;
+
 use super::{Group, Id, Stream};
 
 impl Stream {
@@ -25,6 +27,27 @@ impl Stream {
             _ => self.ordinal(id),
         };
         group.last = id;
+    }
+
+    /// Works like [`Stream::lag`]. From cluster version 5, it does not count trimmed entries.
+    pub fn lag_at(&self, version: ClusterVersion, group: &Group) -> Option<i64> {
+        let is_all_unread =
+            || self.first().is_none_or(|first| group.last.max(self.deleted) < first);
+        match version >= ClusterVersion::FIFTH && is_all_unread() {
+            true => Some(self.len() as i64),
+            false => self.lag(group),
+        }
+    }
+
+    /// Works like [`Stream::advance`]. From cluster version 5, it allows for entries that were removed
+    /// before their delivery.
+    pub fn advance_at(&self, version: ClusterVersion, group: &mut Group, id: Id) {
+        if version >= ClusterVersion::FIFTH
+            && (Some(group.last) < self.first() || self.has_gap_from(group.last))
+        {
+            group.read = None;
+        }
+        self.advance(group, id);
     }
 
     /// Returns an entry's one-based ordinal, or `None` if it is unknown.

@@ -1,6 +1,7 @@
 //! Consumer group management: XGROUP and XACK.
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_values::Reply;
 use kontiki_values::codec::tagged;
 use kontiki_values::collection::stream::{Group as Consumers, Id, Stream};
@@ -183,7 +184,7 @@ impl WriteCommand for XGroup {
             ));
         }
         let (mut stream, expires) = found.unwrap_or_default();
-        let now = state.clock().millis();
+
         let group = stream.group(&self.group);
         let existing = || group.clone().ok_or_else(|| no_group(&self.key, &self.group));
         let (reply, event) = match &self.change {
@@ -207,7 +208,10 @@ impl WriteCommand for XGroup {
             }
             GroupChange::Join { consumer } => {
                 let mut group = existing()?;
-                let is_new = group.create_consumer(consumer, now);
+                let is_new = group.consumer(consumer).is_none();
+                if is_new {
+                    mark_seen(state, &mut group, consumer);
+                }
                 stream.set_group(group);
                 (Reply::Integer(i64::from(is_new)), is_new.then_some(NEW_CONSUMER))
             }
@@ -222,6 +226,19 @@ impl WriteCommand for XGroup {
         write_back(state, &self.key, &stream, expires);
         event.into_iter().for_each(|name| state.tell(EventClass::Stream, name, &self.key));
         Ok(reply)
+    }
+}
+
+/// Returns whether a request that acquires no entry creates and refreshes its consumer.
+pub(super) fn records_polls(state: &dyn Access) -> bool {
+    state.level() >= ClusterVersion::FIFTH
+}
+
+/// Creates or refreshes a consumer. Below cluster version 5, that also sets its active time.
+pub(super) fn mark_seen(state: &dyn Access, group: &mut Consumers, consumer: &[u8]) {
+    match records_polls(state) {
+        true => group.mark_seen(consumer, state.clock().millis()),
+        false => group.touch_consumer(consumer, state.clock().millis()),
     }
 }
 

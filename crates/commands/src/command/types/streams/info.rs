@@ -44,10 +44,7 @@ pub(super) const XINFO: Entry = Entry::new("xinfo", -2, Group::Stream, "5.0.0")
                 Ok(XInfo { key: args.at(2), about }.into())
             })
             .doc("O(N) in the number of consumers", "Lists the consumers in a consumer group.")
-            .differs(
-                "`idle` equals `inactive`: as in Redis 7.0, a poll that finds no new entry neither \
-                 creates nor refreshes its consumer.",
-            ),
+            .differs("A poll that finds no entry resets `idle` at most once a second."),
         Entry::new("xinfo|help", 2, Group::Stream, "5.0.0")
             .flags(&[Flag::Loading, Flag::Stale])
             .categories(&[Category::Stream])
@@ -118,19 +115,21 @@ impl ReadCommand for XInfo {
             About::Stream => Ok(map(summary_fields(&stream))),
             About::All { count } => Ok(map(full_fields(state, &stream, limit(*count))?)),
             About::Groups => Ok(Reply::Array(
-                stream.groups().iter().map(|item| group_reply(&stream, item)).collect(),
+                stream.groups().iter().map(|item| group_reply(state, &stream, item)).collect(),
             )),
             About::Consumers { group } => {
                 let consumers = stream.group(group).ok_or_else(|| no_group(&self.key, group))?;
                 let now = state.now().millis();
                 let consumer = |item: &Consumer| {
-                    let idle = Reply::Integer(now.saturating_sub(item.seen).cast_signed());
+                    let since = |time: u64| now.saturating_sub(time).cast_signed();
+                    let inactive =
+                        Reply::Integer(consumers.active_time(&item.name).map_or(-1, since));
                     let mut fields = vec![
                         ("name", Reply::Bulk(item.name.clone())),
                         ("pending", length(item.pending.len())),
-                        ("idle", idle.clone()),
+                        ("idle", Reply::Integer(since(item.seen))),
                     ];
-                    fields.extend(reports_active_time(state).then_some(("inactive", idle)));
+                    fields.extend(reports_active_time(state).then_some(("inactive", inactive)));
                     map(fields)
                 };
                 Ok(Reply::Array(consumers.consumers().iter().map(consumer).collect()))
@@ -184,7 +183,7 @@ fn summary_fields(stream: &Stream) -> InfoFields {
     fields
 }
 
-fn group_reply(stream: &Stream, group: &Consumers) -> Reply {
+fn group_reply(state: &dyn Access, stream: &Stream, group: &Consumers) -> Reply {
     let number = |number: Option<i64>| number.map_or(Reply::Nil, Reply::Integer);
     map(vec![
         ("name", Reply::Bulk(group.name.clone())),
@@ -192,7 +191,7 @@ fn group_reply(stream: &Stream, group: &Consumers) -> Reply {
         ("pending", length(group.pending().len())),
         ("last-delivered-id", Reply::Bulk(group.last.text())),
         ("entries-read", number(group.read)),
-        ("lag", number(stream.lag(group))),
+        ("lag", number(stream.lag_at(state.level(), group))),
     ])
 }
 
@@ -214,9 +213,9 @@ fn full_group_reply(state: &dyn Access, stream: &Stream, group: &Consumers, coun
     let consumer = |item: &Consumer| {
         let owned = item.pending.iter().take(count).filter_map(|id| group.get(*id));
         let seen = Reply::Integer(item.seen.cast_signed());
-        let mut fields =
-            vec![("name", Reply::Bulk(item.name.clone())), ("seen-time", seen.clone())];
-        fields.extend(reports_active_time(state).then_some(("active-time", seen)));
+        let active = Reply::Integer(group.active_time(&item.name).map_or(-1, u64::cast_signed));
+        let mut fields = vec![("name", Reply::Bulk(item.name.clone())), ("seen-time", seen)];
+        fields.extend(reports_active_time(state).then_some(("active-time", active)));
         fields.extend([
             ("pel-count", length(item.pending.len())),
             ("pending", Reply::Array(owned.map(|item| self::pending_reply(item, false)).collect())),
@@ -227,7 +226,7 @@ fn full_group_reply(state: &dyn Access, stream: &Stream, group: &Consumers, coun
         ("name", Reply::Bulk(group.name.clone())),
         ("last-delivered-id", Reply::Bulk(group.last.text())),
         ("entries-read", number(group.read)),
-        ("lag", number(stream.lag(group))),
+        ("lag", number(stream.lag_at(state.level(), group))),
         ("pel-count", length(group.pending().len())),
         ("pending", Reply::Array(pending)),
         ("consumers", Reply::Array(group.consumers().iter().map(consumer).collect())),

@@ -5,7 +5,7 @@ use kontiki_values::Reply;
 use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::stream::{Group as Consumers, Id, Pending, Stream};
 
-use super::groups::{IfGroup, no_key_or_group, put_group};
+use super::groups::{IfGroup, no_key_or_group, put_group, records_polls};
 use super::ids::{parse_end, parse_id, parse_start};
 use super::read::entry_reply;
 use crate::budget::ELEMENT_STEPS;
@@ -281,6 +281,9 @@ impl WriteCommand for XClaim {
         let mut group = group.ok_or_else(|| no_key_or_group(&self.key, &self.group, ""))?;
         group.last = group.last.max(self.last);
         let now = state.clock().millis();
+        if records_polls(state) {
+            group.mark_seen(&self.consumer, now);
+        }
         let mut claimed = Vec::new();
         for &id in &self.ids {
             // An entry that was deleted from the stream is dropped from the PEL.
@@ -369,6 +372,9 @@ impl WriteCommand for XAutoClaim {
         let group = stream.group(&self.group);
         let mut group = group.ok_or_else(|| no_key_or_group(&self.key, &self.group, ""))?;
         let now = state.clock().millis();
+        if records_polls(state) {
+            group.mark_seen(&self.consumer, now);
+        }
         let pending_list = group.pending().clone();
         let mut rest = pending_list.range(group.pending_index(self.first)..pending_list.len());
         let (mut claimed, mut deleted, mut attempts) = (Vec::new(), Vec::new(), 0);

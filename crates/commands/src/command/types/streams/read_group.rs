@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_values::Reply;
 use kontiki_values::collection::stream::{self, Group as Consumers, Id, Pending, Stream};
 
-use super::groups::{no_key_or_group, put_group};
+use super::groups::{mark_seen, no_key_or_group, put_group, records_polls};
 use super::ids::After;
 use super::read::{entry_reply, limit};
 use super::request::ReadArgs;
@@ -15,6 +15,9 @@ use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group
 use crate::command::framework::reply::key_name;
 use crate::command::framework::typed::{get_collection, look_up, write_back};
 use crate::{Access, AccessMut, Meter};
+
+/// The age at which an empty poll updates its consumer's seen time, which takes a log entry.
+const SEEN_TIME_RESOLUTION_MS: u64 = 1000;
 
 pub(super) const XREADGROUP: Entry = Entry::new("xreadgroup", -7, Group::Stream, "5.0.0")
     .flags(&[Flag::Write, Flag::Blocking, Flag::MovableKeys])
@@ -31,24 +34,10 @@ pub(super) const XREADGROUP: Entry = Entry::new("xreadgroup", -7, Group::Stream,
     .parses_to::<XReadGroup>(|args| Ok(XReadGroup::from_args(ReadArgs::parse(args, true)?).into()))
     .blocks(|args| {
         let request = ReadArgs::parse(args, true)?;
-        let timeout_ms = request.timeout_ms;
-        let whole = XReadGroup::from_args(request);
-        // A read of the consumer's pending entries never blocks.
-        let waits = whole.streams.iter().all(|(_, after)| !matches!(after, After::Id { .. }));
-        let options = XReadGroup { streams: Vec::new(), ..whole.clone() };
-        let attempt = |stream: &(Bytes, After)| {
-            XReadGroup { streams: vec![stream.clone()], ..options.clone() }.into()
-        };
-        Ok(timeout_ms.filter(|_| waits).map(|timeout_ms| Blocking {
-            attempts: whole.streams.iter().map(attempt).collect(),
-            whole: Some(whole.clone().into()),
-            timeout_ms,
-        }))
+        Ok(request
+            .timeout_ms
+            .and_then(|timeout_ms| XReadGroup::from_args(request).to_blocking(timeout_ms)))
     })
-    .differs(
-        "If its group or stream is deleted, a blocked client gets the same error as a new call \
-         would.",
-    )
     .doc(
         "O(N) in the number of entries answered",
         "Delivers a group's new entries to a consumer, or redelivers its pending ones.",
@@ -77,13 +66,21 @@ impl WriteCommand for XReadGroup {
                 continue;
             };
             let Some(mut group) = stream.group(&self.group) else { continue };
-            let entries = match after {
-                After::Id { id } => self.redeliver(state.meter(), &stream, &mut group, *id, now)?,
-                // The consumer is created or marked as seen only if it receives an entry.
-                _ if stream.after(group.last).len() == 0 => continue,
-                _ => self.deliver_new(state.meter(), &stream, &mut group, now)?,
-            };
-            results.push((Reply::Bulk(key_name(key)), Reply::Array(entries)));
+            let is_empty_poll =
+                !matches!(after, After::Id { .. }) && stream.after(group.last).len() == 0;
+            if is_empty_poll && !self.is_consumer_stale(state, &group) {
+                continue;
+            }
+            mark_seen(state, &mut group, &self.consumer);
+            if !is_empty_poll {
+                let entries = match after {
+                    After::Id { id } => {
+                        self.redeliver(state.meter(), &stream, &mut group, *id, now)?
+                    }
+                    _ => self.deliver_new(state, &stream, &mut group, now)?,
+                };
+                results.push((Reply::Bulk(key_name(key)), Reply::Array(entries)));
+            }
             put_group(state, (key, &mut stream), group, &self.consumer);
             write_back(state, key, &stream, expires);
         }
@@ -92,7 +89,11 @@ impl WriteCommand for XReadGroup {
 
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
         // If the group is gone, wake all blocked clients so that they receive the error.
-        let undelivered = self.check(state).unwrap_or(usize::MAX);
+        let (undelivered, is_stale) = self.check(state).unwrap_or((usize::MAX, false));
+        if undelivered == 0 && is_stale {
+            // Like a failing command, it is executed once for a new client, and wakes no blocked one.
+            return Err(Reply::NilArray);
+        }
         Ok(undelivered.div_ceil(limit(self.count)) as u64)
     }
 
@@ -108,6 +109,29 @@ impl XReadGroup {
         meter.hold(self.consumer.len() as u64).is_ok()
     }
 
+    /// Returns whether even an empty poll has to create or refresh the consumer.
+    fn is_consumer_stale(&self, state: &dyn Access, group: &Consumers) -> bool {
+        let idle = |seen: u64| state.clock().millis().abs_diff(seen);
+        records_polls(state)
+            && group
+                .consumer(&self.consumer)
+                .is_none_or(|it| idle(it.seen) >= SEEN_TIME_RESOLUTION_MS)
+    }
+
+    /// Splits the command into one attempt per stream. Returns `None` if it reads the consumer's
+    /// pending entries, which never blocks.
+    pub fn to_blocking(&self, timeout_ms: u64) -> Option<Blocking> {
+        let options = Self { streams: Vec::new(), ..self.clone() };
+        let attempt = |stream: &(Bytes, After)| {
+            Self { streams: vec![stream.clone()], ..options.clone() }.into()
+        };
+        self.streams.iter().all(|(_, after)| !matches!(after, After::Id { .. })).then(|| Blocking {
+            attempts: self.streams.iter().map(attempt).collect(),
+            whole: Some(self.clone().into()),
+            timeout_ms,
+        })
+    }
+
     fn from_args(request: ReadArgs) -> Self {
         let ReadArgs { streams, count, group, is_acknowledged, .. } = request;
         let (group, consumer) = group.unwrap_or_default();
@@ -115,8 +139,8 @@ impl XReadGroup {
     }
 
     /// Checks that all streams and groups exist and the ids are valid. Returns the number of
-    /// undelivered entries in the first stream.
-    fn check(&self, state: &dyn Access) -> Result<usize, Reply> {
+    /// undelivered entries in the first stream, and whether the consumer is stale there.
+    fn check(&self, state: &dyn Access) -> Result<(usize, bool), Reply> {
         let mut undelivered = None;
         for (key, after) in &self.streams {
             let stream = look_up::<Stream>(state, key)?.unwrap_or_default();
@@ -124,7 +148,10 @@ impl XReadGroup {
                 no_key_or_group(key, &self.group, " in XREADGROUP with GROUP option")
             })?;
             after.id(&stream)?;
-            undelivered.get_or_insert(stream.after(group.last).len());
+            undelivered.get_or_insert((
+                stream.after(group.last).len(),
+                self.is_consumer_stale(state, &group),
+            ));
         }
         Ok(undelivered.unwrap_or_default())
     }
@@ -132,15 +159,18 @@ impl XReadGroup {
     /// Delivers new entries to the consumer.
     fn deliver_new(
         &self,
-        meter: Meter<'_>,
+        state: &dyn Access,
         stream: &Stream,
         group: &mut Consumers,
         now: u64,
     ) -> Result<Vec<Reply>, Reply> {
-        group.touch_consumer(&self.consumer, now);
+        let meter = state.meter();
+        if !self.is_acknowledged {
+            group.touch_consumer(&self.consumer, now);
+        }
         let undelivered = stream.after(group.last).take(limit(self.count));
         let mut deliver = |stored: &stream::Entry| {
-            stream.advance(group, stored.id);
+            stream.advance_at(state.level(), group, stored.id);
             if !self.is_acknowledged {
                 let consumer = self.consumer.clone();
                 group.set(Pending {
@@ -166,7 +196,6 @@ impl XReadGroup {
         after: Id,
         now: u64,
     ) -> Result<Vec<Reply>, Reply> {
-        group.touch_consumer(&self.consumer, now);
         let Some(consumer) = group.consumer(&self.consumer).cloned() else { return Ok(Vec::new()) };
         let start = consumer.pending.partition_point(|id| *id <= after);
         let ids = consumer.pending.range(start..consumer.pending.len());
