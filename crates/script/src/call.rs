@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kontiki_commands::command::users::{Denied, User};
+use kontiki_commands::command::wait_reply;
 use kontiki_commands::table::{Entry, Flag, help, lookup, parse_resolved};
 use kontiki_commands::{Access as _, Emitted, Speculation};
 use kontiki_types::SplitMix64;
@@ -157,6 +158,8 @@ impl CallContext {
                 speculation.publish(message);
                 Reply::Integer(receivers as i64)
             }
+            ("wait" | "waitaof", _) => wait_reply(argv, self.watchdog.replicas())
+                .unwrap_or_else(|line| error(line.as_bytes())),
             ("command|count", _) => Reply::Integer(kontiki_commands::table::all().count() as i64),
             (name, _) if name.ends_with("|help") => lookup(&argv[0]).map_or(Reply::Nil, help),
             _ => error(b"ERR This Redis command is not allowed from script"),

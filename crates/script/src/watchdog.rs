@@ -67,6 +67,11 @@ pub trait Control {
         0
     }
 
+    /// Returns the number of followers that have synced each acknowledged write, for `WAIT`.
+    fn replicas(&mut self) -> usize {
+        0
+    }
+
     /// Kills the long-running scripts, or the long-running functions if `functions` is set. Returns
     /// whether there were any.
     fn kill(&mut self, functions: bool) -> bool {
@@ -188,6 +193,10 @@ impl Watchdog {
 
     pub(crate) fn receivers(&self, message: &Emitted) -> usize {
         self.control.borrow_mut().receivers(message)
+    }
+
+    pub(crate) fn replicas(&self) -> usize {
+        self.control.borrow_mut().replicas()
     }
 
     /// Stops the script. It runs no further instruction, even if it catches the returned error.

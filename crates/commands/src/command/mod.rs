@@ -78,6 +78,7 @@ pub use kontiki_values::codec::{DecodeError, VERSION};
 pub use numeric::long_double::Extended;
 pub use numeric::text::{format_double, format_double_at, format_f64};
 pub use scripting::{functions, no_writes, scripts};
+pub use server::connection::wait_reply;
 pub use server::users;
 pub use slot_ranges::SlotRanges;
 pub use table::{blocking, parse, parse_in};

@@ -215,6 +215,10 @@ impl Control for ScriptControl {
         self.1.pubsub.lock().for_each_match(&message, |_, _| ()) + remote
     }
 
+    fn replicas(&mut self) -> usize {
+        self.1.published.voters.load(Ordering::Relaxed) / 2
+    }
+
     fn kill(&mut self, functions: bool) -> bool {
         let mut targets = self.0.borrow().slow.all();
         targets.retain(|running| running.call.is_some() == functions);

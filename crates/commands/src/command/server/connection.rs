@@ -1,6 +1,10 @@
 //! Table entries of the connection commands, which the node handles itself.
 
+use bytes::Bytes;
+use kontiki_values::Reply;
+
 use crate::command::framework::entry::{Category, Entry, Flag, Group};
+use crate::command::numeric::text::parse_i64;
 
 pub(crate) const COMMANDS: &[&Entry] =
     &[&AUTH, &CLIENT, &ECHO, &HELLO, &PING, &QUIT, &RESET, &SELECT, &WAIT, &WAITAOF];
@@ -167,8 +171,8 @@ const SELECT: Entry = Entry::new("select", 2, Group::Connection, "1.0.0")
     .doc("O(1)", "Selects a database.");
 
 const WAIT: Entry = Entry::new("wait", 3, Group::Generic, "3.0.0")
-    .flags(&[Flag::Noscript])
-    .categories(&[Category::Connection])
+    .flags(&[Flag::Blocking])
+    .categories(&[Category::Blocking, Category::Connection])
     .tips(&["request_policy:all_shards", "response_policy:agg_min"])
     .syntax("numreplicas timeout")
     .doc("O(1)", "Returns the number of replicas that have this connection's writes.")
@@ -183,4 +187,28 @@ const WAITAOF: Entry = Entry::new("waitaof", 4, Group::Generic, "7.2.0")
         "O(1)",
         "Returns the numbers of local and other copies of this connection's writes on disk.",
     )
-    .differs("Like `WAIT`, never blocks, and is not for scripts. The local count is always 1.");
+    .differs("Like `WAIT`, never blocks. The local count is always 1.");
+
+/// Returns the reply to `WAIT` or `WAITAOF`, given that one node and `replicas` others have synced
+/// each acknowledged write.
+///
+/// # Errors
+/// The error line for the client.
+pub fn wait_reply(args: &[Bytes], replicas: usize) -> Result<Reply, &'static str> {
+    let first = parse_i64(&args[1]).ok_or("ERR value is not an integer or out of range")?;
+    let mut reply = Reply::Integer(i64::try_from(replicas).unwrap_or(i64::MAX));
+    if let [_, _, numreplicas, _] = args {
+        if !(0..=1).contains(&first) {
+            return Err("ERR value is out of range, value must between 0 and 1");
+        }
+        if parse_i64(numreplicas).is_none_or(|count| count < 0) {
+            return Err("ERR value is out of range, must be positive");
+        }
+        reply = Reply::Array(vec![Reply::Integer(1), reply]);
+    }
+    match args.last().and_then(|timeout| parse_i64(timeout)) {
+        Some(0..) => Ok(reply),
+        Some(_) => Err("ERR timeout is negative"),
+        None => Err("ERR timeout is not an integer or out of range"),
+    }
+}

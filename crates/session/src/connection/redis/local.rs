@@ -1,12 +1,12 @@
 //! Connection and server commands, which touch neither data nor the log.
 
 use bytes::Bytes;
-use kontiki_kv::command::wrong_arity;
+use kontiki_kv::command::{wait_reply, wrong_arity};
 use kontiki_kv::{Reply, table};
 
 use super::acl::request_users;
 use super::pubsub::pubsub_command;
-use crate::connection::args::{parse_integer, to_lowercase};
+use crate::connection::args::to_lowercase;
 use crate::connection::cluster::check_cluster_support;
 use crate::connection::pubsub::deferred::DeferredAction;
 use crate::connection::{Connection, Step, error};
@@ -103,7 +103,7 @@ impl Connection {
                 let part = |number: u64| Reply::Bulk(number.to_string().into());
                 Reply::Array(vec![part(now.as_secs()), part(u64::from(now.subsec_micros()))])
             }
-            "wait" | "waitaof" => match wait(args, self.cluster.guaranteed_replicas(host)) {
+            "wait" | "waitaof" => match wait_reply(args, self.cluster.guaranteed_replicas(host)) {
                 Ok(reply) => reply,
                 Err(line) => error(line),
             },
@@ -128,27 +128,6 @@ impl Connection {
         self.queue.reply_mode_mut().reset();
         self.client.reset(host);
         Step::Deferred(DeferredAction::Reset)
-    }
-}
-
-/// Returns the reply to `WAIT` or `WAITAOF`, given that one node and `replicas` others have synced
-/// each acknowledged write.
-fn wait(args: &[Bytes], replicas: usize) -> Result<Reply, &'static str> {
-    let first = parse_integer(&args[1]).ok_or("ERR value is not an integer or out of range")?;
-    let mut reply = Reply::Integer(i64::try_from(replicas).unwrap_or(i64::MAX));
-    if let [_, _, numreplicas, _] = args {
-        if !(0..=1).contains(&first) {
-            return Err("ERR value is out of range, value must between 0 and 1");
-        }
-        if parse_integer(numreplicas).is_none_or(|count| count < 0) {
-            return Err("ERR value is out of range, must be positive");
-        }
-        reply = Reply::Array(vec![Reply::Integer(1), reply]);
-    }
-    match args.last().and_then(|timeout| parse_integer(timeout)) {
-        Some(0..) => Ok(reply),
-        Some(_) => Err("ERR timeout is negative"),
-        None => Err("ERR timeout is not an integer or out of range"),
     }
 }
 

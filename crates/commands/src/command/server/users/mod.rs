@@ -240,6 +240,8 @@ impl Users {
             RuleOrigin::Version2
         } else if state.level() < ClusterVersion::FOURTH {
             RuleOrigin::Version3
+        } else if state.level() < ClusterVersion::FIFTH {
+            RuleOrigin::Version4
         } else {
             RuleOrigin::Client
         };

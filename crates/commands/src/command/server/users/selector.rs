@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::command::framework::entry::{Category, Entry, Flag};
+use crate::command::framework::entry::{Category, Entry, Flag, Group};
 use crate::command::{glob, table};
 
 /// The reason why a request is denied, ordered from least to most specific.
@@ -27,8 +27,23 @@ pub(super) enum RuleOrigin {
     Version2,
     /// The same at cluster version 3, whose replicas lack the later commands.
     Version3,
+    /// The same at cluster version 4.
+    Version4,
     /// The output of [`Selector::rules`]. Rules are loaded verbatim, in linear time.
     Stored,
+}
+
+impl RuleOrigin {
+    fn is_current(self) -> bool {
+        matches!(self, Self::Client | Self::Stored)
+    }
+
+    /// Returns a command as the replicas of this version categorize it.
+    fn view_of(self, entry: &Entry) -> &Entry {
+        const NON_BLOCKING_WAIT: &Entry =
+            &Entry::new("wait", 3, Group::Generic, "3.0.0").categories(&[Category::Connection]);
+        if entry.name == "wait" && !self.is_current() { NON_BLOCKING_WAIT } else { entry }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -184,14 +199,15 @@ impl Selector {
         // `-@connection` also revokes an earlier `+select|0`, although SELECT as a whole was not
         // allowed.
         let is_revoked = |rule: &Rule| match rule.target {
-            RuleTarget::FirstArgument(name, _) => {
-                table::lookup(name.as_bytes()).is_some_and(|entry| target.covers(entry, &[]))
-            }
+            RuleTarget::FirstArgument(name, _) => table::lookup(name.as_bytes())
+                .is_some_and(|entry| target.covers(origin.view_of(entry), &[])),
             _ => false,
         };
         let revokes =
             origin != RuleOrigin::Version2 && !allows && self.commands.iter().any(is_revoked);
-        if matches!(target, RuleTarget::FirstArgument(..)) || revokes || all_commands().any(changes)
+        if matches!(target, RuleTarget::FirstArgument(..))
+            || revokes
+            || all_commands().map(|entry| origin.view_of(entry)).any(changes)
         {
             self.commands.push(Rule { allows, target });
         }

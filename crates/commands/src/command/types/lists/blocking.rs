@@ -12,7 +12,7 @@ use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group
 pub(crate) const COMMANDS: &[&Entry] = &[&BLMOVE, &BLMPOP, &BLPOP, &BRPOP, &BRPOPLPUSH];
 
 const BLPOP: Entry = Entry::new("blpop", -3, Group::List, "2.0.0")
-    .flags(&[Flag::Write, Flag::Noscript, Flag::Blocking])
+    .flags(&[Flag::Write, Flag::Blocking])
     .categories(&[Category::List, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
     .syntax("key... timeout%")
@@ -24,7 +24,7 @@ const BLPOP: Entry = Entry::new("blpop", -3, Group::List, "2.0.0")
     );
 
 const BRPOP: Entry = Entry::new("brpop", -3, Group::List, "2.0.0")
-    .flags(&[Flag::Write, Flag::Noscript, Flag::Blocking])
+    .flags(&[Flag::Write, Flag::Blocking])
     .categories(&[Category::List, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
     .syntax("key... timeout%")
@@ -79,7 +79,7 @@ fn parse_mpop_args(args: &Args<'_>) -> Result<(Vec<Bytes>, End, u64, u64), Reply
 }
 
 const BLMOVE: Entry = Entry::new("blmove", 6, Group::List, "6.2.0")
-    .flags(&[Flag::Write, Flag::Denyoom, Flag::Noscript, Flag::Blocking])
+    .flags(&[Flag::Write, Flag::Denyoom, Flag::Blocking])
     .categories(&[Category::List, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("RW insert", 2, 0, 1)])
     .syntax("source destination (wherefrom:LEFT|RIGHT) (whereto:LEFT|RIGHT) timeout%")
@@ -97,7 +97,7 @@ const BLMOVE: Entry = Entry::new("blmove", 6, Group::List, "6.2.0")
     .doc("O(1)", "Blocking variant of LMOVE.");
 
 const BRPOPLPUSH: Entry = Entry::new("brpoplpush", 4, Group::List, "2.2.0")
-    .flags(&[Flag::Write, Flag::Denyoom, Flag::Noscript, Flag::Blocking])
+    .flags(&[Flag::Write, Flag::Denyoom, Flag::Blocking])
     .categories(&[Category::List, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("RW insert", 2, 0, 1)])
     .syntax("source destination timeout%")

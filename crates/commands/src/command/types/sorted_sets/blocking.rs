@@ -19,7 +19,7 @@ use crate::{Access, AccessMut};
 pub(in crate::command) const COMMANDS: &[&Entry] = &[&BZMPOP, &BZPOPMAX, &BZPOPMIN];
 
 const BZPOPMIN: Entry = Entry::new("bzpopmin", -3, Group::SortedSet, "5.0.0")
-    .flags(&[Flag::Write, Flag::Noscript, Flag::Blocking, Flag::Fast])
+    .flags(&[Flag::Write, Flag::Blocking, Flag::Fast])
     .categories(&[Category::SortedSet, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
     .syntax("key... timeout%")
@@ -32,7 +32,7 @@ const BZPOPMIN: Entry = Entry::new("bzpopmin", -3, Group::SortedSet, "5.0.0")
     );
 
 const BZPOPMAX: Entry = Entry::new("bzpopmax", -3, Group::SortedSet, "5.0.0")
-    .flags(&[Flag::Write, Flag::Noscript, Flag::Blocking, Flag::Fast])
+    .flags(&[Flag::Write, Flag::Blocking, Flag::Fast])
     .categories(&[Category::SortedSet, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
     .syntax("key... timeout%")
