@@ -29,7 +29,9 @@ pub(crate) fn advice(directive: &str) -> Option<String> {
         "requirepass" => "set `requirepass` to the same password",
         "protected-mode" => "other hosts need `requirepass`, unless `insecure` is set",
         "user" | "aclfile" => "run ACL SETUSER once; users are stored with the data",
-        "rename-command" => "deny the command instead, as in ACL SETUSER default -flushall",
+        "rename-command" => {
+            "give clients a user without the command: ACL SETUSER app on >PASSWORD ~* &* +@all -flushall"
+        }
         "dir" => "set `dir` to a directory of its own",
         "dbfilename" => "load that file with `kontiki import FILE`",
         "save" | "appendonly" | "appendfsync" => "omit it; every write is synced to disk",

@@ -212,3 +212,23 @@ fn last_store_option_wins_in_selected_database() {
     run("SELECT 0");
     assert_eq!(run("DBSIZE"), "0");
 }
+
+#[test]
+fn rules_may_name_whatever_the_reference_servers_have() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::any(1, &dir, 1);
+    let mut ours = WireClient::new(&cluster.nodes[0].resp);
+    for reference in kontiki_testkit::redis::Reference::ALL {
+        let Some(redis) = Redis::start_reference(reference, &[]) else { continue };
+        let mut theirs = WireClient::new(&redis.address);
+        for (list, sign) in [("COMMAND LIST", "-"), ("ACL CAT", "+@")] {
+            let rules = theirs.run(list)[1..].join(" ").replace('$', sign);
+            assert_eq!(ours.run(&format!("ACL SETUSER ann reset {rules}")), ["+OK"]);
+        }
+    }
+    assert_eq!(ours.run("ACL SETUSER ann reset alldbs +@all -debug (alldbs +psync)"), ["+OK"]);
+    assert!(ours.run("ACL LIST")[1].ends_with("+@all -debug (resetchannels -@all +psync)"));
+    for rule in ["-flushal", "db=1", "(resetdbs)"] {
+        assert!(ours.run(&format!("ACL SETUSER ann {rule}"))[0].starts_with("-ERR"), "{rule}");
+    }
+}

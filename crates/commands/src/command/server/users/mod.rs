@@ -12,6 +12,7 @@
 //! permissions.
 
 mod selector;
+mod unsupported;
 mod user;
 
 use std::collections::BTreeMap;

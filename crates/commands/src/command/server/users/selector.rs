@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::unsupported::is_unsupported;
 use crate::command::framework::entry::{Category, Entry, Flag, Group};
 use crate::command::{glob, table};
 
@@ -71,6 +72,8 @@ enum RuleTarget {
     Command(&'static str),
     /// A command with this first argument.
     FirstArgument(&'static str, Bytes),
+    /// A command or category that Kontiki lacks.
+    Unsupported(Bytes),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -98,6 +101,11 @@ impl Selector {
             (_, b"allkeys" | b"~*") => self.allow_all_keys(),
             (_, b"resetkeys") => (self.keys, self.has_all_keys) = (Vec::new(), false),
             (_, b"allchannels" | b"&*") => self.channels = vec![ANY],
+            // Valkey's rules for databases. Ignoring a restriction would widen the permissions.
+            (_, b"alldbs") if origin.is_current() => {}
+            (_, b"resetdbs" | [b'd', b'b', b'=', ..]) if origin.is_current() => {
+                return Err("A user cannot be restricted to databases. Use key patterns instead");
+            }
             (_, b"resetchannels") => self.channels.clear(),
             (_, b"allcommands" | b"+@all") => self.commands = vec![All::rule(true)],
             (_, b"nocommands" | b"-@all") => self.commands.clear(),
@@ -174,6 +182,12 @@ impl Selector {
             return Err(UNKNOWN);
         }
         let target = match name.strip_prefix(b"@") {
+            _ if origin.is_current()
+                && table::lookup_full(name).is_none()
+                && is_unsupported(name) =>
+            {
+                RuleTarget::Unsupported(Bytes::copy_from_slice(name))
+            }
             Some(name) => {
                 let has_name = |category: &Category| category.word().as_bytes()[1..] == *name;
                 RuleTarget::Category(Category::ALL.into_iter().find(has_name).ok_or(UNKNOWN)?)
@@ -205,7 +219,7 @@ impl Selector {
         };
         let revokes =
             origin != RuleOrigin::Version2 && !allows && self.commands.iter().any(is_revoked);
-        if matches!(target, RuleTarget::FirstArgument(..))
+        if matches!(target, RuleTarget::FirstArgument(..) | RuleTarget::Unsupported(_))
             || revokes
             || all_commands().map(|entry| origin.view_of(entry)).any(changes)
         {
@@ -241,6 +255,7 @@ impl Selector {
             let sign = if *allows { b'+' } else { b'-' };
             let name = match target {
                 RuleTarget::All => b"@all".to_vec(),
+                RuleTarget::Unsupported(name) => name.to_vec(),
                 RuleTarget::Category(category) => category.word().into(),
                 RuleTarget::Command(name) => (*name).into(),
                 RuleTarget::FirstArgument(name, argument) => {
@@ -347,6 +362,7 @@ impl RuleTarget {
     fn covers(&self, entry: &Entry, args: &[Bytes]) -> bool {
         match self {
             Self::All => true,
+            Self::Unsupported(_) => false,
             Self::Category(category) => {
                 let is_in_category =
                     |entry: &Entry| entry.categories_all().any(|candidate| candidate == *category);
