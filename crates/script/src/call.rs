@@ -1,6 +1,7 @@
 //! `redis.call`: converts a script's arguments to a command, executes it, and converts the reply.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use kontiki_commands::command::wait_reply;
 use kontiki_commands::table::{Entry, Flag, help, lookup, parse_resolved};
 use kontiki_commands::{Access as _, Emitted, Speculation};
 use kontiki_types::SplitMix64;
-use kontiki_types::{ClusterVersion, DATABASES};
+use kontiki_types::{ClusterVersion, DATABASES, split_key};
 use kontiki_values::Reply;
 use mlua::{Function, Lua, MultiValue, Result, Value};
 
@@ -30,6 +31,8 @@ pub(crate) struct CallContext {
     pub(crate) database: Cell<u8>,
     /// The user whose ACL rules apply, or `None` for no restrictions.
     pub(crate) user: Rc<RefCell<Option<User>>>,
+    /// The keys of the read-only commands so far, if the client tracks them.
+    pub(crate) read_keys: RefCell<Option<BTreeSet<Bytes>>>,
     pub(crate) speculation: CurrentSpeculation,
 }
 
@@ -125,6 +128,15 @@ impl CallContext {
         };
         if speculation.record_missing_keys(&command) {
             return Err(self.watchdog.stop(Stop::With(Bytes::new())));
+        }
+        if let Some(keys) = &mut *self.read_keys.borrow_mut()
+            && entry.is(Flag::Readonly)
+        {
+            command.each_key(&mut |key| {
+                if keys.insert(key.slice_ref(split_key(key).1)) {
+                    self.watchdog.retain(key.len() + 2 * size_of::<Reply>());
+                }
+            });
         }
         Ok(speculation.execute_command(&command))
     }

@@ -33,6 +33,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kontiki_commands::command::functions::{Fcall, Function as LibraryFunction, Library, Running};
+use kontiki_commands::command::scripting::read_report;
 use kontiki_commands::command::scripts::{Eval, NO_SCRIPT, Source};
 use kontiki_commands::command::users;
 use kontiki_commands::{Access as _, Interpreter, Speculation, sha1_hex};
@@ -122,6 +123,7 @@ impl Engine {
             is_read_only: Cell::new(false),
             database: Cell::new(0),
             user: Rc::default(),
+            read_keys: None.into(),
             speculation: CurrentSpeculation::default(),
         });
         let settings = libraries::Settings::default();
@@ -274,7 +276,10 @@ impl Engine {
         self.calls.protocol.set(Protocol::Resp2);
         self.calls.is_read_only.set(invocation.is_read_only);
         self.calls.database.set(invocation.database);
-        *self.calls.user.borrow_mut() = invocation.user.as_ref().map(users::decode_script_user);
+        let (user, reports_reads) =
+            invocation.user.as_ref().map_or((None, false), read_report::split_request);
+        self.calls.read_keys.replace(reports_reads.then(Default::default));
+        *self.calls.user.borrow_mut() = user.as_ref().map(users::decode_script_user);
         self.settings.reset(self.calls.random());
         let (Self { lua, watchdog, .. }, &Invocation { keys, args, .. }) = (self, invocation);
         let small = arguments::build_if_small(lua, watchdog, keys, args);
@@ -293,7 +298,12 @@ impl Engine {
         // An empty error stops a script that will be re-executed.
         let is_interrupted = stop.as_ref().is_some_and(|error| !error.is_empty());
         let failure = match (result, stop) {
-            (Ok(Ok(reply)), None) => return (reply, false),
+            (Ok(Ok(reply)), None) => {
+                return (
+                    self.calls.read_keys.take().into_iter().fold(reply, read_report::attach),
+                    false,
+                );
+            }
             (Ok(Err(value)), stop) => convert::failure_reply(&value, invocation.name, stop),
             (_, Some(text)) => convert::error(&text),
             (Err(error), None) => error_reply(&error),

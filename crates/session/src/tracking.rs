@@ -146,6 +146,21 @@ impl Tracking {
         pushes
     }
 
+    /// Undoes [`Tracking::track`], unless an earlier read has tracked the key too.
+    pub(crate) fn untrack(&mut self, connection: u64, key: &[u8], ticket: u64) {
+        let Some(readers) =
+            self.keys.get_mut(key).filter(|it| it.get(&connection) == Some(&ticket))
+        else {
+            return;
+        };
+        readers.remove(&connection);
+        self.bytes -= ENTRY_BYTES;
+        if readers.is_empty() {
+            self.keys.remove(key);
+            self.bytes -= key.len();
+        }
+    }
+
     /// Sets the maximum number of keys, or 0 for no limit. Returns the invalidations for any
     /// evicted keys.
     pub fn set_keys_max(&mut self, keys_max: usize) -> Invalidations {

@@ -2,4 +2,5 @@
 
 pub mod functions;
 pub mod no_writes;
+pub mod read_report;
 pub mod scripts;

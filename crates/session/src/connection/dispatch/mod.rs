@@ -219,9 +219,9 @@ impl Connection {
             _ if entry.is_local() => self.execute_local(name, args, host),
             _ => match parse_resolved(entry, self.client.database(), args, host) {
                 Ok(command) => {
-                    let command =
+                    let mut command =
                         self.client.attach_rules(command).with_no_touch(self.client.is_no_touch());
-                    self.tracking.collect_keys(std::iter::once(&command));
+                    self.tracking.collect_keys(std::slice::from_mut(&mut command), host);
                     self.route_parsed(entry, command, args, host)
                 }
                 Err(reply) => Step::Reply(reply),

@@ -60,12 +60,12 @@ impl Connection {
         if let Some(refusal) = self.client.check_acl(entry, args, self.multi.acl_context(), host) {
             return Some(self.reject(refusal));
         }
-        let command =
+        let mut command =
             match table::parse_resolved(entry, self.client.database(), args, host.random()) {
                 Ok(command) => command,
                 Err(reply) => return Some(Step::Reply(reply)),
             };
-        self.tracking.collect_keys(std::iter::once(&command));
+        self.tracking.collect_keys(std::slice::from_mut(&mut command), host);
         let (slot, weight) = command.slot_and_weight();
         if slot.is_none() {
             return Some(self.route(command, host));

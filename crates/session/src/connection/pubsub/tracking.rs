@@ -9,9 +9,10 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::Parsed;
 use kontiki_kv::command::functions::Fcall;
+use kontiki_kv::command::scripting::read_report;
 use kontiki_kv::command::scripts::{Eval, Source};
 use kontiki_kv::table::{self, Flag};
-use kontiki_types::split_key;
+use kontiki_types::{ClusterVersion, split_key};
 
 use super::quota::NameQuota;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
@@ -30,6 +31,8 @@ pub(crate) struct ClientTracking {
     is_overridden: bool,
     /// The keys that the current command reads and the client may cache.
     keys: Vec<Bytes>,
+    /// Whether the current command has a script that will report its reads.
+    expects_report: bool,
     prefix_quota: NameQuota,
 }
 
@@ -199,29 +202,26 @@ impl ClientTracking {
 
     /// Collects the keys that `commands` read, if the client may cache them.
     #[inline(always)]
-    pub(crate) fn collect_keys<'a>(&mut self, commands: impl Iterator<Item = &'a Parsed>) {
-        let Self {
-            options: Some(options), mode: choice, is_overridden: is_exception, keys, ..
-        } = self
-        else {
-            return;
-        };
-        let caches = match choice {
+    pub(crate) fn collect_keys(&mut self, commands: &mut [Parsed], host: &dyn Host) {
+        let Some(TrackingOptions { prefixes: None, .. }) = self.options else { return };
+        let caches = match self.mode {
             CacheMode::All => true,
-            CacheMode::OptIn => *is_exception,
-            CacheMode::OptOut => !*is_exception,
+            CacheMode::OptIn => self.is_overridden,
+            CacheMode::OptOut => !self.is_overridden,
         };
-        if !caches || options.prefixes.is_some() {
-            return;
+        if caches {
+            commands.iter_mut().for_each(|command| self.collect_keys_of(command, host));
         }
-        for command in commands {
-            // A script or function is assumed to read only its declared keys.
-            if matches!(command, Parsed::Read(_))
-                || command.data().is_some_and(may_read)
-                || command.data::<Fcall>().is_some()
-            {
-                command.each_key(&mut |key| keys.push(Bytes::copy_from_slice(split_key(key).1)));
-            }
+    }
+
+    fn collect_keys_of(&mut self, command: &mut Parsed, host: &dyn Host) {
+        // Until a script's report arrives, its declared keys stand in for those that it reads.
+        let is_script = command.data().is_some_and(may_read) || command.data::<Fcall>().is_some();
+        if is_script || matches!(command, Parsed::Read(_)) {
+            command.each_key(&mut |key| self.keys.push(Bytes::copy_from_slice(split_key(key).1)));
+        }
+        if is_script && host.routing_table().cluster_version() >= ClusterVersion::FIFTH {
+            self.expects_report |= read_report::request(command);
         }
     }
 
@@ -245,7 +245,8 @@ impl ClientTracking {
 
     /// Takes the current command's keys, for its queue item.
     pub(crate) fn take_keys(&mut self) -> Option<Vec<Bytes>> {
-        (!self.keys.is_empty()).then(|| std::mem::take(&mut self.keys))
+        (std::mem::take(&mut self.expects_report) || !self.keys.is_empty())
+            .then(|| std::mem::take(&mut self.keys))
     }
 
     /// Clears the effect of `CLIENT CACHING` after a command outside a transaction.
@@ -254,6 +255,31 @@ impl ClientTracking {
         if self.is_overridden && !name.eq_ignore_ascii_case(b"client") {
             self.is_overridden = false;
         }
+    }
+}
+
+/// Removes the scripts' reports from the reply to the command with `ticket`, and corrects its tracked
+/// `keys`. An undeclared key was not tracked in time, so an invalidation follows the reply.
+pub(crate) fn apply_read_reports(
+    reply: &mut Reply,
+    keys: &mut Vec<Bytes>,
+    (connection, ticket): (u64, u64),
+    host: Option<&dyn Host>,
+) {
+    if let Some(read) = read_report::detach(reply) {
+        let mut unread = std::mem::replace(keys, read);
+        unread.retain(|key| keys.binary_search(key).is_err());
+        let Some(host) = host else { return };
+        host.with_tracking(&mut |table| {
+            unread.iter().for_each(|key| table.untrack(connection, key, ticket));
+            Vec::new()
+        });
+    } else if let Reply::Array(replies) = reply {
+        // Another command of the transaction may have read a script's declared keys.
+        let mut read: BTreeSet<Bytes> =
+            replies.iter_mut().filter_map(read_report::detach).flatten().collect();
+        keys.iter().for_each(|key| _ = read.remove(key));
+        keys.extend(read);
     }
 }
 

@@ -141,7 +141,7 @@ impl Connection {
             }
         }
         self.plan_messages(&mut commands, host);
-        self.tracking.collect_keys(commands.iter());
+        self.tracking.collect_keys(&mut commands, host);
         self.route_exec(commands, host)
     }
 

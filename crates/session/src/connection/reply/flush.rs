@@ -3,6 +3,7 @@
 use kontiki_kv::Reply;
 
 use crate::connection::accounting::CommandRecord;
+use crate::connection::pubsub::tracking::apply_read_reports;
 use crate::connection::{CommandState, Connection, INVALIDATE_ALL, QueueItem};
 use crate::host::{Host, Telemetry};
 
@@ -35,6 +36,16 @@ impl Connection {
             && let Some(front) = self.queue.front_mut()
         {
             front.insert_local_replies();
+            if let (Some(effects), CommandState::Ready(reply)) =
+                (&mut front.effects, &mut front.state)
+            {
+                apply_read_reports(
+                    reply,
+                    &mut effects.tracked_keys,
+                    (self.client.id(), front.ticket),
+                    host,
+                );
+            }
             if let Some(host) = host {
                 let barrier = &mut self.subscription_barrier;
                 front.run_deferred(&self.client, &self.cluster, barrier, host);
