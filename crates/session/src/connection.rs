@@ -142,7 +142,9 @@ impl QueueItem {
     #[inline]
     fn stalls_connection(&self) -> bool {
         // Local replies may be large, so a connection holds those of only one `EXEC`.
-        let stalls = |it: &SideEffects| !it.local_replies.is_empty() || it.post_commit.is_some();
+        let stalls = |it: &SideEffects| {
+            !it.local_replies.is_empty() || it.post_commit.is_some() || !it.confirmations.is_empty()
+        };
         self.state.stalls_connection() || self.effects.as_deref().is_some_and(stalls)
     }
 
@@ -171,6 +173,10 @@ pub(crate) struct SideEffects {
     monitor_lines: Vec<MonitorLine>,
     /// Whether [`INVALIDATE_ALL`] must follow the reply.
     invalidates_all: bool,
+    /// The changes of an `EXEC` that the node's subscription table still lacks.
+    subscription_changes: Vec<pubsub::subscriber::Change>,
+    /// The confirmations of those changes, each with the position of the reply that it replaces.
+    confirmations: Vec<(usize, Bytes)>,
     /// Whether the command is a non-blocking `XREADGROUP`.
     is_poll: bool,
     /// The keys that the command reads, if the client may cache the reply.

@@ -103,8 +103,7 @@ const SUBSCRIBE: Entry = Entry::new("subscribe", -2, Group::Pubsub, "2.0.0")
     .flags(SUBSCRIBE_FLAGS)
     .categories(&[Category::Pubsub])
     .syntax("channel...")
-    .doc("O(N) in the number of channels", "Subscribes to channels.")
-    .differs("Rejected inside `MULTI`, like all commands that subscribe or unsubscribe.");
+    .doc("O(N) in the number of channels", "Subscribes to channels.");
 
 const SUNSUBSCRIBE: Entry = Entry::new("sunsubscribe", -1, Group::Pubsub, "7.0.0")
     .flags(SUBSCRIBE_FLAGS)

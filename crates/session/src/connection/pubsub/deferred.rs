@@ -96,6 +96,15 @@ impl QueueItem {
     ) {
         if let CommandState::Ready(reply) = &mut self.state {
             let Some(effects) = &mut self.effects else { return };
+            if !effects.subscription_changes.is_empty() {
+                barrier.awaits_leases =
+                    !apply_changes(&effects.subscription_changes, client.id(), host);
+                if barrier.awaits_leases {
+                    return;
+                }
+                barrier.record_change();
+                effects.subscription_changes.clear();
+            }
             // A transaction that had no effect, or has an unknown outcome, publishes nothing.
             let messages = std::mem::take(&mut effects.messages);
             let replies = match reply {

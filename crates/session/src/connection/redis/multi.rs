@@ -9,6 +9,7 @@ use crate::connection::args::parse_command;
 use crate::connection::cluster::slot_map;
 use crate::connection::multi::LocalCommand;
 use crate::connection::pubsub::deferred::DeferredAction;
+use crate::connection::pubsub::subscriber::encode_confirmations;
 use crate::connection::reply::mode::ReplySwitch;
 use crate::connection::{Connection, Step, error};
 use crate::host::Host;
@@ -47,10 +48,6 @@ impl Connection {
             Ok(entry) => entry,
             Err(reply) => return self.reject(reply),
         };
-        // The `EXEC` reply would have more elements than commands, with pushes among them.
-        if name.ends_with("subscribe") {
-            return self.reject(error("ERR Command not allowed inside a transaction"));
-        }
         if entry.is(Flag::Denyoom) && host.is_out_of_memory() {
             return self.reject(error(Failure::OutOfMemory.line()));
         }
@@ -160,7 +157,21 @@ impl Connection {
         if name == "monitor" {
             return error("ERR MONITOR isn't allowed for DENY BLOCKING client");
         }
+        if name == "ssubscribe" {
+            return error("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client");
+        }
         match self.execute_local(name, args, host) {
+            // This runs after the commit, so the `EXEC` is at the front of the queue.
+            Step::Deferred(DeferredAction::Change(changes)) => {
+                if let Some(front) = self.queue.front_mut() {
+                    let effects = front.effects.get_or_insert_default();
+                    effects
+                        .confirmations
+                        .push((index, encode_confirmations(&changes, self.client.protocol())));
+                    effects.subscription_changes.extend(changes);
+                }
+                Reply::Ok
+            }
             Step::Reply(reply) => reply,
             Step::SlotMap(map) => {
                 slot_map::reply(map, &host.routing_table(), (host.node_id(), self.cluster.port()))

@@ -23,8 +23,11 @@ impl Connection {
         transaction: &[Parsed],
     ) -> Vec<LocalCommand> {
         let sets_tracking = locals.iter().any(|local| local.is_client("tracking"));
+        let subscribes = locals.iter().any(|local| local.name.ends_with("subscribe"));
         let is_immediate = |local: &LocalCommand| match local.name {
-            "ping" | "echo" | "time" | "unwatch" | "asking" => true,
+            // A subscriber gets another reply.
+            "ping" => !subscribes,
+            "echo" | "time" | "unwatch" | "asking" => true,
             // These defer their own effects.
             "publish" | "spublish" => true,
             // `CACHING` lasts only until the end of the transaction.

@@ -82,10 +82,12 @@ impl ReplyMode {
         is_silent
     }
 
-    /// Writes the visible part of an `EXEC` reply, applying the deferred mode changes.
+    /// Writes the visible part of an `EXEC` reply, applying the deferred mode changes. As in
+    /// Redis, the confirmations of one `SUBSCRIBE` count as one element, and are never suppressed.
     pub(crate) fn write_exec_reply(
         &mut self,
         reply: &Reply,
+        confirmations: &[(usize, Bytes)],
         protocol: Protocol,
         out: &mut BytesMut,
     ) {
@@ -98,7 +100,9 @@ impl ReplyMode {
                 for (index, reply) in replies.iter().enumerate() {
                     let switch = switches.next_if(|(position, _)| *position == index);
                     let has_reply = switch.is_none_or(|(_, switch)| self.switch(switch));
-                    if has_reply && !self.is_silent() {
+                    if let Ok(found) = confirmations.binary_search_by_key(&index, |it| it.0) {
+                        out.extend_from_slice(&confirmations[found].1);
+                    } else if has_reply && !self.is_silent() {
                         encode::reply(reply, protocol, out);
                     }
                 }

@@ -10,7 +10,7 @@ use kontiki_kv::Reply;
 use kontiki_types::Instant;
 
 use super::encode;
-use super::mode::ReplyMode;
+use super::mode::{ReplyMode, ReplySwitch};
 use crate::connection::{CommandState, QueueItem};
 
 /// Budget for the estimated replies of a connection's unanswered commands. It keeps few requests in
@@ -153,14 +153,24 @@ impl ReplyQueue {
 
     /// Writes the first item's reply to the output and removes the item, if the reply is ready.
     pub(crate) fn write_next(&mut self) -> Option<QueueItem> {
-        let QueueItem { state, protocol, silent, .. } = self.items.front()?;
+        let QueueItem { state, protocol, silent, effects, .. } = self.items.front()?;
+        let confirmations = match effects {
+            Some(effects) if !effects.subscription_changes.is_empty() => return None,
+            Some(effects) => &effects.confirmations[..],
+            None => &[],
+        };
         let start = self.output.len();
         match state {
             // An `EXEC` that contains `CLIENT REPLY` is always the last accepted command.
             CommandState::Ready(reply)
                 if self.reply_mode.has_pending_switches() && self.is_front_last() =>
             {
-                self.reply_mode.write_exec_reply(reply, *protocol, &mut self.output);
+                self.reply_mode.write_exec_reply(reply, confirmations, *protocol, &mut self.output);
+            }
+            CommandState::Ready(reply) if !confirmations.is_empty() => {
+                let mut mode = ReplyMode::default();
+                mode.switch(if *silent { ReplySwitch::Off } else { ReplySwitch::On });
+                mode.write_exec_reply(reply, confirmations, *protocol, &mut self.output);
             }
             CommandState::Ready(_) | CommandState::Encoded(_) if *silent => {}
             CommandState::Ready(reply) => encode::reply(reply, *protocol, &mut self.output),

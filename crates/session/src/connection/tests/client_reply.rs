@@ -74,3 +74,32 @@ fn client_reply_matches_redis() {
         }
     }
 }
+
+#[test]
+fn subscriptions_in_transactions_match_redis() {
+    const COMMANDS: [&str; 10] = [
+        "SUBSCRIBE a b",
+        "UNSUBSCRIBE a",
+        "UNSUBSCRIBE b c",
+        "PSUBSCRIBE p",
+        "PUNSUBSCRIBE",
+        "SSUBSCRIBE s",
+        "SUNSUBSCRIBE",
+        "PING",
+        "SET k v",
+        "CLIENT REPLY OFF",
+    ];
+    let Some(server) = Server::start() else { return };
+    let (mut redis, mut ours, mut below) = (server.connect(), Kontiki::default(), random_below());
+    for _ in 0..500 {
+        let mut sequence = vec![["HELLO 2", "HELLO 3"][below(2)], "MULTI"];
+        sequence.extend([(); 4].map(|()| COMMANDS[below(COMMANDS.len())]));
+        sequence.extend([["EXEC", "EXEC", "DISCARD"][below(3)], "PUBSUB NUMSUB a", "PING"]);
+        let theirs = redis.run_pipelined(std::slice::from_ref(&sequence)).concat();
+        assert_eq!(
+            without_ids(&ours.run_pipelined(&sequence)),
+            without_ids(&theirs),
+            "{sequence:?}"
+        );
+    }
+}
