@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kontiki_commands::command::users::{Denied, User};
+use kontiki_commands::command::users::User;
 use kontiki_commands::command::wait_reply;
 use kontiki_commands::table::{Entry, Flag, help, lookup, parse_resolved};
 use kontiki_commands::{Access as _, Emitted, Speculation};
@@ -106,14 +106,8 @@ impl CallContext {
         if let Some(user) = &*self.user.borrow()
             && let Err(denied) = user.check(entry, argv)
         {
-            let reason = match denied {
-                Denied::Command => "can't run this command or subcommand",
-                Denied::Key(_) | Denied::Option(_) => {
-                    "can't access at least one of the keys mentioned in the command arguments"
-                }
-                Denied::Channel(_) => "can't publish to the channel mentioned in the command",
-            };
-            return Ok(error(format!("ERR The user executing the script {reason}").as_bytes()));
+            let reason = denied.describe(&user.name, entry);
+            return Ok(error(format!("ERR ACL failure in script: {reason}").as_bytes()));
         }
         if self.is_read_only.get() && entry.may_write() {
             return Ok(error(b"ERR Write commands are not allowed from read-only scripts."));

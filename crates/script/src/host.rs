@@ -129,7 +129,7 @@ fn log(lua: &Lua, watchdog: &Watchdog, args: &MultiValue) -> Result<()> {
         return Err(reply_error("ERR First argument must be a number (log level)."));
     };
     let Ok(level @ 0..=3) = u8::try_from(level) else {
-        return Err(reply_error("ERR Invalid debug level."));
+        return Err(reply_error("ERR Invalid log level."));
     };
     let mut message = Vec::new();
     for (index, word) in words.iter().enumerate() {

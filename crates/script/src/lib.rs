@@ -2,7 +2,7 @@
 //!
 //! A group's leader executes scripts speculatively ([`kontiki_commands::Speculation`]), and then
 //! replicates their read set and effects. [`Engine`] is the interpreter for that execution. Scripts
-//! get the environment of Redis 7.0: a sandboxed Lua 5.1, plus `redis.call` and the rest of the
+//! get the environment of Redis 7.4: a sandboxed Lua 5.1, plus `redis.call` and the rest of the
 //! `redis` API.
 //!
 //! Invariants

@@ -15,12 +15,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// A server that Kontiki is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reference {
-    /// Redis 7.0: the `redis-server` in `PATH`.
+    /// Redis 7.4: the program that `KONTIKI_REDIS_7` names, or a `redis-server` of that version in `PATH`.
     Redis7,
     /// Redis 8.8: the program that `KONTIKI_REDIS_8` names.
     Redis8,
     /// Valkey 9.1: the program that `KONTIKI_VALKEY` names.
     Valkey,
+    /// The `redis-server` in `PATH`, of any version.
+    Installed,
 }
 
 impl Reference {
@@ -31,7 +33,11 @@ impl Reference {
     /// in CI, which can install these servers only where it has micromamba.
     pub fn program(self) -> Option<OsString> {
         let variable = match self {
-            Self::Redis7 => return Some("redis-server".into()),
+            Self::Installed => return Some("redis-server".into()),
+            Self::Redis7 if installed_version().starts_with("7.4.") => {
+                return Self::Installed.program();
+            }
+            Self::Redis7 => "KONTIKI_REDIS_7",
             Self::Redis8 => "KONTIKI_REDIS_8",
             Self::Valkey => "KONTIKI_VALKEY",
         };
@@ -43,6 +49,14 @@ impl Reference {
     }
 }
 
+/// Returns the version of the `redis-server` in `PATH`, or an empty string.
+fn installed_version() -> String {
+    let output = Command::new("redis-server").arg("--version").output();
+    let text =
+        output.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
+    text.split(' ').find_map(|word| word.strip_prefix("v=")).unwrap_or_default().to_owned()
+}
+
 /// A server process without persistence on a free loopback port, killed on drop.
 pub struct RedisServer {
     _process: Process,
@@ -50,7 +64,7 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// Starts Redis 7.0 with extra command-line arguments, and waits until it listens.
+    /// Starts Redis 7.4 with extra command-line arguments, and waits until it listens.
     ///
     /// If Redis is not installed, reports the test as [skipped] and returns `None`.
     ///

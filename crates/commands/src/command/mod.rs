@@ -3,7 +3,7 @@
 //! The client's node parses a request into a [`Parsed`] command ([`parse`]). A [`Write`] is encoded
 //! into the log ([`Write::encode`]) and executes on every replica at apply time
 //! ([`Write::execute`]). A [`Read`] executes on one replica ([`Read::execute`]). Replies and error
-//! messages are those of Redis 7.0, or of Redis 8.8 for what was added later.
+//! messages are those of Redis 7.4, or of Redis 8.8 for what was added later.
 //!
 //! # Layers
 //! This module defines the enums that all layers share, and the registry of commands. Each layer

@@ -175,14 +175,15 @@ impl Gauges {
             events.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect();
         format!(
             "fd={} name={} age={age} idle={} flags={flags} db={} sub={channels} psub={patterns} \
-             ssub={shards} multi={queued} \
+             ssub={shards} multi={queued} watch={} \
              qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={output} \
              oll={} omem={} tot-mem={} events={events} cmd={} user={} redir={} resp={} \
-             watch={} lib-name={} lib-ver={}",
+             lib-name={} lib-ver={}",
             self.descriptor.load(Ordering::Relaxed),
             description.name,
             now.since(self.active_at()).as_secs().min(age),
             description.database,
+            get(&self.watched),
             get(&self.input) + get(&self.request_bytes),
             get(&self.input_free),
             get(&self.argument_bytes),
@@ -196,7 +197,6 @@ impl Gauges {
             description.user(),
             description.tracking.map_or(-1, |(redirect, _)| redirect.cast_signed()),
             description.protocol,
-            get(&self.watched),
             description.library_name,
             description.library_version,
         )

@@ -216,7 +216,7 @@ impl Control for ScriptControl {
     }
 
     fn replicas(&mut self) -> usize {
-        self.1.published.voters.load(Ordering::Relaxed) / 2
+        self.1.local.published.voters.load(Ordering::Relaxed) / 2
     }
 
     fn kill(&mut self, functions: bool) -> bool {

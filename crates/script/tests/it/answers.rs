@@ -1,4 +1,4 @@
-//! Golden tests of scripts against the replies of Redis 7.0, in `tests/answers/*.txt`.
+//! Golden tests of scripts against the replies of Redis 7.4, in `tests/answers/*.txt`.
 //!
 //! Each line has a script (with `\n` for line breaks), ` => ` and the expected reply.
 //! `KONTIKI_REWRITE=1` regenerates the replies from the installed `redis-server`. Otherwise, both

@@ -39,15 +39,6 @@ pub(super) fn to_resp2(reply: kontiki_kv::Reply) -> Reply {
 /// Returns the canonical form of a command's reply. Two replies are equivalent if theirs are equal.
 pub(super) fn canonical(command: &Command, reply: Reply) -> Reply {
     match (command.name(), reply) {
-        // The text depends on whether the client was blocked when the group disappeared.
-        ("XREADGROUP", Reply::Error(line)) if line.starts_with(b"NOGROUP") => {
-            Reply::Error(Bytes::from_static(b"NOGROUP"))
-        }
-        ("XREADGROUP", Reply::Error(line))
-            if line.starts_with(b"UNBLOCKED") || line.starts_with(b"WRONGTYPE") =>
-        {
-            Reply::Error(Bytes::from_static(b"WRONGTYPE"))
-        }
         (_, reply @ (Reply::Error(_) | Reply::Null)) => reply,
         // The model's clock stands still, so only the existence of a deadline is comparable.
         ("TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME", Reply::Integer(time)) => {

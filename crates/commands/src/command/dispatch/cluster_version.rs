@@ -317,7 +317,7 @@ mod tests {
             parse_line("FLUSHDB").downgrade_to(ClusterVersion::FIRST),
             parse_line("FLUSHALL")
         );
-        for line in ["BITCOUNT k 1 x", "LCS a b FOO"] {
+        for line in ["GETEX k EX x", "LCS a b FOO"] {
             let command = parse_line(line).downgrade_to(ClusterVersion::FIRST);
             assert!(
                 matches!(command, Parsed::Read(Read::IfLive { .. } | Read::Answer(_))),

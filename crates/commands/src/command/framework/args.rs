@@ -80,22 +80,14 @@ pub(crate) fn fail(text: &'static str) -> Result<Parsed, Reply> {
     Err(error::fixed(text))
 }
 
-/// Parses a cursor like C's `strtoul`: digits with an optional sign, or an empty string. Negative
-/// values wrap around.
+/// Parses a cursor like Redis: as `strtoull` does, except that a canonical negative integer is invalid.
 pub(crate) fn parse_cursor(text: &[u8]) -> Option<u64> {
-    let (negative, digits) = match text {
-        [] => return Some(0),
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] => (false, digits),
-        digits => (false, digits),
-    };
-    if digits.is_empty() {
-        return None;
+    if let Some(number) = kontiki_values::integer::parse_i64(text) {
+        return number.try_into().ok();
     }
-    let mut cursor: u64 = 0;
-    for digit in digits {
-        let digit = digit.is_ascii_digit().then(|| digit - b'0')?;
-        cursor = cursor.checked_mul(10)?.checked_add(u64::from(digit))?;
+    let text = std::str::from_utf8(text.trim_ascii_start()).ok()?;
+    match text.strip_prefix('-').filter(|digits| !digits.starts_with('+')) {
+        Some(digits) => digits.parse().ok().map(u64::wrapping_neg),
+        None => text.parse().ok(),
     }
-    Some(if negative { cursor.wrapping_neg() } else { cursor })
 }

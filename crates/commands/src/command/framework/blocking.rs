@@ -78,8 +78,10 @@ pub(crate) fn parse_timeout(argument: Option<&Bytes>) -> Result<u64, Reply> {
     const NOT_A_TIMEOUT: &str = "ERR timeout is not a float or out of range";
     let seconds = argument.and_then(|argument| text::parse_f64(argument));
     let millis = (seconds.ok_or_else(|| error::fixed(NOT_A_TIMEOUT))? * 1000.0).ceil();
-    // Redis also reports an overflowing timeout as negative.
-    if millis < 0.0 || millis >= i64::MAX as f64 {
+    if millis >= i64::MAX as f64 {
+        return Err(error::fixed("ERR timeout is out of range"));
+    }
+    if millis < 0.0 {
         return Err(error::fixed("ERR timeout is negative"));
     }
     Ok(millis as u64)

@@ -1,4 +1,4 @@
-//! Error replies with the texts of Redis 7.0.
+//! Error replies with the texts of Redis 7.4.
 
 use bytes::Bytes;
 use kontiki_types::ClusterVersion;

@@ -1,7 +1,10 @@
 //! Generic commands on keys of any type.
 
+use std::any::Any;
+
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, LogTime, key_in, split_key};
+use kontiki_values::collection::set::Set;
 use kontiki_values::{FormLimits, Reply, Value, collection, sizes};
 
 use crate::command::framework::args::{Args, fail, is};
@@ -396,15 +399,31 @@ impl ReadCommand for EncodingBy {
     }
 }
 
+/// Returns a collection's encoding. From cluster version 5, lists and sets within Redis' default
+/// limits are listpacks.
+fn encoding_of(
+    collection: &dyn collection::Collection,
+    state: &dyn Access,
+    limits: &FormLimits,
+) -> &'static str {
+    let is_small = |set: &Set| set.len() <= 128 && set.iter().all(|member| member.len() <= 64);
+    match collection.encoding(limits) {
+        name if state.level() < ClusterVersion::FIFTH => name,
+        "quicklist" if collection.bytes() < 8 << 10 => "listpack",
+        "hashtable" if (collection as &dyn Any).downcast_ref().is_some_and(is_small) => "listpack",
+        name => name,
+    }
+}
+
 fn encoding_reply(state: &dyn Access, key: &[u8], limits: &FormLimits) -> Reply {
     state.look_at(key).map_or(Reply::Nil, |record| {
         let name = match &record.value {
             Value::String(value) if text::parse_i64(value).is_some() => "int",
             Value::String(value) if value.len() <= EMBEDDED_MAX => "embstr",
             Value::String(_) => "raw",
-            Value::Held(collection) => collection.encoding(limits),
+            Value::Held(collection) => encoding_of(&**collection, state, limits),
             Value::Form(kind, form) => match collection::read(*kind, form) {
-                Ok(collection) => collection.encoding(limits),
+                Ok(collection) => encoding_of(&*collection, state, limits),
                 Err(error) => {
                     state.is_damaged(error);
                     ""

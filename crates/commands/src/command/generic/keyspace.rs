@@ -141,8 +141,8 @@ impl ReadCommand for Keys {
 const RANDOMKEY: Entry = Entry::new("randomkey", 1, Group::Generic, "1.0.0")
     .flags(&[Flag::Readonly])
     .categories(&[Category::Keyspace])
-    .tips(&["request_policy:all_shards", "nondeterministic_output"])
     .parses_to::<RandomKey>(|args| Ok(RandomKey { choice: args.random() }.into()))
+    .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
     .doc("O(1)", "Returns a random key.")
     .differs(
         "In a sharded cluster, it picks a group, weighted by its number of slots, and then a key \
@@ -187,10 +187,10 @@ impl ReadCommand for RandomKey {
 const SCAN: Entry = Entry::new("scan", -2, Group::Generic, "2.8.0")
     .flags(&[Flag::Readonly])
     .categories(&[Category::Keyspace])
-    .tips(&["nondeterministic_output", "request_policy:special"])
     .syntax("cursor [MATCH pattern] [COUNT count] [TYPE type]")
     .parses_to::<Scan>(parse_scan)
     .also::<ScanKind>()
+    .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
     .doc("O(COUNT) for each call", "Iterates over the keys with a cursor.");
 
 command! {

@@ -49,12 +49,12 @@ const COMMAND: Entry = Entry::new("command", -1, Group::Server, "2.8.13")
             .tips(&["nondeterministic_output_order"])
             .syntax("[command-name...]")
             .doc("O(N) in the number of commands", "Returns the documentation of commands."),
-        Entry::new("command|getkeys", -4, Group::Server, "2.8.13")
+        Entry::new("command|getkeys", -3, Group::Server, "2.8.13")
             .flags(&[Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
             .syntax("command [arg...]")
             .doc("O(N) in the number of arguments", "Returns the keys in a command's arguments."),
-        Entry::new("command|getkeysandflags", -4, Group::Server, "7.0.0")
+        Entry::new("command|getkeysandflags", -3, Group::Server, "7.0.0")
             .flags(&[Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
             .syntax("command [arg...]")
@@ -95,9 +95,11 @@ const CONFIG: Entry = Entry::new("config", -2, Group::Server, "2.0.0")
             .doc("O(1)", "Lists the subcommands of CONFIG."),
         Entry::new("config|resetstat", 2, Group::Server, "2.0.0")
             .flags(&[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale])
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .doc("O(1)", "Resets the node's statistics."),
         Entry::new("config|rewrite", 2, Group::Server, "2.8.0")
             .flags(&[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale])
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .doc("O(1)", "Rejected: the configuration file is never rewritten.")
             .differs("Rejected."),
         Entry::new("config|set", -4, Group::Server, "2.0.0")
@@ -179,8 +181,8 @@ const LATENCY: Entry = Entry::new("latency", -2, Group::Server, "2.8.13")
             .doc("O(1)", "Returns the latest latency spike of each event."),
         Entry::new("latency|reset", -2, Group::Server, "2.8.13")
             .flags(&[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale])
-            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .syntax("[event...]")
+            .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
             .doc("O(1)", "Clears the recorded latency spikes."),
     ]);
 

@@ -59,7 +59,7 @@ const CLUSTER: Entry = Entry::new("cluster", -2, Group::Cluster, "3.0.0")
                 "Lists the nodes that replicate the groups that a node leads.",
             ),
         Entry::new("cluster|shards", 2, Group::Cluster, "7.0.0")
-            .flags(&[Flag::Stale])
+            .flags(&[Flag::Loading, Flag::Stale])
             .tips(NONDETERMINISTIC)
             .doc(
                 "O(N) in the number of nodes",
@@ -71,7 +71,7 @@ const CLUSTER: Entry = Entry::new("cluster", -2, Group::Cluster, "3.0.0")
             .syntax("node-id")
             .doc("O(N) in the number of nodes", "Alias of CLUSTER REPLICAS."),
         Entry::new("cluster|slots", 2, Group::Cluster, "3.0.0")
-            .flags(&[Flag::Stale])
+            .flags(&[Flag::Loading, Flag::Stale])
             .tips(NONDETERMINISTIC)
             .doc("O(N) in the number of nodes", "Lists slot ranges with their nodes."),
     ]);

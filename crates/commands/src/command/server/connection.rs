@@ -106,6 +106,7 @@ const CLIENT: Entry = Entry::new("client", -2, Group::Connection, "2.4.0")
             .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
             .syntax("connection-name")
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .doc("O(1)", "Sets this connection's name."),
         Entry::new("client|tracking", -3, Group::Connection, "6.0.0")
             .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])

@@ -58,7 +58,7 @@ pub fn lookup_full(name: &[u8]) -> Option<&'static Entry> {
 /// Resolves a request to its command or subcommand, and checks the arity.
 ///
 /// # Errors
-/// Redis 7.0's error reply. Inside MULTI, these errors abort the transaction.
+/// Redis 7.4's error reply. Inside MULTI, these errors abort the transaction.
 pub fn resolve(args: &[Bytes]) -> Result<&'static Entry, Reply> {
     let entry = args.first().and_then(|name| lookup(name)).ok_or_else(|| unknown(args))?;
     let entry = match args.get(1) {
@@ -73,7 +73,7 @@ pub fn resolve(args: &[Bytes]) -> Result<&'static Entry, Reply> {
 /// Parses a request, whose first argument is the command name. `choice` seeds randomised commands.
 ///
 /// # Errors
-/// Redis 7.0's error reply. Connection and server commands are reported as unknown.
+/// Redis 7.4's error reply. Connection and server commands are reported as unknown.
 pub fn parse(args: &[Bytes], choice: u64) -> Result<Parsed, Reply> {
     parse_as(resolve(args)?, args, choice)
 }

@@ -10,7 +10,7 @@ use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, comman
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{if_string, look_up_string, partial_string};
+use crate::command::framework::typed::{look_up_string, partial_string};
 use crate::command::numeric::text;
 use crate::command::{MAX_VALUE_BYTES, Parsed};
 use crate::{Access, AccessMut, EventClass, Lookup};
@@ -221,11 +221,7 @@ fn parse_bitcount(args: &Args<'_>) -> Result<Parsed, Reply> {
         [start, end, unit] => parse_range(start, end, Some(unit)).map(Some),
         _ => Err(error::fixed(error::SYNTAX)),
     };
-    Ok(match range {
-        Ok(range) => BitCount { key, range }.into(),
-        // Redis checks the key before the range.
-        Err(live) => if_string(key, live, Reply::Integer(0)),
-    })
+    Ok(BitCount { key, range: range? }.into())
 }
 
 fn parse_range(start: &Bytes, end: &Bytes, unit: Option<&Bytes>) -> Result<BitRange, Reply> {
@@ -292,14 +288,8 @@ fn parse_bitpos(args: &Args<'_>) -> Result<Parsed, Reply> {
         bit @ 0..=1 => bit == 1,
         _ => return fail(error::BIT_ARGUMENT),
     };
-    Ok(match parse_search_range(&args[3..]) {
-        Ok((range, bounded)) => BitPos { key, bit, range, bounded }.into(),
-        // Redis checks the key before the range.
-        Err(live) => {
-            let absent = Reply::Integer(if bit { -1 } else { 0 });
-            if_string(key, live, absent)
-        }
-    })
+    let (range, bounded) = parse_search_range(&args[3..])?;
+    Ok(BitPos { key, bit, range, bounded }.into())
 }
 
 fn parse_search_range(args: &[Bytes]) -> Result<(Option<BitRange>, bool), Reply> {

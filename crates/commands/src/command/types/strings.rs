@@ -333,7 +333,6 @@ const MSETNX: Entry = Entry::new("msetnx", -3, Group::String, "1.0.1")
     .flags(&[Flag::Write, Flag::Denyoom])
     .categories(&[Category::String])
     .keys(&[KeySpec::new("OW insert", 1, -1, 2)])
-    .tips(&["request_policy:multi_shard", "response_policy:agg_min"])
     .syntax("(key_value:key value)...")
     .parses_to::<MSetNx>(|args| Ok(MSetNx { pairs: parse_pairs(args, "msetnx")? }.into()))
     .doc("O(N) in the number of keys", "Sets several strings if none of the keys exists.");

@@ -227,8 +227,7 @@ fn admin_commands_match_redis() {
         };
         let (ours, theirs) = (names(pair.ours.run(&line)), names(pair.redis.run(&line)));
         assert!(ours.len() > 2 && ours.contains(&"HELP".to_owned()), "{line}: {ours:?}");
-        let setinfo = ["NO-TOUCH".to_owned(), "SETINFO".to_owned()];
-        let unknown = ours.iter().find(|name| !theirs.contains(name) && !setinfo.contains(name));
+        let unknown = ours.iter().find(|name| !theirs.contains(name));
         assert_eq!(unknown, None, "{line}");
     }
 }
@@ -349,8 +348,6 @@ fn client_fields(line: &str) -> Vec<(String, String)> {
 #[test]
 fn client_list_and_slowlog_match_redis() {
     let Some(mut pair) = Pair::start() else { return };
-    // Fields added in later Redis versions.
-    let newer_fields = ["watch", "lib-name", "lib-ver"];
     let same =
         ["name", "flags", "db", "multi", "argv-mem", "cmd", "user", "redir", "resp", "events"];
     for before in ["ping", "client setname n", "client no-evict on", "readonly"] {
@@ -358,8 +355,7 @@ fn client_list_and_slowlog_match_redis() {
         let [ours, theirs] = [&mut pair.ours, &mut pair.redis]
             .map(|client| client_fields(&client.run("client info")[0]));
         let names = |fields: &[(String, String)]| -> Vec<String> {
-            let names = fields.iter().map(|(name, _)| name.clone());
-            names.filter(|name| !newer_fields.contains(&name.as_str())).collect()
+            fields.iter().map(|(name, _)| name.clone()).collect()
         };
         assert_eq!(names(&ours), names(&theirs));
         let comparable = |fields: &[(String, String)]| -> Vec<(String, String)> {

@@ -33,7 +33,6 @@ const SEQUENCES: &[&[&[&str]]] = &[
         &["FCALL", "look", "1", "k"],
         &["FUNCTION", "FLUSH", "SYNC"],
         &["FUNCTION", "LIST"],
-        &["FUNCTION", "DUMP"],
     ],
     &[
         &["MULTI"],

@@ -137,7 +137,7 @@ fn acl_changes_are_replicated_and_durable() {
             assert_eq!(client.text(&["SET", &key, "x"]), "OK");
             let foreign = "return redis.call('GET', 'b:' .. ARGV[1])";
             let error = client.run(&["EVAL", foreign, "1", &key, &key]);
-            assert!(error.expect_err("a forbidden key").contains("can't access"));
+            assert!(error.expect_err("a forbidden key").contains("No permissions"));
         }
         assert!(client.run(&["GET", "b:1"]).expect_err("a forbidden key").contains("NOPERM"));
     }

@@ -12,7 +12,7 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// Starts Redis 7.0. If it is not installed, reports the test as skipped and returns `None`.
+    /// Starts Redis 7.4. If it is not installed, reports the test as skipped and returns `None`.
     pub(crate) fn start() -> Option<Self> {
         Self::start_reference(Reference::Redis7, &[])
     }

@@ -374,7 +374,6 @@ fn scan_matches_redis() {
 fn reference_of(entry: &table::Entry) -> Reference {
     match entry.name {
         "delifeq" => Reference::Valkey,
-        "zrank" | "zrevrank" => Reference::Redis8,
         _ if entry.since > "7.0.0" => Reference::Redis8,
         _ => Reference::Redis7,
     }

@@ -1,4 +1,4 @@
-//! Golden tests of commands against the replies of Redis 7.0, in `tests/commands/*.txt`.
+//! Golden tests of commands against the replies of Redis 7.4, in `tests/commands/*.txt`.
 //!
 //! Each line has a request, then ` => `, then the reply. Words may use `"…"` and `\xHH`. With
 //! `KONTIKI_REWRITE=1`, the replies are regenerated from the installed `redis-server`. Otherwise,

@@ -1,4 +1,4 @@
-//! Differential test of keyspace notifications against Redis 7.0: the same events in the same
+//! Differential test of keyspace notifications against Redis 7.4: the same events in the same
 //! order.
 
 use std::collections::BTreeMap;

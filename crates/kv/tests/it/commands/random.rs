@@ -1,4 +1,4 @@
-//! Randomized differential tests against Redis 7.0, and against later servers for their additions.
+//! Randomized differential tests against Redis 7.4, and against later servers for their additions.
 //!
 //! A mismatch is shrunk to a few commands that reproduce it. Set `KONTIKI_ACCEPTANCE=full` to run a
 //! million commands.

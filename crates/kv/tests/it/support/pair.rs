@@ -52,7 +52,7 @@ impl Pair {
 
     /// Sends a request to both sides and compares the replies.
     pub fn compare(&mut self, request: &[Bytes]) -> Result<(), Difference> {
-        if self.is_too_new(request) {
+        if Self::overflows_in_redis(request) {
             return Ok(());
         }
         // Redis expires keys lazily, and counts them until they are accessed.
@@ -88,7 +88,7 @@ impl Pair {
                 "dbsize" | "lcs" | "sort" | "sort_ro" => false,
                 // The clock may advance before Redis generates the id.
                 "xadd" => !request.contains(&text("*")),
-                _ => !self.is_too_new(request),
+                _ => !Self::overflows_in_redis(request),
             })
         };
         let valid: Vec<&Request> = requests.iter().filter(is_comparable).collect();
@@ -111,14 +111,9 @@ impl Pair {
         answers.try_for_each(|(request, (ours, theirs))| compare_replies(request, ours, theirs))
     }
 
-    /// Returns whether a request has an option that the server predates.
-    fn is_too_new(&self, request: &[Bytes]) -> bool {
-        self.reference == Reference::Redis7
-            && table::resolve(request).is_ok_and(|entry| match entry.name {
-                "zrank" | "zrevrank" => request.len() > 3,
-                "xread" | "xreadgroup" => request.contains(&text("+")),
-                _ => false,
-            })
+    /// Returns whether a request triggers an overflow in Redis, which then sets the first element.
+    fn overflows_in_redis(request: &[Bytes]) -> bool {
+        matches!(request, [name, _, index, _] if name.eq_ignore_ascii_case(b"LSET") && *index == i64::MIN.to_string())
     }
 
     fn set_clock(&mut self, time: &Frame) {
@@ -194,7 +189,7 @@ impl Pair {
             "XINFO STREAM k FULL COUNT 0",
             "PEXPIRETIME k",
         ] {
-            // Later servers report more fields, and create consumers earlier.
+            // Later servers report more fields.
             let is_later_xinfo = line.starts_with("XINFO") && self.reference != Reference::Redis7;
             let line = if is_later_xinfo { "XPENDING k g" } else { line };
             for key in KEYS {
@@ -263,21 +258,19 @@ fn equal_except_times(ours: &Frame, theirs: &Frame) -> bool {
     let (Frame::Aggregate(own_kind, own), Frame::Aggregate(kind, parts)) = (ours, theirs) else {
         return ours == theirs;
     };
-    // Drop the fields of Redis 7.2 if the server predates them.
-    let mut own = own.clone();
-    for name in ["inactive", "active-time"].map(|name| Frame::Bulk(b'$', name.into())) {
-        if let Some(at) = own.iter().position(|it| *it == name).filter(|_| !parts.contains(&name)) {
-            own.drain(at..at + 2);
-        }
-    }
     let alike = |index: usize| {
         let name = index.checked_sub(1).map(|before| &parts[before]);
         let is_named = |name_of: &str| matches!(name, Some(Frame::Bulk(_, name)) if name == name_of.as_bytes());
         let is_time = parts.get(index + 1).is_some_and(|next| next.integer().is_some())
-            || is_named("idle")
-            || is_named("seen-time");
+            || is_named("inactive")
+            || is_named("active-time");
         match (own[index].integer(), parts[index].integer()) {
             (Some(_), Some(_)) if is_named("radix-tree-nodes") => true,
+            (Some(own), Some(other)) if own.min(other) < 0 => own == other,
+            // An empty poll refreshes these once a second.
+            (Some(own), Some(other)) if is_named("idle") || is_named("seen-time") => {
+                (own - other).abs() < 1000 + CLOCK_MARGIN_MILLIS
+            }
             (Some(own), Some(other)) if is_time => (own - other).abs() < CLOCK_MARGIN_MILLIS,
             _ => equal_except_times(&own[index], &parts[index]),
         }

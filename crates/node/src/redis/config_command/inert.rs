@@ -124,6 +124,6 @@ fn log_level() -> Setting {
         LevelFilter::INFO => "notice",
         _ => "warning",
     };
-    let value_type = ValueType::Enum("debug, verbose, notice, warning");
+    let value_type = ValueType::Enum("debug, verbose, notice, warning, nothing");
     Setting { name: "loglevel", value: value.to_owned(), value_type, effect: Effect::Ignored }
 }

@@ -224,21 +224,17 @@ impl ClientState {
     ) -> Reply {
         let user = Bytes::copy_from_slice(self.user_name());
         let object = |index: usize| args.get(index).cloned().unwrap_or_default();
-        let (reason, object, line) = match denied {
-            Denied::Command => {
-                let name = entry.name;
-                let line =
-                    format!("NOPERM this user has no permissions to run the '{name}' command");
-                ("command", Bytes::from_static(name.as_bytes()), line)
-            }
+        let line = format!("NOPERM {}", denied.describe(&user, entry));
+        let (reason, object) = match denied {
+            Denied::Command => ("command", Bytes::from_static(entry.name.as_bytes())),
             Denied::Option(option) => {
                 let line = format!(
                     "ERR {option} option of SORT denied due to insufficient ACL permissions"
                 );
                 return error(&line);
             }
-            Denied::Key(index) => ("key", object(index), no_access("keys")),
-            Denied::Channel(index) => ("channel", object(index), no_access("channels")),
+            Denied::Key(index) => ("key", object(index)),
+            Denied::Channel(index) => ("channel", object(index)),
         };
         self.log_denial((reason, object, user), context, host);
         error(&line)
@@ -273,8 +269,4 @@ pub(crate) fn requires_password(acl: &dyn AccessControl) -> bool {
 
 fn wrong_password() -> Reply {
     error("WRONGPASS invalid username-password pair or user is disabled.")
-}
-
-fn no_access(objects: &str) -> String {
-    format!("NOPERM this user has no permissions to access one of the {objects} used as arguments")
 }

@@ -81,8 +81,10 @@ impl Connection {
                 table::command(&words.map(|word| Bytes::copy_from_slice(word.as_bytes())))
             }
             ("getuser", Some(user)) if user == users::DEFAULT => {
-                let flags =
-                    ["on"].into_iter().chain((!requires_password(host)).then_some("nopass"));
+                let flags = ["on"]
+                    .into_iter()
+                    .chain((!requires_password(host)).then_some("nopass"))
+                    .chain(["sanitize-payload"]);
                 Reply::Map(vec![
                     (bulk("flags"), Reply::Set(flags.map(bulk).collect())),
                     (bulk("passwords"), Reply::Array(Vec::new())),
@@ -97,10 +99,13 @@ impl Connection {
             }
             ("list", _) => {
                 let open = if requires_password(host) { "" } else { " nopass" };
-                let default_user = Bytes::from(format!("user default on{open} ~* &* +@all"));
+                let default_user =
+                    Bytes::from(format!("user default on{open} sanitize-payload ~* &* +@all"));
                 let line = |user: &Arc<User>| {
-                    let words =
-                        [&[Bytes::from_static(b"user"), user.name.clone()], &user.words()[..]];
+                    let words = [
+                        &[Bytes::from_static(b"user"), user.name.clone()],
+                        &user.listed_rules()[..],
+                    ];
                     Bytes::from(words.concat().join(&b' '))
                 };
                 list_users((Bytes::from_static(users::DEFAULT), default_user), host, line)
@@ -189,7 +194,7 @@ fn dry_run(name: &Bytes, args: &[Bytes], host: &dyn Host) -> Reply {
         Err(Denied::Key(index)) => format!("access the '{}' key", object(index)),
         Err(Denied::Channel(index)) => format!("access the '{}' channel", object(index)),
     };
-    bulk(&format!("This user has no permissions to {action}"))
+    bulk(&format!("User {} has no permissions to {action}", to_text(name)))
 }
 
 /// Generates a random password of `bits` bits, 256 by default.

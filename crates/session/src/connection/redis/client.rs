@@ -257,10 +257,9 @@ fn parse_pause(
         return Err(error("ERR timeout is not an integer or out of range"));
     };
     let Ok(millis) = u64::try_from(millis) else { return Err(error("ERR timeout is negative")) };
-    // As in Redis, ignore a pause whose end overflows the clock. Nothing could end it.
     let wall = host.wall_clock().as_millis() as u64;
     if i64::try_from(wall.saturating_add(millis)).is_err() {
-        return Ok(ClientCommand::Pause { millis: 0, only_writes: true });
+        return Err(error("ERR timeout is out of range"));
     }
     Ok(ClientCommand::Pause { millis, only_writes })
 }

@@ -1,4 +1,4 @@
-//! Differential tests of `CLIENT REPLY`, also inside `MULTI`, against Redis 7.0.
+//! Differential tests of `CLIENT REPLY`, also inside `MULTI`, against Redis 7.4.
 
 use super::redis_parity::{Kontiki, Server, random_below, without_ids};
 

@@ -37,7 +37,8 @@ const COMMANDS: [&str; 34] = [
     "INCR a",
     "DEL a b",
     "EXPIRE a 100",
-    "FLUSHALL",
+    // Redis replies to a synchronous flush only after its invalidation.
+    "FLUSHALL ASYNC",
     "HELLO 3",
     "HELLO 3",
 ];

@@ -29,11 +29,8 @@ fn login_completes_before_later_commands() {
         answer_with_users(&mut client, &ann);
         client.output();
         for (command, expected) in [
-            ("SET a 1", "-NOPERM this user has no permissions to run the 'set' command\r\n"),
-            (
-                "GET b",
-                "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n",
-            ),
+            ("SET a 1", "-NOPERM User ann has no permissions to run the 'set' command\r\n"),
+            ("GET b", "-NOPERM No permissions to access a key\r\n"),
             ("GET a", ""),
         ] {
             client.send(command);
@@ -149,7 +146,7 @@ fn denied_exec_ends_the_transaction() {
         let rules = format!("ann on nopass +@all ~* -{refused}");
         let mut client = exec_under(&["SELECT 1", "SET a 1"], &rules);
         let expected = format!(
-            "-EXECABORT Transaction discarded because of: NOPERM this user has no permissions to run the \
+            "-EXECABORT Transaction discarded because of: NOPERM User ann has no permissions to run the \
              '{refused}' command\r\n"
         );
         assert_eq!(client.output(), expected);

@@ -74,6 +74,7 @@ const ACL: Entry = Entry::new("acl", -2, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
             .syntax("username...")
             .also::<DeleteUsers>()
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .doc("O(N) in the number of users", "Deletes users and closes their connections."),
         Entry::new("acl|dryrun", -4, Group::Server, "7.0.0")
             .flags(ACL_ADMIN_FLAGS)
@@ -107,12 +108,14 @@ const ACL: Entry = Entry::new("acl", -2, Group::Server, "6.0.0")
             .differs("Denials inside scripts are not logged."),
         Entry::new("acl|save", 2, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .doc("O(1)", "No-op: users are already on disk.")
             .differs("No-op."),
         Entry::new("acl|setuser", -3, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
             .syntax("username [rule...]")
             .also::<ChangeUser>()
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .doc("O(N) in the number of rules", "Creates a user, or changes its ACL rules.")
             .differs(DIFFERS),
         Entry::new("acl|users", 2, Group::Server, "6.0.0")

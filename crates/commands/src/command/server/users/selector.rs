@@ -19,6 +19,21 @@ pub enum Denied {
     Channel(usize),
 }
 
+impl Denied {
+    /// Describes the denial to its user, without the name of the key or channel.
+    pub fn describe(self, user: &[u8], entry: &Entry) -> String {
+        match self {
+            Self::Command => format!(
+                "User {} has no permissions to run the '{}' command",
+                String::from_utf8_lossy(user),
+                entry.name
+            ),
+            Self::Key(_) | Self::Option(_) => "No permissions to access a key".to_owned(),
+            Self::Channel(_) => "No permissions to access a channel".to_owned(),
+        }
+    }
+}
+
 /// The origin of a list of rules, which determines how they are interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RuleOrigin {

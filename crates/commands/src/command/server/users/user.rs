@@ -109,6 +109,13 @@ impl User {
         words
     }
 
+    /// Returns the rules as ACL LIST shows them.
+    pub fn listed_rules(&self) -> Vec<Bytes> {
+        let mut words = self.words();
+        words.insert(1 + usize::from(self.is_nopass), "sanitize-payload".into());
+        words
+    }
+
     /// Returns whether `password` authenticates the user.
     pub fn accepts(&self, password: &[u8]) -> bool {
         let hash = password_hash(password);
@@ -163,7 +170,8 @@ impl User {
             ]
         };
         let flags = [if self.is_enabled { "on" } else { "off" }].into_iter();
-        let flags = flags.chain(self.is_nopass.then_some("nopass")).map(text);
+        let flags =
+            flags.chain(self.is_nopass.then_some("nopass")).chain(["sanitize-payload"]).map(text);
         let passwords = self.passwords.iter().cloned().map(Reply::Bulk);
         let mut entries = vec![
             (text("flags"), Reply::Set(flags.collect())),

@@ -399,7 +399,11 @@ const LREM: Entry = Entry::new("lrem", 4, Group::List, "1.0.0")
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key count element")
     .parses_to::<LRem>(|args| {
-        Ok(LRem { key: args.at(1), count: args.integer(2)?, element: args.at(3) }.into())
+        let count = args.integer(2)?;
+        if count == i64::MIN {
+            return Err(error::fixed(error::COUNT_RANGE));
+        }
+        Ok(LRem { key: args.at(1), count, element: args.at(3) }.into())
     })
     .doc("O(N) in the length of the list", "Removes occurrences of an element from a list.");
 

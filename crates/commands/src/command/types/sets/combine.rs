@@ -111,7 +111,7 @@ const SUNIONSTORE: Entry = Entry::new("sunionstore", -3, Group::Set, "1.0.0")
 const SINTERSTORE: Entry = Entry::new("sinterstore", -3, Group::Set, "1.0.0")
     .flags(&[Flag::Write, Flag::Denyoom])
     .categories(&[Category::Set])
-    .keys(&[KeySpec::new("RW update", 1, 0, 1), KeySpec::new("RO access", 2, -1, 1)])
+    .keys(&[KeySpec::new("OW update", 1, 0, 1), KeySpec::new("RO access", 2, -1, 1)])
     .syntax("destination key...")
     .parses_to::<SCombineStore>(|args| parse_store(args, Combination::Intersection))
     .doc("O(N*M) for M sets, the smallest with N members", "Stores the result of SINTER in a key.");

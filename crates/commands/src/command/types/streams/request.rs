@@ -84,11 +84,12 @@ fn parse_timeout(argument: &Bytes) -> Result<u64, Reply> {
 /// Parses the operands of STREAMS: the keys, followed by as many ids.
 fn parse_streams(words: &[Bytes], has_group: bool) -> Result<Vec<(Bytes, After)>, Reply> {
     if !words.len().is_multiple_of(2) {
-        // Redis uses this message for both commands.
-        return Err(error::fixed(
-            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be \
-             specified.",
-        ));
+        let (name, id) = if has_group { ("xreadgroup", '>') } else { ("xread", '$') };
+        let line = format!(
+            "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be \
+             specified."
+        );
+        return Err(Reply::Error(line.into()));
     }
     let (keys, ids) = words.split_at(words.len() / 2);
     let place = |place| parse_position(place, has_group);
