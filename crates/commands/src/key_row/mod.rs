@@ -5,7 +5,8 @@ mod rdb_export;
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
-use kontiki_values::collection::STORED_BYTES_MAX;
+use kontiki_values::collection::stream::Stream;
+use kontiki_values::collection::{Collection, STORED_BYTES_MAX, Typed};
 use kontiki_values::{Kind, Value};
 
 use crate::KEY_BYTES_MAX;
@@ -109,7 +110,17 @@ pub fn restorable_part(value: &Value, before: u64) -> (Bytes, Option<u64>) {
         }
         _ => PART_BYTES,
     };
-    export_bytes(value, before, bytes.min(PART_BYTES))
+    let (part, next) = export_bytes(value, before, bytes.min(PART_BYTES));
+    // The part may be loaded into a store below cluster version 5.
+    if value.kind() == Kind::Stream
+        && before == 0
+        && let Ok(stream) = Stream::take(&part)
+    {
+        let mut portable = Vec::new();
+        stream.without_active_times().put(&mut portable);
+        return (portable.into(), next);
+    }
+    (part, next)
 }
 
 fn export_bytes(value: &Value, before: u64, bytes_max: usize) -> (Bytes, Option<u64>) {

@@ -110,6 +110,11 @@ impl Group {
         Self { pending: Tree::default(), consumers, ..self.clone() }
     }
 
+    /// Returns a copy whose consumers were last active when they were last seen.
+    pub(super) fn without_active_times(&self) -> Self {
+        Self { active_times: Tree::default(), ..self.clone() }
+    }
+
     /// Returns the pending entries, ordered by id.
     pub fn pending(&self) -> &Tree<Pending> {
         &self.pending

@@ -295,6 +295,12 @@ impl Stream {
         self
     }
 
+    /// Sets the consumers' active times to their seen times, so that every release reads the encoding.
+    pub fn without_active_times(mut self) -> Self {
+        self.groups = self.groups.iter().map(Group::without_active_times).collect();
+        self
+    }
+
     /// Adds a group, or replaces the one with the same name.
     pub fn set_group(&mut self, group: Group) {
         let at = self.group_index(&group.name);
