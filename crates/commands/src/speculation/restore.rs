@@ -31,7 +31,7 @@ impl Speculation<'_> {
             match restore.decode(budget, usize::MAX) {
                 Some(Ok(Parsed::Write(write))) => {
                     drop(charge);
-                    return self.execute_with_effects(&write);
+                    return self.write(&write);
                 }
                 Some(Ok(Parsed::Read(read))) => return read.execute(self),
                 Some(Err(error)) => return error,
