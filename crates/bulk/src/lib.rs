@@ -6,5 +6,6 @@
 pub mod backup;
 pub mod import;
 mod loader;
+mod redis;
 
 pub use loader::Overwrite;

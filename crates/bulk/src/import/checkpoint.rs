@@ -6,9 +6,9 @@ use anyhow::{Context, Result, bail};
 use kontiki_client::{Checkpoint, Client, ImportState};
 use kontiki_terminal::client_error;
 
-use super::connection::Info;
 use super::replication::Position;
-use super::source::Source;
+use crate::redis::connection::Info;
+use crate::redis::source::Source;
 
 /// Short, because a cutover polls while the writers are paused.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

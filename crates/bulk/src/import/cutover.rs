@@ -21,9 +21,9 @@ use kontiki_terminal::progress::notice;
 
 use super::checkpoint::{await_position, ensure_following};
 use super::compare;
-use super::connection::{Connection, Info};
 use super::replication::Position;
-use super::source::Source;
+use crate::redis::connection::{Connection, Info};
+use crate::redis::source::Source;
 
 /// The primary of a demoted source. Nothing can listen on port 0.
 const NO_PRIMARY: [&str; 2] = ["127.0.0.1", "0"];

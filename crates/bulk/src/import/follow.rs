@@ -19,15 +19,15 @@ use kontiki_terminal::client_error;
 use kontiki_terminal::progress::{ProgressLine, notice};
 
 use super::checkpoint::Phase;
-use super::connection::{Info, words};
 use super::cutover::is_demoted;
 use super::replication::{
     Command, Decoder, Link, Position, Received, Receiver, Transaction, scratch_file,
 };
-use super::source::Source;
 use super::target::{RESUME_HINT, Rejected, TakenOver, Target};
 use super::{ImportSummary, contents, file, impact};
 use crate::loader::{BulkLoader, count_keys};
+use crate::redis::connection::{Info, words};
+use crate::redis::source::Source;
 
 /// The limit on the source's transactions in one batch.
 const BATCH_TRANSACTIONS: usize = 2048;

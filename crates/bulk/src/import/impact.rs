@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use kontiki_terminal::progress::notice;
 
-use super::connection::Info;
+use crate::redis::connection::Info;
 
 /// Advice for a source whose backlog was too small.
 pub(super) const BACKLOG_HINT: &str = "hint: the backlog counts against the source's maxmemory, so \

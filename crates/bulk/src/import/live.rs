@@ -3,10 +3,10 @@
 use anyhow::Result;
 use kontiki_kv::rdb;
 
-use super::scan::{self, DumpedKey};
-use super::source::Source;
 use super::{ImportSummary, RowBuffer};
 use crate::loader::BulkLoader;
+use crate::redis::scan::{self, DumpedKey};
+use crate::redis::source::Source;
 
 /// Copies the server's keys, and adds its function libraries to `summary`. A key that is modified
 /// during the copy may be imported with its old value.

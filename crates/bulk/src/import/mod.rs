@@ -4,10 +4,8 @@
 //! partial import. A server is either scanned once ([`Import::server`]), or replicated
 //! ([`Switch::follow`]) until the [cutover](Switch::cutover).
 
-mod access;
 mod checkpoint;
 mod compare;
-mod connection;
 mod contents;
 mod cutover;
 mod file;
@@ -15,11 +13,7 @@ mod follow;
 mod impact;
 mod live;
 mod replication;
-mod scan;
-mod shard;
-mod source;
 mod target;
-mod tls;
 
 use std::fs::File;
 use std::io::Write;
@@ -38,12 +32,12 @@ use kontiki_types::{DATABASES, LogTime, key_in};
 use crate::loader::{
     BulkLoader, ENTRY_OVERHEAD_BYTES, LargeString, Overwrite, connect, describe_key, runtime,
 };
+use crate::redis::shard::{EACH_PRIMARY_HINT, Shard};
 use cutover::Cutover;
 use file::RdbFile;
-use shard::{EACH_PRIMARY_HINT, Shard};
 
-pub use access::SourceAccess;
-pub use source::Source;
+pub use crate::redis::access::SourceAccess;
+pub use crate::redis::source::Source;
 
 /// Buffered rows are flushed when they reach this count or this size.
 const FLUSH_ROWS: usize = 512;

@@ -14,8 +14,8 @@ use kontiki_types::DATABASES;
 
 use super::checkpoint::Phase;
 use super::replication::Command;
-use super::source::Source;
 use crate::loader::MAXMEMORY_HINT;
+use crate::redis::source::Source;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A dead importer has at most one write in flight. Only a live one wins the race more often.

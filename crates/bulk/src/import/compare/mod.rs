@@ -18,14 +18,14 @@ use kontiki_terminal::progress::ProgressLine;
 use kontiki_types::LogTime;
 
 use super::checkpoint::{await_position, ensure_following};
-use super::connection::Connection;
 use super::impact::BACKLOG_HINT;
 use super::replication::{Decoder, Link, Position, Received, Receiver};
-use super::scan::{self, DumpedKey, unix_ms};
-use super::shard::Shard;
-use super::source::Source;
 use super::{contents, library_title};
 use crate::loader::describe_key;
+use crate::redis::connection::Connection;
+use crate::redis::scan::{self, DumpedKey, unix_ms};
+use crate::redis::shard::Shard;
+use crate::redis::source::Source;
 use digest::Digest;
 use join::{Join, Side};
 

@@ -7,8 +7,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use kontiki_terminal::progress::{ProgressLine, notice};
 
 use super::position::Position;
-use crate::import::connection::{Connection, LinkDown, words};
-use crate::import::source::Source;
+use crate::redis::connection::{Connection, LinkDown, words};
+use crate::redis::source::Source;
 
 const PLAIN_IMPORT_HINT: &str =
     "hint: stop the writers, and use the plain import (`kontiki import URL`, without --follow)";

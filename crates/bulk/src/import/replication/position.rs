@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-use crate::import::connection::Info;
+use crate::redis::connection::Info;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Position {

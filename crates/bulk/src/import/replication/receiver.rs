@@ -19,8 +19,8 @@ use super::handshake::Link;
 use super::position::Position;
 use super::shutdown;
 use super::spool::Spool;
-use crate::import::connection::{Connection, LinkDown, words};
-use crate::import::source::Source;
+use crate::redis::connection::{Connection, LinkDown, words};
+use crate::redis::source::Source;
 
 /// The interval of repeated acknowledgements, which serve as heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(250);

@@ -9,8 +9,8 @@ use anyhow::Result;
 use tokio::sync::watch;
 
 use super::position::Position;
-use crate::import::connection::{Connection, LinkDown};
-use crate::import::source::Source;
+use crate::redis::connection::{Connection, LinkDown};
+use crate::redis::source::Source;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

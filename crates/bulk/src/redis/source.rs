@@ -17,7 +17,7 @@ pub struct Source {
     credentials: Vec<Bytes>,
     tls: Option<SourceTls>,
     /// The database to import, or `None` for all.
-    pub(super) database: Option<u64>,
+    pub(crate) database: Option<u64>,
 }
 
 impl Source {
@@ -66,7 +66,7 @@ impl Source {
     }
 
     /// Opens an authenticated connection.
-    pub(super) async fn connect(&self) -> Result<Connection> {
+    pub(crate) async fn connect(&self) -> Result<Connection> {
         let mut redis = Connection::open(&self.address, self.tls.as_ref()).await?;
         if !self.credentials.is_empty() {
             redis.call(&[[&[Bytes::from_static(b"AUTH")], &self.credentials[..]].concat()]).await?;
@@ -75,7 +75,7 @@ impl Source {
     }
 
     /// Connects for the first time, when a failure is more likely a wrong URL than an outage.
-    pub(super) async fn probe(&self) -> Result<Connection> {
+    pub(crate) async fn probe(&self) -> Result<Connection> {
         let connect = async {
             let mut redis = self.connect().await?;
             redis.try_run(&["PING"]).await.map(|_| redis)

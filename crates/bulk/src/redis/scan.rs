@@ -14,17 +14,17 @@ const PIPELINE_KEYS: usize = 256;
 const PIPELINE_BYTES: usize = 8 << 20;
 
 /// A key with its `DUMP` payload.
-pub(super) struct DumpedKey {
-    pub(super) database: u64,
-    pub(super) key: Bytes,
-    pub(super) payload: Bytes,
+pub(crate) struct DumpedKey {
+    pub(crate) database: u64,
+    pub(crate) key: Bytes,
+    pub(crate) payload: Bytes,
     /// The deadline, in milliseconds since the Unix epoch.
-    pub(super) expires_at: Option<u64>,
+    pub(crate) expires_at: Option<u64>,
 }
 
 /// Visits the keys of `only_database`, or of all databases. Like `SCAN`, it may visit a key twice,
 /// and miss one that is created meanwhile.
-pub(super) async fn keys(
+pub(crate) async fn keys(
     redis: &mut Connection,
     only_database: Option<u64>,
     mut visit: impl AsyncFnMut(DumpedKey) -> Result<()>,
@@ -98,7 +98,7 @@ async fn dump(
 
 /// Returns the code of the function libraries, or none if the server rejects `FUNCTION LIST`, as
 /// Redis before 7.0 does.
-pub(super) async fn libraries(redis: &mut Connection) -> Result<Vec<Bytes>> {
+pub(crate) async fn libraries(redis: &mut Connection) -> Result<Vec<Bytes>> {
     let reply = redis.try_run(&["FUNCTION", "LIST", "WITHCODE"]).await?;
     if matches!(&reply, Reply::Error(error) if error.starts_with(b"NOPERM")) {
         notice(format_args!(
@@ -115,6 +115,6 @@ pub(super) async fn libraries(redis: &mut Connection) -> Result<Vec<Bytes>> {
 }
 
 /// Returns the milliseconds since the Unix epoch.
-pub(super) fn unix_ms() -> u64 {
+pub(crate) fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

@@ -9,11 +9,11 @@ use kontiki_types::{SLOTS, Slot};
 use super::connection::{Info, bulk};
 use super::source::Source;
 
-pub(super) const EACH_PRIMARY_HINT: &str = "hint: stop the writers, and use the plain import on \
+pub(crate) const EACH_PRIMARY_HINT: &str = "hint: stop the writers, and use the plain import on \
     each primary (`kontiki import URL --replace`)";
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Shard {
+pub(crate) struct Shard {
     /// The slots that the source serves, or `None` if it forbids `CLUSTER NODES`.
     slots: Option<Vec<RangeInclusive<u16>>>,
     /// The addresses of the other primaries that have slots.
@@ -22,7 +22,7 @@ pub(super) struct Shard {
 
 impl Shard {
     /// Returns the source's shard, or `None` if the source has all keys.
-    pub(super) async fn of(source: &Source) -> Result<Option<Self>> {
+    pub(crate) async fn of(source: &Source) -> Result<Option<Self>> {
         let mut redis = source.probe().await?;
         // A proxy may close the connection at a command that it does not know.
         let Ok(reply) = redis.try_run(&["INFO", "server"]).await else { return Ok(None) };
@@ -65,13 +65,13 @@ impl Shard {
     }
 
     /// Returns whether a key may belong to the shard.
-    pub(super) fn may_own(&self, key: &[u8]) -> bool {
+    pub(crate) fn may_own(&self, key: &[u8]) -> bool {
         let slot = Slot::of(key).get();
         self.slots.as_ref().is_none_or(|slots| slots.iter().any(|range| range.contains(&slot)))
     }
 
     /// Warns that the command covers only this shard. `flag` is the one to repeat it with.
-    pub(super) fn warn(&self, source: &Source, flag: &str) {
+    pub(crate) fn warn(&self, source: &Source, flag: &str) {
         let share = self.slot_count().map(|count| format!(", with {count} of {SLOTS} slots"));
         let others = match self.others.is_empty() {
             true => "CLUSTER NODES lists them".to_owned(),

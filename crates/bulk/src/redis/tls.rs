@@ -21,14 +21,14 @@ use super::access::SourceAccess;
 
 /// The trusted CAs, the client certificate, and the name that the server must prove.
 #[derive(Clone)]
-pub(super) struct SourceTls {
+pub(crate) struct SourceTls {
     connector: TlsConnector,
     name: ServerName<'static>,
 }
 
 impl SourceTls {
     /// Loads the files that `access` names, for the server at `address` (`HOST:PORT`).
-    pub(super) fn load(address: &str, access: &SourceAccess) -> Result<Self> {
+    pub(crate) fn load(address: &str, access: &SourceAccess) -> Result<Self> {
         let authorities = match &access.tls_authority {
             Some(path) => certificates(path)?,
             None => rustls_native_certs::load_native_certs().certs,
@@ -65,7 +65,7 @@ impl SourceTls {
         Ok(Self { connector: Arc::new(config).into(), name })
     }
 
-    pub(super) async fn connect(&self, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn connect(&self, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
         self.connector.connect(self.name.clone(), stream).await
     }
 }

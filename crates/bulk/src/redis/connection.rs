@@ -27,24 +27,24 @@ const TRANSIENT_ERRORS: [&str; 5] =
 /// A failure that reconnecting may cure.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct LinkDown(pub(super) String);
+pub(crate) struct LinkDown(pub(crate) String);
 
 trait Transport: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Transport for T {}
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: Box<dyn Transport>,
-    pub(super) address: String,
+    pub(crate) address: String,
     parser: ReplyParser,
     /// Received bytes that have not been parsed.
-    pub(super) input: BytesMut,
+    pub(crate) input: BytesMut,
     /// When the current wait for input began. It outlives a cancelled read.
     waiting_since: Option<Instant>,
 }
 
 impl Connection {
-    pub(super) async fn open(address: &str, tls: Option<&SourceTls>) -> Result<Self> {
+    pub(crate) async fn open(address: &str, tls: Option<&SourceTls>) -> Result<Self> {
         let connect = async {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
@@ -67,17 +67,17 @@ impl Connection {
     }
 
     /// Runs one command. Fails if the reply is an error.
-    pub(super) async fn run(&mut self, command: &[&str]) -> Result<Reply> {
+    pub(crate) async fn run(&mut self, command: &[&str]) -> Result<Reply> {
         Ok(self.call(&[words(command)]).await?.remove(0))
     }
 
     /// Runs one command, and returns its reply even if it is an error.
-    pub(super) async fn try_run(&mut self, command: &[&str]) -> Result<Reply> {
+    pub(crate) async fn try_run(&mut self, command: &[&str]) -> Result<Reply> {
         Ok(self.pipeline(&[words(command)]).await?.remove(0))
     }
 
     /// Sends commands and returns their replies. Fails if any reply is an error.
-    pub(super) async fn call(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
+    pub(crate) async fn call(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
         let replies = self.pipeline(commands).await?;
         for (command, reply) in commands.iter().zip(&replies) {
             if let Reply::Error(error) = reply {
@@ -88,7 +88,7 @@ impl Connection {
     }
 
     /// Converts an error reply to the command `name`.
-    pub(super) fn rejection(&self, name: &[u8], error: &[u8]) -> anyhow::Error {
+    pub(crate) fn rejection(&self, name: &[u8], error: &[u8]) -> anyhow::Error {
         let error = String::from_utf8_lossy(error);
         // The reply to an unknown command echoes its arguments, which may include a password.
         let error = error.split(", with args").next().unwrap_or_default();
@@ -116,7 +116,7 @@ impl Connection {
     }
 
     /// Sends commands without reading replies.
-    pub(super) async fn send(&mut self, commands: &[Vec<Bytes>]) -> Result<()> {
+    pub(crate) async fn send(&mut self, commands: &[Vec<Bytes>]) -> Result<()> {
         let mut out = BytesMut::new();
         commands.iter().for_each(|command| encode_request(&mut out, command));
         let write = async {
@@ -128,7 +128,7 @@ impl Connection {
     }
 
     /// Appends at least one byte to `input`. Cancel safe.
-    pub(super) async fn receive(&mut self) -> Result<()> {
+    pub(crate) async fn receive(&mut self) -> Result<()> {
         if self.input.capacity() - self.input.len() < READ_BYTES / 16 {
             self.input.reserve(READ_BYTES);
         }
@@ -143,7 +143,7 @@ impl Connection {
     }
 
     /// Reads a line, skipping the empty ones that a primary sends while it prepares a snapshot.
-    pub(super) async fn line(&mut self) -> Result<String> {
+    pub(crate) async fn line(&mut self) -> Result<String> {
         loop {
             match self.input.iter().position(|byte| *byte == b'\n') {
                 Some(0) => self.input.advance(1),
@@ -160,12 +160,12 @@ impl Connection {
     }
 
     /// Returns a section of `INFO`.
-    pub(super) async fn info(&mut self, section: &str) -> Result<Info> {
+    pub(crate) async fn info(&mut self, section: &str) -> Result<Info> {
         Ok(Info::from(&self.run(&["INFO", section]).await?))
     }
 
     /// Returns whether the server is a Redis Cluster node. Tolerates a proxy that rejects `INFO`.
-    pub(super) async fn is_cluster_node(&mut self) -> Result<bool> {
+    pub(crate) async fn is_cluster_node(&mut self) -> Result<bool> {
         Ok(Info::from(&self.try_run(&["INFO", "server"]).await?).is_cluster())
     }
 }
@@ -188,7 +188,7 @@ fn link_down(problem: &str, address: &str, cause: impl Display) -> anyhow::Error
 }
 
 /// A reply to `INFO`.
-pub(super) struct Info(String);
+pub(crate) struct Info(String);
 
 impl From<&Reply> for Info {
     fn from(reply: &Reply) -> Self {
@@ -197,29 +197,29 @@ impl From<&Reply> for Info {
 }
 
 impl Info {
-    pub(super) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.lines().filter_map(|line| line.split_once(':'))
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.fields().find(|field| field.0 == name).map(|field| field.1)
     }
 
-    pub(super) fn is_cluster(&self) -> bool {
+    pub(crate) fn is_cluster(&self) -> bool {
         self.get("redis_mode").or(self.get("server_mode")) == Some("cluster")
     }
 
-    pub(super) fn number(&self, name: &str) -> Result<u64> {
+    pub(crate) fn number(&self, name: &str) -> Result<u64> {
         let number = self.get(name).and_then(|text| text.parse().ok());
         number.with_context(|| format!("the source's INFO lacks {name}"))
     }
 }
 
-pub(super) fn words(words: &[&str]) -> Vec<Bytes> {
+pub(crate) fn words(words: &[&str]) -> Vec<Bytes> {
     words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
-pub(super) fn bulk(reply: &Reply) -> Option<Bytes> {
+pub(crate) fn bulk(reply: &Reply) -> Option<Bytes> {
     match reply {
         Reply::Bulk(bytes) | Reply::Verbatim { text: bytes, .. } => Some(bytes.clone()),
         _ => None,
