@@ -179,6 +179,11 @@ fn link_down(problem: &str, address: &str, cause: impl Display) -> anyhow::Error
             "CaUsedAsEndEntity",
             "\nhint: pass its self-signed certificate with --source-tls-authority FILE",
         ),
+        (
+            "UnsupportedCertVersion",
+            "\nhint: an X.509 version 1 certificate names no host, so pin it: pass the server's own \
+             certificate with --source-tls-authority FILE",
+        ),
         ("UnknownIssuer", "\nhint: pass its CA with --source-tls-authority FILE"),
         ("not valid for name", "\nhint: pass --source-tls-server-name NAME"),
         ("CertificateRequired", "\nhint: pass --source-tls-certificate and --source-tls-key"),

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -13,6 +13,8 @@ use tokio_rustls::rustls::client::danger::{
 };
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::ParsedCertificate;
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, crypto,
 };
@@ -48,14 +50,13 @@ impl SourceTls {
             (Some(chain), Some(path)) => {
                 let context = || format!("cannot use the private key in {}", path.display());
                 let key = PrivateKeyDer::from_pem_file(path).with_context(context)?;
-                match builder.with_client_auth_cert(certificates(chain)?, key) {
-                    Err(Error::InvalidCertificate(_)) => bail!(
-                        "cannot use the certificate in {}\nhint: it must be X.509 version 3, which \
-                         `openssl x509 -req` may write only with -extfile",
-                        chain.display()
-                    ),
-                    result => result.with_context(context)?,
+                let key = crypto::ring::sign::any_supported_type(&key).with_context(context)?;
+                let identity = CertifiedKey::new(certificates(chain)?, key);
+                // A version 1 certificate cannot be parsed here, so only the server checks it.
+                if let Err(error @ Error::InconsistentKeys(_)) = identity.keys_match() {
+                    return Err(error).with_context(context);
                 }
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
             _ => builder.with_no_client_auth(),
         };
@@ -76,6 +77,38 @@ impl SourceTls {
 struct Verifier {
     pinned: Vec<CertificateDer<'static>>,
     chain: Arc<WebPkiServerVerifier>,
+}
+
+impl Verifier {
+    /// Verifies a handshake signature for a pinned certificate of X.509 version 1, which WebPKI parses
+    /// only as a trust anchor. Returns `None` for any other certificate.
+    fn verify_with_pinned_key(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Option<Result<HandshakeSignatureValid, Error>> {
+        if !self.pinned.contains(certificate) || ParsedCertificate::try_from(certificate).is_ok() {
+            return None;
+        }
+        let mut anchors = RootCertStore::empty();
+        anchors.add(certificate.clone()).ok()?;
+        // An anchor has the key without the header of its DER sequence.
+        let key = &anchors.roots.first()?.subject_public_key_info[..];
+        let header: &[u8] = match u16::try_from(key.len()).ok()?.to_be_bytes() {
+            [0, short @ ..0x80] => &[0x30, short],
+            [0, low] => &[0x30, 0x81, low],
+            [high, low] => &[0x30, 0x82, high, low],
+        };
+        let algorithms = crypto::ring::default_provider().signature_verification_algorithms;
+        // The schemes of TLS 1.3 are a subset of those of TLS 1.2, and are verified alike.
+        Some(crypto::verify_tls13_signature_with_raw_key(
+            message,
+            &[header, key].concat().into(),
+            signature,
+            &algorithms,
+        ))
+    }
 }
 
 impl ServerCertVerifier for Verifier {
@@ -99,7 +132,8 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, certificate, signature)
+        self.verify_with_pinned_key(message, certificate, signature)
+            .unwrap_or_else(|| self.chain.verify_tls12_signature(message, certificate, signature))
     }
 
     fn verify_tls13_signature(
@@ -108,7 +142,8 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, certificate, signature)
+        self.verify_with_pinned_key(message, certificate, signature)
+            .unwrap_or_else(|| self.chain.verify_tls13_signature(message, certificate, signature))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
