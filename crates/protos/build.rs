@@ -20,7 +20,8 @@ const SOURCES: [(&str, &[&str]); 3] = [
 ];
 
 /// The RPCs that a service gained after its first release.
-const ADDED_RPCS: [(&str, &str); 12] = [
+const ADDED_RPCS: [(&str, &str); 13] = [
+    ("Kv", "describe"),
     ("Coordinator", "describe_task"),
     ("Coordinator", "report_copy"),
     ("Coordinator", "report_job_commit"),

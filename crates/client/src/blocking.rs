@@ -130,6 +130,15 @@ impl Client {
         self.runtime.block_on(self.client.command(args))
     }
 
+    /// Returns when the last scheduled backup began, in milliseconds since the Unix epoch.
+    ///
+    /// # Errors
+    /// [`Error::MayRetry`] if no node responds in time.
+    pub fn last_backup_ms(&self) -> Result<Option<u64>, Error> {
+        let description = self.runtime.block_on(self.client.describe(&[], false))?;
+        Ok(description.map(|it| it.last_backup_ms).filter(|time| *time > 0))
+    }
+
     /// See [`crate::Client::status`].
     ///
     /// # Errors

@@ -40,6 +40,7 @@ pub mod blocking;
 mod admin;
 mod audit;
 mod client;
+mod describe;
 mod error;
 mod import;
 mod lineage;

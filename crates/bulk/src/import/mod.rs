@@ -12,6 +12,7 @@ mod file;
 mod follow;
 mod impact;
 mod live;
+mod preflight;
 mod replication;
 mod target;
 
@@ -32,9 +33,10 @@ use kontiki_types::{DATABASES, LogTime, key_in};
 use crate::loader::{
     BulkLoader, ENTRY_OVERHEAD_BYTES, LargeString, Overwrite, connect, describe_key, runtime,
 };
-use crate::redis::shard::{EACH_PRIMARY_HINT, Shard};
+use crate::redis::shard::{Shard, WHOLE_CLUSTER_HINT};
 use cutover::Cutover;
 use file::RdbFile;
+use preflight::Step;
 
 pub use crate::redis::access::SourceAccess;
 pub use crate::redis::source::Source;
@@ -57,16 +59,17 @@ impl Switch<'_> {
     /// Replicates the server into the store, until the cutover.
     pub fn follow(&self) -> Result<()> {
         runtime()?.block_on(async {
-            self.check_replicable().await?;
-            follow::run(&self.connect("--follow").await?, self.source, self.spool_dir).await
+            let client = &self.connect("--follow").await?;
+            preflight::check(client, self.source, Step::Follow).await?;
+            follow::run(client, self.source, self.spool_dir).await
         })
     }
 
     /// Moves the writes to the store, pausing the server's writers for at most `pause`.
     pub fn cutover(&self, pause: Duration, compares_first: bool) -> Result<()> {
         runtime()?.block_on(async {
-            self.check_replicable().await?;
             let client = &self.connect("--cutover").await?;
+            preflight::check(client, self.source, Step::Cutover).await?;
             let (source, timeout) = (self.source, self.connector.timeout);
             let compare_in = compares_first.then_some(self.spool_dir);
             Cutover { client, source, timeout, pause, compare_in }.run().await
@@ -79,21 +82,6 @@ impl Switch<'_> {
             let client = self.connect("--compare").await?;
             compare::run(&client, self.source, self.spool_dir, self.connector.timeout).await
         })
-    }
-
-    async fn check_replicable(&self) -> Result<()> {
-        let source = self.source;
-        ensure!(
-            source.database.is_none(),
-            "replication covers all databases\nhint: remove the database from the URL"
-        );
-        // A cluster node accepts a replica, but rejects the cutover's `REPLICAOF`.
-        ensure!(
-            !source.probe().await?.is_cluster_node().await?,
-            "{source} is one shard of a Redis Cluster, which cannot be followed or cut \
-             over\n{EACH_PRIMARY_HINT}"
-        );
-        Ok(())
     }
 
     async fn connect(&self, flag: &str) -> Result<Client> {
@@ -149,7 +137,7 @@ impl Import<'_> {
                 ensure!(
                     !self.overwrite.mirror,
                     "{source} is one shard of a Redis Cluster, so --mirror would delete the keys \
-                     of the others\n{EACH_PRIMARY_HINT}"
+                     of the others\n{WHOLE_CLUSTER_HINT}"
                 );
                 shard.warn(source, "--replace");
             }

@@ -159,14 +159,26 @@ impl Connection {
         }
     }
 
+    /// Runs a command that replies with an array.
+    pub(crate) async fn array(&mut self, command: &[&str]) -> Result<Vec<Reply>> {
+        match self.run(command).await? {
+            Reply::Array(items) => Ok(items),
+            _ => bail!("{} sent a malformed reply to {}", self.address, command[0]),
+        }
+    }
+
+    /// Returns a setting.
+    pub(crate) async fn setting(&mut self, name: &str) -> Result<String> {
+        let value = self.array(&["CONFIG", "GET", name]).await?.get(1).and_then(bulk);
+        Ok(value
+            .with_context(|| format!("{} hides {name}", self.address))?
+            .escape_ascii()
+            .to_string())
+    }
+
     /// Returns a section of `INFO`.
     pub(crate) async fn info(&mut self, section: &str) -> Result<Info> {
         Ok(Info::from(&self.run(&["INFO", section]).await?))
-    }
-
-    /// Returns whether the server is a Redis Cluster node. Tolerates a proxy that rejects `INFO`.
-    pub(crate) async fn is_cluster_node(&mut self) -> Result<bool> {
-        Ok(Info::from(&self.try_run(&["INFO", "server"]).await?).is_cluster())
     }
 }
 
@@ -208,6 +220,16 @@ impl Info {
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.fields().find(|field| field.0 == name).map(|field| field.1)
+    }
+
+    /// Returns the server's Redis version, if it is below `[major, minor]`.
+    pub(crate) fn version_below(&self, minimum: [u32; 2]) -> Option<&str> {
+        let version = self.get("redis_version")?;
+        version
+            .split('.')
+            .map(|part| part.parse().unwrap_or(u32::MAX))
+            .lt(minimum)
+            .then_some(version)
     }
 
     pub(crate) fn is_cluster(&self) -> bool {

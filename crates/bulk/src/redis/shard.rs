@@ -9,7 +9,7 @@ use kontiki_types::{SLOTS, Slot};
 use super::connection::{Info, bulk};
 use super::source::Source;
 
-pub(crate) const EACH_PRIMARY_HINT: &str = "hint: stop the writers, and use the plain import on \
+pub(crate) const WHOLE_CLUSTER_HINT: &str = "hint: stop the writers, and use the plain import on \
     each primary (`kontiki import URL --replace`)";
 
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 
 pub(crate) mod barrier;
 pub(crate) mod command;
+mod describe;
 mod import;
 mod load;
 pub(crate) mod service;

@@ -377,6 +377,13 @@ impl Kv for KvService {
         merged.map(Response::new).map_err(Status::unavailable)
     }
 
+    async fn describe(
+        &self,
+        request: tonic::Request<proto::DescribeRequest>,
+    ) -> RpcResult<proto::DescribeResponse> {
+        self.description(request.into_inner()).await.map(Response::new)
+    }
+
     async fn status(
         &self,
         request: tonic::Request<proto::StatusRequest>,

@@ -1,0 +1,223 @@
+//! The check before `--follow` and `--cutover`.
+//!
+//! It refuses what would break the switch, and warns of what replication does not copy. A check that
+//! the source denies only warns.
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use kontiki_client::Client;
+use kontiki_kv::EventFlags;
+use kontiki_kv::command::users::{DEFAULT, Users};
+use kontiki_resp::Reply;
+use kontiki_terminal::progress::notice;
+
+use crate::redis::connection::{Connection, Info, bulk};
+use crate::redis::shard::WHOLE_CLUSTER_HINT;
+use crate::redis::source::Source;
+
+const EVENTS: &str = "notify-keyspace-events";
+
+/// The eviction policies that Kontiki has, without their `allkeys-` or `volatile-`.
+const POLICIES: [&str; 5] = ["noeviction", "lru", "lfu", "random", "ttl"];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    Follow,
+    Cutover,
+}
+
+pub(super) async fn check(client: &Client, source: &Source, step: Step) -> Result<()> {
+    ensure!(
+        source.database.is_none(),
+        "replication covers all databases\nhint: remove the database from the URL"
+    );
+    let mut redis = source.probe().await?;
+    let reply = redis.try_run(&["INFO"]).await?;
+    if let Reply::Error(error) = &reply {
+        let error = Err::<(), _>(redis.rejection(b"INFO", error));
+        if matches!(&reply, Reply::Error(line) if line.starts_with(b"NOAUTH")) {
+            return error;
+        }
+        or_warn("the source's version and eviction policy", error);
+    }
+    let info = Info::from(&reply);
+    check_server(source, &info)?;
+    let sentinels = redis.array(&["PUBSUB", "NUMSUB", "__sentinel__:hello"]).await;
+    if let Some([_, Reply::Integer(count @ 1..)]) =
+        or_warn("whether Sentinel monitors the source", sentinels).as_deref()
+    {
+        let problem = format!(
+            "Sentinel monitors {source}, and after a cutover would promote a replica that takes \
+             writes\nhint: just before --cutover, run SENTINEL REMOVE NAME on each Sentinel \
+             ({count} found)"
+        );
+        ensure!(step == Step::Follow, "no cutover: {problem}");
+        warn([problem]);
+    }
+    or_warn("users and settings", compare_configuration(client, &mut redis, &info).await);
+    Ok(())
+}
+
+fn check_server(source: &Source, info: &Info) -> Result<()> {
+    // A cluster node accepts a replica, but rejects the cutover's `REPLICAOF`.
+    ensure!(
+        !info.is_cluster(),
+        "{source} is one shard of a Redis Cluster, which cannot be followed or cut \
+         over\n{WHOLE_CLUSTER_HINT}"
+    );
+    if let Some(version) = info.version_below([6, 2]) {
+        anyhow::bail!(
+            "{source} is Redis {version}, and the cutover needs 6.2 or later\nhint: upgrade it; or \
+             stop the writers, and use the plain import (`kontiki import URL`)"
+        );
+    }
+    Ok(())
+}
+
+async fn compare_configuration(client: &Client, redis: &mut Connection, info: &Info) -> Result<()> {
+    let store = client.describe(&[EVENTS, "maxmemory", "maxmemory-policy"], true).await?;
+    let store = store.context("the store is older than 0.5.0")?;
+    let [events, maxmemory, policy] = store.settings.first_chunk().context("a short reply")?;
+    let users = Users::read(&store.users)?;
+    let lines = or_warn("the source's users", redis.array(&["ACL", "LIST"]).await);
+    for line in lines.iter().flatten().filter_map(bulk) {
+        warn(user_warning(&line, &users, store.has_password));
+    }
+    if let Some(wanted) =
+        or_warn("the source's keyspace notifications", redis.setting(EVENTS).await)
+    {
+        warn(event_warnings(&wanted, events));
+    }
+    warn(eviction_warnings(info, maxmemory, policy));
+    Ok(())
+}
+
+/// Compares a line of the source's `ACL LIST` with the store.
+fn user_warning(line: &Bytes, users: &Users, has_password: bool) -> Option<String> {
+    let mut words = line.split(|byte| *byte == b' ').skip(1).map(|word| line.slice_ref(word));
+    let (name, rules): (Bytes, Vec<Bytes>) = (words.next()?, words.collect());
+    let (shown, quoted) =
+        (quote(&name), rules.iter().map(|rule| quote(rule)).collect::<Vec<_>>().join(" "));
+    let Ok(parsed) = Users::from_rules(0, vec![(name.clone(), rules.clone())]) else {
+        return Some(format!(
+            "the source's user {shown} has a rule that Kontiki lacks, such as a restriction to \
+             databases\nhint: recreate the user with other rules than: {quoted}"
+        ));
+    };
+    let user = parsed.get(&name)?;
+    if name != DEFAULT {
+        let problem = match users.get(&name) {
+            Some(stored) if stored == user => return None,
+            Some(_) => "has other rules in",
+            None => "is missing from",
+        };
+        return Some(format!(
+            "the source's user {shown} {problem} the store\nhint: run on the store: ACL SETUSER \
+             {shown} reset {quoted}"
+        ));
+    }
+    let password = (!user.accepts(b"") && !has_password).then(|| {
+        "the source requires a login, but the store has no password\nhint: start the nodes with \
+         --password-file FILE"
+            .to_owned()
+    });
+    let restriction = (rules.contains(&"on".into()) && !user.is_unrestricted()).then(|| {
+        format!(
+            "the source restricts the user default, which Kontiki cannot, so its clients need \
+             another user\nhint: run on the store: ACL SETUSER restricted reset {quoted}"
+        )
+    });
+    password
+        .into_iter()
+        .chain(restriction)
+        .reduce(|first, second| format!("{first}\nwarning: {second}"))
+}
+
+fn event_warnings(wanted: &str, actual: &str) -> Vec<String> {
+    let (known, unknown): (String, String) =
+        wanted.chars().partition(|flag| EventFlags::parse(&flag.to_string()).is_some());
+    let mut warnings = Vec::new();
+    if !known.is_empty() && EventFlags::parse(&known) != EventFlags::parse(actual) {
+        warnings.push(format!(
+            "the source sends other keyspace notifications than the store\nhint: run on the \
+             store: CONFIG SET {EVENTS} {}",
+            quote(known.as_bytes())
+        ));
+    }
+    if !unknown.is_empty() {
+        warnings.push(format!("Kontiki lacks the source's classes \"{unknown}\" of {EVENTS}"));
+    }
+    warnings
+}
+
+fn eviction_warnings(info: &Info, maxmemory: &str, policy: &str) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if maxmemory != "0" {
+        warnings.push(
+            "the store evicts nothing until the cutover, so its maxmemory can stop the import"
+                .to_owned(),
+        );
+    }
+    let (Ok(limit), Some(wanted)) = (info.number("maxmemory"), info.get("maxmemory_policy")) else {
+        return warnings;
+    };
+    let is_known = POLICIES.iter().any(|known| wanted.ends_with(known));
+    let advised = match wanted {
+        _ if is_known => wanted,
+        _ if wanted.starts_with("allkeys") => "allkeys-lru",
+        _ => "volatile-lru",
+    };
+    if advised != policy || advised != "noeviction" && limit > 0 && maxmemory == "0" {
+        warnings.push(format!(
+            "the source has maxmemory {limit} and maxmemory-policy {}, but the store has \
+             {maxmemory} and {policy}\nhint: after the cutover, add both to the nodes' settings, \
+             and run on the store: CONFIG SET maxmemory {limit} maxmemory-policy {}",
+            quote(wanted.as_bytes()),
+            quote(advised.as_bytes())
+        ));
+    }
+    warnings
+}
+
+/// Quotes a word for redis-cli's prompt. A shell expands nothing in it, and unless the word needs
+/// escapes, reads it alike.
+fn quote(word: &[u8]) -> String {
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-@_.:=".contains(byte);
+    let escape = |byte: &u8| {
+        if is_plain(byte) { char::from(*byte).into() } else { format!("\\x{byte:02x}") }
+    };
+    match std::str::from_utf8(word) {
+        Ok(text) if word.iter().all(is_plain) => text.to_owned(),
+        Ok(text)
+            if !text.contains(|it: char| it.is_control() || it == '\'')
+                && !text.ends_with('\\') =>
+        {
+            format!("'{text}'")
+        }
+        _ => format!("\"{}\"", word.iter().map(escape).collect::<String>()),
+    }
+}
+
+fn or_warn<T>(subject: &str, result: Result<T>) -> Option<T> {
+    result.map_err(|error| warn([format!("cannot check {subject}: {error}")])).ok()
+}
+
+fn warn(warnings: impl IntoIterator<Item = String>) {
+    warnings.into_iter().for_each(|text| notice(format_args!("warning: {text}")));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_servers_are_refused() {
+        let source = Source::from_url("redis://h", &Default::default()).unwrap().unwrap();
+        for (version, is_ok) in
+            [("5.0.14", false), ("6.0.20", false), ("6.2.0", true), ("10.0.1", true)]
+        {
+            let info = Info::from(&Reply::Bulk(format!("redis_version:{version}\r\n").into()));
+            assert_eq!(check_server(&source, &info).is_ok(), is_ok, "{version}");
+        }
+    }
+}
