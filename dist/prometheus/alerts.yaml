@@ -92,6 +92,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Clients get errors because the store is unavailable, overloaded or full."
+      - alert: KontikiImportStalled
+        expr: max by (job) (kontiki_import_checkpoint_age_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store is read-only, and its import makes no progress. Check `kontiki import --follow` and its source."
       - alert: KontikiBackupOverdue
         expr: time() - max by (job) (kontiki_backup_last_success_timestamp_seconds) > 2 * max by (job) (kontiki_backup_interval_seconds)
         for: 30m

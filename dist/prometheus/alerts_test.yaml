@@ -242,3 +242,15 @@ tests:
           - exp_labels: {job: "kontiki", node: "2", cause: "slow-disk", severity: "warning"}
             exp_annotations:
               summary: "Node 2 is sick: slow-disk. See `kontiki cluster status`."
+  - interval: 1m
+    input_series:
+      - {series: 'kontiki_import_checkpoint_age_seconds{job="kontiki",instance="a"}', values: '0+60x10'}
+      - {series: 'kontiki_import_checkpoint_age_seconds{job="quiet",instance="b"}', values: '10x10'}
+    alert_rule_test:
+      - {alertname: KontikiImportStalled, eval_time: 0m}
+      - alertname: KontikiImportStalled
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: "kontiki", severity: "warning"}
+            exp_annotations:
+              summary: "The store is read-only, and its import makes no progress. Check `kontiki import --follow` and its source."

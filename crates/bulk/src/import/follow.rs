@@ -33,6 +33,8 @@ use crate::redis::source::Source;
 const BATCH_TRANSACTIONS: usize = 2048;
 /// How often an idle importer checks whether the import has ended.
 const END_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+
 const ROLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval of progress lines when stderr is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -195,11 +197,22 @@ impl Follower<'_> {
         }
         let mut loader =
             BulkLoader::replacing(self.target.bulk_client(), "cannot load the snapshot");
-        file::copy(snapshot, summary.keys, &mut loader).await?;
+        self.with_heartbeat(file::copy(snapshot, summary.keys, &mut loader)).await?;
         loader.finish(None).await?;
         self.target.fence().await?;
         let database = file::stream_database(snapshot)?;
         self.target.commit(&[], &Phase::Following { position, database }).await
+    }
+
+    /// Renews the checkpoint during a load, so that monitoring can tell it from a dead importer.
+    async fn with_heartbeat(&mut self, load: impl Future<Output = Result<()>>) -> Result<()> {
+        let mut load = std::pin::pin!(load);
+        loop {
+            match tokio::time::timeout(HEARTBEAT_INTERVAL, &mut load).await {
+                Ok(result) => return result,
+                Err(_) => self.target.commit(&[], &Phase::Loading).await?,
+            }
+        }
     }
 
     /// Applies the stream, until the source demands a full resynchronization on the returned link.

@@ -34,15 +34,17 @@ pub fn reports_import(health: &HealthResponse) -> bool {
 /// Adds a live import to a verdict.
 pub(super) async fn amend(node: &Arc<Shared>, health: &mut HealthResponse) {
     let local = &node.local;
+    let publish = |time: u64| local.published.import_progress_ms.store(time, Ordering::Relaxed);
     let seems_to_follow = is_following(local.published.import_epoch.load(Ordering::Relaxed));
     // Every owner of slots knows the epoch, so most nodes need no read, which would wake a group.
     let knows_epoch = local.routing_table().owners().into_iter().any(|id| local.has_replica(id));
     if !seems_to_follow && (knows_epoch || health.failures_tolerated < 0) {
-        return;
+        return publish(0);
     }
     let problem = match timeout(READ_TIMEOUT, KvService(Arc::clone(node)).import_state()).await {
         Ok(Ok(Some(state))) => {
             let checkpoint = state.checkpoint.unwrap_or_default();
+            publish(checkpoint.updated_at_ms);
             let mut progress = format!("{}, offset {}", checkpoint.phase, checkpoint.offset);
             let age = local.log_time().0.saturating_sub(checkpoint.updated_at_ms) / 1000;
             if age >= STALLED_SECONDS {
@@ -52,7 +54,7 @@ pub(super) async fn amend(node: &Arc<Shared>, health: &mut HealthResponse) {
             format!("{READ_ONLY} ({progress})")
         }
         Ok(Err(_)) | Err(_) if seems_to_follow => READ_ONLY.to_owned(),
-        _ => return,
+        _ => return publish(0),
     };
     qualify(health, "Importing", &problem);
     health.advice.push(ADVICE.to_owned());

@@ -1,4 +1,6 @@
-//! Metrics of commands, errors and backups, computed at scrape time.
+//! Metrics of commands, errors, backups and imports, computed at scrape time.
+
+use std::sync::atomic::Ordering;
 
 use crate::metadata::value;
 use crate::observe::metrics_page::Page;
@@ -17,6 +19,7 @@ pub(super) fn render(node: &ControlPlane) -> String {
     render_commands(node, &mut page);
     render_errors(node, &mut page);
     render_backups(node, &mut page);
+    render_import(node, &mut page);
     page.into_text()
 }
 
@@ -62,4 +65,13 @@ fn render_backups(node: &ControlPlane, page: &mut Page) {
         let age = clock::wall_time().0.saturating_sub(started) as f64 / 1e3;
         page.gauge("backup_age_seconds", "Age of the cluster's last scheduled backup", age);
     }
+}
+
+fn render_import(node: &ControlPlane, page: &mut Page) {
+    let age = match node.local.published.import_progress_ms.load(Ordering::Relaxed) {
+        0 => 0,
+        time => node.local.log_time().0.saturating_sub(time),
+    };
+    let help = "Time since the live import last made progress; 0 if there is none";
+    page.gauge("import_checkpoint_age_seconds", help, age as f64 / 1e3);
 }

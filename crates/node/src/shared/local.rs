@@ -71,6 +71,8 @@ pub(crate) struct PublishedState {
     pub(crate) applied: AtomicU64,
     /// The highest import epoch of any local replica.
     pub(crate) import_epoch: AtomicU64,
+    /// The time of the live import's checkpoint at the last health check, or 0 without an import.
+    pub(crate) import_progress_ms: AtomicU64,
     /// The lowest voter count of any data group.
     pub(crate) voters: AtomicUsize,
     /// Whether every slot has an owner with a known, live leader.
