@@ -299,6 +299,9 @@ pub(crate) struct ImportArgs {
     /// Exit with 0 even if keys or functions were skipped. They are listed either way.
     #[arg(long)]
     pub(crate) allow_partial: bool,
+    /// Import or compare the whole Redis Cluster to which the server belongs.
+    #[arg(long, conflicts_with_all = ["follow", "cutover", "abandon", "check"])]
+    pub(crate) cluster: bool,
     /// Verify the file without importing it.
     #[arg(long)]
     pub(crate) check: bool,

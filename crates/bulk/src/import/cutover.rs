@@ -112,7 +112,7 @@ impl Cutover<'_> {
             let goal = Position::latest(&redis.info("replication").await?)?;
             let is_reached = await_position(self.client, &goal, deadline).await?.is_some();
             if let Some(dir) = self.compare_in.filter(|_| is_reached) {
-                compare::run(self.client, self.source, dir, self.timeout).await?;
+                compare::run(self.client, self.source, false, dir, self.timeout).await?;
             }
             anyhow::Ok(is_reached)
         };

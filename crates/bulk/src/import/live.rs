@@ -18,7 +18,10 @@ pub(super) async fn copy(
     let mut redis = source.probe().await?;
     // Function libraries are server-wide, so they are not part of a single database.
     if source.database.is_none() {
-        summary.libraries = scan::libraries(&mut redis).await?;
+        summary.libraries.extend(scan::libraries(&mut redis).await?);
+        // Each primary of a cluster has its own copy.
+        summary.libraries.sort();
+        summary.libraries.dedup();
     }
     let mut buffer = RowBuffer::default();
     let import = async |DumpedKey { database, key, payload, expires_at }| {

@@ -33,7 +33,7 @@ use kontiki_types::{DATABASES, LogTime, key_in};
 use crate::loader::{
     BulkLoader, ENTRY_OVERHEAD_BYTES, LargeString, Overwrite, connect, describe_key, runtime,
 };
-use crate::redis::shard::{Shard, WHOLE_CLUSTER_HINT};
+use crate::redis::shard::{Servers, WHOLE_CLUSTER_HINT};
 use cutover::Cutover;
 use file::RdbFile;
 use preflight::Step;
@@ -77,10 +77,17 @@ impl Switch<'_> {
     }
 
     /// Lists the keys that differ between the server and the store.
-    pub fn compare(&self) -> Result<()> {
+    pub fn compare(&self, is_whole_cluster: bool) -> Result<()> {
         runtime()?.block_on(async {
             let client = self.connect("--compare").await?;
-            compare::run(&client, self.source, self.spool_dir, self.connector.timeout).await
+            compare::run(
+                &client,
+                self.source,
+                is_whole_cluster,
+                self.spool_dir,
+                self.connector.timeout,
+            )
+            .await
         })
     }
 
@@ -127,21 +134,25 @@ impl Import<'_> {
         })
     }
 
-    /// Imports one scan of a live server.
-    pub fn server(&self, source: &Source) -> Result<()> {
+    /// Imports one scan of a live server, or of all primaries of its cluster.
+    pub fn server(&self, source: &Source, is_whole_cluster: bool) -> Result<()> {
         runtime()?.block_on(async {
             let mut loader = self.open_loader(&source.to_string()).await?;
             let mut summary = ImportSummary::new(loader.client());
-            let shard = Shard::of(source).await?;
-            if let Some(shard) = &shard {
+            let servers = Servers::find(source, is_whole_cluster).await?;
+            let shard = servers.only_shard.as_ref();
+            if let Some(shard) = shard {
                 ensure!(
                     !self.overwrite.mirror,
                     "{source} is one shard of a Redis Cluster, so --mirror would delete the keys \
                      of the others\n{WHOLE_CLUSTER_HINT}"
                 );
-                shard.warn(source, "--replace");
+                shard.warn(source);
             }
-            live::copy(source, &mut summary, &mut loader).await?;
+            for server in &servers.all {
+                live::copy(server, &mut summary, &mut loader).await?;
+            }
+            servers.ensure_unchanged().await?;
             let origin = if shard.is_some() { " from one shard of a Redis Cluster" } else { "" };
             self.finish(loader, source.database, origin, summary).await
         })

@@ -50,7 +50,7 @@ impl Connection {
             stream.set_nodelay(true)?;
             std::io::Result::<Box<dyn Transport>>::Ok(match tls {
                 Some(tls) => {
-                    let handshake = timeout(HANDSHAKE_TIMEOUT, tls.connect(stream)).await;
+                    let handshake = timeout(HANDSHAKE_TIMEOUT, tls.connect(address, stream)).await;
                     Box::new(handshake.map_err(|_| std::io::Error::other(NO_HANDSHAKE))??)
                 }
                 None => Box::new(stream),

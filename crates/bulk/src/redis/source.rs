@@ -61,8 +61,16 @@ impl Source {
             }
         };
         let credentials = credentials.into_iter().filter(|word| !word.is_empty()).collect();
-        let tls = has_tls.then(|| SourceTls::load(&address, access)).transpose()?;
+        let tls = has_tls.then(|| SourceTls::load(access)).transpose()?;
         Ok(Some(Self { address, credentials, tls, database }))
+    }
+
+    /// Returns another node of the same cluster. Under TLS, its announced host name is preferred.
+    pub(crate) fn peer(&self, (ip, port): (&str, &str), host: Option<&str>) -> Self {
+        let host = host.filter(|host| self.tls.is_some() && !host.is_empty()).unwrap_or(ip);
+        let address =
+            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        Self { address, ..self.clone() }
     }
 
     /// Opens an authenticated connection.

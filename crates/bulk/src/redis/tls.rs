@@ -25,12 +25,13 @@ use super::access::SourceAccess;
 #[derive(Clone)]
 pub(crate) struct SourceTls {
     connector: TlsConnector,
-    name: ServerName<'static>,
+    /// The name in place of the address's host.
+    name: Option<ServerName<'static>>,
 }
 
 impl SourceTls {
-    /// Loads the files that `access` names, for the server at `address` (`HOST:PORT`).
-    pub(crate) fn load(address: &str, access: &SourceAccess) -> Result<Self> {
+    /// Loads the files that `access` names.
+    pub(crate) fn load(access: &SourceAccess) -> Result<Self> {
         let authorities = match &access.tls_authority {
             Some(path) => certificates(path)?,
             None => rustls_native_certs::load_native_certs().certs,
@@ -60,14 +61,25 @@ impl SourceTls {
             }
             _ => builder.with_no_client_auth(),
         };
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let name = access.tls_server_name.as_deref().unwrap_or(host.trim_matches(['[', ']']));
-        let name = ServerName::try_from(name.to_owned()).context("invalid TLS server name")?;
+        let name = access
+            .tls_server_name
+            .clone()
+            .map(ServerName::try_from)
+            .transpose()
+            .context("invalid TLS server name")?;
         Ok(Self { connector: Arc::new(config).into(), name })
     }
 
-    pub(crate) async fn connect(&self, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
-        self.connector.connect(self.name.clone(), stream).await
+    /// Performs the handshake with the server at `address` (`HOST:PORT`).
+    pub(crate) async fn connect(
+        &self,
+        address: &str,
+        stream: TcpStream,
+    ) -> std::io::Result<TlsStream<TcpStream>> {
+        let host =
+            address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let name = self.name.clone().map_or_else(|| host.to_owned().try_into(), Ok);
+        self.connector.connect(name.map_err(std::io::Error::other)?, stream).await
     }
 }
 

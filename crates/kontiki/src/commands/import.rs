@@ -9,6 +9,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<()> {
     let from = args.from.as_deref().unwrap_or_default();
     let SwitchArgs { follow, compare, cutover, abandon } = args.switch;
     let source = Source::from_url(from, &source_access(&args.source))?;
+    ensure!(source.is_some() || !args.cluster, "--cluster requires a redis:// URL");
     if args.check {
         ensure!(source.is_none(), "--check requires a file, not a URL");
         return import::check_file(from, args.allow_partial);
@@ -20,7 +21,8 @@ pub(crate) fn run(args: &ImportArgs) -> Result<()> {
     if !(follow || compare || cutover) {
         let (overwrite, allow_partial) = (args.overwrite.policy(), args.allow_partial);
         let import = Import { connector, overwrite, allow_partial };
-        return source.map_or_else(|| import.file(from), |source| import.server(&source));
+        return source
+            .map_or_else(|| import.file(from), |source| import.server(&source, args.cluster));
     }
     let source = &source.context("--follow, --compare and --cutover require a redis:// URL")?;
     let spool_dir = &args.spool_dir.clone().unwrap_or_else(std::env::temp_dir);
@@ -30,7 +32,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<()> {
     } else if cutover {
         switch.cutover(args.pause, compare)
     } else {
-        switch.compare()
+        switch.compare(args.cluster)
     }
 }
 

@@ -24,7 +24,7 @@ use super::{contents, library_title};
 use crate::loader::describe_key;
 use crate::redis::connection::Connection;
 use crate::redis::scan::{self, DumpedKey, unix_ms};
-use crate::redis::shard::Shard;
+use crate::redis::shard::{Servers, Shard};
 use crate::redis::source::Source;
 use digest::Digest;
 use join::{Join, Side};
@@ -40,12 +40,13 @@ const CLOCK_SKEW_MS: u64 = 1000;
 pub(super) async fn run(
     client: &Client,
     source: &Source,
+    is_whole_cluster: bool,
     spool_dir: &Path,
     timeout: Duration,
 ) -> Result<()> {
-    let shard = Shard::of(source).await?;
-    if let Some(shard) = &shard {
-        shard.warn(source, "--compare");
+    let servers = Servers::find(source, is_whole_cluster).await?;
+    if let Some(shard) = &servers.only_shard {
+        shard.warn(source);
     }
     let mut redis = source.connect().await?;
     let mut join = Join::new(spool_dir)?;
@@ -71,14 +72,18 @@ pub(super) async fn run(
     }
     let start = LogTime(unix_ms() - CLOCK_SKEW_MS);
     scan_store(client, source.database, &mut join).await?;
-    scan_source(&mut redis, source.database, start, &mut join).await?;
+    for server in &servers.all {
+        scan_source(&mut server.connect().await?, source.database, start, &mut join).await?;
+    }
+    servers.ensure_unchanged().await?;
     let horizon = unix_ms() + CLOCK_SKEW_MS;
     let mut has_library_changes = false;
     if let Some((receiver, start)) = writes {
-        let end = Position::latest(&redis.info("replication").await?)?;
+        // The first connection may have exceeded the idle timeout of the source.
+        let end = Position::latest(&source.connect().await?.info("replication").await?)?;
         has_library_changes = mark_written(receiver, start..end.offset, &mut join).await?;
     }
-    report(join, horizon, has_library_changes, shard.as_ref())
+    report(join, horizon, has_library_changes, servers.only_shard.as_ref())
 }
 
 async fn scan_store(client: &Client, only: Option<u64>, join: &mut Join) -> Result<()> {
