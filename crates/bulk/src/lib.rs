@@ -4,6 +4,8 @@
 //! results. They block, since an `async` function would be compiled into the unoptimised binary.
 
 pub mod backup;
+mod contents;
+mod digest;
 pub mod import;
 mod loader;
 mod redis;

@@ -205,7 +205,7 @@ fn restore(id: &str, addresses: &[String], options: Options) -> Result<()> {
         while let Some(rows) = reader.next_rows()? {
             loader.add(rows).await?;
         }
-        loader.finish(None).await?;
+        loader.finish().await?;
         let lineage = header.restored_lineage(now_ms());
         client.merge_lineage(&lineage).await.map(drop).map_err(client_error)
     })

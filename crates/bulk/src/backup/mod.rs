@@ -25,7 +25,8 @@ use kontiki_terminal::{Connector, client_error};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::loader::{PAGE_BYTES, connect, runtime};
+use crate::contents::PAGE_BYTES;
+use crate::loader::{connect, runtime};
 use file::{Header, SPLIT_WARNING, Totals, Writer};
 use location::{Location, Output};
 

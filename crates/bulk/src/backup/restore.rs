@@ -143,7 +143,7 @@ async fn restore_into_store(
         show_progress(format_args!("{written} of {} keys", verified.totals.keys));
     }
     let client = loader.client().clone();
-    loader.finish(None).await?;
+    loader.finish().await?;
     if let Err(error) = client.merge_lineage(&verified.header.restored_lineage(now_ms())).await {
         print_stderr(format_args!(
             "warning: the store has not recorded its source, so restore-from will take their \

@@ -61,6 +61,9 @@ pub(super) async fn copy(input: RdbFile<'_>, keys: u64, loader: &mut BulkLoader)
         let Record::Item(item) = dump.next()? else { continue };
         match item {
             Item::Key { key, value, ends_at: expires_at } => {
+                if loader.keep_if_equal(database, &key, &value, expires_at)? {
+                    continue;
+                }
                 let rows = summary.convert_key(database, &key, &value, expires_at);
                 buffer.add(rows, &progress_suffix, loader).await?;
             }

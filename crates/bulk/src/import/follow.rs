@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use kontiki_client::Client;
-use kontiki_kv::rdb::Item;
 use kontiki_terminal::client_error;
 use kontiki_terminal::progress::{ProgressLine, notice};
 
@@ -24,7 +23,8 @@ use super::replication::{
     Command, Decoder, Link, Position, Received, Receiver, Transaction, scratch_file,
 };
 use super::target::{RESUME_HINT, Rejected, TakenOver, Target};
-use super::{ImportSummary, contents, file, impact};
+use super::{ImportSummary, file, impact};
+use crate::contents;
 use crate::loader::{BulkLoader, count_keys};
 use crate::redis::connection::{Info, words};
 use crate::redis::source::Source;
@@ -133,11 +133,8 @@ async fn ensure_empty(client: &Client) -> Result<()> {
         0 => {}
         keys => return refuse(&format!("{keys} keys")),
     }
-    let check = |item| match item {
-        Item::Library(_) => refuse("function libraries"),
-        _ => Ok(()),
-    };
-    contents::visit(client, check).await
+    let libraries = contents::keys(&contents::open(client).await?, None, async |_| Ok(())).await?;
+    if libraries.is_empty() { Ok(()) } else { refuse("function libraries") }
 }
 
 struct Follower<'a> {
@@ -198,7 +195,7 @@ impl Follower<'_> {
         let mut loader =
             BulkLoader::replacing(self.target.bulk_client(), "cannot load the snapshot");
         self.with_heartbeat(file::copy(snapshot, summary.keys, &mut loader)).await?;
-        loader.finish(None).await?;
+        loader.finish().await?;
         self.target.fence().await?;
         let database = file::stream_database(snapshot)?;
         self.target.commit(&[], &Phase::Following { position, database }).await

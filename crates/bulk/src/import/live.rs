@@ -26,6 +26,7 @@ pub(super) async fn copy(
     let mut buffer = RowBuffer::default();
     let import = async |DumpedKey { database, key, payload, expires_at }| {
         match rdb::value(&payload) {
+            Ok(value) if loader.keep_if_equal(database, &key, &value, expires_at)? => {}
             Ok(value) => {
                 let rows = summary.convert_key(database, &key, &value, expires_at);
                 buffer.add(rows, "keys", loader).await?;

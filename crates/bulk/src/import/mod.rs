@@ -6,7 +6,6 @@
 
 mod checkpoint;
 mod compare;
-mod contents;
 mod cutover;
 mod file;
 mod follow;
@@ -129,8 +128,9 @@ impl Import<'_> {
             let mut loader = self.open_loader(name).await?;
             let mut summary = ImportSummary::new(loader.client());
             file::validate(RdbFile { file, name }, &mut summary)?;
+            loader.index_store(None).await?;
             file::copy(RdbFile { file, name }, summary.keys, &mut loader).await?;
-            self.finish(loader, None, "", summary).await
+            self.finish(loader, "", summary).await
         })
     }
 
@@ -149,12 +149,13 @@ impl Import<'_> {
                 );
                 shard.warn(source);
             }
+            loader.index_store(source.database).await?;
             for server in &servers.all {
                 live::copy(server, &mut summary, &mut loader).await?;
             }
             servers.ensure_unchanged().await?;
             let origin = if shard.is_some() { " from one shard of a Redis Cluster" } else { "" };
-            self.finish(loader, source.database, origin, summary).await
+            self.finish(loader, origin, summary).await
         })
     }
 
@@ -167,12 +168,11 @@ impl Import<'_> {
     async fn finish(
         &self,
         loader: BulkLoader,
-        only_database: Option<u64>,
         origin: &str,
         mut summary: ImportSummary,
     ) -> Result<()> {
         let client = loader.client().clone();
-        let keys = loader.finish(only_database).await?;
+        let keys = loader.finish().await?;
         summary.load_libraries(&client, self.overwrite.replace || self.overwrite.mirror).await?;
         summary.report(&format!("{keys} keys imported{origin}"), self.allow_partial)
     }

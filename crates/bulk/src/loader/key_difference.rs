@@ -17,26 +17,26 @@ const SPILL_BYTES: usize = 512 << 10;
 
 /// The origin of a key.
 #[derive(Clone, Copy)]
-pub(super) enum Side {
+pub(crate) enum Side {
     Source,
     Store,
 }
 
 /// The keys of the source and of the store.
-pub(super) struct KeyDifference {
+pub(crate) struct KeyDifference {
     /// Records of a side (1 byte), a length (4 bytes) and a key.
     partitions: Vec<BufWriter<SpooledTempFile>>,
     hasher: RandomState,
 }
 
 impl KeyDifference {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let partitions = (0..PARTITIONS).map(|_| BufWriter::new(SpooledTempFile::new(SPILL_BYTES)));
         Self { partitions: partitions.collect(), hasher: RandomState::new() }
     }
 
-    /// Adds a key. All of the source's keys must precede the store's.
-    pub(super) fn add(&mut self, side: Side, key: &[u8]) -> io::Result<()> {
+    /// Adds a key.
+    pub(crate) fn add(&mut self, side: Side, key: &[u8]) -> io::Result<()> {
         let partition = &mut self.partitions[self.hasher.hash_one(key) as usize % PARTITIONS];
         partition.write_all(&[side as u8])?;
         partition.write_all(&(key.len() as u32).to_be_bytes())?;
@@ -44,7 +44,7 @@ impl KeyDifference {
     }
 
     /// Returns the next partition's keys that only the store has, or `None` after the last one.
-    pub(super) fn next_surplus(&mut self) -> io::Result<Option<Vec<Bytes>>> {
+    pub(crate) fn next_surplus(&mut self) -> io::Result<Option<Vec<Bytes>>> {
         let Some(partition) = self.partitions.pop() else { return Ok(None) };
         let (mut file, mut records) = (partition.into_inner()?, Vec::new());
         file.rewind()?;
@@ -55,11 +55,13 @@ impl KeyDifference {
             let key = rest.split_off(..length).ok_or(io::ErrorKind::UnexpectedEof)?;
             if side == Side::Source as u8 {
                 source.insert(key);
-            } else if !source.contains(key) {
-                surplus.push(Bytes::copy_from_slice(key));
+            } else {
+                surplus.push(key);
             }
         }
-        Ok(Some(surplus))
+        // A scan may return a key twice.
+        surplus.retain(|key| source.insert(key));
+        Ok(Some(surplus.into_iter().map(Bytes::copy_from_slice).collect()))
     }
 }
 

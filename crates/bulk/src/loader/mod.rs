@@ -4,6 +4,7 @@
 //! value, so retried and delayed writes are harmless. Each batch has the keys of one group, and is
 //! one log entry there.
 
+mod fingerprints;
 mod key_difference;
 mod large_string;
 mod slot_owners;
@@ -12,13 +13,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use kontiki_client::{AnyRow, Client, Compare, Error, Op, OpResult, Options, Reason, Row, Version};
+use kontiki_kv::Value;
 use kontiki_kv::command::MAX_VALUE_BYTES;
 use kontiki_terminal::progress::show_progress;
 use kontiki_terminal::{Connector, client_error};
-use kontiki_types::{SYSTEM_DATABASE, Slot, split_key};
+use kontiki_types::{DATABASES, SYSTEM_DATABASE, Slot, key_in, split_key};
 use tokio::task::JoinSet;
 
-use key_difference::{KeyDifference, Side};
+use crate::contents::{self, StoredKey};
+use crate::digest::Digest;
+pub(crate) use fingerprints::Fingerprints;
+pub(crate) use key_difference::{KeyDifference, Side};
 pub(crate) use large_string::LargeString;
 use slot_owners::SlotOwners;
 
@@ -35,8 +40,6 @@ const STRING_BYTES: usize = MAX_VALUE_BYTES / 2;
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// Longer keys are truncated in messages.
 const KEY_BYTES_SHOWN: usize = 1024;
-/// Page size for reading a view.
-pub(crate) const PAGE_BYTES: u32 = 1 << 20;
 /// Maximum number of batches in flight.
 const BATCHES_IN_FLIGHT_MAX: usize = 8;
 /// Total time for which a batch is retried.
@@ -99,6 +102,9 @@ pub(crate) struct BulkLoader {
     has_user_keys: bool,
     /// With `--mirror`: the keys written so far. All others are deleted at the end.
     source_keys: Option<KeyDifference>,
+    /// After [`BulkLoader::index_store`]: the store's contents, and their number of keys.
+    index: Option<(Fingerprints, u64)>,
+    unchanged: u64,
     /// Error context for a partial load.
     hint: &'static str,
 }
@@ -148,12 +154,46 @@ impl BulkLoader {
             written: 0,
             has_user_keys: false,
             source_keys: None,
+            index: None,
+            unchanged: 0,
             hint,
         }
     }
 
     pub(crate) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// With `--mirror`, scans the store, so that unchanged keys can be [kept](BulkLoader::keep_if_equal).
+    pub(crate) async fn index_store(&mut self, only_database: Option<u64>) -> Result<()> {
+        let Some(keys) = &mut self.source_keys else { return Ok(()) };
+        let (index, count) = self.index.insert(Default::default());
+        let add = async |StoredKey { database, key, value, expires_at }| {
+            *count += 1;
+            index.insert((database, &key[..], Digest::exact(&value, expires_at)?));
+            keys.add(Side::Store, &key_in(database, &key)).with_context(spill_error)
+        };
+        contents::keys(&contents::open(&self.client).await?, only_database, add).await.map(drop)
+    }
+
+    /// Keeps a key that already has this value and deadline. Returns `false` if it must be written.
+    pub(crate) fn keep_if_equal(
+        &mut self,
+        database: u64,
+        key: &[u8],
+        value: &Value,
+        expires_at: Option<u64>,
+    ) -> Result<bool> {
+        if let (Some((index, 1..)), Some(keys)) = (&mut self.index, &mut self.source_keys)
+            && let Ok(database @ ..DATABASES) = u8::try_from(database)
+            && index.contains((database, key, Digest::exact(value, expires_at)?))
+        {
+            keys.add(Side::Source, &key_in(database, key)).with_context(spill_error)?;
+            self.has_user_keys = true;
+            self.unchanged += 1;
+            return Ok(true);
+        }
+        Ok(false)
     }
 
     /// Submits rows for writing. Returns the number of keys acknowledged so far.
@@ -207,60 +247,41 @@ impl BulkLoader {
 
     /// Waits for all writes, and returns the number of keys written.
     ///
-    /// With `--mirror`, then deletes all other keys in `only_database` (or in all databases), and
+    /// With `--mirror`, then deletes all other keys (of the indexed database, if there is one), and
     /// prints their count. System keys are kept. Fails instead if the source had no keys, which
     /// usually means that it was the wrong one.
-    pub(crate) async fn finish(mut self, only_database: Option<u64>) -> Result<u64> {
+    pub(crate) async fn finish(mut self) -> Result<u64> {
         let written = self.complete().await?;
         show_progress(format_args!(""));
         let Some(mut keys) = self.source_keys.take() else { return Ok(written) };
-        let stored = self.add_store_keys(&mut keys, only_database).await.context(self.hint)?;
-        if !self.has_user_keys && stored > 0 {
-            bail!(
-                "the source has no keys, so --mirror would delete all {stored}; none was \
-                 deleted\nhint: check the source, or run FLUSHALL or FLUSHDB if that is intended"
-            );
-        }
+        let stored = match self.index {
+            Some((_, count)) => count,
+            None => self.add_store_keys(&mut keys).await.context(self.hint)?,
+        };
+        check_mirror(self.has_user_keys, stored)?;
         while let Some(surplus) = keys.next_surplus().with_context(spill_error)? {
             for key in surplus {
                 self.push(Slot::of(&key), Op::Delete { key }).await?;
             }
         }
         println!("{} keys deleted, because the source does not have them", self.complete().await?);
+        if self.unchanged > 0 {
+            println!("{} keys unchanged", self.unchanged);
+        }
         Ok(written)
     }
 
     /// Scans the store for the keys that `--mirror` applies to, and returns their number.
-    async fn add_store_keys(
-        &self,
-        keys: &mut KeyDifference,
-        only_database: Option<u64>,
-    ) -> Result<u64> {
-        let is_mirrored = |row: &&AnyRow| {
-            let (database, _) = split_key(&row.row.key);
-            database != SYSTEM_DATABASE
-                && only_database.is_none_or(|only| only == u64::from(database))
-                && !row.is_later_part()
-        };
-        let views = self.client.open_views().await.map_err(client_error)?;
+    async fn add_store_keys(&self, keys: &mut KeyDifference) -> Result<u64> {
         let mut count = 0;
-        for view in &views.groups {
-            let mut after = None;
-            loop {
-                let page = view.node.read_view_of_any_kind(view.opened.view, after, PAGE_BYTES);
-                let (rows, last) = page.await.map_err(client_error)?;
-                for row in rows.iter().filter(is_mirrored) {
-                    keys.add(Side::Store, &row.row.key).with_context(spill_error)?;
-                    count += 1;
-                }
-                after = last;
-                if after.is_none() {
-                    break;
-                }
+        let add = async |row: AnyRow| {
+            if split_key(&row.row.key).0 == SYSTEM_DATABASE || row.is_later_part() {
+                return Ok(());
             }
-            // Best effort: an idle view expires anyway.
-            let _ = view.node.close_view(view.opened.view).await;
-        }
+            count += 1;
+            keys.add(Side::Store, &row.row.key).with_context(spill_error)
+        };
+        contents::rows(&contents::open(&self.client).await?, add).await?;
         Ok(count)
     }
 
@@ -274,7 +295,18 @@ impl BulkLoader {
     }
 }
 
-fn spill_error() -> String {
+/// Refuses to mirror an empty source onto `stored` keys.
+pub(crate) fn check_mirror(source_has_keys: bool, stored: u64) -> Result<()> {
+    if !source_has_keys && stored > 0 {
+        bail!(
+            "the source has no keys, so --mirror would delete all {stored}; none was \
+                 deleted\nhint: check the source, or run FLUSHALL or FLUSHDB if that is intended"
+        );
+    }
+    Ok(())
+}
+
+pub(crate) fn spill_error() -> String {
     format!("--mirror cannot keep the key names in {} (TMPDIR)", std::env::temp_dir().display())
 }
 

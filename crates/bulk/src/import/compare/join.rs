@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use kontiki_kv::hash64;
 
-use super::digest::Digest;
+use crate::digest::Digest;
 use crate::import::replication::scratch_file;
 
 const PARTITIONS: u64 = 256;

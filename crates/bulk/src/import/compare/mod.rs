@@ -4,7 +4,6 @@
 //! replication link reveals which keys were written in between. A difference in such a key, or in
 //! one that expired meanwhile, proves nothing and is counted separately.
 
-mod digest;
 mod join;
 
 use std::path::Path;
@@ -12,21 +11,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use kontiki_client::Client;
-use kontiki_kv::rdb::{self, Item};
+use kontiki_kv::rdb;
 use kontiki_terminal::client_error;
 use kontiki_terminal::progress::ProgressLine;
 use kontiki_types::LogTime;
 
 use super::checkpoint::{await_position, ensure_following};
 use super::impact::BACKLOG_HINT;
+use super::library_title;
 use super::replication::{Decoder, Link, Position, Received, Receiver};
-use super::{contents, library_title};
+use crate::contents::{self, StoredKey};
+use crate::digest::Digest;
 use crate::loader::describe_key;
 use crate::redis::connection::Connection;
 use crate::redis::scan::{self, DumpedKey, unix_ms};
 use crate::redis::shard::{Servers, Shard};
 use crate::redis::source::Source;
-use digest::Digest;
 use join::{Join, Side};
 
 /// The pseudo-database whose keys are the function libraries.
@@ -87,23 +87,16 @@ pub(super) async fn run(
 }
 
 async fn scan_store(client: &Client, only: Option<u64>, join: &mut Join) -> Result<()> {
-    let (mut progress, mut keys, mut database) = (ProgressLine::default(), 0_u64, 0);
-    let add = |item| match item {
-        Item::Database(number) => {
-            database = number;
-            Ok(())
-        }
-        Item::Key { key, value, ends_at } if only.is_none_or(|only| only == database) => {
-            keys += 1;
-            progress.update(format_args!("{keys} keys read from the store"));
-            join.add(Side::Store, database, &key, Digest::of(&value, ends_at)?)
-        }
-        Item::Library(code) if only.is_none() => {
-            join.add(Side::Store, LIBRARIES, library_title(&code), Digest::opaque(&code))
-        }
-        _ => Ok(()),
+    let (mut progress, mut keys) = (ProgressLine::default(), 0_u64);
+    let add = async |StoredKey { database, key, value, expires_at }| {
+        keys += 1;
+        progress.update(format_args!("{keys} keys read from the store"));
+        join.add(Side::Store, database.into(), &key, Digest::of(&value, expires_at)?)
     };
-    contents::visit(client, add).await
+    for code in contents::keys(&contents::open(client).await?, only, add).await? {
+        join.add(Side::Store, LIBRARIES, library_title(&code), Digest::opaque(&code))?;
+    }
+    Ok(())
 }
 
 /// Omits the hash fields that had expired at `start`, which a paused or demoted source still dumps.

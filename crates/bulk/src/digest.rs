@@ -16,17 +16,17 @@ use kontiki_values::collection::stream::{Id, Stream};
 use kontiki_values::hyperloglog::HyperLogLog;
 use kontiki_values::{Kind, Value};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Digest {
-    pub(super) value: u64,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Digest {
+    pub(crate) value: u64,
     /// The hash of the deadlines of the key and its fields.
-    pub(super) deadlines: u64,
+    pub(crate) deadlines: u64,
     /// The earliest of those deadlines, or `u64::MAX`.
-    pub(super) first_expiry: u64,
+    pub(crate) first_expiry: u64,
 }
 
 impl Digest {
-    pub(super) fn of(value: &Value, expires_at: Option<u64>) -> Result<Self> {
+    pub(crate) fn of(value: &Value, expires_at: Option<u64>) -> Result<Self> {
         let (mut deadlines, mut first_expiry) = (hash(expires_at), expires_at.unwrap_or(u64::MAX));
         let content = match value.kind() {
             Kind::String => {
@@ -60,8 +60,19 @@ impl Digest {
         Ok(Self { value: hash((value.kind() as u8, content)), deadlines, first_expiry })
     }
 
+    /// Like [`Digest::of`], but also covers the state that replication does not preserve.
+    pub(crate) fn exact(value: &Value, expires_at: Option<u64>) -> Result<Self> {
+        match value.kind() {
+            kind @ (Kind::String | Kind::Stream) => Ok(Self {
+                deadlines: hash((kind as u8, expires_at)),
+                ..Self::opaque(&value.to_bytes())
+            }),
+            _ => Self::of(value, expires_at),
+        }
+    }
+
     /// Returns the digest of bytes that are not a value.
-    pub(super) fn opaque(bytes: &[u8]) -> Self {
+    pub(crate) fn opaque(bytes: &[u8]) -> Self {
         Self { value: hash(bytes), deadlines: 0, first_expiry: u64::MAX }
     }
 }
