@@ -6,8 +6,10 @@
 pub mod backup;
 mod contents;
 mod digest;
+mod export;
 pub mod import;
 mod loader;
 mod redis;
 
+pub use export::Export;
 pub use loader::Overwrite;

@@ -75,7 +75,7 @@ pub(crate) enum Command {
     Backup(BackupArgs),
     /// Restore a backup into a running store or a new data directory.
     Restore(RestoreArgs),
-    /// Write all keys of a running store to an RDB file, for Redis or, without field TTLs, Valkey.
+    /// Write all keys of a running store into a Redis or Valkey server, or to an RDB file.
     Export(ExportArgs),
     /// Import keys from a Redis server or an RDB file into a running store, or follow a server until
     /// a cutover.
@@ -211,11 +211,20 @@ pub(crate) struct BackupArgs {
                         and the function libraries, but no ACL users.\n\nExample:\n  kontiki \
                         export dump.rdb")]
 pub(crate) struct ExportArgs {
-    /// Output file, `s3://BUCKET/KEY`, or `-` for stdout.
+    /// A server's `redis://` or `rediss://` URL, as for `import`. For an RDB file: its name,
+    /// `s3://BUCKET/KEY`, or `-` for stdout.
+    #[arg(value_name = "URL|FILE")]
     pub(crate) file: PathBuf,
     /// Overwrite the file if it exists.
     #[arg(long)]
     pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) overwrite: OverwriteArgs,
+    /// Exit with 0 even if the server cannot hold some keys or functions.
+    #[arg(long)]
+    pub(crate) allow_partial: bool,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
     #[command(flatten)]
     pub(crate) address: AddressArgs,
 }
@@ -271,7 +280,7 @@ pub(crate) struct RestoreArgs {
 /// The policy of `restore` and `import` for a non-empty store.
 #[derive(Args, Debug)]
 pub(crate) struct OverwriteArgs {
-    /// Allow a non-empty store: overwrite keys of the same name, and keep the others.
+    /// Allow a non-empty target: overwrite keys of the same name, and keep the others.
     #[arg(long)]
     pub(crate) replace: bool,
     /// Like --replace, and then delete every key that is not in the source.
@@ -364,6 +373,27 @@ pub(crate) struct SourceArgs {
     /// Name to verify in the server's certificate [default: the host of the URL].
     #[arg(long, value_name = "NAME", help_heading = "Source")]
     pub(crate) source_tls_server_name: Option<String>,
+}
+
+/// The credentials and TLS settings for the server that `export` reads.
+#[derive(Args, Debug, Default)]
+pub(crate) struct TargetArgs {
+    /// File whose first line is the server's password.
+    #[arg(long, value_name = "FILE", help_heading = "Target")]
+    pub(crate) target_password_file: Option<PathBuf>,
+    /// Certificate of the CA that signs the server's certificate (PEM) [default: SSL_CERT_FILE, or
+    /// the system's CAs].
+    #[arg(long, value_name = "FILE", help_heading = "Target")]
+    pub(crate) target_tls_authority: Option<PathBuf>,
+    /// Client certificate chain (PEM), if the server requires one.
+    #[arg(long, value_name = "FILE", help_heading = "Target", requires = "target_tls_key")]
+    pub(crate) target_tls_certificate: Option<PathBuf>,
+    /// Private key for that certificate (PEM).
+    #[arg(long, value_name = "FILE", help_heading = "Target", requires = "target_tls_certificate")]
+    pub(crate) target_tls_key: Option<PathBuf>,
+    /// Name to verify in the server's certificate [default: the host of the URL].
+    #[arg(long, value_name = "NAME", help_heading = "Target")]
+    pub(crate) target_tls_server_name: Option<String>,
 }
 
 #[derive(Args, Debug)]

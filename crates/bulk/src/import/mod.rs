@@ -32,6 +32,7 @@ use kontiki_types::{DATABASES, LogTime, key_in};
 use crate::loader::{
     BulkLoader, ENTRY_OVERHEAD_BYTES, LargeString, Overwrite, connect, describe_key, runtime,
 };
+use crate::redis::scan::library_title;
 use crate::redis::shard::{Servers, WHOLE_CLUSTER_HINT};
 use cutover::Cutover;
 use file::RdbFile;
@@ -176,11 +177,6 @@ impl Import<'_> {
         summary.load_libraries(&client, self.overwrite.replace || self.overwrite.mirror).await?;
         summary.report(&format!("{keys} keys imported{origin}"), self.allow_partial)
     }
-}
-
-/// Returns the first line of a function library, which has its name.
-fn library_title(code: &[u8]) -> &[u8] {
-    code.split(|byte| *byte == b'\n').next().unwrap_or_default()
 }
 
 /// The tally of an import. It lists skipped items on stdout as they occur.

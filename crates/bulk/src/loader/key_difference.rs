@@ -19,10 +19,10 @@ const SPILL_BYTES: usize = 512 << 10;
 #[derive(Clone, Copy)]
 pub(crate) enum Side {
     Source,
-    Store,
+    Target,
 }
 
-/// The keys of the source and of the store.
+/// The keys of the source and of the target.
 pub(crate) struct KeyDifference {
     /// Records of a side (1 byte), a length (4 bytes) and a key.
     partitions: Vec<BufWriter<SpooledTempFile>>,
@@ -43,7 +43,7 @@ impl KeyDifference {
         partition.write_all(key)
     }
 
-    /// Returns the next partition's keys that only the store has, or `None` after the last one.
+    /// Returns the next partition's keys that only the target has, or `None` after the last one.
     pub(crate) fn next_surplus(&mut self) -> io::Result<Option<Vec<Bytes>>> {
         let Some(partition) = self.partitions.pop() else { return Ok(None) };
         let (mut file, mut records) = (partition.into_inner()?, Vec::new());
@@ -74,7 +74,7 @@ mod tests {
         let key = |n: u8| Bytes::from(vec![n; if n % 20 == 1 { SPILL_BYTES } else { n.into() }]);
         let mut keys = KeyDifference::new();
         (50..200).for_each(|n| keys.add(Side::Source, &key(n)).unwrap());
-        (0..150).for_each(|n| keys.add(Side::Store, &key(n)).unwrap());
+        (0..150).for_each(|n| keys.add(Side::Target, &key(n)).unwrap());
         assert!(keys.partitions.iter().any(|partition| partition.get_ref().is_rolled()));
         let mut surplus: Vec<_> =
             std::iter::from_fn(|| keys.next_surplus().unwrap()).flatten().collect();

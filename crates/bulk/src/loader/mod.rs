@@ -171,7 +171,7 @@ impl BulkLoader {
         let add = async |StoredKey { database, key, value, expires_at }| {
             *count += 1;
             index.insert((database, &key[..], Digest::exact(&value, expires_at)?));
-            keys.add(Side::Store, &key_in(database, &key)).with_context(spill_error)
+            keys.add(Side::Target, &key_in(database, &key)).with_context(spill_error)
         };
         contents::keys(&contents::open(&self.client).await?, only_database, add).await.map(drop)
     }
@@ -279,7 +279,7 @@ impl BulkLoader {
                 return Ok(());
             }
             count += 1;
-            keys.add(Side::Store, &row.row.key).with_context(spill_error)
+            keys.add(Side::Target, &row.row.key).with_context(spill_error)
         };
         contents::rows(&contents::open(&self.client).await?, add).await?;
         Ok(count)

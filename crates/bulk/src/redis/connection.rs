@@ -100,7 +100,8 @@ impl Connection {
         }
     }
 
-    async fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
+    /// Sends commands and returns their replies, including errors.
+    pub(crate) async fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
         self.send(commands).await?;
         let mut replies = Vec::with_capacity(commands.len());
         while replies.len() < commands.len() {

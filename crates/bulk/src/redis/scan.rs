@@ -29,13 +29,7 @@ pub(crate) async fn keys(
     only_database: Option<u64>,
     mut visit: impl AsyncFnMut(DumpedKey) -> Result<()>,
 ) -> Result<()> {
-    let databases: Vec<u64> = match only_database {
-        Some(only) => vec![only],
-        None => {
-            let info = redis.info("keyspace").await?;
-            info.fields().filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok()).collect()
-        }
-    };
+    let databases = databases(redis, only_database).await?;
     // `DUMP` would otherwise mark every key as used, and so upset the order of eviction. Redis
     // before 7.2 rejects this.
     redis.try_run(&["CLIENT", "NO-TOUCH", "ON"]).await?;
@@ -49,13 +43,7 @@ pub(crate) async fn keys(
         redis.run(&["SELECT", &database.to_string()]).await?;
         let (mut cursor, mut depth) = ("0".to_owned(), 16);
         loop {
-            let Reply::Array(page) = redis.run(&["SCAN", &cursor, "COUNT", "1000"]).await? else {
-                bail!("{} sent a malformed reply to SCAN", redis.address);
-            };
-            let [Reply::Bulk(next), Reply::Array(keys)] = &page[..] else {
-                bail!("{} sent a malformed reply to SCAN", redis.address);
-            };
-            let mut keys = keys.iter().filter_map(bulk).peekable();
+            let mut keys = next_page(redis, &mut cursor).await?.into_iter().peekable();
             while keys.peek().is_some() {
                 let batch: Vec<Bytes> = keys.by_ref().take(depth).collect();
                 let mut bytes = 0;
@@ -67,13 +55,35 @@ pub(crate) async fn keys(
                 let fitting = batch.len() * PIPELINE_BYTES / bytes.max(1);
                 depth = fitting.clamp(1, PIPELINE_KEYS.min(2 * depth));
             }
-            cursor = String::from_utf8_lossy(next).into_owned();
+
             if cursor == "0" {
                 break;
             }
         }
     }
     Ok(())
+}
+
+/// Returns `only_database`, or all databases that have keys.
+pub(crate) async fn databases(
+    redis: &mut Connection,
+    only_database: Option<u64>,
+) -> Result<Vec<u64>> {
+    if let Some(only) = only_database {
+        return Ok(vec![only]);
+    }
+    let info = redis.info("keyspace").await?;
+    Ok(info.fields().filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok()).collect())
+}
+
+/// Returns the keys of one `SCAN` call, and advances its cursor.
+pub(crate) async fn next_page(redis: &mut Connection, cursor: &mut String) -> Result<Vec<Bytes>> {
+    let page = redis.array(&["SCAN", cursor, "COUNT", "1000"]).await?;
+    let [Reply::Bulk(next), Reply::Array(keys)] = &page[..] else {
+        bail!("{} sent a malformed reply to SCAN", redis.address);
+    };
+    *cursor = String::from_utf8_lossy(next).into_owned();
+    Ok(keys.iter().filter_map(bulk).collect())
 }
 
 /// Fetches those of `keys` that still exist.
@@ -117,4 +127,9 @@ pub(crate) async fn libraries(redis: &mut Connection) -> Result<Vec<Bytes>> {
 /// Returns the milliseconds since the Unix epoch.
 pub(crate) fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+/// Returns the first line of a function library, which has its name.
+pub(crate) fn library_title(code: &[u8]) -> &[u8] {
+    code.split(|byte| *byte == b'\n').next().unwrap_or_default()
 }

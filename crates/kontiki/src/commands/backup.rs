@@ -1,7 +1,8 @@
 //! `kontiki backup`, `export` and `recover-with-loss`.
 
-use anyhow::{Result, bail};
-use kontiki_bulk::backup;
+use anyhow::{Result, anyhow, bail, ensure};
+use kontiki_bulk::import::{Source, SourceAccess};
+use kontiki_bulk::{Export, backup};
 
 use crate::cli::{BackupArgs, ExportArgs, SalvageArgs};
 
@@ -10,7 +11,33 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<()> {
 }
 
 pub(crate) fn export(args: &ExportArgs) -> Result<()> {
-    backup::export(&args.address.connector()?, &args.file, args.force)
+    let (connector, overwrite) = (&args.address.connector()?, args.overwrite.policy());
+    let url = args.file.to_string_lossy();
+    if !matches!(url.to_ascii_lowercase().split_once("://"), Some(("redis" | "rediss", _))) {
+        ensure!(
+            !(overwrite.replace || overwrite.mirror),
+            "--replace and --mirror require a redis:// URL\nhint: --force overwrites a file"
+        );
+        return backup::export(connector, &args.file, args.force);
+    }
+    let access = SourceAccess {
+        password_file: args.target.target_password_file.clone(),
+        tls_authority: args.target.target_tls_authority.clone(),
+        tls_certificate: args.target.target_tls_certificate.clone(),
+        tls_key: args.target.target_tls_key.clone(),
+        tls_server_name: args.target.target_tls_server_name.clone(),
+    };
+    let run = |target: &Source| {
+        Export { connector, target, overwrite, allow_partial: args.allow_partial }.run()
+    };
+    let result = Source::from_url(&url, &access).and_then(|target| target.iter().try_for_each(run));
+    // The client's hints name the flags of `import`.
+    result.map_err(|error| match format!("{error:#}") {
+        text if text.contains("--source-tls") => {
+            anyhow!(text.replace("--source-tls", "--target-tls"))
+        }
+        _ => error,
+    })
 }
 
 pub(crate) fn recover_with_loss(args: &SalvageArgs) -> Result<()> {

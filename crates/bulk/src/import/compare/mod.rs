@@ -18,13 +18,12 @@ use kontiki_types::LogTime;
 
 use super::checkpoint::{await_position, ensure_following};
 use super::impact::BACKLOG_HINT;
-use super::library_title;
 use super::replication::{Decoder, Link, Position, Received, Receiver};
 use crate::contents::{self, StoredKey};
 use crate::digest::Digest;
 use crate::loader::describe_key;
 use crate::redis::connection::Connection;
-use crate::redis::scan::{self, DumpedKey, unix_ms};
+use crate::redis::scan::{self, DumpedKey, library_title, unix_ms};
 use crate::redis::shard::{Servers, Shard};
 use crate::redis::source::Source;
 use join::{Join, Side};
