@@ -268,6 +268,13 @@ pub(crate) struct RestoreArgs {
     /// With --dir: number of data groups, or `auto`.
     #[arg(long, default_value = "3")]
     pub(crate) groups: Groups,
+    /// Restore only the missing keys that match this glob pattern, and touch nothing else. With
+    /// --replace, also overwrite the matching keys. May be repeated.
+    #[arg(long = "match", value_name = "PATTERN", conflicts_with_all = ["dir", "check", "mirror"])]
+    pub(crate) patterns: Vec<String>,
+    /// With --match: list the keys instead of writing them.
+    #[arg(long, requires = "patterns", conflicts_with_all = ["dir", "check", "mirror"])]
+    pub(crate) dry_run: bool,
     /// Verify the file without restoring it.
     #[arg(long, conflicts_with = "dir")]
     pub(crate) check: bool,

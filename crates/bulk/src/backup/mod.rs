@@ -13,6 +13,7 @@ mod location;
 mod restore;
 mod retention;
 mod salvage;
+mod undelete;
 
 use std::path::Path;
 
@@ -36,6 +37,7 @@ pub use export::export;
 pub use location::{sync_parent, with_suffix};
 pub use restore::Backup;
 pub use salvage::recover_with_loss;
+pub use undelete::Undelete;
 
 /// Number of groups read concurrently, and capacity of the queue of pages to be written.
 const READERS: usize = 4;

@@ -3,11 +3,13 @@
 //! The whole file is verified before anything is written. A pipe is therefore spooled to a temporary
 //! file first.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use bytes::Bytes;
 use kontiki_terminal::Connector;
 use kontiki_terminal::calendar::{format_utc, now_ms};
 use kontiki_terminal::progress::{print_stderr, show_progress};
@@ -19,8 +21,8 @@ use crate::loader::{BulkLoader, LargeString, Overwrite, runtime};
 
 /// A verified backup.
 pub struct Backup {
-    source: Source,
-    verified: Verified,
+    pub(super) source: Source,
+    pub(super) verified: Verified,
 }
 
 impl Backup {
@@ -66,7 +68,7 @@ impl Backup {
 
 /// A backup that can be read twice.
 pub(super) struct Source {
-    location: Location,
+    pub(super) location: Location,
     /// The contents, if the location is a pipe.
     spool: Option<File>,
 }
@@ -78,6 +80,8 @@ pub(super) struct Verified {
     /// The number of keys besides the system keys, which hold users and function libraries.
     pub(super) user_keys: u64,
     largest_string: Option<LargeString>,
+    /// The number of rows of each key that has several.
+    pub(super) part_counts: BTreeMap<Bytes, u64>,
 }
 
 impl Source {
@@ -100,14 +104,17 @@ impl Source {
 
     pub(super) fn verify(&self) -> Result<Verified> {
         let ((mut reader, header), mut largest_string) = (self.open()?, None);
-        let mut user_keys = 0;
+        let (mut user_keys, mut part_counts) = (0, BTreeMap::new());
         while let Some(rows) = reader.next_rows().with_context(|| self.unusable())? {
             let keys = rows.iter().filter(|it| !it.is_later_part()).map(|it| &it.row.key);
             user_keys += keys.filter(|key| split_key(key).0 != SYSTEM_DATABASE).count() as u64;
+            for part in rows.iter().filter(|it| it.is_later_part()) {
+                *part_counts.entry(Bytes::copy_from_slice(&part.row.key)).or_insert(1) += 1;
+            }
             let strings = rows.iter().filter_map(LargeString::of_row);
             largest_string = strings.chain(largest_string).max_by_key(LargeString::entry_bytes);
         }
-        Ok(Verified { header, totals: reader.totals(), user_keys, largest_string })
+        Ok(Verified { header, totals: reader.totals(), user_keys, largest_string, part_counts })
     }
 
     pub(super) fn open(&self) -> Result<(Reader<impl Read>, Header)> {

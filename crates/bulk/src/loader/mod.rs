@@ -4,6 +4,7 @@
 //! value, so retried and delayed writes are harmless. Each batch has the keys of one group, and is
 //! one log entry there.
 
+mod conditional;
 mod fingerprints;
 mod key_difference;
 mod large_string;
@@ -22,6 +23,7 @@ use tokio::task::JoinSet;
 
 use crate::contents::{self, StoredKey};
 use crate::digest::Digest;
+pub(crate) use conditional::ConditionalLoader;
 pub(crate) use fingerprints::Fingerprints;
 pub(crate) use key_difference::{KeyDifference, Side};
 pub(crate) use large_string::LargeString;
@@ -133,9 +135,16 @@ impl BulkLoader {
         if !overwrite.replace && !overwrite.mirror {
             let existing = count_keys(&client).await?;
             if existing > 0 {
+                let undelete = match action[0] {
+                    "restore" => {
+                        "; both also roll back users and functions\nhint: to bring back deleted \
+                         keys and touch nothing else, use --match PATTERN"
+                    }
+                    _ => "",
+                };
                 bail!(
                     "the store already has {existing} keys\nhint: --replace overwrites keys of the same \
-                     name, and --mirror also deletes all others"
+                     name, and --mirror also deletes all others{undelete}"
                 );
             }
         }
@@ -319,6 +328,17 @@ fn to_op(row: AnyRow) -> Op {
         Row { key, value, expires_at_ms: Some(expires_at_ms) } => {
             Op::SetUntil { key, value, expires_at_ms }
         }
+    }
+}
+
+fn key_of(op: &Op) -> &bytes::Bytes {
+    match op {
+        Op::Get { key }
+        | Op::Delete { key }
+        | Op::Set { key, .. }
+        | Op::SetUntil { key, .. }
+        | Op::Append { key, .. }
+        | Op::SetAny(AnyRow { row: Row { key, .. }, .. }) => key,
     }
 }
 

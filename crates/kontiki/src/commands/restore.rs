@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
-use kontiki_bulk::backup::{Backup, sync_parent, with_suffix};
+use kontiki_bulk::backup::{Backup, Undelete, sync_parent, with_suffix};
 use kontiki_terminal::Connector;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -28,6 +28,14 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
         return Ok(());
     }
     let backup = Backup::open(&args.file)?;
+    if !args.patterns.is_empty() {
+        let undelete = Undelete {
+            patterns: &args.patterns,
+            replace: args.overwrite.replace,
+            dry_run: args.dry_run,
+        };
+        return undelete.run(&backup, &args.address.connector()?);
+    }
     match &args.dir {
         Some(dir) => restore_into_dir(args, dir, &backup)?,
         None => backup.restore(&args.address.connector()?, args.overwrite.policy())?,
