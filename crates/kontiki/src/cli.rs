@@ -73,6 +73,11 @@ pub(crate) enum Command {
     Cluster(ClusterArgs),
     /// Back up all keys of a running store to a file.
     Backup(BackupArgs),
+    /// List the backups in a directory or under an S3 prefix, newest first.
+    Backups {
+        /// A directory, or `s3://BUCKET/PREFIX`.
+        location: PathBuf,
+    },
     /// Restore a backup into a running store or a new data directory.
     Restore(RestoreArgs),
     /// Write all keys of a running store into a Redis or Valkey server, or to an RDB file.

@@ -77,6 +77,7 @@ fn main() -> ExitCode {
         Command::Del(args) => commands::keys::del(&args),
         Command::Cluster(args) => commands::cluster::run(&args),
         Command::Backup(args) => commands::backup::backup(&args),
+        Command::Backups { location } => commands::backup::list(&location),
         Command::Restore(args) => commands::restore::run(&args),
         Command::Export(args) => commands::backup::export(&args),
         Command::Import(args) => commands::import::run(&args),

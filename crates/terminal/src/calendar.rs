@@ -29,6 +29,16 @@ pub fn format_utc(milliseconds: u64) -> String {
     format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
+/// Formats the time since a Unix timestamp in milliseconds, as in "3 hours".
+pub fn format_age(milliseconds: u64) -> String {
+    match now_ms().saturating_sub(milliseconds) / 1000 {
+        seconds @ ..120 => format!("{seconds} seconds"),
+        seconds @ ..7200 => format!("{} minutes", seconds / 60),
+        seconds @ ..172_800 => format!("{} hours", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

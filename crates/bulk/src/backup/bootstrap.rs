@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kontiki_client::{Client, Options};
 use kontiki_kv::command::SYSTEM_KEYS;
 use kontiki_node::RestoreSource;
-use kontiki_terminal::calendar::{format_utc, now_ms};
+use kontiki_terminal::calendar::{format_age, format_utc, now_ms};
 use kontiki_terminal::{client_error, error_chain};
 use tracing::warn;
 
@@ -171,12 +171,7 @@ fn verify_or_skip(location: &Location) -> Result<Option<Verified>> {
 }
 
 fn describe(Header { cluster, taken_at_ms, .. }: &Header, keys: u64) -> String {
-    let age = match now_ms().saturating_sub(*taken_at_ms) / 1000 {
-        seconds @ ..120 => format!("{seconds} seconds"),
-        seconds @ ..7200 => format!("{} minutes", seconds / 60),
-        seconds @ ..172_800 => format!("{} hours", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
-    };
+    let age = format_age(*taken_at_ms);
     format!(
         "{keys} keys, {age} old, taken {} from cluster {cluster:016x}",
         format_utc(*taken_at_ms)

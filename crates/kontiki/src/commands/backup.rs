@@ -1,5 +1,7 @@
 //! `kontiki backup`, `export` and `recover-with-loss`.
 
+use std::path::Path;
+
 use anyhow::{Result, anyhow, bail, ensure};
 use kontiki_bulk::import::{Source, SourceAccess};
 use kontiki_bulk::{Export, backup};
@@ -8,6 +10,11 @@ use crate::cli::{BackupArgs, ExportArgs, SalvageArgs};
 
 pub(crate) fn backup(args: &BackupArgs) -> Result<()> {
     backup::backup(&args.address.connector()?, &args.file, args.force)
+}
+
+pub(crate) fn list(location: &Path) -> Result<()> {
+    print!("{}", backup::list(location)?);
+    Ok(())
 }
 
 pub(crate) fn export(args: &ExportArgs) -> Result<()> {

@@ -11,6 +11,7 @@ use kontiki_client::{
     AddNode, Change, ClusterStatus, Condition, DrainNode, EnableSharding, Health, ImportState,
     JoinGroup, LeaveGroup, Members, MoveSlots, NodeStatus, Rebalance,
 };
+use kontiki_terminal::calendar::{format_age, format_utc};
 use kontiki_terminal::{Connector, client_error};
 use serde_json::{Value, json};
 
@@ -316,6 +317,7 @@ struct StatusPage {
     reporters: BTreeMap<u32, u64>,
     health: Option<Health>,
     import: Option<ImportState>,
+    last_backup_ms: Option<u64>,
 }
 
 /// Fetches the status and the health. The health comes first, since it takes longer.
@@ -332,7 +334,14 @@ fn fetch_status(
     };
     let mut status = client.cluster_status()?;
     let reporters = health.as_ref().map(|it| remote_groups::add(&mut status, it, connector));
-    Ok(StatusPage { status, reporters: reporters.unwrap_or_default(), health, import })
+    let last_backup_ms = client.last_backup_ms().unwrap_or_default();
+    Ok(StatusPage {
+        status,
+        reporters: reporters.unwrap_or_default(),
+        health,
+        import,
+        last_backup_ms,
+    })
 }
 
 fn print_status(connector: &Connector, json: bool) -> Result<()> {
@@ -365,7 +374,9 @@ fn watch_status(connector: &Connector) -> Result<()> {
     }
 }
 
-fn status_json(StatusPage { status, reporters, health, import }: &StatusPage) -> Value {
+fn status_json(
+    StatusPage { status, reporters, health, import, last_backup_ms }: &StatusPage,
+) -> Value {
     let nodes = status.nodes.iter().map(|node| {
         json!({
             "id": node.id,
@@ -405,6 +416,7 @@ fn status_json(StatusPage { status, reporters, health, import }: &StatusPage) ->
         "groups": groups.collect::<Vec<_>>(),
         "without_state": status.without_state,
         "health": health.as_ref().map(kontiki_node::health_json),
+        "last_backup_ms": last_backup_ms,
         "import": import.as_ref().map(|ImportState { checkpoint, updated_at_ms, .. }| json!({
             "source": checkpoint.source,
             "phase": checkpoint.phase,
@@ -414,7 +426,9 @@ fn status_json(StatusPage { status, reporters, health, import }: &StatusPage) ->
     })
 }
 
-fn status_table(StatusPage { status, reporters, health, import }: &StatusPage) -> String {
+fn status_table(
+    StatusPage { status, reporters, health, import, last_backup_ms }: &StatusPage,
+) -> String {
     use std::fmt::Write;
     let is_empty = |id: u64| {
         let mut nodes = health.iter().flat_map(|health| &health.nodes);
@@ -471,6 +485,14 @@ fn status_table(StatusPage { status, reporters, health, import }: &StatusPage) -
             let _ =
                 writeln!(text, "  node {}  matched {matched}  behind {behind}{note}", replica.node);
         }
+    }
+    if let Some(time) = *last_backup_ms {
+        let _ = writeln!(
+            text,
+            "\nlast scheduled backup: {}, {} ago",
+            format_utc(time),
+            format_age(time)
+        );
     }
     if let Some(import) = import {
         let _ = writeln!(text, "\nimporting from {}", import.checkpoint.source);
