@@ -21,7 +21,7 @@ const SOURCES: [(&str, &[&str]); 3] = [
 
 /// The RPCs that a service gained after its first release.
 const ADDED_RPCS: [(&str, &str); 13] = [
-    ("Kv", "describe"),
+    ("Kv", "describe_store"),
     ("Coordinator", "describe_task"),
     ("Coordinator", "report_copy"),
     ("Coordinator", "report_job_commit"),

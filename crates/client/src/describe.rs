@@ -1,6 +1,6 @@
 //! The store's Redis settings, users and last backup, for the command line.
 
-use kontiki_net::proto::{DescribeRequest, DescribeResponse};
+use kontiki_net::proto::{DescribeStoreRequest, DescribeStoreResponse};
 use tonic::{Code, Response};
 
 use crate::client::Client;
@@ -18,14 +18,14 @@ impl Client {
         &self,
         settings: &[&str],
         with_users: bool,
-    ) -> Result<Option<DescribeResponse>, Error> {
+    ) -> Result<Option<DescribeStoreResponse>, Error> {
         let attempt = |node: Node, request| async move {
-            match node.kv().describe(request).await {
+            match node.kv().describe_store(request).await {
                 Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
                 response => response.map(|response| response.map(Some)),
             }
         };
         let settings = settings.iter().map(|&name| name.to_owned()).collect();
-        self.call(Kind::Idempotent, DescribeRequest { settings, with_users }, attempt).await
+        self.call(Kind::Idempotent, DescribeStoreRequest { settings, with_users }, attempt).await
     }
 }

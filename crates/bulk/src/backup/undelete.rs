@@ -46,6 +46,11 @@ impl Undelete<'_> {
         action.extend(self.replace.then_some("--replace"));
         action.extend(self.dry_run.then_some("--dry-run"));
         let client = connect(connector, &action).await?;
+        // Earlier releases do not return the version of a collection.
+        ensure!(
+            client.describe(&[], false).await?.is_some(),
+            "--match needs nodes of 0.5.0 or later"
+        );
         let existing = self.existing_keys(&client).await?;
         let mut loader = ConditionalLoader::new(client, self.replace);
         let tally = self.copy(backup, existing, &mut loader).await;

@@ -107,8 +107,7 @@ impl ConditionalLoader {
             Some([OpResult::Set(next) | OpResult::Append { version: next, .. }]) => {
                 (*version, *missing) = (*next, *missing - 1);
                 self.written += u64::from(*missing == 0);
-                // A key that has just expired gets no further part.
-                *missing == 0 || *next == Version::ABSENT
+                *missing == 0
             }
             _ => is_first,
         };

@@ -669,6 +669,30 @@ pub struct MergeLineageResponse {
     #[prost(message, repeated, tag = "1")]
     pub ancestors: ::prost::alloc::vec::Vec<Ancestor>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeStoreRequest {
+    /// The names of Redis settings, as for CONFIG GET.
+    #[prost(string, repeated, tag = "1")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether to read the ACL users, which needs a majority.
+    #[prost(bool, tag = "2")]
+    pub with_users: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeStoreResponse {
+    /// The value of each requested setting. That of an unknown one is empty.
+    #[prost(string, repeated, tag = "1")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The ACL users, in their stored encoding.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub users: ::prost::bytes::Bytes,
+    /// Whether the user `default` has a password.
+    #[prost(bool, tag = "3")]
+    pub has_password: bool,
+    /// The start of the last scheduled backup, in milliseconds since the Unix epoch, or 0.
+    #[prost(uint64, tag = "4")]
+    pub last_backup_ms: u64,
+}
 /// A value's type. Values other than strings use Kontiki's own encoding, and must be
 /// passed back unchanged. With 128 added, the pair continues the collection of the preceding pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -1079,6 +1103,16 @@ pub mod kv_client {
         > {
             crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/MergeLineage", request.into_request()).await
         }
+        /// Returns what the command line needs to know about the store, besides its keys and members.
+        pub async fn describe_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeStoreResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/DescribeStore", request.into_request()).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1237,6 +1271,16 @@ pub mod kv_server {
         > {
             Err(tonic::Status::unimplemented("merge_lineage"))
         }
+        /// Returns what the command line needs to know about the store, besides its keys and members.
+        async fn describe_store(
+            &self,
+            request: tonic::Request<super::DescribeStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeStoreResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("describe_store"))
+        }
     }
     #[derive(Debug)]
     pub struct KvServer<T> {
@@ -1377,6 +1421,9 @@ pub mod kv_server {
                 }
                 "/kontiki.v1.Kv/MergeLineage" => {
                     crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::merge_lineage(s, r))
+                }
+                "/kontiki.v1.Kv/DescribeStore" => {
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::describe_store(s, r))
                 }
                 _ => {
                     Box::pin(async move {

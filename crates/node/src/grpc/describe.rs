@@ -1,8 +1,8 @@
 //! The description of the store for the command line.
 
 use kontiki_kv::command::users::{self, AllUsers, Home};
-use kontiki_net::proto::{DescribeRequest, DescribeResponse};
-use kontiki_replica::AccessControl;
+use kontiki_net::proto::{DescribeStoreRequest, DescribeStoreResponse};
+use kontiki_replica::host::AccessControl;
 use tonic::Status;
 
 use crate::grpc::service::{KvService, error_reply_status};
@@ -12,16 +12,16 @@ use crate::redis::config_command;
 impl KvService {
     pub(super) async fn description(
         &self,
-        request: DescribeRequest,
-    ) -> Result<DescribeResponse, Status> {
+        request: DescribeStoreRequest,
+    ) -> Result<DescribeStoreResponse, Status> {
         let node = &*self.0;
         let setting =
             |name: String| config_command::get(node, &[name.into()]).pop().unwrap_or_default().1;
-        let mut response = DescribeResponse {
+        let mut response = DescribeStoreResponse {
             settings: request.settings.into_iter().map(setting).collect(),
             has_password: node.authenticate(users::DEFAULT, b"").is_some(),
             last_backup_ms: value(node.control.metadata.own().backup),
-            ..DescribeResponse::default()
+            ..DescribeStoreResponse::default()
         };
         if request.with_users {
             let reply = self.read(AllUsers { home: Home }.into()).await?;

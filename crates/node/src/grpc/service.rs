@@ -377,10 +377,10 @@ impl Kv for KvService {
         merged.map(Response::new).map_err(Status::unavailable)
     }
 
-    async fn describe(
+    async fn describe_store(
         &self,
-        request: tonic::Request<proto::DescribeRequest>,
-    ) -> RpcResult<proto::DescribeResponse> {
+        request: tonic::Request<proto::DescribeStoreRequest>,
+    ) -> RpcResult<proto::DescribeStoreResponse> {
         self.description(request.into_inner()).await.map(Response::new)
     }
 
@@ -501,6 +501,10 @@ impl KvService {
         // Follow each set or append with a read of the resulting version.
         let commands = ops.iter().flat_map(|op| match op {
             op::Op::Get(get) => vec![read_version(get.key.clone())],
+            op::Op::Set(args) if args.kind != 0 => {
+                let version = Read::Versions { keys: vec![args.key.clone()] };
+                vec![Parsed::Write(load::put_row(args)), Parsed::Read(version)]
+            }
             op::Op::Set(args) => {
                 vec![Parsed::Write(load::put_row(args)), read_version(args.key.clone())]
             }
@@ -583,7 +587,7 @@ fn parse_versioned(reply: Reply) -> (Option<Bytes>, u64) {
         [Reply::Bulk(value), Reply::Integer(version)] => {
             (Some(value.clone()), version.cast_unsigned())
         }
-        [_, Reply::Integer(version)] => (None, version.cast_unsigned()),
+        [.., Reply::Integer(version)] => (None, version.cast_unsigned()),
         _ => (None, 0),
     }
 }
