@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """User-space instructions per command, counted by callgrind. Fails if one exceeds its limit.
 
-The load comes from redis-benchmark: 64 clients, 50,000 existing keys of 128 B, and a sorted set of
+The load has 64 clients, 50,000 existing keys of 128 B, and a sorted set of
 as many members. Callgrind slows the node down, which would inflate whatever a clock triggers. So
 the slow log, retries and consistency checks are off, and heartbeats are rare. Batches are larger
 than at full speed, and no flush is included. The limits are for x86-64.
@@ -12,7 +12,10 @@ data. The limits are then a quarter higher.
 Needs: cargo build --release; valgrind, cc and redis-benchmark in PATH.
 """
 
+import os
+import random
 import re
+import signal
 import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -28,7 +31,8 @@ from runner.systems import Kontiki, cpu_seconds
 LIMITER = (
     "local n=redis.call('incr',KEYS[1]) if n==1 then redis.call('expire',KEYS[1],6000) end return n"
 )
-SCRIPT = ("EVAL", LIMITER, "1", "r:__rand_int__")
+RANDOM = "__rand_int__"
+SCRIPT = ("EVAL", LIMITER, "1", f"r:{RANDOM}")
 
 PIPELINED_SET = Workload("pipelined `SET`", 64, 16, 20_480, SET)
 PIPELINED_GET = Workload("pipelined `GET`", 64, 16, 20_480, GET)
@@ -151,6 +155,22 @@ class Profiled(Kontiki):
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda pid: output("vgdb", f"--pid={pid}", *words), self.instrumented))
 
+    def run_in_lockstep(self, workload: Workload) -> None:
+        """Sends rounds of one request per client, each while the node is suspended.
+
+        Free-running clients form smaller batches on a busy machine, which adds up to 4 %.
+        """
+        _, count, _, requests, command = workload
+        clients, numbers = [Client(self.port) for _ in range(count)], random.Random(1)
+        for _ in range(requests // count):
+            os.kill(self.instrumented[0], signal.SIGSTOP)
+            for client in clients:
+                words = [it.replace(RANDOM, f"{numbers.randrange(KEYS):012}") for it in command]
+                client.send([words])
+            os.kill(self.instrumented[0], signal.SIGCONT)
+            for client in clients:
+                client.reply()
+
     def count(self, workload: Workload) -> float:
         """Returns the instructions per command, after a warm-up."""
         _, clients, depth, requests, command = workload
@@ -160,7 +180,10 @@ class Profiled(Kontiki):
         for load in (1, 64), (clients, 8 * clients):
             redis_benchmark(port, *load, "-P", depth, *command, keys=KEYS)
         self.control("zero")
-        redis_benchmark(port, clients, requests, "-P", depth, *command, keys=KEYS)
+        if clients > 1 and depth == 1:
+            self.run_in_lockstep(workload)
+        else:
+            redis_benchmark(port, clients, requests, "-P", depth, *command, keys=KEYS)
         self.control("dump")
         if self.leader() != self.port:
             raise SystemExit("error: the leader changed during the measurement")
