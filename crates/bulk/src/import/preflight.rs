@@ -118,7 +118,7 @@ fn user_warning(line: &Bytes, users: &Users, has_password: bool) -> Option<Strin
     }
     let password = (!user.accepts(b"") && !has_password).then(|| {
         "the source requires a login, but the store has no password\nhint: start the nodes with \
-         --password-file FILE"
+         --requirepass-file FILE"
             .to_owned()
     });
     let restriction = (rules.contains(&"on".into()) && !user.is_unrestricted()).then(|| {

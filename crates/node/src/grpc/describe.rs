@@ -2,12 +2,11 @@
 
 use kontiki_kv::command::users::{self, AllUsers, Home};
 use kontiki_net::proto::{DescribeStoreRequest, DescribeStoreResponse};
-use kontiki_replica::host::AccessControl;
+use kontiki_replica::host::{AccessControl, ServerConfig};
 use tonic::Status;
 
 use crate::grpc::service::{KvService, error_reply_status};
 use crate::metadata::value;
-use crate::redis::config_command;
 
 impl KvService {
     pub(super) async fn description(
@@ -15,8 +14,7 @@ impl KvService {
         request: DescribeStoreRequest,
     ) -> Result<DescribeStoreResponse, Status> {
         let node = &*self.0;
-        let setting =
-            |name: String| config_command::get(node, &[name.into()]).pop().unwrap_or_default().1;
+        let setting = |name: String| node.config_get(&[name.into()]).pop().unwrap_or_default().1;
         let mut response = DescribeStoreResponse {
             settings: request.settings.into_iter().map(setting).collect(),
             has_password: node.authenticate(users::DEFAULT, b"").is_some(),

@@ -61,12 +61,14 @@ impl Operator {
         }
         let is_online_restore = line.contains("kontiki restore")
             && !line.contains("--dir")
+            && !line.contains("--dry-run")
             && !line.contains("--check");
         if is_online_restore {
             self.store.client(0).text(&["FLUSHALL"]);
         }
         let node = &self.store.nodes[0];
         let line = line.replace("7001", &node.resp_address().port().to_string());
+        let line = line.replace("order:", "key:");
         let script = format!("set -o pipefail; {GPG}; kontiki() {{ \"$0\" \"$@\"; }}; {line}");
         let mut shell = Command::new("bash");
         shell.args(["-c", &script]).arg(kontiki()).env("KONTIKI_ADDR", &node.grpc);

@@ -37,4 +37,5 @@ mod shards;
 mod sick_nodes;
 mod single_node;
 mod soak;
+mod undelete;
 mod upgrade;

@@ -8,7 +8,7 @@ use std::process::Command;
 use kontiki_testkit::skip::skipped;
 use serde_json::Value;
 
-use crate::support::{Nodes, await_probe, run, temp_dir};
+use crate::support::{Nodes, await_probe, kontiki, run, temp_dir};
 
 fn project(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
@@ -72,6 +72,9 @@ fn page_is_well_formed_and_has_every_metric_that_is_named() {
     client.run(&["EVAL", "return {err='a\"}\\\\ b'}", "0"]).expect_err("the script's error");
     await_probe(&nodes.http(1), "/metrics", 200, "\nkontiki_cross_group_transactions_total{");
     let page = await_probe(&nodes.http(1), "/metrics", 200, "\nkontiki_backup_age_seconds ");
+    let (_, status) =
+        run(Command::new(kontiki()).args(["cluster", "status", "--addr", &nodes.grpc(1)])).unwrap();
+    assert!(status.contains("last scheduled backup: 20"), "{status}");
     for sample in [
         "kontiki_errors_total{kind=\"WRONGTYPE\"} 1",
         "kontiki_errors_total{kind=\"other\"} 1",

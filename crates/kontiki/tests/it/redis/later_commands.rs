@@ -108,3 +108,31 @@ fn version_3_refuses_later_commands() {
     assert!(client.run("ACL SETUSER ann +hexpire")[0].contains("Unknown command"));
     assert_eq!(client.run("XINFO CONSUMERS s g")[..2], ["*1", "*6"]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn scripts_track_the_keys_that_they_read() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::any(1, &dir, 3);
+    let mut writer = WireClient::new(&cluster.nodes[0].resp);
+    writer.run("ACL SETUSER ann on nopass ~? +@all");
+    let body = "redis.call('GET', 'a') redis.call('GET', 'u') return #redis.pcall('GET', 'no').err";
+    writer.call(&[
+        "FUNCTION",
+        "LOAD",
+        &format!("#!lua name=l\nredis.register_function('f', function() {body} end)"),
+    ]);
+    let eval = format!("EVAL \"{body}\" 2 a b");
+    for call in [&eval, "FCALL f 2 a b", "MULTI\r\nFCALL f 1 a\r\nEXEC"] {
+        let mut reader =
+            kontiki_testkit::resp::Client::connect(cluster.nodes[0].resp.parse().unwrap()).unwrap();
+        let lines = format!("HELLO 3 AUTH ann x\r\nCLIENT TRACKING ON\r\n{call}\r\n");
+        reader.send_raw(lines.as_bytes()).unwrap();
+        // The reply is the length of the ACL error. The undeclared key is invalidated at once.
+        let invalidation = |key| format!(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\n{key}\r\n");
+        reader.read_through(&format!(":57\r\n{}", invalidation('u'))).expect(call);
+        writer.run("SET b 1");
+        writer.run("SET a 1");
+        assert_eq!(reader.read_through("\r\na\r\n").expect(call), invalidation('a'));
+    }
+}

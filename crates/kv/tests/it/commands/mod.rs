@@ -1,5 +1,6 @@
 //! Command semantics, and compatibility with Redis.
 
+mod cluster_versions;
 mod differential;
 mod dumps;
 mod golden;

@@ -17,7 +17,7 @@ use kontiki_types::{ClusterVersion, split_key};
 use super::quota::NameQuota;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::client::ClientState;
-use crate::connection::error;
+use crate::connection::{CommandState, QueueItem, error};
 use crate::host::{Host, PubSub};
 use crate::tracking::{Tracking, TrackingOptions};
 
@@ -258,28 +258,30 @@ impl ClientTracking {
     }
 }
 
-/// Removes the scripts' reports from the reply to the command with `ticket`, and corrects its tracked
-/// `keys`. An undeclared key was not tracked in time, so an invalidation follows the reply.
-pub(crate) fn apply_read_reports(
-    reply: &mut Reply,
-    keys: &mut Vec<Bytes>,
-    (connection, ticket): (u64, u64),
-    host: Option<&dyn Host>,
-) {
-    if let Some(read) = read_report::detach(reply) {
-        let mut unread = std::mem::replace(keys, read);
-        unread.retain(|key| keys.binary_search(key).is_err());
-        let Some(host) = host else { return };
-        host.with_tracking(&mut |table| {
-            unread.iter().for_each(|key| table.untrack(connection, key, ticket));
-            Vec::new()
-        });
-    } else if let Reply::Array(replies) = reply {
-        // Another command of the transaction may have read a script's declared keys.
-        let mut read: BTreeSet<Bytes> =
-            replies.iter_mut().filter_map(read_report::detach).flatten().collect();
-        keys.iter().for_each(|key| _ = read.remove(key));
-        keys.extend(read);
+impl QueueItem {
+    /// Removes the scripts' reports from the reply, and corrects the tracked keys.
+    /// An undeclared key was not tracked in time, so an invalidation follows the reply.
+    pub(crate) fn apply_read_reports(&mut self, connection: u64, host: Option<&dyn Host>) {
+        let (Some(effects), CommandState::Ready(reply)) = (&mut self.effects, &mut self.state)
+        else {
+            return;
+        };
+        let (keys, ticket) = (&mut effects.tracked_keys, self.ticket);
+        if let Some(read) = read_report::detach(reply) {
+            let mut unread = std::mem::replace(keys, read);
+            unread.retain(|key| keys.binary_search(key).is_err());
+            let Some(host) = host else { return };
+            host.with_tracking(&mut |table| {
+                unread.iter().for_each(|key| table.untrack(connection, key, ticket));
+                Vec::new()
+            });
+        } else if let Reply::Array(replies) = reply {
+            // Another command of the transaction may have read a script's declared keys.
+            let mut read: BTreeSet<Bytes> =
+                replies.iter_mut().filter_map(read_report::detach).flatten().collect();
+            keys.iter().for_each(|key| _ = read.remove(key));
+            keys.extend(read);
+        }
     }
 }
 

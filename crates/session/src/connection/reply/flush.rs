@@ -3,7 +3,6 @@
 use kontiki_kv::Reply;
 
 use crate::connection::accounting::CommandRecord;
-use crate::connection::pubsub::tracking::apply_read_reports;
 use crate::connection::{CommandState, Connection, INVALIDATE_ALL, QueueItem};
 use crate::host::{Host, Telemetry};
 
@@ -36,15 +35,8 @@ impl Connection {
             && let Some(front) = self.queue.front_mut()
         {
             front.insert_local_replies();
-            if let (Some(effects), CommandState::Ready(reply)) =
-                (&mut front.effects, &mut front.state)
-            {
-                apply_read_reports(
-                    reply,
-                    &mut effects.tracked_keys,
-                    (self.client.id(), front.ticket),
-                    host,
-                );
+            if front.effects.is_some() {
+                front.apply_read_reports(self.client.id(), host);
             }
             if let Some(host) = host {
                 let barrier = &mut self.subscription_barrier;

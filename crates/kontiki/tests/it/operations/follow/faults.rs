@@ -15,7 +15,7 @@ use crate::support::{scaled, until};
 #[test]
 #[ignore = "nightly"]
 fn nightly_follows_redis_7() {
-    check(Reference::Redis7);
+    check(Reference::Installed);
 }
 
 #[test]

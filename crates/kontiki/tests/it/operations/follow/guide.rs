@@ -38,7 +38,8 @@ fn running_queue_moves_without_losing_a_job() {
 
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guide/switch-from-redis.md");
     let mut importer: Option<Process> = None;
-    for Example { command, output } in examples(&std::fs::read_to_string(page).expect("the page")) {
+    let page = std::fs::read_to_string(page).expect("the page");
+    for Example { command, output } in examples(page.split("## Moving back").next().unwrap()) {
         let localize = |text: &str| {
             let text = text.replace("old:6379", &migration.redis.address);
             text.replace("new:7101", &migration.cluster.nodes[0].grpc)

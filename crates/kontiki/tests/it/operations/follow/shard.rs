@@ -21,10 +21,10 @@ fn every_mode_names_the_shard() {
     let expected = "one shard of a Redis Cluster";
     for flag in ["--follow", "--cutover", "--mirror"] {
         let output = migration.fails(&format!("{url} {flag}"), expected);
-        assert!(output.contains("each primary"), "{output}");
+        assert!(output.contains("--cluster"), "{output}");
     }
     let output = migration.succeeds(&url, &format!("1 keys imported from {expected}"));
-    assert!(output.contains("8192 of 16384 slots") && output.contains("--replace"), "{output}");
+    assert!(output.contains("8192 of 16384 slots") && output.contains("--cluster"), "{output}");
 
     // Only the second key belongs to this shard.
     run_all(&mut migration.store(), "SET foo 1");
@@ -38,4 +38,42 @@ fn every_mode_names_the_shard() {
     migration.succeeds(&format!("{url}/0 --replace"), expected);
     run_all(&mut client, "CLUSTER ADDSLOTSRANGE 8192 16383");
     migration.succeeds(&format!("{url}/0 --replace"), "1 keys imported, 0 left out");
+}
+
+#[test]
+#[ignore = "slow"]
+fn whole_cluster_is_imported_and_compared_from_any_node() {
+    let Some(migration) = Migration::small(Reference::Redis7) else { return };
+    let buses = [(); 3].map(|()| ports::free_address().expect("a port").port().to_string());
+    let nodes = buses.each_ref().map(|bus| {
+        let flags = ["--cluster-enabled", "yes", "--cluster-port", bus];
+        Redis::start_reference(Reference::Redis7, &flags).expect("a server")
+    });
+    let mut clients = nodes.each_ref().map(|node| WireClient::new(&node.address));
+    let urls = nodes.each_ref().map(|node| format!("redis://{} --cluster", node.address));
+    run_all(&mut clients[0], "CLUSTER ADDSLOTSRANGE 0 8191");
+    run_all(&mut clients[1], "CLUSTER ADDSLOTSRANGE 8192 16383");
+    migration.fails(&urls[0], "8192 of 16384 slots");
+    for (next, client) in [1, 2, 0].into_iter().zip(&mut clients) {
+        run_all(
+            client,
+            &format!("CLUSTER MEET {} {}", nodes[next].address.replace(':', " "), buses[next]),
+        );
+        client.call(&["FUNCTION", "LOAD", super::fixture::LIBRARY]);
+    }
+    for client in &mut clients {
+        until("the cluster", || client.run("CLUSTER INFO")[0].contains("state:ok").then_some(()));
+    }
+    run_all(&mut clients[0], "SET bar 1");
+    run_all(&mut clients[1], "SET foo 1");
+    migration.succeeds(&urls[2], "2 keys imported, 0 left out");
+    run_all(&mut clients[1], "RENAME foo {foo}2");
+    migration.fails(&format!("{} --compare", urls[0]), "2 equal, 2 different");
+    migration.succeeds(&format!("{} --mirror", urls[0]), "1 keys unchanged\n1 keys imported");
+    migration.succeeds(&format!("{} --compare", urls[1]), "3 equal, 0 different");
+
+    let id = clients[0].run("CLUSTER MYID").concat();
+    run_all(&mut clients[1], &format!("CLUSTER SETSLOT 9000 MIGRATING {}", &id[1..]));
+    migration.fails(&format!("{} --mirror", urls[2]), "is migrating a slot");
+    migration.fails("URL --cluster --replace", "cluster support disabled");
 }

@@ -151,6 +151,30 @@ fn connects_with_mutual_tls_and_never_shows_the_password() {
     assert_eq!(grep.map(|(is_found, _)| is_found), Some(false));
 }
 
+#[test]
+#[ignore = "slow"]
+fn version_1_certificates_work_if_pinned() {
+    let Some(mut migration) = Migration::small(Reference::Redis7) else { return };
+    let dir = migration.dir.path().display().to_string();
+    // From OpenSSL 3.2 on, this makes version 3 certificates, for which the same must hold.
+    let script = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca
+        openssl req -newkey rsa:2048 -nodes -subj /CN=source -keyout key |
+            openssl x509 -req -CA ca -CAkey ca.key -CAcreateserial -out own";
+    let (success, output) =
+        run(Command::new("sh").args(["-ec", script]).current_dir(&dir)).unwrap();
+    assert!(success, "{output}");
+    let address = ports::free_address().expect("a port");
+    let files = format!("tls-cert-file {dir}/own tls-key-file {dir}/key tls-ca-cert-file {dir}/ca");
+    migration.write(&format!("CONFIG SET {files} tls-port {}; SET k v", address.port()));
+    let identity = format!("--source-tls-certificate {dir}/own --source-tls-key {dir}/key");
+    let line = format!("rediss://{address} --replace {identity} --source-tls-authority {dir}");
+    for protocol in ["TLSv1.2", "TLSv1.3"] {
+        migration.write(&format!("CONFIG SET tls-protocols {protocol}"));
+        migration.fails(&format!("{line}/ca"), "hint");
+        migration.succeeds(&format!("{line}/own"), "1 keys imported");
+    }
+}
+
 /// The permissions that the guide lists.
 const RULES: &str = "~* +ping +info +psync +replconf +select +scan +dump +pexpiretime \
-                     +function|list +client|pause +client|unpause +replicaof";
+                     +pubsub|numsub +acl|list +config|get +function|list +client|pause +client|unpause +replicaof";

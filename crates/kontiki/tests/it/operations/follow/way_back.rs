@@ -1,0 +1,84 @@
+//! `kontiki export` into a running server.
+
+use std::process::Command;
+
+use kontiki_testkit::redis::Reference;
+
+use super::dataset::assert_equal;
+use super::fixture::{LIBRARY, Migration, expect_exit, run_all};
+use super::program::{Program, SHORT_TTL_MS};
+use crate::support::page::{Example, examples, output_matches};
+use crate::support::{kontiki, run};
+
+const GUIDE: &str = include_str!("../../../../../../docs/guide/switch-from-redis.md");
+
+/// Creates collections that are exported in parts, with deadlines.
+const FILL: &str = "for n = 1, 1200 do local text = string.rep('x', 1000) .. n
+    redis.call('RPUSH', 'L', text) redis.call('SADD', 'S', text) redis.call('HSET', 'H', n, text)
+    redis.call('ZADD', 'Z', n / 7, text) redis.call('XADD', 'X', '*', 'f', text) end
+    redis.call('HEXPIRE', 'H', 9000, 'FIELDS', 2, 5, 1100) return redis.call('EXPIRE', 'Z', 9000)";
+
+#[test]
+#[ignore = "slow"]
+fn generated_data_moves_from_valkey_and_back_by_the_guide() {
+    let Some(mut migration) = Migration::start(Reference::Valkey, 1, 3) else { return };
+    let (valkey, store) =
+        (migration.redis.address.clone(), migration.cluster.nodes[0].resp.clone());
+    let generate = |seed, address: &str| {
+        Program::new(seed, address).run(1500);
+        std::thread::sleep(std::time::Duration::from_millis(SHORT_TTL_MS + 1));
+    };
+    generate(1, &valkey);
+    migration.source.call(&["FUNCTION", "LOAD", LIBRARY]);
+    migration.write("SET stale 1");
+    assert_eq!(migration.source.call(&["EVAL", FILL, "0"]), [":1"]);
+    let mut importer = migration.follow();
+    migration.succeeds("--cutover URL --pause 120", "cut over");
+    expect_exit(&mut importer, 0, "ended");
+    assert_equal(&valkey, &store);
+
+    generate(2, &store);
+    run_all(&mut migration.store(), "DEL stale");
+    migration.store().call(&["FUNCTION", "LOAD", "REPLACE", &LIBRARY.replace('7', "8")]);
+    let steps = examples(GUIDE.split_once("## Moving back").expect("the section").1);
+    assert_eq!(steps.len(), 3);
+    let grpc = &migration.cluster.nodes[0].grpc;
+    let localize = |text: &str| text.replace("old:6379", &valkey).replace("new:7101", grpc);
+    for Example { command, output } in steps {
+        let line = localize(&command);
+        let (program, arguments) = line.split_once(' ').expect("arguments");
+        let program = if program == "kontiki" { kontiki() } else { program.into() };
+        let (success, actual) = run(Command::new(program).args(arguments.split(' '))).unwrap();
+        assert!(success && output_matches(&actual, &localize(&output)), "{line}: {actual}");
+    }
+    assert_equal(&valkey, &store);
+    migration.succeeds("URL --mirror", "unchanged");
+    migration.write("HEXPIRE H 8000 FIELDS 1 5; LSET L 700 x; PERSIST Z; XGROUP CREATE X g 0");
+    migration.succeeds("URL --mirror", "\n4 keys imported");
+    assert_equal(&valkey, &store);
+}
+
+#[test]
+#[ignore = "slow"]
+fn export_fails_unless_it_is_safe_and_complete() {
+    let Some(mut migration) = Migration::small(Reference::Redis7) else { return };
+    let (url, grpc) = (migration.url.clone(), migration.cluster.nodes[0].grpc.clone());
+    let export = |suffix: &str, is_ok: bool, expected: &str| {
+        let line = format!("export --addr {grpc} {url}{suffix}");
+        let (success, output) = run(Command::new(kontiki()).args(line.split(' '))).unwrap();
+        assert!(success == is_ok && output.contains(expected), "{line}: {output}");
+    };
+    migration.write("SET theirs 1");
+    export("", false, "already has 1 keys");
+    export(" --mirror", false, "source has no keys");
+    run_all(&mut migration.store(), "SETRANGE large 2000000 x; SELECT 2; SET ours 1");
+    export("/2 --mirror", true, "1 keys exported");
+    migration.write("CONFIG SET proto-max-bulk-len 1mb");
+    export(" --replace", false, "left out: key \"large\"");
+    export(" --replace --allow-partial", true, "1 left out");
+    assert_eq!(migration.source.run("KEYS *"), ["*1", "$theirs"]);
+    migration.write("CONFIG SET maxmemory 1");
+    export("/2 --replace", false, "OOM");
+    migration.write("CONFIG SET maxmemory 0; REPLICAOF 127.0.0.1 0");
+    export(" --mirror", false, "REPLICAOF NO ONE");
+}

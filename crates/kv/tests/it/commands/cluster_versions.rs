@@ -1,0 +1,75 @@
+//! Results that follow Redis 7.0 up to cluster version 4, and Redis 7.4 from version 5.
+
+use kontiki_kv::Proposal;
+use kontiki_kv::command::{Parsed, Write, users};
+use kontiki_types::{ClusterVersion, LogTime};
+
+use crate::support::group::{Group, parsed};
+use crate::support::redis::{Protocol, to_frame};
+use crate::support::requests::text;
+
+/// Commands, and a part of their logged replies before and at version 5.
+const CASES: [[&str; 3]; 10] = [
+    ["ZADD z 0.1 m; ZSCAN z 0", "$0.10000000000000001]", "$0.1]"],
+    ["RPUSH l a; OBJECT ENCODING l", "quicklist", "listpack"],
+    ["SADD t a; OBJECT ENCODING t", "hashtable", "listpack"],
+    ["XREADGROUP GROUP g new STREAMS s >; XINFO GROUPS s", "consumers, :1", "consumers, :2"],
+    ["XCLAIM s g new 0 9; XINFO GROUPS s", "consumers, :1", "consumers, :2"],
+    ["XAUTOCLAIM s g new 0 9; XINFO GROUPS s", "consumers, :1", "consumers, :2"],
+    ["XADD s 2 a b; XADD s MAXLEN 1 3 a b; XINFO GROUPS s", "lag, :2", "lag, :1"],
+    [
+        "XADD s 2 a b; XADD s MAXLEN 1 3 a b; XREADGROUP GROUP g c STREAMS s >; XINFO GROUPS s",
+        "lag, :1",
+        "lag, :0",
+    ],
+    ["ACL SETUSER u alldbs; ACL SETUSER u -debug", "Unknown command", "+OK"],
+    ["ACL SETUSER u +wait -@blocking", "+wait]", "-@blocking]"],
+];
+
+fn group_with_a_consumer(version: ClusterVersion) -> Group {
+    let mut group = Group::new();
+    group.apply(&[Proposal::upgrade(LogTime(0), version)]);
+    for line in ["XADD s 1 a b", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"] {
+        group.run(line);
+    }
+    group
+}
+
+fn logged_replies(group: &mut Group, lines: &str) -> String {
+    let parse = |line: &str| -> Parsed {
+        match line.starts_with("ACL") {
+            true => users::parse_request(&line.split(' ').map(text).collect::<Vec<_>>()).unwrap(),
+            false => parsed(line),
+        }
+    };
+    let exec =
+        Write::Exec { watched: Vec::new(), commands: lines.split("; ").map(parse).collect() };
+    format!("{:?}", to_frame(&group.execute(&exec), Protocol::Resp2))
+}
+
+#[test]
+fn logged_results_change_only_at_version_5() {
+    for version in [
+        ClusterVersion::SECOND,
+        ClusterVersion::THIRD,
+        ClusterVersion::FOURTH,
+        ClusterVersion::FIFTH,
+    ] {
+        for [lines, before, after] in CASES {
+            let replies = logged_replies(&mut group_with_a_consumer(version), lines);
+            let expected = if version == ClusterVersion::FIFTH { after } else { before };
+            assert!(replies.contains(expected), "{version:?}, {lines}: {replies}");
+        }
+    }
+}
+
+#[test]
+fn empty_polls_reset_the_idle_time_once_a_second() {
+    let mut group = group_with_a_consumer(ClusterVersion::FIFTH);
+    for (now, idle) in [(999, 999), (1000, 0), (1500, 500), (2200, 0)] {
+        group.tick(now);
+        let replies =
+            logged_replies(&mut group, "XREADGROUP GROUP g c STREAMS s >; XINFO CONSUMERS s g");
+        assert!(replies.contains(&format!("$idle, :{idle}, $inactive, :{now}]")), "{replies}");
+    }
+}
