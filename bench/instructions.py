@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """User-space instructions per command, counted by callgrind. Fails if one exceeds its limit.
 
-The load has 64 clients, 50,000 existing keys of 128 B, and a sorted set of
+The load comes from redis-benchmark: 64 clients, 50,000 existing keys of 128 B, and a sorted set of
 as many members. Callgrind slows the node down, which would inflate whatever a clock triggers. So
-the slow log, retries and consistency checks are off, and heartbeats are rare. Batches are larger
+the slow log, retries and consistency checks are off, and heartbeats are rare. What an idle node
+executes in the same time is subtracted, or a slow disk would raise the counts. Batches are larger
 than at full speed, and no flush is included. The limits are for x86-64.
 
 With --aged, the store first gets renewed and cancelled deadlines, further databases and deleted
@@ -12,12 +13,10 @@ data. The limits are then a quarter higher.
 Needs: cargo build --release; valgrind, cc and redis-benchmark in PATH.
 """
 
-import os
-import random
 import re
-import signal
 import statistics
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import runner
@@ -31,8 +30,7 @@ from runner.systems import Kontiki, cpu_seconds
 LIMITER = (
     "local n=redis.call('incr',KEYS[1]) if n==1 then redis.call('expire',KEYS[1],6000) end return n"
 )
-RANDOM = "__rand_int__"
-SCRIPT = ("EVAL", LIMITER, "1", f"r:{RANDOM}")
+SCRIPT = ("EVAL", LIMITER, "1", "r:__rand_int__")
 
 PIPELINED_SET = Workload("pipelined `SET`", 64, 16, 20_480, SET)
 PIPELINED_GET = Workload("pipelined `GET`", 64, 16, 20_480, GET)
@@ -114,6 +112,8 @@ class Profiled(Kontiki):
         leader = pids.pop(self.ports.index(self.port))
         # The leader's speed determines the size of a follower's batches.
         self.instrumented = [leader, *pids[:1]]
+        # The instructions per second that each node spends on its timers.
+        self.idle_rates: dict[int, float] = {}
         if run.arguments.aged:
             self.age()
         self.fill()
@@ -155,22 +155,6 @@ class Profiled(Kontiki):
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda pid: output("vgdb", f"--pid={pid}", *words), self.instrumented))
 
-    def run_in_lockstep(self, workload: Workload) -> None:
-        """Sends rounds of one request per client, each while the node is suspended.
-
-        Free-running clients form smaller batches on a busy machine, which adds up to 4 %.
-        """
-        _, count, _, requests, command = workload
-        clients, numbers = [Client(self.port) for _ in range(count)], random.Random(1)
-        for _ in range(requests // count):
-            os.kill(self.instrumented[0], signal.SIGSTOP)
-            for client in clients:
-                words = [it.replace(RANDOM, f"{numbers.randrange(KEYS):012}") for it in command]
-                client.send([words])
-            os.kill(self.instrumented[0], signal.SIGCONT)
-            for client in clients:
-                client.reply()
-
     def count(self, workload: Workload) -> float:
         """Returns the instructions per command, after a warm-up."""
         _, clients, depth, requests, command = workload
@@ -179,22 +163,31 @@ class Profiled(Kontiki):
             port = int(Client(port).call("CLUSTER", "SLOTS")[0][2][1])
         for load in (1, 64), (clients, 8 * clients):
             redis_benchmark(port, *load, "-P", depth, *command, keys=KEYS)
+        pid = self.instrumented[-1 if workload == ON_A_FOLLOWER else 0]
+        total, seconds = self.measure(
+            pid, lambda: redis_benchmark(port, clients, requests, "-P", depth, *command, keys=KEYS)
+        )
+        if pid not in self.idle_rates:
+            idle, idle_seconds = self.measure(pid, lambda: time.sleep(1))
+            self.idle_rates[pid] = idle / idle_seconds
+        return (total - self.idle_rates[pid] * seconds) / requests
+
+    def measure(self, pid: int, action: Callable[[], object]) -> tuple[int, float]:
+        """Returns a node's instructions and the elapsed seconds during an action."""
         self.control("zero")
-        if clients > 1 and depth == 1:
-            self.run_in_lockstep(workload)
-        else:
-            redis_benchmark(port, clients, requests, "-P", depth, *command, keys=KEYS)
+        start = time.monotonic()
+        action()
         self.control("dump")
+        seconds = time.monotonic() - start
         if self.leader() != self.port:
             raise SystemExit("error: the leader changed during the measurement")
-        pid = self.instrumented[-1 if workload == ON_A_FOLLOWER else 0]
         [dump] = self.directory.glob(f"out.{pid}.*")
         total = re.search(rb"^totals: ([1-9]\d*)$", dump.read_bytes(), re.MULTILINE)
         if not total:
             raise SystemExit(f"error: no instruction count in {dump}")
         for dump in self.directory.glob("out.*.*"):
             dump.unlink()
-        return int(total[1]) / requests
+        return int(total[1]), seconds
 
 
 def main() -> None:
