@@ -230,8 +230,8 @@ pub struct Connection {
     sync: SyncState,
     /// The ticket of the last command that publishes or subscribes once it is first in the queue.
     last_deferred: Option<u64>,
-    /// The hash of the last non-blocking `XREADGROUP`.
-    last_poll: u64,
+    /// The number of non-blocking `XREADGROUP` commands until one may start as a read.
+    direct_polls: u8,
     was_poll_empty: bool,
     /// Whether the client has closed its side of the connection.
     has_input_ended: bool,
@@ -263,7 +263,7 @@ impl Connection {
             queued_audits: Vec::new(),
             sync: SyncState::default(),
             last_deferred: None,
-            last_poll: 0,
+            direct_polls: 0,
             was_poll_empty: false,
             has_input_ended: false,
             is_plain_batch: false,
