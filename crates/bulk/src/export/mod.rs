@@ -176,7 +176,7 @@ impl Export<'_> {
             }
         }
         writer.flush().await?;
-        println!("{deleted} keys deleted, because the store does not have them");
+        println!("{deleted} keys deleted, because the export does not have them");
         Ok(())
     }
 }

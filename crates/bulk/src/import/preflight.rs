@@ -54,7 +54,7 @@ pub(super) async fn check(client: &Client, source: &Source, step: Step) -> Resul
         ensure!(step == Step::Follow, "no cutover: {problem}");
         warn([problem]);
     }
-    or_warn("users and settings", compare_configuration(client, &mut redis, &info).await);
+    or_warn("users and settings", compare_configuration(client, &mut redis, &info, step).await);
     Ok(())
 }
 
@@ -71,10 +71,21 @@ fn check_server(source: &Source, info: &Info) -> Result<()> {
              stop the writers, and use the plain import (`kontiki import URL`)"
         );
     }
+    if let Some(version) = info.version_below([7, 0]) {
+        warn([format!(
+            "Redis {version} replicates relative TTLs, which grow by the importer's lag; and \
+             `kontiki export` cannot move back to it"
+        )]);
+    }
     Ok(())
 }
 
-async fn compare_configuration(client: &Client, redis: &mut Connection, info: &Info) -> Result<()> {
+async fn compare_configuration(
+    client: &Client,
+    redis: &mut Connection,
+    info: &Info,
+    step: Step,
+) -> Result<()> {
     let store = client.describe(&[EVENTS, "maxmemory", "maxmemory-policy"], true).await?;
     let store = store.context("the store is older than 0.5.0")?;
     let [events, maxmemory, policy] = store.settings.first_chunk().context("a short reply")?;
@@ -88,7 +99,13 @@ async fn compare_configuration(client: &Client, redis: &mut Connection, info: &I
     {
         warn(event_warnings(&wanted, events));
     }
-    warn(eviction_warnings(info, maxmemory, policy));
+    if step == Step::Follow && maxmemory != "0" {
+        notice(format_args!(
+            "warning: the store evicts nothing while it follows, so its maxmemory can stop the \
+             import\nhint: leave it unset until the cutover"
+        ));
+    }
+    warn(eviction_warning(info, maxmemory, policy));
     Ok(())
 }
 
@@ -99,16 +116,23 @@ fn user_warning(line: &Bytes, users: &Users, has_password: bool) -> Option<Strin
     let (shown, quoted) =
         (quote(&name), rules.iter().map(|rule| quote(rule)).collect::<Vec<_>>().join(" "));
     let Ok(parsed) = Users::from_rules(0, vec![(name.clone(), rules.clone())]) else {
+        let is_invalid = |rule: &&Bytes| {
+            let bare = rule.strip_prefix(b"(").unwrap_or(rule);
+            let bare = rule.slice_ref(bare.strip_suffix(b")").unwrap_or(bare));
+            Users::from_rules(0, vec![(name.clone(), vec![bare])]).is_err()
+        };
+        let invalid: Vec<_> = rules.iter().filter(is_invalid).map(|rule| quote(rule)).collect();
         return Some(format!(
-            "the source's user {shown} has a rule that Kontiki lacks, such as a restriction to \
-             databases\nhint: recreate the user with other rules than: {quoted}"
+            "the source's user {shown} has rules that Kontiki lacks: {}\nhint: replace them, for \
+             example with key patterns, in: ACL SETUSER {shown} reset {quoted}",
+            invalid.join(" ")
         ));
     };
     let user = parsed.get(&name)?;
     if name != DEFAULT {
         let problem = match users.get(&name) {
             Some(stored) if stored == user => return None,
-            Some(_) => "has other rules in",
+            Some(_) => "has different rules in",
             None => "is missing from",
         };
         return Some(format!(
@@ -139,7 +163,7 @@ fn event_warnings(wanted: &str, actual: &str) -> Vec<String> {
     let mut warnings = Vec::new();
     if !known.is_empty() && EventFlags::parse(&known) != EventFlags::parse(actual) {
         warnings.push(format!(
-            "the source sends other keyspace notifications than the store\nhint: run on the \
+            "the store's keyspace notifications differ from the source's\nhint: run on the \
              store: CONFIG SET {EVENTS} {}",
             quote(known.as_bytes())
         ));
@@ -150,33 +174,24 @@ fn event_warnings(wanted: &str, actual: &str) -> Vec<String> {
     warnings
 }
 
-fn eviction_warnings(info: &Info, maxmemory: &str, policy: &str) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if maxmemory != "0" {
-        warnings.push(
-            "the store evicts nothing until the cutover, so its maxmemory can stop the import"
-                .to_owned(),
-        );
-    }
-    let (Ok(limit), Some(wanted)) = (info.number("maxmemory"), info.get("maxmemory_policy")) else {
-        return warnings;
-    };
+fn eviction_warning(info: &Info, maxmemory: &str, policy: &str) -> Option<String> {
+    let (limit, wanted) = (info.number("maxmemory").ok()?, info.get("maxmemory_policy")?);
     let is_known = POLICIES.iter().any(|known| wanted.ends_with(known));
     let advised = match wanted {
         _ if is_known => wanted,
         _ if wanted.starts_with("allkeys") => "allkeys-lru",
         _ => "volatile-lru",
     };
-    if advised != policy || advised != "noeviction" && limit > 0 && maxmemory == "0" {
-        warnings.push(format!(
+    let differs = advised != policy || advised != "noeviction" && limit > 0 && maxmemory == "0";
+    differs.then(|| {
+        format!(
             "the source has maxmemory {limit} and maxmemory-policy {}, but the store has \
              {maxmemory} and {policy}\nhint: after the cutover, add both to the nodes' settings, \
              and run on the store: CONFIG SET maxmemory {limit} maxmemory-policy {}",
             quote(wanted.as_bytes()),
             quote(advised.as_bytes())
-        ));
-    }
-    warnings
+        )
+    })
 }
 
 /// Quotes a word for redis-cli's prompt. A shell expands nothing in it, and unless the word needs

@@ -96,6 +96,9 @@ impl Connection {
         let message = format!("{} rejected {}: \"{error}\"", self.address, name.escape_ascii());
         match TRANSIENT_ERRORS.iter().any(|prefix| error.starts_with(prefix)) {
             true => LinkDown(message).into(),
+            false if error.starts_with("NOAUTH") => {
+                anyhow!("{message}\nhint: use redis://:PASSWORD@HOST, or a password file")
+            }
             false => anyhow!(message),
         }
     }

@@ -90,6 +90,10 @@ impl Shard {
             Some(nodes) => Some(Self::parse(&String::from_utf8_lossy(&nodes))),
             None => info.is_cluster().then(Self::default),
         };
+        ensure!(
+            shard.as_ref().and_then(Self::slot_count) != Some(0),
+            "{source} is a replica in a Redis Cluster, or has no slots\nhint: pass --cluster"
+        );
         Ok(shard.filter(|shard| shard.slot_count() != Some(usize::from(SLOTS))))
     }
 

@@ -13,7 +13,7 @@ use anyhow::{Result, bail, ensure};
 use kontiki_client::Client;
 use kontiki_kv::rdb;
 use kontiki_terminal::client_error;
-use kontiki_terminal::progress::ProgressLine;
+use kontiki_terminal::progress::{ProgressLine, notice};
 use kontiki_types::LogTime;
 
 use super::checkpoint::{await_position, ensure_following};
@@ -22,7 +22,7 @@ use super::replication::{Decoder, Link, Position, Received, Receiver};
 use crate::contents::{self, StoredKey};
 use crate::digest::Digest;
 use crate::loader::describe_key;
-use crate::redis::connection::Connection;
+use crate::redis::connection::{Connection, Info};
 use crate::redis::scan::{self, DumpedKey, library_title, unix_ms};
 use crate::redis::shard::{Servers, Shard};
 use crate::redis::source::Source;
@@ -49,6 +49,11 @@ pub(super) async fn run(
     }
     let mut redis = source.connect().await?;
     let mut join = Join::new(spool_dir)?;
+    // Such a server has only `PTTL`, which is off by the latency.
+    let server = Info::from(&redis.try_run(&["INFO", "server"]).await?);
+    if let Some(version) = server.version_below([7, 0]) {
+        notice(format_args!("warning: for Redis {version}, only the presence of TTLs is compared"));
+    }
     let mut writes = None;
     if let Some(state) = client.import_state().await.map_err(client_error)? {
         let info = redis.info("replication").await?;
@@ -82,7 +87,13 @@ pub(super) async fn run(
         let end = Position::latest(&source.connect().await?.info("replication").await?)?;
         has_library_changes = mark_written(receiver, start..end.offset, &mut join).await?;
     }
-    report(join, horizon, has_library_changes, servers.only_shard.as_ref())
+    report(
+        join,
+        horizon,
+        has_library_changes,
+        servers.only_shard.as_ref(),
+        server.version_below([7, 0]).is_none(),
+    )
 }
 
 async fn scan_store(client: &Client, only: Option<u64>, join: &mut Join) -> Result<()> {
@@ -160,6 +171,7 @@ fn report(
     horizon: u64,
     has_library_changes: bool,
     shard: Option<&Shard>,
+    has_exact_deadlines: bool,
 ) -> Result<()> {
     let (mut equal, mut different, mut changed) = (0_u64, 0, 0_u64);
     join.finish(|database, key, sides, is_written| {
@@ -169,6 +181,13 @@ fn report(
                 return;
             }
             [source, store] if source == store => return equal += 1,
+            [Some(source), Some(store)]
+                if !has_exact_deadlines
+                    && source.value == store.value
+                    && source.first_expiry.max(store.first_expiry) < u64::MAX =>
+            {
+                return equal += 1;
+            }
             _ if is_written || sides.iter().flatten().any(|it| it.first_expiry <= horizon) => {
                 return changed += 1;
             }
