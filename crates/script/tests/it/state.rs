@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use kontiki_commands::command::scripts::{Eval, Source};
 use kontiki_commands::{Access, Base, Speculation};
-use kontiki_kv::Machine;
+use kontiki_kv::{Machine, Proposal};
 use kontiki_script::{Engine, STACK_BYTES};
-use kontiki_types::{Index, LogTime};
+use kontiki_types::{ClusterVersion, Index, LogId, LogTime, Term};
 use kontiki_values::{MemStore, Reply};
 
 /// An arbitrary fixed time, in January 2027.
@@ -23,7 +23,9 @@ impl Base for MemoryState {
 pub fn run(texts: Vec<Vec<u8>>) -> Vec<Reply> {
     let run = move || {
         let mut engine = Engine::new(1, ()).unwrap();
-        let state = MemoryState(Machine::open(MemStore::new()).unwrap());
+        let mut state = MemoryState(Machine::open(MemStore::new()).unwrap());
+        let upgrade = Proposal::upgrade(NOW, ClusterVersion::NEWEST).to_bytes();
+        state.0.apply(&[(LogId::new(Term(1), Index(1)), Some(upgrade))], &mut Vec::new()).unwrap();
         let run = |text: Vec<u8>| {
             let mut speculation = Speculation::new(&state, &mut engine, NOW);
             let source = Source::Text(Bytes::from(text));

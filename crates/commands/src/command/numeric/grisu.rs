@@ -37,9 +37,9 @@ pub(super) fn to_decimal(number: f64) -> (u64, i32) {
 /// Picks a power of ten that leaves a product with 32 to 60 fractional bits. Returns its
 /// significand, that number of bits, and the decimal exponent of the product.
 fn scale_for(binary_exponent: i32) -> (u64, i32, i32) {
-    // Of two suitable powers, Redis takes the larger.
+    // Of two suitable powers, Redis takes the smaller.
     let fraction_bits = |exponent: i32| -(binary_exponent + exponent + 64);
-    let index = POWERS.partition_point(|power| fraction_bits(power.1) >= 32) - 1;
+    let index = POWERS.partition_point(|power| fraction_bits(power.1) > 60);
     let (power, exponent) = POWERS[index];
     (power, fraction_bits(exponent), -(FIRST_POWER + index as i32 * POWER_STEP))
 }

@@ -59,7 +59,7 @@ impl Connection {
                     .chunks(2)
                     .filter(|it| !is_layout(it))
                     .flatten()
-                    .cloned()
+                    .map(without_active_times)
                     .collect(),
                 _ => vec![reply],
             };
@@ -67,6 +67,13 @@ impl Connection {
         };
         lines.into_iter().zip(replies).map(normalize).collect()
     }
+}
+
+/// Drops the active times of consumers, for which RDB version 10 has no field.
+fn without_active_times(frame: &Frame) -> Frame {
+    let Frame::Aggregate(kind, parts) = frame else { return frame.clone() };
+    let pairs = parts.chunks(2).filter(|pair| pair[0] != Frame::Bulk(b'$', b"active-time".into()));
+    Frame::Aggregate(*kind, pairs.flatten().map(without_active_times).collect())
 }
 
 /// Normalizes a member's score. As in Redis 7.0, only the encoding of large sorted sets has -0.

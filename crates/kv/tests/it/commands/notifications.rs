@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_kv::command::{Parsed, parse};
-use kontiki_kv::{EventFlags, KeyEvent};
+use kontiki_kv::{EventFlags, KeyEvent, Proposal};
 use kontiki_testkit::redis::Reference;
-use kontiki_types::{LogTime, Slot};
+use kontiki_types::{ClusterVersion, LogTime, Slot};
 
 use crate::support::group::{Group, Write};
 use crate::support::redis::{Client, Frame, Protocol, Server};
@@ -89,6 +89,7 @@ fn cross_database_commands_notify_both() {
 #[test]
 fn expiry_notifies_once_and_replay_never() {
     let mut group = Group::new();
+    group.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::NEWEST)]);
     let mut notified = |flags: &str, since: u64, entries: &dyn Fn(&mut Group)| {
         group.machine.set_events(EventFlags::parse(flags).expect("valid flags"), LogTime(since));
         entries(&mut group);
@@ -121,6 +122,7 @@ impl Pair {
         let mut listener = server.connect(Protocol::Resp3);
         listener.call(&["PSUBSCRIBE", "__keyevent@*"]);
         let mut group = Group::new();
+        group.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::NEWEST)]);
         group.machine.set_events(EventFlags::parse(FLAGS).expect("valid flags"), LogTime(0));
         Self { redis, listener, group, commands: 0, differences: BTreeMap::new() }
     }

@@ -65,7 +65,7 @@ const REQUESTS: &[&str] = &[
     "MOVE a 1",
     "SWAPDB 0 15",
     "SCAN 0 TYPE nosuch",
-    "BITCOUNT k 1 x",
+    "GETEX k EX x",
     "HDEL k a b",
     "HGET k a",
     "HLEN k",

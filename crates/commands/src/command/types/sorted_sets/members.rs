@@ -257,7 +257,10 @@ impl ReadCommand for ZScan {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
         let text = |score: f64| {
             let is_integer = score.trunc() == score && score.abs() <= INTEGER_MAX;
-            if !set.is_large() && is_integer {
+            if set.is_large() {
+                // Here, Redis 7.4 still prints 17 digits.
+                text::format_f64(score).into()
+            } else if is_integer {
                 text::format_i64(score as i64)
             } else {
                 text::format_double_at(state.level(), score).into()
