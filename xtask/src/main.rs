@@ -5,7 +5,7 @@
 //! - `cargo xtask acceptance SUITE` runs the full form of a suite's tests against the release
 //!   binary, and records their measurements.
 //! - `cargo xtask dist` builds the packages.
-//! - `cargo xtask tables` renders the tables in the docs from the results in `bench/results/`.
+//! - `cargo xtask tables` renders the tables in the docs from `bench/results/` and the source.
 
 mod acceptance;
 mod dist;
@@ -42,7 +42,8 @@ Usage: cargo xtask COMMAND
         builds the tarball, the Debian package and the Helm chart into target/packages, and runs the
         first two; --binary packages an existing binary instead of building one
   tables [--check]
-        renders the tables of the docs from bench/results/*.json, or checks that they are current
+        renders the tables of the docs from bench/results/*.json, and the lists of errors and metrics
+        from the source, or checks that they are current
   deps  checks the licences and sources of the dependencies with cargo-deny
 
 Example: cargo xtask acceptance failover --item leader-killed --small

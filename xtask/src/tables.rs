@@ -1,13 +1,17 @@
 //! Generation of the benchmark tables and the chart in the docs from `bench/results/`.
 //!
 //! Each table is delimited by `<!-- table: NAME -->` and `<!-- /table -->`, and is never edited by
-//! hand.
+//! hand. The lists of errors and metrics are generated from the source instead.
 
 mod chart;
+mod reference;
 mod render;
 
 use anyhow::{Context, Result, bail};
 use std::path::Path;
+
+use crate::tree::Tree;
+use reference::{errors, metrics};
 
 /// The document that holds the tables.
 const DOCUMENT: &str = "docs/reference/benchmarks.md";
@@ -28,13 +32,18 @@ pub fn run(root: &Path, check_only: bool) -> Result<bool> {
     let tables = replace_tables(&read(DOCUMENT)?, |name| render::table(root, name))
         .with_context(|| format!("the tables of {DOCUMENT}"))?;
     let chart = chart::render(&serde_json::from_str(&read(CHART.1)?).context(CHART.1)?);
+    let tree = Tree::read(root)?;
+    let errors = errors::render(&tree, &read(errors::PAGE)?).context(errors::PAGE)?;
+    let metrics = metrics::render(&tree, &read(metrics::PAGE)?).context(metrics::PAGE)?;
     let mut current = true;
-    for (file, rendered) in [(DOCUMENT, tables), (CHART.0, chart)] {
+    for (file, rendered) in
+        [(DOCUMENT, tables), (CHART.0, chart), (errors::PAGE, errors), (metrics::PAGE, metrics)]
+    {
         if read(file).is_ok_and(|text| text == rendered) {
             continue;
         }
         if check_only {
-            println!("{file} differs from bench/results/");
+            println!("{file} is out of date");
             current = false;
         } else {
             std::fs::write(root.join(file), rendered)

@@ -90,10 +90,11 @@ fn page_is_well_formed_and_has_every_metric_that_is_named() {
     let users = read("dist/prometheus/alerts.yaml") + &read("dist/grafana/kontiki.json");
     assert_eq!(metric_names(&users).difference(&exported).next(), None, "not exported");
     let reference = read("docs/reference/metrics-and-api.md");
-    let declared = page.lines().filter(|line| line.starts_with("# TYPE ")).flat_map(metric_names);
-    let undocumented: Vec<&str> =
-        declared.filter(|name| !reference.contains(&format!("`{name}`"))).collect();
-    assert_eq!(undocumented, [""; 0]);
+    for (name, help) in page.lines().filter_map(|it| it.strip_prefix("# HELP ")?.split_once(' ')) {
+        let row = reference.lines().find(|row| row.starts_with(&format!("| `{name}`")));
+        let help = help.trim_end_matches('.');
+        assert!(row.is_some_and(|row| row.contains(help)), "undocumented: {name} {help}");
+    }
 
     fs::write(nodes.dir.join("page"), &page).expect("a file");
     let mut lint = Command::new("promtool");
