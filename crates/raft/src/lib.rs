@@ -52,7 +52,7 @@
 //!
 //! A [`Member`] consists of a node id, an incarnation and a replica id. Number the addresses to get
 //! the node ids. The initial members may all use incarnation 1 and replica 1. Every node then
-//! bootstraps the group with the same [`Membership`], as in the `async_nodes` example.
+//! bootstraps the group with the same [`Membership`].
 //!
 //! **A node that lost its disk** must not return as the same member, because that member may have
 //! voted, and its acknowledgements may have committed entries. Start the node with a new
@@ -60,18 +60,22 @@
 //! old member ([`Raft::change_membership`]). A node that does return under its old identity makes
 //! no progress, and the leader lists it in [`Raft::members_with_lost_storage`].
 //!
-//! # Non-blocking storage
+//! # Storage
+//!
+//! Implement [`StableStorage`], or use the `kontiki-wal` crate, which provides a write-ahead log,
+//! snapshot files and crash recovery.
 //!
 //! [`persist()`] blocks until the batches are durable, so an async program calls it on a dedicated
-//! thread. One channel carries batches to the thread and another returns receipts; see
-//! `async_nodes`. With an asynchronous file API such as `io_uring`, the thread waits for the
-//! completion in [`StableStorage::write_and_sync`].
+//! thread. One channel carries batches to the thread and another returns receipts. With an
+//! asynchronous file API such as `io_uring`, the thread waits for the completion in
+//! [`StableStorage::write_and_sync`].
 //!
 //! # Examples
 //!
 //! - `three_replicas`: elections, commands, a crash and a restart, on virtual time.
 //! - `snapshots`: a lagging follower that crashes during snapshot installation.
-//! - `async_nodes`: real time, TCP, and a dedicated disk thread.
+//! - `counter`, in `kontiki-wal`: a durable service on three processes, with TCP, reads, snapshots
+//!   and member replacement.
 //!
 //! # Terminology
 //!

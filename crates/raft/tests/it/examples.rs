@@ -1,16 +1,9 @@
 //! Smoke tests for the examples, which contain their own assertions.
 
-#[path = "../../examples/async_nodes.rs"]
-mod async_nodes;
 #[path = "../../examples/snapshots.rs"]
 mod snapshots;
 #[path = "../../examples/three_replicas.rs"]
 mod three_replicas;
-
-#[test]
-fn async_nodes_example() {
-    async_nodes::main();
-}
 
 #[test]
 fn snapshots_example() {
