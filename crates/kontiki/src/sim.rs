@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use kontiki_platform::clock::thread_cpu_time;
-use kontiki_sim::labs::{FIGURES, LABS, Lab};
+use kontiki_sim::labs::{FIGURES, LABS, Lab, for_course_test};
 use kontiki_sim::observe::Observation;
 use kontiki_sim::raft_cluster::speed;
 use kontiki_sim::swarm::{self, Report, Summary, SwarmConfig};
@@ -52,7 +52,7 @@ pub(crate) struct SimArgs {
     /// Run only this seed.
     #[arg(long, conflicts_with_all = ["seeds", "from"])]
     seed: Option<u64>,
-    /// The scenario to run; see --list.
+    /// The scenario to run: a name from --list, or an MIT 6.5840 test such as TestBackup3B.
     #[arg(long, value_name = "NAME")]
     scenario: Option<String>,
     /// Run every scenario.
@@ -219,7 +219,19 @@ fn run_scenarios(args: &SimArgs) -> Result<u64> {
         Some(SHARDS | TRANSACTIONS) => run_swarm(args, true),
         Some(name) => match scenarios().find(|lab| lab.name == name) {
             Some(lab) => run_lab(lab, args),
-            None => bail!("there is no scenario {name}\nhint: kontiki sim --list shows them"),
+            None => {
+                let labs = for_course_test(name);
+                ensure!(
+                    !labs.is_empty(),
+                    "there is no scenario {name}\nhint: kontiki sim --list shows them"
+                );
+                ensure!(
+                    labs.len() == 1 || args.html.is_none(),
+                    "--html replays one scenario, but {name} matches {}",
+                    labs.iter().map(|lab| lab.name).collect::<Vec<_>>().join(", ")
+                );
+                labs.into_iter().map(|lab| run_lab(lab, args)).sum()
+            }
         },
     }
 }

@@ -26,6 +26,7 @@ macro_rules! demand_eq {
     };
 }
 
+mod course_names;
 mod diskv;
 mod kvraft;
 mod kvsrv;
@@ -39,6 +40,7 @@ mod shards;
 mod store;
 
 use crate::invariants::Violation;
+pub use course_names::for_course_test;
 pub use paper::FIGURES;
 
 /// A named scenario.
