@@ -43,6 +43,7 @@ pub enum Body<P> {
         granted: bool,
     },
     /// A vote request for the message's term (§5.2).
+    #[doc(alias = "RequestVote")]
     Vote {
         /// The last entry of the candidate's log.
         last: LogId,
@@ -57,6 +58,7 @@ pub enum Body<P> {
         granted: bool,
     },
     /// A request to append entries after `prev` (§5.3).
+    #[doc(alias = "AppendEntries")]
     Append {
         /// The replication session.
         session: Session,
@@ -104,6 +106,7 @@ pub enum Body<P> {
         commit: Index,
     },
     /// A snapshot chunk.
+    #[doc(alias = "InstallSnapshot")]
     Snapshot {
         /// The replication session.
         session: Session,

@@ -25,11 +25,11 @@ pub(crate) struct Progress {
     /// For a removed member, the time until which it is notified of its removal. It counts towards
     /// no quorum.
     pub(crate) departing: Option<Instant>,
-    /// The match index, durable at the follower. Never decreases within a session.
+    /// The paper's `matchIndex`, durable at the follower. Never decreases within a session.
     pub(crate) matched: Index,
     /// The number of consecutive rejections of the entry at `matched`.
     pub(crate) rejections: u32,
-    /// The next entry to send. Invariant: `matched < next`.
+    /// The next entry to send, the paper's `nextIndex`. Invariant: `matched < next`.
     pub(crate) next: Index,
     pub(crate) state: ProgressState,
     /// The last index and size of each unacknowledged append in `Replicate`.
