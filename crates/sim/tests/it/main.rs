@@ -16,6 +16,7 @@ mod slow_leader;
 mod store;
 mod swarm;
 mod timeline;
+mod tour;
 mod upgrade;
 mod watch;
 
