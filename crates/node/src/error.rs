@@ -41,6 +41,14 @@ pub enum StartError {
         /// The operating system's error.
         source: io::Error,
     },
+    /// The data directory cannot be created or modified.
+    #[error("cannot write to the data directory {}: {source}{}", dir.display(), hint(source))]
+    Unwritable {
+        /// The directory.
+        dir: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
     /// The data directory is unformatted, and neither bootstrap nor join was requested.
     #[error(
         "the directory {} is not formatted: it belongs to no cluster\n\

@@ -80,7 +80,7 @@ pub(crate) async fn open_directory(
     let mut directory = open(settings).await?;
     if let Some(proof) = membership::staleness(&directory).map(str::to_owned) {
         let plan = discover(Some(peers_file::read(dir)?)).await?;
-        let moved = stale::set_aside(dir).map_err(StartError::Listener)?;
+        let moved = stale::set_aside(dir).map_err(unwritable(dir))?;
         warn!(proof, path = %moved.display(), "stale data directory set aside");
         drop(directory);
         format(settings, plan)?;
@@ -88,7 +88,7 @@ pub(crate) async fn open_directory(
     }
     // If the file outlived the rest of the directory, an incarnation that has voted would return.
     if dir.join(BOOTSTRAP_FILE).exists() {
-        std::fs::remove_file(dir.join(BOOTSTRAP_FILE)).map_err(StartError::Listener)?;
+        std::fs::remove_file(dir.join(BOOTSTRAP_FILE)).map_err(unwritable(dir))?;
     }
     if directory.initials().next().is_none() && !notes::has_created_log(&directory) {
         // The node has just joined, so the directory holds nothing that an older release would need
@@ -282,7 +282,7 @@ fn format(settings: &Settings, plan: FormatPlan) -> Result<(), StartError> {
     let FormatPlan { me, cluster, nodes, initial_groups, bootstrap_version, restorer } = plan;
     let format = Format { cluster, node: me.id, incarnation: me.incarnation };
     // Save the peers first: a formatted node does not look for them again.
-    std::fs::create_dir_all(&settings.dir).map_err(StartError::Listener)?;
+    std::fs::create_dir_all(&settings.dir).map_err(unwritable(&settings.dir))?;
     save_peers(&settings.dir, &nodes, me.id)?;
     Directory::format(&RealDisk, &settings.dir, format)?;
     if initial_groups.is_empty() {
@@ -319,12 +319,12 @@ fn load_or_create_incarnation(
         return Ok(stored);
     }
     let (number, version) = (random()?, settings.level_max);
-    std::fs::create_dir_all(dir).map_err(StartError::Listener)?;
+    std::fs::create_dir_all(dir).map_err(unwritable(dir))?;
     let text = match version {
         ClusterVersion::FIRST => format!("{number:016x}\n"),
         version => format!("{number:016x} level {version}\n"),
     };
-    replace_file(&RealDisk, dir, BOOTSTRAP_FILE, text.as_bytes()).map_err(StartError::Listener)?;
+    replace_file(&RealDisk, dir, BOOTSTRAP_FILE, text.as_bytes()).map_err(unwritable(dir))?;
     Ok((Incarnation(number), version))
 }
 
@@ -336,11 +336,27 @@ fn parse_bootstrap_file(text: &str) -> Option<(Incarnation, ClusterVersion)> {
     Some((Incarnation(u64::from_str_radix(number, 16).ok()?), version))
 }
 
+fn unwritable(dir: &Path) -> impl FnOnce(std::io::Error) -> StartError {
+    move |source| StartError::Unwritable { dir: dir.to_owned(), source }
+}
+
 fn random() -> Result<u64, StartError> {
     kontiki_storage::random_u64().map_err(StartError::Listener)
 }
 
 fn save_peers(dir: &Path, nodes: &[proto::NodeInfo], me: NodeId) -> Result<(), StartError> {
     let infos: Vec<_> = nodes.iter().map(from_proto).filter(|info| info.id != me).collect();
-    peers_file::write(dir, infos.iter()).map_err(StartError::Listener)
+    peers_file::write(dir, infos.iter()).map_err(unwritable(dir))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn read_only_directory_error_names_the_path_and_the_remedy() {
+        let source = std::io::ErrorKind::ReadOnlyFilesystem.into();
+        let error = unwritable(Path::new("/data"))(source).to_string();
+        assert!(error.contains("/data") && error.contains("ReadWritePaths="), "{error}");
+    }
 }

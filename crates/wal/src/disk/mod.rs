@@ -49,8 +49,9 @@ pub fn hint(error: &io::Error) -> &'static str {
             "\nhint: the disk is full, or a quota is exceeded: free some space and restart the node"
         }
         io::ErrorKind::ReadOnlyFilesystem => {
-            "\nhint: the file system is read-only, possibly after a disk error: check the system \
-             log, repair or replace the disk, and restart the node"
+            "\nhint: the file system is read-only. Under systemd, add the directory to the \
+             service's ReadWritePaths=; in a container, mount a volume there. After a disk error, \
+             check the system log, repair or replace the disk, and restart the node"
         }
         _ if error.raw_os_error() == Some(EIO) => {
             "\nhint: the disk is failing: check the system log, and restart the node on a healthy \
