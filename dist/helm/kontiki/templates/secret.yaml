@@ -1,6 +1,16 @@
+{{- /*
+A hook creates the Secret if it is missing. Hook resources are not part of the release, so a
+rollback cannot undo a rotation.
+
+Older charts made the Secret part of the release. It stays there until `auth.existingSecret`
+names it, because Helm 3 cannot roll back to a revision with a resource that has left the release
+but still exists.
+*/}}
 {{- if not .Values.auth.existingSecret }}
 {{- $name := include "kontiki.authSecret" . }}
-{{- $existing := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
+{{- $live := lookup "v1" "Secret" .Release.Namespace $name }}
+{{- $isInRelease := dig "metadata" "annotations" "meta.helm.sh/release-name" "" $live }}
+{{- if or (not $live) $isInRelease }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -9,9 +19,15 @@ metadata:
   annotations:
     # The volumes outlive the release, and so do the credentials that clients know.
     helm.sh/resource-policy: keep
+    {{- if not $live }}
+    helm.sh/hook: pre-install,pre-upgrade
+    # The resize Job mounts the Secret.
+    helm.sh/hook-weight: "-1"
+    {{- end }}
 type: Opaque
 data:
   {{- range list "password" "cluster-secret" }}
-  {{ . }}: {{ get $existing . | default (randAlphaNum 40 | b64enc) | quote }}
+  {{ . }}: {{ dig "data" . "" $live | default (randAlphaNum 40 | b64enc) | quote }}
   {{- end }}
+{{- end }}
 {{- end }}
