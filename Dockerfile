@@ -6,6 +6,7 @@ WORKDIR /src
 COPY . .
 RUN cargo build --locked --profile dist --bin kontiki
 
+# The Helm chart's preStop hook needs bash.
 FROM debian:bookworm-slim
 # The CA certificates are for backups to S3.
 RUN apt-get update \

@@ -23,8 +23,9 @@ restoreFrom: ""
 maintenance: false
 
 auth:
-  # A Secret with the keys `password` and `cluster-secret`. If empty, Helm generates one and keeps
-  # it across upgrades. Set it if you render the chart without a cluster, as Argo CD does.
+  # A Secret with the keys `password` and `cluster-secret`. If empty, a hook generates one, which
+  # upgrades and rollbacks leave alone. Set it if you install with --no-hooks, or render the chart
+  # without a cluster, as Argo CD does.
   # Changes load without a restart. A rotation adds the keys `password-old` and `cluster-secret-old`.
   existingSecret: ""
 
@@ -34,7 +35,11 @@ tls:
   existingSecret: ""
   # The name that nodes verify in each other's certificate. Default: the client service's name.
   serverName: ""
+  # TLS on the gRPC port, given `existingSecret`. A running cluster takes one upgrade for each of
+  # `allow` (accept both, dial plaintext), `prefer` (accept both, dial TLS) and `require`.
+  mode: require
   # Close the plaintext Redis port, and serve the cluster port and the console only over TLS.
+  # Needs `mode: require`.
   required: false
 
 ports:
@@ -51,6 +56,7 @@ ports:
 
 # Any other node settings, by their names in docs/reference/settings.md.
 settings:
+  # Keep it at or below half of `resources.limits.memory`. A value above that limit is refused.
   memory: 512MiB
   # backup-to: s3://my-bucket/kontiki
   # backup-interval: 6h
@@ -63,6 +69,7 @@ extraVolumes: []
 extraVolumeMounts: []
 
 persistence:
+  # To change it later, see docs/operate/deploy.md#enlarging-volumes.
   size: 10Gi
   storageClass: ""
 
@@ -73,11 +80,15 @@ resources:
   limits:
     memory: 1Gi
 
-# The time for which a terminating pod waits until the others can serve without it.
+# The time for which a terminating pod waits until the others can serve without it. A pod that
+# reaches no quorum waits only 15 seconds.
 safeToStopSeconds: 300
 
 clusterDomain: cluster.local
 serviceAccountName: ""
+# These two also apply to the pod of the resize Job.
+priorityClassName: ""
+podLabels: {}
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []

@@ -24,17 +24,13 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- .Values.ports.consoleTls | default 7601 -}}
 {{- end -}}
 
-{{/* The checks that values.schema.json does not make. */}}
-{{- define "kontiki.validate" -}}
-{{- if and .Values.tls.required (not .Values.tls.existingSecret) -}}
-{{- fail "tls.required needs tls.existingSecret" -}}
-{{- end -}}
-{{- $known := .Files.Lines "settings.txt" -}}
-{{- range $key, $_ := .Values.settings -}}
-{{- if not (has ($key | lower | replace "_" "-") $known) -}}
-{{- fail (printf "settings.%s is not a node setting: see docs/reference/settings.md" $key) -}}
-{{- end -}}
-{{- end -}}
+{{/* `podLabels`, with values as strings even if --set has read them as numbers or booleans. */}}
+{{- define "kontiki.podLabels" -}}
+{{- range $key, $value := .Values.podLabels }}
+{{- if not (kindIs "invalid" $value) }}
+{{ quote $key }}: {{ ternary (toJson $value) $value (kindIs "float64" $value) | quote }}
+{{- end }}
+{{- end }}
 {{- end -}}
 
 {{/* The node settings, as a YAML map from their names. The same for every pod. */}}
@@ -74,5 +70,8 @@ tls-key: /etc/kontiki/tls/tls.key
 tls-authority: /etc/kontiki/tls/ca.crt
 tls-server-name: {{ .Values.tls.serverName | default $name | quote }}
 tls-peer-certificates: true
+{{- if ne (.Values.tls.mode | default "require") "require" }}
+tls-mode: {{ .Values.tls.mode }}
+{{- end }}
 {{- end }}
 {{- end -}}

@@ -33,6 +33,7 @@ spec:
       labels:
         app.kubernetes.io/name: kontiki-resize
         app.kubernetes.io/instance: {{ .Release.Name | quote }}
+        {{- with include "kontiki.podLabels" . }}{{ trim . | nindent 8 }}{{ end }}
     spec:
       restartPolicy: Never
       containers:

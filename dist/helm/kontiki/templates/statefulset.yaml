@@ -19,6 +19,7 @@ spec:
   template:
     metadata:
       labels: {{- include "kontiki.labels" . | nindent 8 }}
+        {{- with include "kontiki.podLabels" . }}{{ trim . | nindent 8 }}{{ end }}
       {{- with .Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -80,7 +81,12 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [kontiki, cluster, safe-to-stop, --wait, {{ int .Values.safeToStopSeconds | quote }}]
+                command:
+                  - bash
+                  - -c
+                  - | {{- .Files.Get "pre-stop.bash" | trim | nindent 20 }}
+                  - pre-stop
+                  - {{ int .Values.safeToStopSeconds | quote }}
           {{- end }}
           {{- end }}
           {{- include "kontiki.container" . | nindent 10 }}

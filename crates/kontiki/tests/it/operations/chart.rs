@@ -3,6 +3,8 @@
 //! The test plays the StatefulSet controller and the kubelet, with the rendered environment, probes
 //! and hook. It only maps pod names to loopback addresses, and mount paths to directories.
 
+mod rendering;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
@@ -97,6 +99,7 @@ impl Release {
             PORTS.iter().zip(self.port..).map(|(name, port)| format!("ports.{name}={port}"));
         let values = [
             format!("{values},tls.existingSecret=tls,zoneFromPodLabel=true"),
+            "podLabels.tier=1,priorityClassName=high".to_owned(),
             "settings.memory=32MiB,settings.backup-to=/var/lib/kontiki/backups".to_owned(),
         ];
         helm.args(ports.chain(values).map(|value| format!("--set={value}")));
@@ -123,15 +126,22 @@ impl Release {
         self.container = set["template"]["spec"]["containers"][0].clone();
         self.hook = objects.iter().find(|it| it["kind"] == "Job").expect("a hook").clone();
         assert_ne!(
-            self.hook["spec"]["template"]["metadata"]["labels"],
-            set["selector"]["matchLabels"]
+            self.hook["spec"]["template"]["metadata"]["labels"]["app.kubernetes.io/name"],
+            set["selector"]["matchLabels"]["app.kubernetes.io/name"]
         );
+        for pod in [&set["template"], &self.hook["spec"]["template"]] {
+            assert_eq!(pod["metadata"]["labels"]["tier"], "1");
+            assert_eq!(pod["spec"]["priorityClassName"], "high");
+        }
         set["replicas"].as_u64().expect("a number") as usize
     }
 
-    /// Returns a command in a pod's container.
+    /// Returns a `kontiki` command in a pod's container.
     fn command(&self, ordinal: usize, arguments: &[Value]) -> Command {
-        let mut command = Command::new(kontiki());
+        self.in_container(ordinal, Command::new(kontiki()), arguments)
+    }
+
+    fn in_container(&self, ordinal: usize, mut command: Command, arguments: &[Value]) -> Command {
         command.args(arguments.iter().map(text));
         for variable in self.container["env"].as_array().expect("variables") {
             let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
@@ -184,10 +194,15 @@ impl Release {
         self.pods.keys().for_each(|&ordinal| self.await_probe(ordinal, "readinessProbe"));
     }
 
+    fn pre_stop(&self, ordinal: usize) -> Command {
+        let hook = self.container["lifecycle"]["preStop"]["exec"]["command"].as_array();
+        let (program, arguments) = hook.and_then(|hook| hook.split_first()).expect("a hook");
+        self.in_container(ordinal, Command::new(text(program)), arguments)
+    }
+
     /// Replaces a pod, and waits until its successor is ready.
     fn restart(&mut self, ordinal: usize) {
-        let hook = self.container["lifecycle"]["preStop"]["exec"]["command"].as_array();
-        succeed(&mut self.command(ordinal, &hook.expect("a hook")[1..]));
+        assert_eq!(succeed(&mut self.pre_stop(ordinal)), "");
         let mut pod = self.pods.remove(&ordinal).expect("a pod");
         pod.signal("TERM");
         assert!(pod.wait(TIMEOUT).success());
@@ -319,6 +334,9 @@ fn invalid_values_are_rejected() {
         ("tls.existingsecret=tls", "existingsecret"),
         ("settings.memroy=1GiB", "settings.memroy is not a node setting"),
         ("tls.required=true", "needs tls.existingSecret"),
+        ("tls.existingSecret=tls,tls.required=true,tls.mode=prefer", "needs tls.mode=require"),
+        ("tls.mode=on", "mode"),
+        (r"podLabels.app\.kubernetes\.io/name=x", "podLabels cannot set"),
     ] {
         let Some((passes, output)) = run(helm_template().args(["--set", value])) else {
             return report_skip("helm is not installed");
@@ -339,6 +357,22 @@ fn nightly_tls_only_pods_survive_a_changed_secret_and_recover_from_their_volumes
     check_rotation(&mut release);
     check_recovery(&mut release);
     assert_eq!(release.exec(2, "get k"), "v\n");
+}
+
+#[test]
+#[ignore = "nightly"]
+fn nightly_only_a_pod_in_a_quorum_waits_to_stop() {
+    let Some(mut release) = Release::new() else { return };
+    release.upgrade("safeToStopSeconds=30");
+    release.await_ready();
+    // Without TLS, this pod cannot connect to the others.
+    release.pods.remove(&2).expect("a pod").kill();
+    let env = release.container["env"].as_array_mut().expect("variables");
+    env.retain(|variable| !text(&variable["name"]).starts_with("KONTIKI_TLS_"));
+    release.start(2);
+    assert_eq!(succeed(&mut release.pre_stop(2)), "the node reaches no quorum\n");
+    let (passes, output) = run(&mut release.pre_stop(0)).expect("bash");
+    assert!(!passes && output.contains("would stop"), "{output}");
 }
 
 fn check_tls_only(release: &Release) {

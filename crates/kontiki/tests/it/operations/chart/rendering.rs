@@ -1,0 +1,146 @@
+//! The chart's checks and upgrade paths, which need no running pods.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use kontiki_testkit::skip::report_skip;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{project, succeed};
+use crate::support::{run, temp_dir};
+
+/// A copy of the chart whose `lookup` calls read `live` instead of an API server.
+struct Chart {
+    dir: PathBuf,
+    /// The existing objects, by kind.
+    live: Value,
+    _root: TempDir,
+}
+
+impl Chart {
+    /// Returns `None` if the test must be skipped.
+    fn new() -> Option<Self> {
+        if run(Command::new("helm").arg("version")).is_none() {
+            report_skip("helm is not installed");
+            return None;
+        }
+        let (_root, dir) = temp_dir();
+        let dir = dir.join("kontiki");
+        succeed(Command::new("cp").arg("-R").arg(project("dist/helm/kontiki")).arg(&dir));
+        for file in fs::read_dir(dir.join("templates")).expect("templates") {
+            let path = file.expect("a template").path();
+            let mut template = fs::read_to_string(&path).expect("a template");
+            for (api, kind, name) in [
+                ("v1", "Secret", "$name"),
+                ("apps/v1", "StatefulSet", "$name"),
+                ("apps/v1", "StatefulSet", r#"(include "kontiki.name" .)"#),
+            ] {
+                let call = format!("lookup {api:?} {kind:?} .Release.Namespace {name}");
+                template = template.replace(&call, &format!("default dict .Values.global.{kind}"));
+            }
+            fs::write(path, template).expect("a template");
+        }
+        Some(Self { dir, live: json!({}), _root })
+    }
+
+    /// Returns the manifests of an upgrade, or Helm's error.
+    fn render(&self, values: &str) -> Result<String, String> {
+        let mut helm = Command::new("helm");
+        helm.args(["template", "db", "--is-upgrade", "--set", values]).arg(&self.dir);
+        helm.arg(format!("--set-json=global={}", self.live));
+        let (passes, output) = run(&mut helm).expect("helm");
+        if passes { Ok(output) } else { Err(output) }
+    }
+
+    #[track_caller]
+    fn assert_refused(&self, values: &str, expected: &str) {
+        let error = self.render(values).expect_err(values);
+        assert!(error.contains(expected), "{values}: {error}");
+    }
+
+    /// Adds a StatefulSet with volumes of 10 GiB, and with TLS if a mode is given.
+    fn deploy(&mut self, tls_mode: Option<&str>) {
+        let env = json!([
+            {"name": "KONTIKI_TLS_CERTIFICATE", "value": tls_mode.and(Some("tls.crt"))},
+            {"name": "KONTIKI_TLS_MODE", "value": tls_mode},
+        ]);
+        self.live["StatefulSet"] = json!({"spec": {
+            "replicas": 3,
+            "template": {"spec": {"containers": [{"args": ["node"], "env": env}]}},
+            "volumeClaimTemplates": [{"spec": {"resources": {"requests": {"storage": "10Gi"}}}}],
+        }});
+    }
+}
+
+/// `--reuse-values` replaces the chart's defaults with those of the installed chart.
+#[test]
+#[ignore = "slow"]
+fn values_of_an_older_chart_render() {
+    let Some(chart) = Chart::new() else { return };
+    fs::write(chart.dir.join("values.yaml"), include_str!("values-0.4.0.yaml")).expect("a file");
+    let manifests = chart.render("tls.existingSecret=tls,tls.required=true").expect("manifests");
+    assert!(!manifests.contains("KONTIKI_TLS_MODE"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn secret_stays_outside_the_release_unless_an_older_chart_owns_it() {
+    let Some(mut chart) = Chart::new() else { return };
+    let secret = |chart: &Chart| {
+        let manifests = chart.render("nodes=3").expect("manifests");
+        manifests.split("\n---").find(|it| it.contains("kind: Secret")).map(str::to_owned)
+    };
+    assert!(secret(&chart).expect("a hook").contains("helm.sh/hook: pre-install,pre-upgrade\n"));
+    chart.live["Secret"] = json!({"data": {"password": "b2xk"}});
+    assert_eq!(secret(&chart), None);
+    chart.live["Secret"]["metadata"] = json!({"annotations": {"meta.helm.sh/release-name": "db"}});
+    let kept = secret(&chart).expect("a Secret");
+    assert!(kept.contains(r#"password: "b2xk""#) && !kept.contains("helm.sh/hook"), "{kept}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn memory_must_fit_the_limit() {
+    let Some(chart) = Chart::new() else { return };
+    let values =
+        |(memory, limit)| format!("settings.memory={memory},resources.limits.memory={limit}");
+    for sizes in [("1025MiB", "1Gi"), ("1gb", "1G"), ("1000000001", "1e9"), ("null", "0.25Gi")] {
+        chart.assert_refused(&values(sizes), "exceeds resources.limits.memory");
+    }
+    for sizes in [("1g", "1G"), ("1536 MiB", "1.5Gi"), ("1TiB", "null")] {
+        chart.render(&values(sizes)).expect("manifests");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn volume_size_changes_only_without_the_stateful_set() {
+    let Some(mut chart) = Chart::new() else { return };
+    assert!(chart.render("persistence.size=20Gi").expect("manifests").contains("storage: 20Gi"));
+    chart.deploy(None);
+    chart.assert_refused("persistence.size=20Gi", "deploy.md#enlarging-volumes");
+    chart.render("persistence.size=10240Mi").expect("the same size");
+}
+
+#[test]
+#[ignore = "slow"]
+fn tls_is_enabled_by_the_documented_steps() {
+    let Some(mut chart) = Chart::new() else { return };
+    chart.deploy(None);
+    chart.assert_refused("tls.existingSecret=tls", "from off to require");
+    chart.render("tls.existingSecret=tls,maintenance=true").expect("stopped nodes");
+
+    let page = fs::read_to_string(project("docs/operate/deploy.md")).expect("the page");
+    let section = page.split("\n### ").find(|it| it.starts_with("Enabling TLS"));
+    let commands = section.expect("the section").split("--set ").skip(1);
+    let steps: Vec<&str> = commands.filter_map(|rest| rest.split(' ').next()).collect();
+    for (step, mode) in ["allow", "prefer", "require", "require"].into_iter().enumerate() {
+        let manifests = chart.render(&steps[..=step].join(",")).expect(mode);
+        let value = manifests.split("KONTIKI_TLS_MODE").nth(1).and_then(|it| it.split('"').nth(1));
+        assert_eq!(value.unwrap_or("require"), mode);
+        chart.deploy(Some(mode));
+    }
+    chart.assert_refused("tls.existingSecret=", "from require to off");
+}
