@@ -101,7 +101,7 @@ pub(crate) fn duplicate(node: NodeId, [first, second]: [u32; 2]) -> String {
 }
 
 pub(crate) fn cordoned(node: NodeId) -> String {
-    format!("Node {node} is cordoned. End that with `kontiki cluster uncordon --id {node}`.")
+    format!("Node {node} is cordoned. To undo that, run `kontiki cluster uncordon --node {node}`.")
 }
 
 pub(crate) fn lost_quorum(group: u32) -> String {

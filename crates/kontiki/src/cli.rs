@@ -148,12 +148,11 @@ pub(crate) struct UpArgs {
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "Example, a single node:\n  kontiki node --port 6379\n\n\
-                        Example, three machines:\n  kontiki node --id 1 --dir /var/lib/kontiki \
-                        --listen 10.0.0.1:7001 --bootstrap --peer 2=10.0.0.2:7101 --peer \
-                        3=10.0.0.3:7101 --requirepass-file /etc/kontiki/password \
-                        --cluster-secret-file /etc/kontiki/secret\n(and the same on the other two, \
-                        each with its own id and the other two as peers)")]
+#[command(after_help = "Examples, a single node and one of three hosts named node1 to node3:\n  \
+                        kontiki node --port 6379\n  kontiki node --id 1 --listen 0.0.0.0:7001 \
+                        --cluster-size 3 --peer-template 'node{id}:7101' --groups auto \
+                        --requirepass-file /etc/kontiki/password \
+                        --cluster-secret-file /etc/kontiki/secret")]
 pub(crate) struct NodeArgs {
     /// TOML configuration file. Environment variables (KONTIKI_...) and flags override it.
     #[arg(long)]
@@ -212,9 +211,9 @@ pub(crate) struct BackupArgs {
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "The file is as consistent as a backup. It has the keys of all databases \
+#[command(after_help = "An export is as consistent as a backup. It has the keys of all databases \
                         and the function libraries, but no ACL users.\n\nExample:\n  kontiki \
-                        export dump.rdb")]
+                        export redis://localhost:6379 --mirror\n  kontiki export dump.rdb")]
 pub(crate) struct ExportArgs {
     /// A server's `redis://` or `rediss://` URL, as for `import`. For an RDB file: its name,
     /// `s3://BUCKET/KEY`, or `-` for stdout.
@@ -259,7 +258,7 @@ pub(crate) struct SalvageArgs {
 #[command(after_help = "The whole file is verified before anything is written. With --dir, the \
                   directory gets its final name only when the restore is \
                   complete.\n\nExample:\n  kontiki restore store.backup --dir ./restored\n  \
-                  kontiki up --dir ./restored")]
+                  kontiki up --dir ./restored\n  kontiki restore store.backup --match 'order:*'")]
 pub(crate) struct RestoreArgs {
     /// The backup: a file, `s3://BUCKET/KEY`, or `-` for stdin.
     pub(crate) file: PathBuf,
@@ -387,7 +386,7 @@ pub(crate) struct SourceArgs {
     pub(crate) source_tls_server_name: Option<String>,
 }
 
-/// The credentials and TLS settings for the server that `export` reads.
+/// The credentials and TLS settings for the server that `export` writes to.
 #[derive(Args, Debug, Default)]
 pub(crate) struct TargetArgs {
     /// File whose first line is the server's password.
@@ -474,7 +473,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long, default_value_t = 1)]
         group: u32,
         /// Node id of the new leader.
-        #[arg(long)]
+        #[arg(long, visible_alias = "node")]
         to: u64,
         /// Print JSON.
         #[arg(long)]
@@ -567,7 +566,7 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         options: ReshapeArgs,
     },
-    /// Balance slots, bytes and load across the groups, migrating as few slots as possible.
+    /// Balance slots, bytes and load across the groups. Migrates as few slots as possible.
     Rebalance {
         #[command(flatten)]
         options: ReshapeArgs,
@@ -576,7 +575,7 @@ pub(crate) enum ClusterCommand {
     /// `add-replica` instead. For a node that is leaving or removed, only undo `remove-node`.
     AddNode {
         /// Node id.
-        #[arg(long)]
+        #[arg(long = "node", alias = "id", value_name = "NODE")]
         id: u64,
         #[command(flatten)]
         options: ReshapeArgs,
@@ -584,12 +583,13 @@ pub(crate) enum ClusterCommand {
     /// Move all replicas off a node.
     Drain {
         /// Node id.
-        #[arg(long)]
+        #[arg(long = "node", alias = "id", value_name = "NODE")]
         id: u64,
         #[command(flatten)]
         options: ReshapeArgs,
     },
-    /// Remove the nodes with an id above N, and allow the removed ones up to N to return.
+    /// Remove the nodes with an id above N. Removed ones up to N may return. To grow, start new
+    /// nodes.
     Resize {
         /// The new `cluster-size`.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1024))]
@@ -601,7 +601,7 @@ pub(crate) enum ClusterCommand {
     /// and its data directory is rejected until `add-node`. Also works for a node that is down.
     RemoveNode {
         /// Node id.
-        #[arg(long)]
+        #[arg(long = "node", alias = "id", value_name = "NODE")]
         id: u64,
         #[command(flatten)]
         options: ReshapeArgs,
@@ -638,7 +638,7 @@ pub(crate) struct ReplicaArgs {
 #[derive(Args, Debug)]
 pub(crate) struct CordonArgs {
     /// Node id.
-    #[arg(long, alias = "node")]
+    #[arg(long = "node", alias = "id", value_name = "NODE")]
     pub(crate) id: u64,
     /// Print JSON.
     #[arg(long)]

@@ -23,6 +23,7 @@ mod config;
 mod connect;
 #[cfg(test)]
 mod examples;
+mod help;
 mod log_filter;
 mod memory;
 mod mr;
@@ -60,8 +61,11 @@ fn main() -> ExitCode {
     // A command that does run out of descriptors reports it.
     let _ = kontiki_platform::process::raise_file_limit(FILE_LIMIT_MIN);
     let arguments = mr::arguments();
-    let cli = Cli::try_parse_from(&arguments)
-        .unwrap_or_else(|error| usage_hints::improve(error, &arguments).exit());
+    let cli = Cli::try_parse_from(&arguments).unwrap_or_else(|error| {
+        // Only a run that prints help or an error pays for the layout.
+        let error = help::command().try_get_matches_from(&arguments).err().unwrap_or(error);
+        usage_hints::improve(error, &arguments).exit()
+    });
     if !matches!(cli.command, Command::Node(_)) {
         // Simulated nodes log their injected faults, which would read as failures of the run.
         let level = if matches!(cli.command, Command::Sim(_)) { "off" } else { "warn" };

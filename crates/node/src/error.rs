@@ -112,7 +112,7 @@ pub enum StartError {
     /// The node was removed from the cluster.
     #[error(
         "node {0} was removed from the cluster (kontiki cluster remove-node)\n\
-         hint: to add this machine again, run `kontiki cluster add-node --id {0}`, or start it \
+         hint: to add this machine again, run `kontiki cluster add-node --node {0}`, or start it \
          with an empty directory and --join"
     )]
     Dismissed(NodeId),

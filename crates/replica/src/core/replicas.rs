@@ -119,7 +119,9 @@ impl Core {
                 Some(format!("node {node} is sick\nhint: `kontiki cluster status` shows the cause"))
             }
             ChangeKind::Transfer(node) => self.roster().is_cordoned(node).then(|| {
-                format!("node {node} is cordoned\nhint: run `kontiki cluster uncordon --id {node}`")
+                format!(
+                    "node {node} is cordoned\nhint: run `kontiki cluster uncordon --node {node}`"
+                )
             }),
             ChangeKind::Remove(node) => {
                 let voters = self.replicas.voters(group).unwrap_or_default();

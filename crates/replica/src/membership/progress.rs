@@ -31,7 +31,7 @@ impl Planner {
         let left = draft.keys().filter(|id| is_voter(*id)).count();
         if left == 0 {
             return Some(format!(
-                "No group depends on node {node} any more. If it is gone for good, run `kontiki cluster remove-node --id {node}`."
+                "No group depends on node {node} any more. If it is gone for good, run `kontiki cluster remove-node --node {node}`."
             ));
         }
         let mut waiting = draft.iter().filter(|(_, nodes)| nodes.contains(&node));

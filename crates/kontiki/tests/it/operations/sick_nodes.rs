@@ -95,7 +95,7 @@ fn cordon_survives_a_restart_of_all_nodes() {
     start(&mut nodes, &["--groups", "3"]);
     let id = master_other_than(&nodes, 0);
     assert_eq!(
-        cluster(&nodes, &format!("cordon --id {id}")),
+        cluster(&nodes, &format!("cordon --node {id}")),
         (true, format!("node {id} is cordoned\n"))
     );
     await_log(&nodes, id, "closing connections for Sentinel failover");
@@ -113,7 +113,7 @@ fn cordon_survives_a_restart_of_all_nodes() {
         let (success, output) = cluster(&nodes, line);
         assert!(!success && output.contains(reason), "{line}: {output}");
     }
-    assert!(cluster(&nodes, &format!("uncordon --id {id}")).0);
+    assert!(cluster(&nodes, &format!("uncordon --node {id}")).0);
     await_leading(&nodes, id, true);
 }
 
