@@ -12,6 +12,7 @@ use std::task::{Context, Poll, Waker};
 
 use kontiki_replica::{Answer, PendingRead, Push, reply_bytes};
 use kontiki_types::Instant;
+use tokio::sync::Notify;
 use tokio::task::coop;
 
 use super::memory::{Charge, ClientMemory, Purpose, SMALL_BYTES};
@@ -33,6 +34,9 @@ pub(crate) struct Outbox {
     full_count: Arc<AtomicUsize>,
     /// The connection's `CLIENT LIST` statistics.
     pub(crate) gauges: Gauges,
+    /// Notified by `CLIENT KILL`. Clients of the Sentinel port await this, and ignore
+    /// [`Outbox::kill`], since they must stay connected through a failover to hear of it.
+    pub(crate) client_kill: Notify,
 }
 
 /// An answer, unless the outbox had no room for it.
@@ -128,6 +132,7 @@ impl Outbox {
         };
         Self {
             state: Mutex::new(state),
+            client_kill: Notify::new(),
             is_signalled: AtomicBool::new(false),
             full_count,
             gauges: Gauges::default(),

@@ -299,7 +299,13 @@ impl Registry {
                 && filter.kind.as_ref().is_none_or(|wanted| wanted == entry.outbox.gauges.kind())
                 && filter.user.as_ref().is_none_or(|wanted| wanted == entry.description.user())
         });
-        matching.map(|(_, entry)| entry.outbox.kill()).count()
+        let mut count = 0;
+        for (_, entry) in matching {
+            entry.outbox.kill();
+            entry.outbox.client_kill.notify_one();
+            count += 1;
+        }
+        count
     }
 
     /// Closes the connections of non-`default` users for which `should_kill` returns true, given

@@ -56,9 +56,8 @@ pub(crate) async fn serve(
         let local = stream.local_addr().unwrap_or(peer);
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
         let id = node.local.next_connection_id();
-        if node.local.registry.open(id, peer, local, node.local.settings.maxclients()).is_none() {
-            continue;
-        }
+        let maxclients = node.local.settings.maxclients();
+        let Some(outbox) = node.local.registry.open(id, peer, local, maxclients) else { continue };
         let session = SentinelSession {
             node: Arc::clone(&node),
             clients: Arc::clone(&clients),
@@ -68,7 +67,13 @@ pub(crate) async fn serve(
             patterns: BTreeSet::new(),
             output: BytesMut::new(),
         };
-        sessions.spawn(async move { drop((session.run(stream).await, permit)) });
+        sessions.spawn(async move {
+            tokio::select! {
+                _ = session.run(stream) => {}
+                () = outbox.client_kill.notified() => {}
+            }
+            drop(permit);
+        });
     }
 }
 

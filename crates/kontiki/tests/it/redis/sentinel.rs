@@ -1,5 +1,7 @@
 //! Sentinel: the replies and events, and the failover of stock clients.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -214,4 +216,26 @@ fn check_failover(home: &Path, programs: &[&str], signal: &str) {
             figure("resumed_ms", resumed_at - killed_at);
         }
     }
+}
+
+#[test]
+fn client_kill_closes_a_client_of_the_sentinel_port() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
+    let mut nodes = Nodes::new();
+    let sentinel = nodes.sentinel(1);
+    nodes.start(1, 1, &["--listen-sentinel", &sentinel]);
+    nodes.await_ready();
+    let mut bystander = Client::new(&sentinel);
+    let bystander_id = bystander.text(&["CLIENT", "ID"]);
+    let mut victim = BufReader::new(TcpStream::connect(&sentinel).expect("a connection"));
+    victim.get_ref().set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    victim.get_mut().write_all(b"CLIENT ID\r\n").expect("sent");
+    let mut id = String::new();
+    victim.read_line(&mut id).expect("an id");
+
+    assert_eq!(nodes.client(1).text(&["CLIENT", "KILL", "ID", id[1..].trim()]), "1");
+    assert_eq!(victim.read_line(&mut id).expect("the end of the stream"), 0);
+    assert_eq!(bystander.text(&["CLIENT", "ID"]), bystander_id);
 }
