@@ -134,6 +134,11 @@ impl Connector {
                 "pass the CA certificate with --tls-authority FILE; on a node's host, pass its \
                  configuration with --config FILE",
             ),
+            _ if mentions("the cluster is bootstrapping") => (
+                "",
+                "start all initial members, or a majority of an existing cluster; the node's log \
+                 names those that it is waiting for",
+            ),
             // The port accepts connections, so the address is less likely to be at fault.
             _ if mentions("no answer") => (
                 "",

@@ -39,6 +39,12 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
             }
         }
         ClusterCommand::SafeToStop { node, wait, address } => {
+            if let (None, Some(addr), Some(_)) = (node, &address.addr, &address.config) {
+                eprintln!(
+                    "warning: checking the node at {addr}, since --addr or KONTIKI_ADDR overrides \
+                     --config\nhint: pass --node with the id of the node to stop"
+                );
+            }
             health::await_safe_to_stop(&address.connector()?, *node, Duration::from_secs(*wait))
         }
         ClusterCommand::Transfer { group, to, json, address } => {
@@ -434,7 +440,15 @@ fn status_table(
         let mut nodes = health.iter().flat_map(|health| &health.nodes);
         nodes.any(|node| node.id == id && node.condition() == Condition::Empty)
     };
-    let mut text = String::new();
+    let mut text = health.as_ref().map(health::verdict).unwrap_or_default();
+    if let Some(time) = *last_backup_ms {
+        let _ =
+            writeln!(text, "last scheduled backup: {}, {} ago", format_utc(time), format_age(time));
+    }
+    if let Some(import) = import {
+        let _ = writeln!(text, "importing from {}", import.checkpoint.source);
+    }
+    text.extend(health.as_ref().map(|health| health::table(health) + "\n"));
     for node in &status.nodes {
         let alive = if node.alive { "alive" } else { "silent" };
         let tls = match node.resp_tls.as_str() {
@@ -486,16 +500,5 @@ fn status_table(
                 writeln!(text, "  node {}  matched {matched}  behind {behind}{note}", replica.node);
         }
     }
-    if let Some(time) = *last_backup_ms {
-        let _ = writeln!(
-            text,
-            "\nlast scheduled backup: {}, {} ago",
-            format_utc(time),
-            format_age(time)
-        );
-    }
-    if let Some(import) = import {
-        let _ = writeln!(text, "\nimporting from {}", import.checkpoint.source);
-    }
-    text + &health.as_ref().map(health::table).unwrap_or_default()
+    text
 }

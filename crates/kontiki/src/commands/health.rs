@@ -47,12 +47,15 @@ pub(super) fn await_safe_to_stop(
     }
 }
 
-/// Formats the verdict. No line starts like those of the status before it, which scripts parse.
+/// Formats the verdict and its advice.
+pub(super) fn verdict(health: &Health) -> String {
+    let advice: String = health.advice.iter().flat_map(|line| ["- ", line, "\n"]).collect();
+    format!("{}\n{advice}", health.summary)
+}
+
+/// Formats the nodes and groups. No line starts like those of the details, which scripts parse.
 pub(super) fn table(health: &Health) -> String {
-    let mut text = format!("\n{}\n", health.summary);
-    for advice in &health.advice {
-        let _ = writeln!(text, "- {advice}");
-    }
+    let mut text = String::new();
     let has_zones = health.nodes.iter().any(|node| !node.zone.is_empty());
     let safe_heading = if has_zones { "SAFE TO STOP  ZONE" } else { "SAFE TO STOP" };
     let _ = writeln!(text, "\nNODE   {:<20}{:<10}{safe_heading}", "CONDITION", "VERSION");
@@ -74,7 +77,8 @@ pub(super) fn table(health: &Health) -> String {
             format!("{}: {lag}{}", replica.node, if replica.voter { "" } else { " (learner)" })
         });
         let lags = lags.collect::<Vec<_>>().join("   ");
-        let _ = writeln!(text, "{:<7}{tolerated:<20}{lags}", group.id);
+        let role = if group.id == 0 { "   (controller)" } else { "" };
+        let _ = writeln!(text, "{:<7}{tolerated:<20}{lags}{role}", group.id);
     }
     text
 }

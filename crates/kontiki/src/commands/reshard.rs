@@ -51,7 +51,7 @@ pub(crate) fn run(change: Change, options: &ReshapeArgs) -> Result<()> {
         Change::Drain(drain) => Some(drain.node),
         _ => None,
     };
-    let response = client.reshape(change).map_err(client_error)?;
+    let response = client.reshape(change.clone()).map_err(client_error)?;
     let ids: BTreeSet<u64> = response.moves.iter().copied().collect();
     let groups: BTreeSet<u32> = response.groups.iter().copied().collect();
     // Waiting needs a controller, which an unsharded store lacks.
@@ -68,8 +68,11 @@ pub(crate) fn run(change: Change, options: &ReshapeArgs) -> Result<()> {
             "cancelled": outcome.cancelled.keys().collect::<Vec<_>>(),
         });
         println!("{value}");
-    } else {
-        println!("{}", outcome_text(response.epoch, &ids, &groups, options.no_wait));
+    } else if outcome.cancelled.is_empty() {
+        println!(
+            "{}",
+            outcome_text(&change, [ids.len(), groups.len()], options.no_wait && !is_complete)
+        );
     }
     match outcome.cancelled.into_iter().next() {
         None => Ok(()),
@@ -80,27 +83,28 @@ pub(crate) fn run(change: Change, options: &ReshapeArgs) -> Result<()> {
     }
 }
 
-fn outcome_text(
-    epoch: u64,
-    ids: &BTreeSet<u64>,
-    groups: &BTreeSet<u32>,
-    is_pending: bool,
-) -> String {
-    if epoch == 0 {
-        return "done".to_owned();
+/// Describes a change, given its numbers of slot migrations and of membership changes.
+fn outcome_text(change: &Change, counts: [usize; 2], is_pending: bool) -> String {
+    let (done, doing, object) = match change {
+        Change::Rebalance(_) if counts == [0, 0] => {
+            return "no further moves are needed now; `kontiki cluster status` shows any in progress".to_owned();
+        }
+        Change::Rebalance(_) => ("rebalanced", "rebalancing", "the groups".to_owned()),
+        Change::Join(it) => ("added", "adding", format!("group {}", it.group)),
+        Change::Leave(it) => ("removed", "removing", format!("group {}", it.group)),
+        Change::Move(it) => ("moved", "moving", format!("the slots to group {}", it.to)),
+        Change::AddNode(it) => ("added", "adding", format!("node {}", it.node)),
+        Change::Drain(it) => ("drained", "draining", format!("node {}", it.node)),
+        Change::EnableSharding(_) => ("enabled", "enabling", "sharding".to_owned()),
+        _ => ("changed", "changing", "the configuration".to_owned()),
+    };
+    let mut text = format!("{} {object}", if is_pending { doing } else { done });
+    for (count, noun) in counts.into_iter().zip(["slot migration", "membership change"]) {
+        if count > 0 {
+            let _ = write!(text, ", {count} {noun}{}", if count == 1 { "" } else { "s" });
+        }
     }
-    let mut text = format!("configuration {epoch}");
-    if !ids.is_empty() {
-        let _ = write!(text, ", {} moves", ids.len());
-    }
-    if !groups.is_empty() {
-        let noun = if groups.len() == 1 { "membership change" } else { "membership changes" };
-        let _ = write!(text, ", {} {noun}", groups.len());
-    }
-    if is_pending && !(ids.is_empty() && groups.is_empty()) {
-        text.push_str(" under way");
-    }
-    text
+    text + if is_pending { "; `kontiki cluster query` shows the progress" } else { "" }
 }
 
 /// The conditions that complete a change.

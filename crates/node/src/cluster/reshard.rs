@@ -68,7 +68,8 @@ fn not_sharded() -> Status {
     conflict(
         "the store is not sharded: a single group owns all keys\n\
          hint: use `kontiki cluster add-replica --node N` and `remove-replica` to change its \
-         members, or `enable-sharding` to allow more groups",
+         members, or `enable-sharding` to allow more groups. With `groups = \"auto\"`, the store \
+         shards by itself once it has more nodes than replicas",
     )
 }
 
