@@ -2,8 +2,9 @@
 """Kontiki in three shapes as a ratio to one Redis that syncs every write, in interleaved rounds.
 
 The load comes from redis-benchmark. The baseline of each workload is the faster of Redis and
-Valkey. Redis Cluster runs the same workloads. `kontiki bench kv` drives etcd and Redis Cluster with
-`WAIT 1`, and measures every system's tail latency at a fixed offered load.
+Valkey. Redis with two replicas and Redis Cluster run the same workloads. `kontiki bench kv` drives
+etcd and Redis Cluster with `WAIT 1`, and measures every system's tail latency at a fixed offered
+load.
 
 Needs: cargo build --release; redis-server, redis-cli, redis-benchmark, valkey-server (conda-forge
 has it) and etcd in PATH.
@@ -14,7 +15,7 @@ import statistics
 import runner
 from runner import Json, Run, ratio
 from runner.load import PERCENTILES
-from runner.systems import Etcd, Kontiki, RedisCluster, System
+from runner.systems import Etcd, Kontiki, RedisCluster, ReplicatedRedis, System
 
 
 def latency(run: Run, systems: list[System], reads: bool) -> Json:
@@ -41,7 +42,7 @@ def main() -> None:
         for name, nodes, groups in [("1-node", 1, 1), ("1-group", 3, 1), ("3-groups", 3, 3)]:
             systems.append(Kontiki(run, name, "--groups", str(groups), nodes=nodes))
         cluster = RedisCluster(run)
-        systems += [cluster, cluster.with_wait(), Etcd(run)]
+        systems += [ReplicatedRedis(run), cluster, cluster.with_wait(), Etcd(run)]
         run.publish(
             setting={name: vars(run.arguments)[name] for name in ("rounds", "rate", "seconds")},
             versions={system.name: system.version for system in systems},

@@ -139,6 +139,24 @@ class Redis(System):
             self.spawn(program, *own, *durability, *self.settings)
         self.wait_until(lambda: all(map(connect, self.ports)))
 
+    def count(self, text: str, *command: str) -> int:
+        """Counts the nodes whose reply contains `text`."""
+        replies = (output("redis-cli", "-p", port, *command, timeout=5) for port in self.ports)
+        return sum(text in reply for reply in replies)
+
+
+class ReplicatedRedis(Redis):
+    """A Redis primary with two asynchronous replicas, as Sentinel deployments have."""
+
+    nodes = 3
+    settings = options(repl_diskless_sync_delay=0)
+
+    def __init__(self, run: Run) -> None:
+        super().__init__(run, "redis-replicated")
+        for port in self.ports[1:]:
+            output("redis-cli", "-p", port, "REPLICAOF", "127.0.0.1", self.leader(), timeout=5)
+        self.wait_until(lambda: self.count("master_link_status:up", "INFO", "replication") == 2)
+
 
 class RedisCluster(Redis):
     """Redis Cluster with three masters and one replica each."""
@@ -159,11 +177,6 @@ class RedisCluster(Redis):
         waiting = copy.copy(self)
         waiting.name, waiting.wait = f"{self.name}-wait-1", 1
         return waiting
-
-    def count(self, text: str, *command: str) -> int:
-        """Counts the nodes whose reply contains `text`."""
-        replies = (output("redis-cli", "-p", port, *command, timeout=5) for port in self.ports)
-        return sum(text in reply for reply in replies)
 
 
 class Etcd(System):
