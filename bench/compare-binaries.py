@@ -320,9 +320,17 @@ def compare(run: Run, item: str) -> None:
             print(f"| {item} | {figure} | {summary(old)} | {summary(new)} | {ratio} |", flush=True)
 
 
+def measure(run: Run, item: str) -> None:
+    rounds = list(itertools.islice(ITEMS[item](Build(run, item, run.kontiki)), run.rounds))
+    run.close()
+    for figure in dict.fromkeys(name for it in rounds for name in it):
+        values = [it.get(figure, 0.0) for it in rounds]
+        print(f"| {item} | {figure} | – | {summary(values)} | – |", flush=True)
+
+
 def main() -> None:
     parser = runner.parser(__doc__)
-    parser.add_argument("old", help="the binary to compare --kontiki with")
+    parser.add_argument("old", nargs="?", help="the binary to compare --kontiki with, if any")
     parser.add_argument("--only", default=",".join(ITEMS), help="the items to measure")
     parser.add_argument("--rate", type=int, default=5000, help="operations per second in `latency`")
     parser.add_argument("--scale", type=float, default=1.0, help="a factor on sizes and durations")
@@ -332,7 +340,7 @@ def main() -> None:
     with runner.start(parser) as run:
         print("| item | figure | old | new | new / old |\n|---|---|---:|---:|---:|")
         for item in dict.fromkeys(items):
-            compare(run, item)
+            (compare if run.arguments.old else measure)(run, item)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The workloads of ratio-to-redis.py, with a simulated network delay between the nodes.
+"""`SET` and `GET` as in ratio-to-redis.py, with a simulated network delay between the nodes.
 
 Kontiki's default cluster and etcd each run with several round-trip times. Their peer traffic passes
 through a proxy that delays it, and clients connect directly. The proxy shares the machine's cores,
@@ -27,7 +27,11 @@ def main() -> None:
             systems.append(Kontiki(run, f"kontiki-{ms}", "--groups", "3", proxy=proxy))
             systems.append(Etcd(run, f"etcd-{ms}", proxy))
         # A delayed cluster is several times slower, so send fewer requests.
-        workloads = [load._replace(requests=load.requests // 2) for load in ratio.WORKLOADS]
+        workloads = [
+            load._replace(requests=load.requests // 2)
+            for load in ratio.WORKLOADS
+            if load.depth == 1 and load.command in (ratio.SET, ratio.GET)
+        ]
         run.publish(
             setting={"rounds": run.rounds, "round_trips_ms": ROUND_TRIPS_MS},
             workloads=[ratio.compare(run, systems, load) for load in workloads],
