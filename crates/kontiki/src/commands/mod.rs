@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 pub(crate) mod config;
 mod decommission;
 mod health;
+mod host_address;
 pub(crate) mod import;
 pub(crate) mod keys;
 pub(crate) mod manuals;

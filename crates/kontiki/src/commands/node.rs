@@ -190,6 +190,9 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
     let mut settings = Settings::new(NodeId(id), dir, 7000);
     settings.allocator = Some("mimalloc");
     apply_addresses(config, &mut settings)?;
+    if config.is_single_node() {
+        super::host_address::advertise_instead_of_wildcard(&mut settings);
+    }
     settings.peers = members.into_iter().map(|peer| (NodeId(peer.id), peer.address)).collect();
     settings.membership = match &config.join {
         Some(address) => Membership::Join(address.clone()),
