@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use kontiki_client::{Secret, Tls, blocking};
+use kontiki_net::TlsMode;
 use kontiki_terminal::Connector;
 
 use crate::config::{Config, ConfigArgs, OFF};
@@ -18,7 +19,7 @@ const DEFAULT_ADDRESS: &str = "127.0.0.1:7101";
 
 /// The node's environment variables that also determine how to connect to it. Clients ignore the
 /// others, so that an invalid node setting cannot break a client.
-pub(crate) const NODE_VARIABLES: [&str; 16] = [
+pub(crate) const NODE_VARIABLES: [&str; 17] = [
     "KONTIKI_ID",
     "KONTIKI_LISTEN",
     "KONTIKI_LISTEN_GRPC",
@@ -35,6 +36,7 @@ pub(crate) const NODE_VARIABLES: [&str; 16] = [
     "KONTIKI_TLS_SERVER_NAME",
     "KONTIKI_TLS_PEER_CERTIFICATES",
     "KONTIKI_TLS_LISTEN",
+    "KONTIKI_TLS_MODE",
 ];
 
 /// Connection options. Flags override the environment, which overrides the file.
@@ -112,6 +114,12 @@ impl AddressArgs {
         // A node serves TLS only if it has a certificate, so a CA in its file alone does not enable
         // TLS. A CA given by flag or environment does.
         let tls = match has_authority || config.tls_certificate.is_some() {
+            // Other nodes may not have TLS yet.
+            true if config.tls_mode == TlsMode::Allow
+                && self.credentials.tls_authority.is_none() =>
+            {
+                None
+            }
             true => {
                 Some(tls(&config, self.credentials.tls_certificate.is_some() || token.is_none())?)
             }

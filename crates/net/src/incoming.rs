@@ -104,7 +104,9 @@ impl Incoming {
             };
             let (bytes, timeout) = self.first_bytes;
             let first_bytes = Some((bytes, Box::pin(sleep(timeout))));
-            let stream = MaybeTlsStream::new(stream, tls);
+            let is_optional = self.clients.is_none()
+                && self.security.as_ref().is_some_and(LiveSecurity::accepts_plaintext);
+            let stream = MaybeTlsStream::new(stream, tls, is_optional);
             return Poll::Ready((Connection { stream, peeked: None, first_bytes, permit }, remote));
         }
     }

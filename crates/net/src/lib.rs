@@ -41,7 +41,7 @@ pub use failure::{Failure, FailureCode, Outcome, never_sent};
 pub use import_epoch::{import_epoch_of, with_import_epoch};
 pub use incoming::{Connection, HttpListener};
 pub use key_form::KeyForm;
-pub use live_security::{LiveSecurity, SecurityChanges};
+pub use live_security::{LiveSecurity, SecurityChanges, TlsMode};
 pub use peer::{
     ClusterId, Dropped, Local, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerService, PeerStats,
     PeerTransport,

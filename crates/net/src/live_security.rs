@@ -13,7 +13,21 @@ use crate::security::{ClientCertificates, HTTP2, Security, SecurityError};
 ///
 /// New settings apply to subsequent calls and connections. Existing connections stay open.
 #[derive(Clone)]
-pub struct LiveSecurity(Arc<watch::Sender<Arc<Current>>>);
+pub struct LiveSecurity(Arc<watch::Sender<Arc<Current>>>, TlsMode);
+
+/// The use of TLS on the gRPC port. Nodes in adjacent modes can reach each other, and so can a node
+/// without TLS and one that allows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TlsMode {
+    /// Accepts TLS and plaintext, and connects in plaintext.
+    Allow,
+    /// Accepts TLS and plaintext, and connects with TLS.
+    Prefer,
+    /// Uses only TLS.
+    #[default]
+    Require,
+}
 
 #[derive(Debug)]
 struct Current {
@@ -34,7 +48,25 @@ impl Current {
 impl LiveSecurity {
     /// Creates a handle with the initial settings.
     pub fn new(security: Security) -> Self {
-        Self(Arc::new(watch::Sender::new(Arc::new(Current::new(security)))))
+        Self(Arc::new(watch::Sender::new(Arc::new(Current::new(security)))), TlsMode::Require)
+    }
+
+    /// Sets the mode of this handle and its later clones.
+    #[must_use]
+    pub fn with_tls_mode(self, mode: TlsMode) -> Self {
+        Self(self.0, mode)
+    }
+
+    pub(crate) fn accepts_plaintext(&self) -> bool {
+        self.1 != TlsMode::Require
+    }
+
+    /// Returns the current settings for connections to other nodes.
+    pub fn outbound(&self) -> Arc<Security> {
+        match self.1 {
+            TlsMode::Allow => Arc::new(Security { tls: None, ..Security::clone(&self.now()) }),
+            _ => self.now(),
+        }
     }
 
     fn current(&self) -> Arc<Current> {

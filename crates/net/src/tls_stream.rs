@@ -48,7 +48,12 @@ pub(crate) struct MaybeTlsStream {
     caller: Caller,
 }
 
+/// The type of the record that opens a TLS connection.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
 enum Stream {
+    /// TLS is optional, and the first byte has yet to arrive.
+    Undecided(Option<(TcpStream, Arc<ServerConfig>)>),
     Plain(TcpStream),
     /// The TLS handshake is in progress.
     Handshaking(Box<Accept<TcpStream>>),
@@ -56,9 +61,14 @@ enum Stream {
 }
 
 impl MaybeTlsStream {
-    pub(crate) fn new(stream: TcpStream, tls: Option<Arc<ServerConfig>>) -> Self {
+    pub(crate) fn new(
+        stream: TcpStream,
+        tls: Option<Arc<ServerConfig>>,
+        is_optional: bool,
+    ) -> Self {
         let caller = Caller { address: stream.peer_addr().ok(), ..Caller::default() };
         let stream = match tls {
+            Some(tls) if is_optional => Stream::Undecided(Some((stream, tls))),
             Some(tls) => Stream::Handshaking(Box::new(TlsAcceptor::from(tls).accept(stream))),
             None => Stream::Plain(stream),
         };
@@ -71,6 +81,16 @@ impl MaybeTlsStream {
 
     /// Completes the handshake if necessary, and returns the application data stream.
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Open<'_>>> {
+        if let Stream::Undecided(undecided) = &mut self.stream {
+            let mut first = [0];
+            if let Some((stream, _)) = undecided {
+                ready!(stream.poll_peek(context, &mut ReadBuf::new(&mut first)))?;
+            }
+            if let Some((stream, tls)) = undecided.take() {
+                self.stream =
+                    Self::new(stream, (first == [HANDSHAKE_RECORD]).then_some(tls), false).stream;
+            }
+        }
         if let Stream::Handshaking(accept) = &mut self.stream {
             let stream = ready!(Pin::new(&mut **accept).poll(context))?;
             if let Some(chain) = stream.get_ref().1.peer_certificates() {
@@ -81,7 +101,7 @@ impl MaybeTlsStream {
         Poll::Ready(Ok(match &mut self.stream {
             Stream::Plain(stream) => Open::Plain(Pin::new(stream)),
             Stream::Tls(stream) => Open::Tls(Pin::new(&mut **stream)),
-            Stream::Handshaking(_) => return Poll::Pending,
+            Stream::Undecided(_) | Stream::Handshaking(_) => return Poll::Pending,
         }))
     }
 }

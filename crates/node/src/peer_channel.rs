@@ -10,7 +10,7 @@ pub(crate) fn channel(
     address: &str,
     connect_timeout: Duration,
 ) -> Result<Authenticated, SecurityError> {
-    let security = security.now();
+    let security = security.outbound();
     let token = security.secret.as_ref().or(security.password.as_ref());
     connect_lazy(address, token, security.tls.as_ref(), connect_timeout)
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use kontiki_bulk::backup::{Archive, BootstrapSource};
 use kontiki_kv::Limit;
+use kontiki_net::TlsMode;
 use kontiki_net::{Limits, LiveSecurity, PeerConfig};
 use kontiki_node::{
     Addresses, BackupSchedule, DiskState, GroupConfig, Management, Membership, RaftLimits,
@@ -37,7 +38,10 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
     let mut settings = settings(&config)?;
     let management = management(&config, &settings)?;
     let (dir, is_single_node) = (settings.dir.clone(), management.is_single_node);
-    let live = LiveSecurity::new(settings.security.clone());
+    if config.tls_mode != TlsMode::Require {
+        tracing::warn!("the gRPC port accepts plaintext until tls-mode is `require`");
+    }
+    let live = LiveSecurity::new(settings.security.clone()).with_tls_mode(config.tls_mode);
     settings.live = Some(live.clone());
     let reloader = Reloader {
         file: args.config,
@@ -204,6 +208,12 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
     }
     settings.level_max = config.cluster_version_max;
     settings.security = security(config)?;
+    if config.tls_mode != TlsMode::Require
+        && config.tls_peer_certificates
+        && settings.security.secret.is_none()
+    {
+        bail!("this tls-mode suspends tls-peer-certificates, so it needs a cluster secret");
+    }
     settings.client_certificates = config.tls_client_certificates;
     settings.insecure = config.insecure;
     settings.maxclients = config.maxclients;

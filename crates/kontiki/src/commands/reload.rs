@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail};
-use kontiki_net::{CertificateFault, LiveSecurity, Secret, Security, Tls};
+use kontiki_net::{CertificateFault, LiveSecurity, Secret, Security, Tls, TlsMode};
 use kontiki_node::AutomationSettings;
 use kontiki_terminal::error_chain;
 use tokio::signal::unix::Signal;
@@ -217,7 +217,7 @@ fn load_tls(config: &Config) -> Result<Option<Tls>> {
     let files = Tls::from_files(Some((certificate, key)), config.tls_authority.as_deref())?;
     Ok(Some(Tls {
         server_name: config.tls_server_name.clone(),
-        peer_certificates: config.tls_peer_certificates,
+        peer_certificates: config.tls_peer_certificates && config.tls_mode == TlsMode::Require,
         ..files
     }))
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kontiki_kv::{EventFlags, Policy};
-use kontiki_net::ClientCertificates;
+use kontiki_net::{ClientCertificates, TlsMode};
 use kontiki_node::{CrossSlot, PipelineOrder, Redirect, RedisMode};
 use kontiki_types::ClusterVersion;
 
@@ -159,9 +159,10 @@ sections! {
         /// `listen` + 200, or of `tls-listen` + 200 if `listen` is off.
         listen_http: Option<String> = None, "\"127.0.0.1:7201\"";
         /// Host name that peers and clients use to reach this node, if it differs from the host of
-        /// `listen`. Required with `0.0.0.0`. If a container's ports are remapped, append the
-        /// external port of `listen`, as in `"node1.example.org:17001"`. The other ports are
-        /// assumed to keep their offsets from it.
+        /// `listen`. With `0.0.0.0`, a member of a cluster requires it, and a single node defaults
+        /// to an address of its host. If a container's ports are remapped, append the external port
+        /// of `listen`, as in `"node1.example.org:17001"`. The other ports are assumed to keep
+        /// their offsets from it.
         advertise: Option<String> = None, "\"node1.example.org\"";
         /// Overrides `advertise` for peers and native clients.
         advertise_grpc: Option<String> = None, "\"node1.example.org:17101\"";
@@ -233,6 +234,11 @@ sections! {
         tls_server_name: Option<String> = None, "\"kontiki.example.org\"";
         /// Require other nodes to present a certificate when they connect (mutual TLS).
         tls_peer_certificates: bool = false, "true";
+        /// Use of TLS on the gRPC port, for [enabling it node by
+        /// node](../operate/security.md#enabling-tls-in-a-running-cluster). `allow` and `prefer`
+        /// also accept plaintext, and suspend `tls-peer-certificates`. With `allow`, the node
+        /// connects in plaintext.
+        tls_mode: TlsMode = TlsMode::Require, "\"require\"";
         /// Client certificate policy on `tls-listen`. `off` requests none, `optional` verifies a
         /// certificate against the CA if one is presented, and `required` demands one. A
         /// certificate does not replace the password.
@@ -256,8 +262,8 @@ sections! {
         /// node that restarts with a different value.
         notify_keyspace_events: EventFlags = EventFlags::NONE, "\"Ex\"";
         /// Maximum size of one reply, and of a connection's unread replies
-        /// ([details](../reference/limits.md#clients-that-write-first)). A small `memory` lowers
-        /// it.
+        /// ([details](../reference/limits.md#clients-that-write-first)). The default `memory`
+        /// lowers it to 44 MiB.
         output_bytes_max: Size = mib(128), "\"128MiB\"";
         /// Maximum number of pending commands per connection, besides one batch in flight. At the
         /// limit, the node stops reading from the connection.
@@ -319,11 +325,13 @@ sections! {
         inflight_bytes_max: Size = mib(16), "\"16MiB\"";
         /// Maximum number of unacknowledged append messages in flight to one follower.
         inflight_appends_max: usize = 256, "256";
-        /// Maximum size of the entries that are appended but not committed. Further writes are
-        /// rejected.
+        /// Maximum size of the entries that are appended but not committed. Further writes wait,
+        /// and fail with `TRYAGAIN` after `request-timeout`. The default `memory` lowers it to
+        /// 29 MiB.
         uncommitted_bytes_max: Size = mib(64), "\"64MiB\"";
-        /// Maximum size of the entries that are committed but not applied. Further writes are
-        /// rejected.
+        /// Maximum size of the entries that are committed but not applied. Further writes wait,
+        /// and fail with `TRYAGAIN` after `request-timeout`. The default `memory` lowers it to
+        /// 59 MiB.
         unapplied_bytes_max: Size = mib(128), "\"128MiB\"";
         /// Chunk size for sending a snapshot to a follower.
         snapshot_chunk_bytes: Size = mib(1), "\"1MiB\"";

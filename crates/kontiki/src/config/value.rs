@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kontiki_kv::{EventFlags, Policy};
-use kontiki_net::ClientCertificates;
+use kontiki_net::{ClientCertificates, TlsMode};
 use kontiki_node::{CrossSlot, PipelineOrder, Redirect, RedisMode, parse_byte_size};
 use kontiki_types::ClusterVersion;
 
@@ -485,6 +485,27 @@ impl Setting for Policy {
 
     fn to_toml(&self) -> Option<String> {
         Some(quoted(self.name()))
+    }
+}
+
+impl Setting for TlsMode {
+    const PLACEHOLDER: Option<&'static str> = Some("MODE");
+
+    fn read(value: &Value) -> Result<Self, String> {
+        match value.text() {
+            Some("allow") => Ok(Self::Allow),
+            Some("prefer") => Ok(Self::Prefer),
+            Some("require") => Ok(Self::Require),
+            _ => Err(type_error("\"allow\", \"prefer\" or \"require\"", value)),
+        }
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        Some(quoted(match self {
+            Self::Allow => "allow",
+            Self::Prefer => "prefer",
+            _ => "require",
+        }))
     }
 }
 

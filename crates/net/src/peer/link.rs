@@ -157,7 +157,7 @@ impl Outgoing {
     async fn open(&self) -> Result<Connection, LinkDown> {
         let resolved = Resolver::system().resolve(&self.address).await;
         let resolved = resolved.map_err(|error| LinkDown::Broken(chain(&error)))?;
-        let (security, config) = (self.shared.security.now(), &self.shared.config);
+        let (security, config) = (self.shared.security.outbound(), &self.shared.config);
         match timeout(config.connect_timeout, self.handshake(&resolved, &security, config)).await {
             Ok(opened) => opened,
             Err(_) => Err(LinkDown::Broken(format!("connection to {} timed out", self.address))),

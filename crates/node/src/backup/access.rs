@@ -13,7 +13,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the seed addresses and the credentials for a client.
 pub(crate) fn client_settings(node: &ControlPlane) -> (Vec<String>, Options) {
-    let security = node.security.now();
+    let security = node.security.outbound();
     // The advertised address may not be reachable from inside a container, but it is the one that
     // the certificate names.
     let local = security.tls.is_none().then(|| reachable(node.addresses.grpc).to_string());

@@ -31,6 +31,7 @@ mod procedures;
 mod recovery;
 mod restarts;
 mod restore_from;
+mod rolling_tls;
 mod round_trips;
 mod scaling;
 mod shards;
