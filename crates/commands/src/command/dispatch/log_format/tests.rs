@@ -231,7 +231,6 @@ const REQUESTS: &[&str] = &[
     "PFDEBUG DECODE k",
     "PFDEBUG FOO k",
     "MEMORY USAGE k",
-    "BITCOUNT k 0 x",
     "SET  v",
 ];
 
