@@ -89,6 +89,10 @@ impl<'a> Oracle<'a> {
                 .store
                 .simulated()
                 .is_some_and(|it| !it.has_version(ClusterVersion::FOURTH)),
+            predates_version_5: self
+                .store
+                .simulated()
+                .is_some_and(|it| !it.has_version(ClusterVersion::FIFTH)),
             operations: Vec::new(),
             may_be_sharded: self.store.simulated().is_none_or(|it| it.configuration().is_some()),
             is_ordered_per_slot: self.store.orders_per_slot(),

@@ -91,6 +91,9 @@ pub(super) struct History {
     /// Whether the store was below cluster version 4 at the start, so that `EXEC` may abort although
     /// no watched key was written.
     pub(super) predates_exact_watch: bool,
+    /// Whether the store was below cluster version 5 at the start, so that stream commands may
+    /// follow Redis 7.0.
+    pub(super) predates_version_5: bool,
     pub(super) operations: Vec<Operation>,
     pub(super) may_be_sharded: bool,
     /// Whether the store runs with `pipeline-order = "slot"`.

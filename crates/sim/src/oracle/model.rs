@@ -110,9 +110,9 @@ pub(super) struct Model<'a> {
 }
 
 impl<'a> Model<'a> {
-    pub(super) fn new(history: &'a History) -> Self {
+    pub(super) fn new(history: &'a History, version: ClusterVersion) -> Self {
         let now = history.deadline.map_or(DEFAULT_TIME, |deadline| LogTime(deadline.0 - 1));
-        Self { history, machine: SerialMachine::new(now), loaded: Default::default() }
+        Self { history, machine: SerialMachine::new(now, version), loaded: Default::default() }
     }
 
     /// Executes operation `id` in `state`, before the deadline or after it. Returns its outcome and
@@ -249,7 +249,7 @@ impl<'a> Model<'a> {
 
 /// Returns the `DUMP` payload of a string.
 pub(super) fn string_payload() -> Bytes {
-    let mut machine = SerialMachine::new(DEFAULT_TIME);
+    let mut machine = SerialMachine::new(DEFAULT_TIME, ClusterVersion::NEWEST);
     machine.run(0, &Command::new(&["SET", "key", "7"]).0);
     match machine.run(0, &Command::new(&["DUMP", "key"]).0) {
         Reply::Bulk(payload) => payload,
@@ -264,10 +264,10 @@ struct SerialMachine {
 }
 
 impl SerialMachine {
-    fn new(now: LogTime) -> Self {
+    fn new(now: LogTime, version: ClusterVersion) -> Self {
         let machine = Machine::open(MemStore::new()).expect("an empty store opens");
         let mut serial = Self { machine, now };
-        serial.apply(Proposal::upgrade(now, ClusterVersion::NEWEST).to_bytes());
+        serial.apply(Proposal::upgrade(now, version).to_bytes());
         serial
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use kontiki_types::Instant;
+use kontiki_types::{ClusterVersion, Instant};
 
 use super::history::{Action, History, Operation, Outcome};
 use super::model::{Model, State};
@@ -29,7 +29,7 @@ pub(super) fn check(history: &History) -> Checked {
     by_reply.sort_by_key(|&id| history.operations[id].returned);
     let mut search = Search {
         history,
-        model: Model::new(history),
+        models: [ClusterVersion::NEWEST, ClusterVersion::FOURTH].map(|it| Model::new(history, it)),
         is_placed: vec![false; by_reply.len()],
         by_reply,
         order: Vec::new(),
@@ -52,7 +52,8 @@ pub(super) fn check(history: &History) -> Checked {
 
 struct Search<'a> {
     history: &'a History,
-    model: Model<'a>,
+    /// The models of the newest cluster version and of version 4; see [`model_count`].
+    models: [Model<'a>; 2],
     /// The operations in the order of their replies, which is usually close to the serial order.
     by_reply: Vec<usize>,
     is_placed: Vec<bool>,
@@ -135,7 +136,7 @@ impl Search<'_> {
 
     /// Tries each operation that was invoked by `horizon` as the next one.
     fn try_choices(&mut self, state: &State, horizon: Instant) -> bool {
-        let operations = &self.history.operations;
+        let (history, operations) = (self.history, &self.history.operations);
         let pending = self.by_reply.iter().copied().filter(|&id| !self.is_placed[id]);
         let is_enabled = |id: &usize| {
             let operation = &operations[*id];
@@ -154,7 +155,9 @@ impl Search<'_> {
             .into_iter()
             .flat_map(|is_optional| times.iter().map(move |&is_late| (is_optional, is_late)));
         for (is_optional, is_late) in choices {
-            for &id in candidates.iter().filter(|&&id| operations[id].is_optional() == is_optional)
+            let ids = candidates.iter().filter(|&&id| operations[id].is_optional() == is_optional);
+            for (id, model) in
+                ids.flat_map(|&id| (0..model_count(history, id)).map(move |it| (id, it)))
             {
                 let operation = &operations[id];
                 let is_early = is_late
@@ -164,7 +167,9 @@ impl Search<'_> {
                 if discrepancies > self.discrepancies_left {
                     continue;
                 }
-                let Some((outcome, next)) = self.model.step(state, id, is_late) else { continue };
+                let Some((outcome, next)) = self.models[model].step(state, id, is_late) else {
+                    continue;
+                };
                 let is_noop = next.differs_only_in_time(state);
                 if operation.is_optional() && is_noop {
                     continue;
@@ -206,6 +211,14 @@ impl Search<'_> {
         self.is_placed[id] = false;
         is_complete
     }
+}
+
+/// Returns the number of models that may execute an operation. Version 5 changes the results of
+/// stream commands, and each group reaches it at a time that clients cannot see.
+fn model_count(history: &History, id: usize) -> usize {
+    let Action::Run(unit) = &history.operations[id].action else { return 1 };
+    let is_stream_command = |command: &Command| command.name().starts_with('X');
+    1 + usize::from(history.predates_version_5 && unit.commands.iter().any(is_stream_command))
 }
 
 /// Returns whether an operation writes nothing, and is best placed as early as possible. This holds
