@@ -103,7 +103,7 @@ impl<'a> Oracle<'a> {
         episode.run(upgrade).map_err(|violation| episode.explain(violation))?;
         search::check(&episode.history)?;
         let operations = &episode.history.operations;
-        let unknown = operations.iter().filter(|it| it.is_optional()).count() as u64;
+        let unknown = operations.iter().filter(|it| it.is_unresolved()).count() as u64;
         Ok(Coverage { operations: operations.len() as u64 - unknown, unknown })
     }
 
@@ -185,13 +185,13 @@ impl Episode<'_, '_> {
             }
             self.run_round(self.generator.has(Feature::Faults) && round == faulty_round)?;
             // Every unknown outcome doubles the search.
-            if self.history.operations.iter().any(Operation::is_optional) {
+            if self.history.operations.iter().any(Operation::is_unresolved) {
                 break;
             }
         }
         if std::mem::take(&mut self.is_faulty) {
             self.oracle.store.recover()?;
-            if self.history.operations.iter().any(Operation::is_optional) {
+            if self.history.operations.iter().any(Operation::is_unresolved) {
                 self.oracle.store.idle(SETTLE_TIME)?;
             }
         }

@@ -46,11 +46,38 @@ pub(super) struct Operation {
     pub(super) returned: Instant,
     /// The earlier operations of its pipeline that must take effect first.
     pub(super) predecessors: Vec<usize>,
+    /// Whether this is what the next operation of the history may have done while it was blocked.
+    pub(super) is_blocked_attempt: bool,
 }
 
 impl Operation {
     pub(super) fn is_optional(&self) -> bool {
         self.outcome == Outcome::Unknown
+    }
+
+    /// Returns whether a request may still take effect.
+    pub(super) fn is_unresolved(&self) -> bool {
+        self.is_optional() && !self.is_blocked_attempt
+    }
+
+    /// Returns the creation of the consumer of a blocking `XREADGROUP`. As in Redis, other clients
+    /// see it while the command waits.
+    fn blocked_attempt(&self, unit: &Unit) -> Option<Self> {
+        let [command] = &unit.commands[..] else { return None };
+        let [_, _, group, consumer, .., key, _] = &command.0[..] else { return None };
+        let may_block =
+            unit.container == Container::Plain && command.0.iter().any(|it| it == "BLOCK");
+        (may_block && command.name() == "XREADGROUP").then(|| {
+            let mut create = Command::new(&["XGROUP", "CREATECONSUMER"]);
+            create.0.extend([key, group, consumer].map(Clone::clone));
+            Self {
+                action: Action::Run(Unit::plain(create)),
+                outcome: Outcome::Unknown,
+                returned: Instant::MAX,
+                is_blocked_attempt: true,
+                ..self.clone()
+            }
+        })
     }
 }
 
@@ -134,6 +161,7 @@ impl History {
                 invoked: call.sent[start],
                 returned: call.times.get(end - 1).copied().unwrap_or(Instant::MAX),
                 predecessors: Vec::new(),
+                is_blocked_attempt: false,
             };
             let Some(outcome) = classify(unit, call.replies.get(end - 1), is_faulty)? else {
                 continue;
@@ -159,6 +187,7 @@ impl History {
             }
             operation.predecessors.extend(before(declared));
             operation.outcome = outcome;
+            self.operations.extend(operation.blocked_attempt(unit));
             let (first, is_optional) = (self.operations.len(), operation.is_optional());
             if is_optional {
                 operation.returned = Instant::MAX;
@@ -193,6 +222,7 @@ impl History {
             invoked: now,
             returned: Instant::MAX,
             predecessors: Vec::new(),
+            is_blocked_attempt: false,
         });
     }
 

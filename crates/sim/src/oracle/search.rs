@@ -141,6 +141,7 @@ impl Search<'_> {
         let is_enabled = |id: &usize| {
             let operation = &operations[*id];
             operation.invoked <= horizon
+                && !(operation.is_blocked_attempt && self.is_placed[id + 1])
                 && operation.predecessors.iter().all(|&earlier| self.is_placed[earlier])
         };
         let mut candidates: Vec<_> = pending.filter(is_enabled).collect();
