@@ -320,7 +320,7 @@ impl ClusterView {
         let mut skipped = Vec::with_capacity(self.peers.len());
         for (&node, peer) in &mut self.peers {
             if self.has_leases && peer.is_reachable() && peer.counts.receivers(message) == 0 {
-                if let Some(id) = peer.held.renew(now) {
+                if let Some(id) = peer.held.renew(message.payload.len(), now) {
                     peer.sender.push(&StreamItem::LeaseRequest(id));
                     self.needs_poll = true;
                 }

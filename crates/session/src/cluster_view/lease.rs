@@ -24,7 +24,8 @@ pub(super) const QUIET_FOR: Duration = Duration::from_millis(200);
 /// The interval in which a node sends at most one request.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The number of messages that a lease must save per renewal interval.
+/// The number of messages that a lease must save per renewal interval. Each KiB of payload counts
+/// as one more message.
 pub(super) const SAVED_MESSAGES_MIN: u32 = 200;
 
 /// A lease on a peer's subscriptions. Its id is the time of its request.
@@ -44,12 +45,14 @@ impl HeldLease {
     }
 
     /// Counts a message without a subscriber. Returns the id of a request to send, if one is due.
-    pub(super) fn renew(&mut self, now: Instant) -> Option<u64> {
+    pub(super) fn renew(&mut self, payload_bytes: usize, now: Instant) -> Option<u64> {
         if self.interval_end <= now {
             (self.interval_end, self.unwanted) = (now + RENEWAL_INTERVAL, 0);
         }
-        self.unwanted = self.unwanted.saturating_add(1);
-        (self.unwanted == SAVED_MESSAGES_MIN).then(|| {
+        let is_requested = self.unwanted >= SAVED_MESSAGES_MIN;
+        let weight = u32::try_from(1 + payload_bytes / 1024).unwrap_or(u32::MAX);
+        self.unwanted = self.unwanted.saturating_add(weight);
+        (!is_requested && self.unwanted >= SAVED_MESSAGES_MIN).then(|| {
             self.requested.get_or_insert((now, now)).1 = now;
             now.0
         })
