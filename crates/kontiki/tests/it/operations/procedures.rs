@@ -253,7 +253,7 @@ fn manual_membership_follows_the_page_and_the_help() {
 
     nodes.kill(2);
     let (_, help) = run(&mut on_host(&nodes, 2, "kontiki cluster readmit --help")).expect("help");
-    let example = help.split_once("Example:").expect("an example").1;
+    let example = help.split_once("Example:").expect("an example").1.replace("\\\n", "");
     let example = example.replace("10.0.0.1:7101", &nodes.grpc(1));
     let example = example.replace("/new/disk", &nodes.data(7).display().to_string());
     let (node, readmit) = example.split_once('&').expect("two commands");
