@@ -36,9 +36,11 @@ class Side(asyncio.Protocol):
 
     def forward(self) -> None:
         loop, target = asyncio.get_running_loop(), self.other.transport
+        if target is None:
+            return
         while self.queue and self.queue[0][0] <= loop.time():
             _, data = self.queue.popleft()
-            if target is None or target.is_closing():
+            if target.is_closing():
                 continue
             if data:
                 target.write(data)
@@ -49,7 +51,7 @@ class Side(asyncio.Protocol):
 
 
 class Accepted(Side):
-    """The accepted end, which reads nothing until the target is connected."""
+    """The accepted end, which queues its input until the target is connected."""
 
     def __init__(self, delay: float, target: int) -> None:
         super().__init__(delay)
@@ -60,7 +62,6 @@ class Accepted(Side):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         assert isinstance(transport, asyncio.Transport)
-        transport.pause_reading()
         self.connecting = asyncio.create_task(self.connect(transport))
 
     async def connect(self, transport: asyncio.Transport) -> None:
@@ -70,7 +71,7 @@ class Accepted(Side):
         except OSError:
             transport.close()
         else:
-            transport.resume_reading()
+            self.forward()
 
 
 async def listen(delay: float, route: str) -> None:
