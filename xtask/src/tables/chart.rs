@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 
 /// Each system's name in the results, its title and its colour.
 const SYSTEMS: [(&str, &str, &str); 5] = [
-    ("3-groups", "Kontiki, default", "#1f77d0"),
-    ("redis-cluster-wait-1", "Redis Cluster, WAIT 1", "#57606a"),
-    ("etcd", "etcd", "#d98324"),
-    ("redis-cluster", "Redis Cluster (can lose writes)", "#9aa3ad"),
-    ("valkey", "one Valkey", "#3a9d6e"),
+    ("1-node", "Kontiki, 1 node", "#9cc7f0"),
+    ("1-group", "3 nodes, 1 group", "#1f77d0"),
+    ("3-groups", "3 nodes, 3 groups", "#0b3a6b"),
+    ("redis-replicated", "Redis, 2 async replicas", "#9aa3ad"),
+    ("etcd", "etcd, 3 nodes", "#d98324"),
 ];
 
 const WIDTH: usize = 720;
@@ -43,7 +43,7 @@ pub fn render(results: &Value) -> String {
         TOP - 10,
     );
     for (at, (_, title, colour)) in SYSTEMS.iter().enumerate() {
-        let (x, y) = (LEFT + at % LEGEND_COLUMNS * 230, 12 + at / LEGEND_COLUMNS * 20);
+        let (x, y) = (LEFT + at % LEGEND_COLUMNS * 180, 12 + at / LEGEND_COLUMNS * 20);
         let _ = writeln!(out, r#"<rect x="{x}" y="{y}" width="12" height="12" fill="{colour}"/>"#);
         let _ = writeln!(out, r#"<text x="{}" y="{}">{title}</text>"#, x + 17, y + 11);
     }
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn scales_bars_to_the_longest_and_omits_missing_ones() {
-        let ratios = json!({"3-groups": 0.5, "redis-cluster": 2.0});
+        let ratios = json!({"3-groups": 0.5, "redis-replicated": 2.0});
         let chart = render(&json!({"workloads": [{"name": "`SET`", "ratios": ratios}]}));
         assert!(chart.contains(">SET<"), "{chart}");
         assert!(chart.contains(r#"y="76" width="120""#), "{chart}");

@@ -16,11 +16,7 @@ pub fn table(root: &Path, name: &str) -> Result<String> {
         "kv-side-by-side" => {
             Ok(relative_to(&results, "etcd", "etcd") + &format_run(&results, "side-by-side.py"))
         }
-        "kv-sharded" => {
-            Ok(relative_to(&results, "redis-cluster-wait-1", "Redis Cluster with `WAIT 1`")
-                + &format_run(&results, "sharded-side-by-side.py"))
-        }
-        "collections-side-by-side" => Ok(collections(&results)),
+        "scale-out" => Ok(scale_out(&results)),
         "mr" => Ok(map_reduce(&results)),
         "raft" => Ok(raft(&results)),
         "ratio-to-redis" => Ok(ratio_to_redis(&results)),
@@ -30,12 +26,13 @@ pub fn table(root: &Path, name: &str) -> Result<String> {
 }
 
 /// The systems of `ratio-to-redis.py`: their names in the results, and their titles.
-const SYSTEMS: [(&str, &str); 8] = [
+const SYSTEMS: [(&str, &str); 9] = [
     ("1-node", "1 node"),
     ("1-group", "3 nodes, 1 group"),
     ("3-groups", "**3 nodes, 3 groups (default)**"),
     ("redis", "Redis"),
     ("valkey", "Valkey"),
+    ("redis-replicated", "Redis, 2 replicas"),
     ("redis-cluster", "Redis Cluster"),
     ("redis-cluster-wait-1", "Redis Cluster, `WAIT 1`"),
     ("etcd", "etcd"),
@@ -168,8 +165,7 @@ fn relative_to(results: &Value, other: &str, title: &str) -> String {
         "| ratio to {title} | throughput | per server CPU second | p99 latency |\n|---|---:|---:|---:|\n"
     );
     for (workload, label) in WORKLOADS {
-        for (suffix, at) in [("", ""), ("-leader", " at the leader"), ("-spread", " at all nodes")]
-        {
+        for (suffix, at) in [("-leader", " at the leader"), ("-spread", " at all nodes")] {
             let cell = format!("{workload}{suffix}");
             let [ours, theirs] =
                 ["kontiki", other].map(|system| &results["results"][system][&cell]);
@@ -192,18 +188,13 @@ fn ratio(measured: &Value, baseline: &Value) -> Option<f64> {
 /// Formats the command and parameters of a store benchmark.
 fn format_run(results: &Value, script: &str) -> String {
     let (setting, versions) = (&results["setting"], &results["versions"]);
-    let redis = match &versions["redis"] {
-        Value::Null => &versions["redis-cluster"],
-        version => version,
-    };
     format!(
         "\n`python3 bench/{script}`: medians of {} interleaved rounds of {} s, {} B values; \
-         etcd {}, Redis {}; {}\n",
+         etcd {}; {}\n",
         setting["rounds"],
         setting["seconds"],
         setting["value_bytes"],
         text(&versions["etcd"]),
-        text(redis),
         format_servers(results),
     )
 }
@@ -222,42 +213,23 @@ fn format_servers(results: &Value) -> String {
     )
 }
 
-/// Renders throughput versus Redis, then the latency of large versus small collections.
-fn collections(results: &Value) -> String {
-    let rows = |table: &Value| table.as_object().cloned().unwrap_or_default();
-    let (setting, sizes) = (&results["setting"], &results["sizes"]);
-    let mut out = String::from("| 64 clients | throughput, ratio to Redis |\n|---|---:|\n");
-    for (name, row) in rows(&results["rates"]) {
-        // `ratio_to_redis` has these two.
-        if !["ZADD", "a rate limiter's script"].contains(&name.as_str()) {
-            let ratio = format_number(&ratio(&row["kontiki"], &row["redis"]).into(), 1.0, 2);
-            let _ = writeln!(out, "| {name} | {ratio} |");
-        }
-    }
-    let elements = format_number(&setting["elements"], 1.0, 0);
-    let _ = write!(
-        out,
-        "\n| {elements} elements | worst latency ratio to 10 elements | `DEL`, ms | longest wait in a migration, ms |\n\
-         |---|---:|---:|---:|\n",
+/// Renders the busiest node's CPU time on three and nine nodes, and their ratio.
+fn scale_out(results: &Value) -> String {
+    let mut out = String::from(
+        "| µs at the busiest node | 3 nodes | 9 nodes | estimated capacity, 9 to 3 |\n|---|---:|---:|---:|\n",
     );
-    for (kind, delete) in rows(&sizes["delete_ms"]) {
-        let commands = rows(&sizes["commands"]).into_values().filter(|row| row["of"] == kind);
-        let worst = commands.filter_map(|row| ratio(&row["large"], &row["small"])).reduce(f64::max);
-        let worst = format_number(&worst.into(), 1.0, 2);
-        let wait = format_number(&sizes["longest_wait_ms"][&kind], 1.0, 0);
-        let _ = writeln!(out, "| {kind} | {worst} | {} | {wait} |", format_number(&delete, 1.0, 1));
+    for (workload, label) in [
+        ("pipelined_set", "plain clients, `SET` in pipelines of 16"),
+        ("mset", "plain clients, `MSET` of 4 keys"),
+        ("cluster_pipelined_set", "cluster clients, `SET` in pipelines of 16"),
+        ("cluster_fcall", "cluster clients, `FCALL`"),
+        ("cluster_spublish", "cluster clients, `SPUBLISH` in pipelines of 16"),
+    ] {
+        let columns = [&results["micros"]["3"], &results["micros"]["9"], &results["comparisons"]];
+        let cells = columns.map(|column| format_number(&column[workload], 1.0, 1));
+        let _ = writeln!(out, "| {label} | {} |", cells.join(" | "));
     }
-    let _ = writeln!(
-        out,
-        "\n`python3 bench/collections-side-by-side.py`: medians of {} rounds of {} requests, and of {} calls; \
-         Redis {}; {}",
-        setting["rounds"],
-        format_number(&setting["requests"], 1.0, 0),
-        setting["turns"],
-        text(&results["versions"]["redis"]),
-        format_servers(results),
-    );
-    out
+    out + "\n`python3 bench/scale-out.py`: " + &format_servers(results)
 }
 
 /// Labels for the tasks of the MapReduce benchmark.
@@ -268,7 +240,7 @@ const TASKS: [(&str, &str); 7] = [
     ("sort", "sort of 100-byte records, 64 MiB a worker"),
     ("sum", "`sum --by` of a CSV file"),
     ("keys", "word count of distinct words"),
-    ("small", "word count of the books alone, 3.3 MB"),
+    ("small", "word count of 3.3 MB"),
 ];
 
 /// The programs with a column of their own.
