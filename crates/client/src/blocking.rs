@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kontiki_net::proto::DescribeStoreResponse;
 use tokio::runtime::Runtime;
 
 use crate::admin::{Change, ClusterStatus, Health, Members, Reshaped, Slots};
@@ -130,13 +131,13 @@ impl Client {
         self.runtime.block_on(self.client.command(args))
     }
 
-    /// Returns when the last scheduled backup began, in milliseconds since the Unix epoch.
+    /// Describes the store, without its settings and users.
     ///
     /// # Errors
     /// [`Error::MayRetry`] if no node responds in time.
-    pub fn last_backup_ms(&self) -> Result<Option<u64>, Error> {
-        let description = self.runtime.block_on(self.client.describe(&[], false))?;
-        Ok(description.map(|it| it.last_backup_ms).filter(|time| *time > 0))
+    #[doc(hidden)]
+    pub fn describe(&self) -> Result<Option<DescribeStoreResponse>, Error> {
+        self.runtime.block_on(self.client.describe(&[], false))
     }
 
     /// See [`crate::Client::status`].

@@ -145,16 +145,17 @@ function nodeCard({ groups, missing }, { id, condition, resources, ...node }) {
   return card(`Node ${id}`, badge(tone, conditionName(condition)), h("dl.facts", null, items));
 }
 
-/** Renders each node's sync time, and its round-trip time to each peer. @type {(overview: Overview) => VNode} */
+/** Renders each node's sync time, round-trip times and longest pause. @type {(overview: Overview) => VNode} */
 function latencies({ nodes }) {
   const rows = nodes.map(({ id, condition, vitals }) => {
     const sync = duration(vitals?.sync_micros || null);
     const links = nodes.map(({ id: peer }) =>
       vitals?.unreachable.includes(peer) ? badge("bad", "Broken") : duration(vitals?.round_trip_micros[peer] ?? null),
     );
-    return [`Node ${id}`, ["slow-disk", "stalled-disk"].includes(condition) ? badge("warn", sync) : sync, ...links];
+    const disk = ["slow-disk", "stalled-disk"].includes(condition) ? badge("warn", sync) : sync;
+    return [`Node ${id}`, disk, ...links, duration(vitals?.pause_micros ?? null)];
   });
-  const columns = ["Node", ">Disk sync", ...nodes.map(({ id }) => `>To node ${id}`)];
+  const columns = ["Node", ">Disk sync", ...nodes.map(({ id }) => `>To node ${id}`), ">Longest pause"];
   return card("Disks and links", note("Sync and round-trip times"), table("Disks and links", columns, rows));
 }
 

@@ -33,7 +33,12 @@ interface NodeHealth {
   safe_to_stop: boolean;
   stop_blocker: string | null;
   cordoned?: boolean;
-  vitals?: { sync_micros: number; round_trip_micros: Record<number, number>; unreachable: number[] } | null;
+  vitals?: {
+    sync_micros: number;
+    pause_micros: number;
+    round_trip_micros: Record<number, number>;
+    unreachable: number[];
+  } | null;
   resources: {
     data_bytes?: number;
     request_rate?: number;

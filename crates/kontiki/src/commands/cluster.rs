@@ -1,22 +1,21 @@
-//! `kontiki cluster`: cluster status and membership changes.
+//! `kontiki cluster`: the dispatch of its verbs, and membership changes.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use kontiki_client::blocking::Client;
 use kontiki_client::{
-    AddNode, Change, ClusterStatus, Condition, DrainNode, EnableSharding, Health, ImportState,
-    JoinGroup, LeaveGroup, Members, MoveSlots, NodeStatus, Rebalance,
+    AddNode, Change, ClusterStatus, DrainNode, EnableSharding, JoinGroup, LeaveGroup, Members,
+    MoveSlots, NodeStatus, Rebalance,
 };
-use kontiki_terminal::calendar::{format_age, format_utc};
 use kontiki_terminal::{Connector, client_error};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cli::{ClusterArgs, ClusterCommand, CordonArgs, PauseArgs, ReplicaArgs};
-use crate::commands::{decommission, health, remote_groups, reshard};
+use crate::commands::{decommission, health, reshard, status};
 use crate::connect::{AddressArgs, connect};
 
 /// Minimum timeout of a membership change, which may have to send a full snapshot to a new replica.
@@ -33,9 +32,9 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
     match &args.command {
         ClusterCommand::Status { watch, json, address } => {
             if *watch {
-                watch_status(&address.connector()?)
+                status::watch(&address.connector()?)
             } else {
-                print_status(&address.connector()?, *json)
+                status::print(&address.connector()?, *json)
             }
         }
         ClusterCommand::SafeToStop { node, wait, address } => {
@@ -314,191 +313,4 @@ fn has_leader(connector: &Connector, group: u32) -> bool {
     let others = status.nodes.iter().filter(|node| node.alive && node.id != status.node);
     let others = others.filter_map(|node| connector.at(&node.grpc).cluster_status().ok());
     leader(&status).or_else(|| others.filter_map(|status| leader(&status)).next()).unwrap_or(true)
-}
-
-/// The contents of `kontiki cluster status`.
-struct StatusPage {
-    status: ClusterStatus,
-    /// The node that has reported each group of which the addressed node has no replica.
-    reporters: BTreeMap<u32, u64>,
-    health: Option<Health>,
-    import: Option<ImportState>,
-    last_backup_ms: Option<u64>,
-}
-
-/// Fetches the status and the health. The health comes first, since it takes longer.
-fn fetch_status(
-    client: &Client,
-    connector: &Connector,
-) -> Result<StatusPage, kontiki_client::Error> {
-    let health = client.health()?;
-    // Unlike the rest, the checkpoint needs a majority. The verdict reports the import without it.
-    let has_import = |it: &Health| kontiki_node::reports_import(it) && it.failures_tolerated >= 0;
-    let import = match health.as_ref().is_some_and(has_import) {
-        true => client.import_state().unwrap_or_default(),
-        false => None,
-    };
-    let mut status = client.cluster_status()?;
-    let reporters = health.as_ref().map(|it| remote_groups::add(&mut status, it, connector));
-    let last_backup_ms = client.last_backup_ms().unwrap_or_default();
-    Ok(StatusPage {
-        status,
-        reporters: reporters.unwrap_or_default(),
-        health,
-        import,
-        last_backup_ms,
-    })
-}
-
-fn print_status(connector: &Connector, json: bool) -> Result<()> {
-    let fetched = fetch_status(&connector.admin_client()?, connector);
-    let page = fetched.map_err(|error| connector.connect_error(error))?;
-    let text = if json { format!("{:#}\n", status_json(&page)) } else { status_table(&page) };
-    match std::io::stdout().write_all(text.as_bytes()) {
-        // The reader has closed the pipe.
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-        written => Ok(written?),
-    }
-}
-
-/// Prints the status twice a second until Ctrl-C, redrawing in place on a terminal.
-fn watch_status(connector: &Connector) -> Result<()> {
-    let client = connector.admin_client()?;
-    let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
-    loop {
-        let text = match fetch_status(&client, connector) {
-            Ok(page) => status_table(&page),
-            Err(error) => format!("{error}\n"),
-        };
-        let mut out = std::io::stdout().lock();
-        if write!(out, "{clear}{text}").and_then(|()| out.flush()).is_err() {
-            // The reader has closed the pipe.
-            return Ok(());
-        }
-        drop(out);
-        std::thread::sleep(Duration::from_millis(500));
-    }
-}
-
-fn status_json(
-    StatusPage { status, reporters, health, import, last_backup_ms }: &StatusPage,
-) -> Value {
-    let nodes = status.nodes.iter().map(|node| {
-        json!({
-            "id": node.id,
-            "pid": node.pid,
-            "resp": node.resp,
-            "resp_tls": Some(&node.resp_tls).filter(|address| !address.is_empty()),
-            "grpc": node.grpc,
-            "http": node.http,
-            "alive": node.alive,
-            "incarnation": format!("{:016x}", node.incarnation),
-            "version": node.version,
-        })
-    });
-    let groups = status.groups.iter().map(|group| {
-        json!({
-            "id": group.id,
-            "answered_by": reporters.get(&group.id).unwrap_or(&status.node),
-            "leader": Some(group.leader).filter(|leader| *leader != 0),
-            "term": group.term,
-            "commit": group.commit,
-            "applied": group.applied,
-            "first_index": group.first_index,
-            "last_index": group.last_index,
-            "voters": group.voters,
-            "learners": group.learners,
-            "replicas": group.replicas.iter().map(|replica| json!({
-                "node": replica.node,
-                "matched": replica.matched,
-                "snapshot": replica.snapshot,
-            })).collect::<Vec<_>>(),
-        })
-    });
-    json!({
-        "cluster": format!("{:016x}", status.cluster_id),
-        "answered_by": status.node,
-        "nodes": nodes.collect::<Vec<_>>(),
-        "groups": groups.collect::<Vec<_>>(),
-        "without_state": status.without_state,
-        "health": health.as_ref().map(kontiki_node::health_json),
-        "last_backup_ms": last_backup_ms,
-        "import": import.as_ref().map(|ImportState { checkpoint, updated_at_ms, .. }| json!({
-            "source": checkpoint.source,
-            "phase": checkpoint.phase,
-            "offset": checkpoint.offset,
-            "updated_at_ms": updated_at_ms,
-        })),
-    })
-}
-
-fn status_table(
-    StatusPage { status, reporters, health, import, last_backup_ms }: &StatusPage,
-) -> String {
-    use std::fmt::Write;
-    let is_empty = |id: u64| {
-        let mut nodes = health.iter().flat_map(|health| &health.nodes);
-        nodes.any(|node| node.id == id && node.condition() == Condition::Empty)
-    };
-    let mut text = health.as_ref().map(health::verdict).unwrap_or_default();
-    if let Some(time) = *last_backup_ms {
-        let _ =
-            writeln!(text, "last scheduled backup: {}, {} ago", format_utc(time), format_age(time));
-    }
-    if let Some(import) = import {
-        let _ = writeln!(text, "importing from {}", import.checkpoint.source);
-    }
-    text.extend(health.as_ref().map(|health| health::table(health) + "\n"));
-    for node in &status.nodes {
-        let alive = if node.alive { "alive" } else { "silent" };
-        let tls = match node.resp_tls.as_str() {
-            "" => String::new(),
-            address => format!("  resp-tls {address}"),
-        };
-        let _ = writeln!(
-            text,
-            "node {}  {alive}  pid {}  resp {}  grpc {}  http {}{tls}",
-            node.id,
-            node.pid,
-            if node.resp.is_empty() { "off" } else { &node.resp },
-            node.grpc,
-            node.http
-        );
-    }
-    for group in &status.without_state {
-        let _ = writeln!(
-            text,
-            "group {group}  node {} has lost its state, and waits for a snapshot from a peer",
-            status.node
-        );
-    }
-    for group in &status.groups {
-        let leader = match group.leader {
-            0 => "none".to_owned(),
-            leader => format!("node {leader}"),
-        };
-        let reporter = reporters.get(&group.id).map(|node| format!("  (from node {node})"));
-        let _ = writeln!(
-            text,
-            "group {}  leader {leader}  term {}  commit {}  applied {}  last {}  voters {:?}  \
-             learners {:?}{}",
-            group.id,
-            group.term,
-            group.commit,
-            group.applied,
-            group.last_index,
-            group.voters,
-            group.learners,
-            reporter.unwrap_or_default()
-        );
-        for replica in &group.replicas {
-            // The leader's match index describes the lost directory of an empty node.
-            let matched = if is_empty(replica.node) { 0 } else { replica.matched };
-            let behind = group.last_index.saturating_sub(matched);
-            let note = if replica.snapshot { "  receiving a snapshot" } else { "" };
-            let _ =
-                writeln!(text, "  node {}  matched {matched}  behind {behind}{note}", replica.node);
-        }
-    }
-    text
 }

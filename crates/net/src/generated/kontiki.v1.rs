@@ -678,7 +678,7 @@ pub struct DescribeStoreRequest {
     #[prost(bool, tag = "2")]
     pub with_users: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeStoreResponse {
     /// The value of each requested setting. That of an unknown one is empty.
     #[prost(string, repeated, tag = "1")]
@@ -692,6 +692,31 @@ pub struct DescribeStoreResponse {
     /// The start of the last scheduled backup, in milliseconds since the Unix epoch, or 0.
     #[prost(uint64, tag = "4")]
     pub last_backup_ms: u64,
+    #[prost(uint32, tag = "5")]
+    pub cluster_version: u32,
+    /// The nodes from which the responding node has a current health report.
+    #[prost(message, repeated, tag = "6")]
+    pub latencies: ::prost::alloc::vec::Vec<NodeLatencies>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeLatencies {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// The typical time of a sync, or 0 if the node has not measured any.
+    #[prost(uint64, tag = "2")]
+    pub sync_micros: u64,
+    /// The longest pause of the node's process in the last minute.
+    #[prost(uint64, tag = "3")]
+    pub pause_micros: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub round_trips: ::prost::alloc::vec::Vec<RoundTrip>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RoundTrip {
+    #[prost(uint64, tag = "1")]
+    pub peer: u64,
+    #[prost(uint64, tag = "2")]
+    pub micros: u64,
 }
 /// A value's type. Values other than strings use Kontiki's own encoding, and must be
 /// passed back unchanged. With 128 added, the pair continues the collection of the preceding pair.

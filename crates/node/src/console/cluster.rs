@@ -56,6 +56,7 @@ fn describe_vitals(vitals: &NodeVitals) -> Value {
         vitals.round_trips.iter().map(|(peer, time)| (peer.0.to_string(), time.as_micros() as u64));
     json!({
         "sync_micros": vitals.sync_time.as_micros() as u64,
+        "pause_micros": vitals.longest_pause.as_micros() as u64,
         "round_trip_micros": round_trips.collect::<Value>(),
         "unreachable": vitals.unreachable.iter().map(|peer| peer.0).collect::<Value>(),
     })

@@ -1,8 +1,10 @@
 //! The description of the store for the command line.
 
 use kontiki_kv::command::users::{self, AllUsers, Home};
-use kontiki_net::proto::{DescribeStoreRequest, DescribeStoreResponse};
+use kontiki_net::proto::{DescribeStoreRequest, DescribeStoreResponse, NodeLatencies, RoundTrip};
+use kontiki_replica::health::NodeVitals;
 use kontiki_replica::host::{AccessControl, ServerConfig};
+use kontiki_types::NodeId;
 use tonic::Status;
 
 use crate::grpc::service::{KvService, error_reply_status};
@@ -19,6 +21,8 @@ impl KvService {
             settings: request.settings.into_iter().map(setting).collect(),
             has_password: node.authenticate(users::DEFAULT, b"").is_some(),
             last_backup_ms: value(node.control.metadata.own().backup),
+            cluster_version: node.local.routing_table().cluster_version().get().into(),
+            latencies: node.local.health().nodes.iter().map(latencies).collect(),
             ..DescribeStoreResponse::default()
         };
         if request.with_users {
@@ -26,5 +30,17 @@ impl KvService {
             response.users = users::split_reply(reply).map_err(error_reply_status)?.1.to_bytes();
         }
         Ok(response)
+    }
+}
+
+fn latencies((node, vitals): (&NodeId, &NodeVitals)) -> NodeLatencies {
+    let round_trips = vitals.round_trips.iter();
+    NodeLatencies {
+        node: node.0,
+        sync_micros: vitals.sync_time.as_micros() as u64,
+        pause_micros: vitals.longest_pause.as_micros() as u64,
+        round_trips: round_trips
+            .map(|(peer, time)| RoundTrip { peer: peer.0, micros: time.as_micros() as u64 })
+            .collect(),
     }
 }

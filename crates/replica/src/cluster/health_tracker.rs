@@ -9,8 +9,8 @@ use kontiki_types::{CollectBTree, Instant, NodeId};
 
 use super::Nodes;
 use crate::health::{
-    HealthMessage, HealthReport, NodeVitals, Reports, Sickness, SyncSamples, SyncTotals, judge,
-    needs_samples,
+    HealthMessage, HealthReport, NodeVitals, Pauses, Reports, Sickness, SyncSamples, SyncTotals,
+    judge, needs_samples,
 };
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
@@ -65,6 +65,7 @@ pub(crate) struct HealthTracker {
     /// The time of the next round, once there has been one.
     round_at: Option<Instant>,
     samples: SyncSamples,
+    pauses: Pauses,
     tracked: BTreeMap<NodeId, TrackedNode>,
 }
 
@@ -85,7 +86,7 @@ impl HealthTracker {
         nodes: &Nodes,
         now: Instant,
     ) -> bool {
-        self.round_at = Some(now + ROUND_INTERVAL);
+        let due = self.round_at.replace(now + ROUND_INTERVAL).unwrap_or(now);
         self.tracked.retain(|node, it| is_current(&it.report, nodes) || *node == nodes.id());
         let is_sender = |peer: &NodeId| {
             nodes.clocks().last_contact(*peer).is_some_and(|at| now.since(at) < SILENCE_MAX)
@@ -100,6 +101,7 @@ impl HealthTracker {
             boot: (nodes.me().incarnation, nodes.me().boot),
             round: own.report.round + 1,
             sync: self.samples.record(totals),
+            pause_micros: self.pauses.record(due, now).as_micros() as u64,
             is_full,
             is_sick: own.sickness.value.is_some(),
             senders,
@@ -190,6 +192,7 @@ impl TrackedNode {
             has_broken_link: self.has_broken_link.value,
             is_recovering: self.sickness.lower > 0,
             sync_time: Duration::from_micros(sync_micros),
+            longest_pause: Duration::from_micros(report.pause_micros),
             round_trips: links
                 .filter_map(|(&peer, &micros)| Some((peer, Duration::from_micros(micros?))))
                 .collect_btree(),

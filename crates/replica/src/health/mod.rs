@@ -11,6 +11,7 @@
 
 mod cliques;
 mod judge;
+mod pauses;
 mod report;
 mod sync_latency;
 #[cfg(test)]
@@ -19,6 +20,7 @@ mod view;
 
 pub use judge::Sickness;
 pub(crate) use judge::{judge, needs_samples};
+pub(crate) use pauses::Pauses;
 pub(crate) use report::{HealthMessage, HealthReport, Reports};
 pub(crate) use sync_latency::SyncSamples;
 pub use sync_latency::SyncTotals;

@@ -18,6 +18,8 @@ pub(crate) struct HealthReport {
     /// The report's number in this boot, from 1.
     pub(crate) round: u64,
     pub(crate) sync: SyncLatency,
+    /// The longest recent pause of its process. Only operators use it.
+    pub(crate) pause_micros: u64,
     pub(crate) is_full: bool,
     /// Whether the node has judged itself sick. All peers then apply the thresholds for recovery.
     pub(crate) is_sick: bool,
@@ -48,5 +50,5 @@ pub(crate) struct HealthMessage {
     pub(crate) reports: Vec<HealthReport>,
 }
 
-wire!(struct HealthReport { node, boot, round, sync, is_full, is_sick, senders });
+wire!(struct HealthReport { node, boot, round, sync, pause_micros, is_full, is_sick, senders });
 wire!(struct HealthMessage { sent_at, echo, reports });

@@ -17,6 +17,8 @@ pub struct NodeVitals {
     pub has_broken_link: bool,
     /// The typical time of a sync, or the age of a stalled one.
     pub sync_time: Duration,
+    /// The longest pause of its process in the last minute. Up to 250 ms of a pause go unnoticed.
+    pub longest_pause: Duration,
     /// The round-trip time to each peer that it reaches.
     pub round_trips: BTreeMap<NodeId, Duration>,
     /// The running nodes that it does not reach.

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use kontiki_testkit::ports::free_address;
 use kontiki_testkit::process::Process;
@@ -76,6 +77,44 @@ fn emptied_node_blocks_a_rolling_restart_until_it_votes() {
 
 #[test]
 #[ignore = "slow"]
+fn status_reveals_a_node_that_has_paused() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::up(&dir, 1);
+    cluster.client(0).fill(100, "v");
+    cluster.freeze(2);
+    std::thread::sleep(Duration::from_millis(1300));
+    cluster.thaw(2);
+    until("the pause in the JSON", || {
+        let status: Value =
+            serde_json::from_str(&cluster.cluster(0, &["status", "--json"])).ok()?;
+        let latencies = &status["nodes"][2]["latencies"];
+        let is_complete = latencies["round_trip_micros"]["2"].is_u64()
+            && latencies["sync_micros"].is_u64()
+            && status["cluster_version"] == 5;
+        (is_complete && latencies["pause_micros"].as_u64()? > 1_000_000).then_some(())
+    });
+    until("the pause in the table", || {
+        let status = cluster.cluster(0, &["status"]);
+        let row = status.split_once("LONGEST PAUSE")?.1.lines().find(|it| it.starts_with("3 "))?;
+        (row.split_whitespace().nth(3)?.parse::<f64>().ok()? > 1000.0).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn safe_to_stop_warns_if_an_address_overrides_the_configured_node() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::up(&dir, 1);
+    let file = dir.join("node-2.toml");
+    std::fs::write(&file, "id = 2\n").expect("write the file");
+    let file = file.to_str().expect("UTF-8");
+    let output = safe_to_stop(&cluster, 0, &["--wait", "60", "--config", file]);
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "node 1 is safe to stop\n", "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("overrides --config"), "{output:?}");
+}
+
+#[test]
+#[ignore = "slow"]
 fn verdict_needs_no_majority() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);
@@ -121,16 +160,19 @@ fn node_keeps_serving_while_another_group_is_down() {
 #[ignore = "slow"]
 fn waiting_initial_member_answers_probes_and_names_the_missing_peer() {
     let (_root, dir) = temp_dir();
-    let [http, peer] = [0; 2].map(|_| free_address().expect("a port").to_string());
+    let [http, grpc, peer] = [0; 3].map(|_| free_address().expect("a port").to_string());
     let mut command = Command::new(kontiki());
     command.args(["node", "--id", "1", "--bootstrap", "--peer", &format!("2={peer}")]);
-    command.args(["--listen", "127.0.0.1:0", "--listen-grpc", "127.0.0.1:0"]);
+    command.args(["--listen", "127.0.0.1:0", "--listen-grpc", &grpc]);
     command.args(["--listen-http", &http, "--dir"]).arg(dir.join("data"));
     let mut node = Process::start(command, &dir.join("node"));
     let reason = format!("waiting to bootstrap: cannot reach node 2 at {peer} (Connection refused");
     await_probe(&http, "/healthz", 200, "ok");
     await_probe(&http, "/readyz", 503, &reason);
     until("a warning", || node.stderr().contains(&reason).then_some(()));
+    let arguments = ["cluster", "status", "--timeout", "1", "--addr", &grpc];
+    let status = Command::new(kontiki()).args(arguments).output().expect("run the command");
+    assert!(String::from_utf8_lossy(&status.stderr).contains("initial members"), "{status:?}");
     node.signal("TERM");
     assert!(node.wait(TIMEOUT).success());
 }
