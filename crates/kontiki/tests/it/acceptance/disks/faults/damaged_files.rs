@@ -60,7 +60,13 @@ pub(super) fn table(context: &Context) -> Result<Value> {
 }
 
 pub(super) fn manifest(context: &Context) -> Result<Value> {
-    check_repaired(context, |path| name(path).starts_with('v') && !is_table(path), 500)
+    check_repaired(context, is_current_manifest, 500)
+}
+
+/// Returns whether the file `current` points to `path`. An obsolete manifest may linger, but is never read.
+fn is_current_manifest(path: &Path) -> bool {
+    let pointer = std::fs::read(path.with_file_name("current")).unwrap_or_default();
+    pointer.first_chunk().is_some_and(|&it| name(path) == format!("v{}", u64::from_le_bytes(it)))
 }
 
 /// The scrub interval for [`unread_files`].
