@@ -226,8 +226,6 @@ fn parse_bitcount(args: &Args<'_>) -> Result<Parsed, Reply> {
 
 fn parse_range(start: &Bytes, end: &Bytes, unit: Option<&Bytes>) -> Result<BitRange, Reply> {
     let (start, end) = (parse_integer(start)?, parse_integer(end)?);
-    // Such a range is empty in every string, and Redis then does not validate the unit.
-    let unit = unit.filter(|_| start >= 0 || end >= 0 || start <= end);
     Ok(BitRange { start, end, unit: parse_unit(unit)? })
 }
 
