@@ -5,6 +5,9 @@
 
 use std::time::{Duration, Instant};
 
+use kontiki_kv::Reply;
+
+use crate::support::group::Group;
 use crate::support::pair::{Difference, Pair, Request};
 use crate::support::redis::{Protocol, Server};
 use crate::support::requests::{
@@ -71,6 +74,17 @@ fn mixed_type_commands_match_redis() {
         compare(&server, protocol, steps.collect());
     }
     println!("figure commands {}", seeds as usize * COMMANDS);
+}
+
+/// The comparison omits such an index, which Redis truncates.
+#[test]
+fn lset_rejects_an_index_beyond_32_bits() {
+    let mut group = Group::new();
+    group.run("RPUSH list a b c");
+    for index in [i64::MIN, (1 << 32) + 1, i64::MAX] {
+        let reply = group.run(&format!("LSET list {index} x"));
+        assert_eq!(reply, Reply::Error("ERR index out of range".into()));
+    }
 }
 
 /// The databases under test.

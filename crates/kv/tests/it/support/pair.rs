@@ -111,9 +111,11 @@ impl Pair {
         answers.try_for_each(|(request, (ours, theirs))| compare_replies(request, ours, theirs))
     }
 
-    /// Returns whether a request triggers an overflow in Redis, which then sets the first element.
+    /// Returns whether Redis would truncate an `LSET` index to 32 bits, and set the wrong element.
     fn overflows_in_redis(request: &[Bytes]) -> bool {
-        matches!(request, [name, _, index, _] if name.eq_ignore_ascii_case(b"LSET") && *index == i64::MIN.to_string())
+        let [name, _, index, _] = request else { return false };
+        let index = String::from_utf8_lossy(index).parse::<i64>();
+        name.eq_ignore_ascii_case(b"LSET") && index.is_ok_and(|it| i32::try_from(it).is_err())
     }
 
     fn set_clock(&mut self, time: &Frame) {
