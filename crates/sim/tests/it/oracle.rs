@@ -45,17 +45,24 @@ fn rolling_upgrade_from_version_4_is_serializable() {
     passes("rolling_upgrade_from_version_4_is_serializable", &config);
 }
 
+#[test]
+#[ignore = "nightly"]
+fn version_2_reruns_pipelined_scripts_with_undeclared_keys() {
+    let features = [Feature::UndeclaredKeys, Feature::Pipelines];
+    let config = OracleConfig { version: ClusterVersion::SECOND, ..OracleConfig::new(3, features) };
+    passes("version_2_reruns_pipelined_scripts_with_undeclared_keys", &config);
+}
+
 /// The transaction protocol of cluster version 2 has known anomalies, which test the oracle itself.
 #[test]
 #[ignore = "nightly"]
 fn detects_the_anomalies_of_version_2() {
     use Feature::*;
-    let cases: [(&[Feature], &str); 5] = [
+    let cases: [(&[Feature], &str); 4] = [
         (&[SortPatterns], "Strict serializability"),
         (&[KeyspaceWrites], "Strict serializability"),
         (&[KeyspaceInTransactions], "Strict serializability"),
         (&[KeyspaceInTransactions], "Valid transactions run"),
-        (&[UndeclaredKeys, Pipelines], "Valid transactions run"),
     ];
     for (features, property) in cases {
         let config = OracleConfig {

@@ -45,8 +45,8 @@ const DIFFERS: &str = "A script is aborted with an error after 5 seconds.";
 /// scripts, so clients never see it.
 const MISSING_PREFIX: &[u8] = b"ELSEWHERE ";
 
-/// The error for a pipelined script that accesses an undeclared key of another group. It cannot be
-/// rerun, because the connection's later commands are already in flight.
+/// The error of releases before 0.5.0 for a pipelined script that accesses an undeclared key of another
+/// group.
 pub const CROSS_SLOT: &str = "ERR a script that others follow in a pipeline has asked for a key of another group that it \
      did not declare; nothing was written";
 
