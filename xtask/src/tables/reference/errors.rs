@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail, ensure};
 
 use super::{sources, string_value};
+use crate::rust_source::Token;
 use crate::tree::Tree;
 
 pub const PAGE: &str = "docs/reference/errors.md";
@@ -62,9 +63,33 @@ pub fn render(tree: &Tree, page: &str) -> Result<String> {
 
 fn messages(tree: &Tree) -> BTreeSet<String> {
     sources(tree, |path| path.split('/').nth(1).is_some_and(|name| has_word(CRATES, name)))
-        .flat_map(|source| source.tokens)
-        .filter_map(|token| parse_message(&string_value(token.text)?))
+        .flat_map(|source| (0..source.tokens.len()).map(move |at| template(&source.tokens, at)))
+        .filter_map(|text| parse_message(&text?))
         .collect()
+}
+
+/// Returns the string literal at `at` as a format string. If it opens the array of a `concat` call,
+/// the other elements follow it.
+fn template(tokens: &[Token<'_>], at: usize) -> Option<String> {
+    let mut text = string_value(tokens[at].text)?;
+    if !tokens[..at].iter().rev().take(4).map(|it| it.text).eq(["[", "&", "(", "concat"]) {
+        return Some(text);
+    }
+    let mut depth = 0;
+    for token in &tokens[at + 1..] {
+        match (token.text, depth) {
+            ("]", 0) => break,
+            ("(" | "[", _) => depth += 1,
+            (")" | "]", _) => depth -= 1,
+            (",", _) | (_, 1..) => {}
+            (element, _) => match string_value(element) {
+                Some(literal) => text += &literal,
+                None if text.ends_with("{}") => {}
+                None => text += "{}",
+            },
+        }
+    }
+    Some(text)
 }
 
 /// Returns `literal` with `…` for its variable parts, if it is an error code followed by a text.
@@ -103,6 +128,13 @@ mod tests {
         let page = "| `` TRYAGAIN raise `memory` to … `` | Why |\n```text\nERR syntax error\n```\n";
         assert_eq!(rendered("| `TRYAGAIN raise` | Why |").unwrap(), page);
         assert_eq!(rendered(page).unwrap(), page);
+    }
+
+    #[test]
+    fn joins_the_parts_of_a_concatenated_message() {
+        let code = r#"concat(&[b"ERR no '", cut(&name[1..], "x"), b"' in ", key.as_bytes()])"#;
+        let found = messages(&Tree::from_files(&[("crates/kv/src/lib.rs", code)]));
+        assert_eq!(Vec::from_iter(found), ["ERR no '…' in …"]);
     }
 
     #[test]

@@ -20,6 +20,7 @@ fn sources(tree: &Tree, filter: impl Fn(&str) -> bool) -> impl Iterator<Item = S
 /// Returns the text of a string or byte string literal, or `None` for any other token.
 fn string_value(token: &str) -> Option<String> {
     let quoted = token.trim_start_matches('b').strip_prefix('"')?.strip_suffix('"')?;
-    let joined: String = quoted.split("\\\n").map(str::trim_start).collect();
+    let mut lines = quoted.split("\\\n");
+    let joined: String = lines.next().into_iter().chain(lines.map(str::trim_start)).collect();
     Some(joined.replace("\\\"", "\"").replace("\\r", "").replace("\\n", "\n"))
 }
