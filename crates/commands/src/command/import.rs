@@ -1,7 +1,7 @@
 //! The requests and effects of a live import (docs/internals/live-import.md).
 //!
 //! While a store follows a Redis server, only the importer may change keys. Its writes execute at
-//! [`IMPORT_TIME`], before every deadline, so no command needs to know about imports.
+//! [`IMPORT_TIME`], before every deadline, so no command needs its own rules for their expiry.
 
 use bytes::Bytes;
 use kontiki_types::LogTime;

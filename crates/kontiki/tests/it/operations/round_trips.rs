@@ -141,7 +141,18 @@ fn generate(key: &str, random: &mut SplitMix64) -> Vec<String> {
 #[test]
 fn import_reads_whatever_export_writes() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::any(1, &dir, 3);
+    check_export_and_import(&Cluster::any(1, &dir, 3), &dir);
+}
+
+/// Up to version 4, `XSETID` can lower a stream's last id below a deleted one.
+#[test]
+fn import_reads_an_export_of_version_4() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_settings(1, &dir, 3, &[("KONTIKI_CLUSTER_VERSION_MAX", "4")]);
+    check_export_and_import(&cluster, &dir);
+}
+
+fn check_export_and_import(cluster: &Cluster, dir: &Path) {
     let mut store = Connection::new(&cluster.nodes[0].resp);
     let keys: Vec<String> = (0..scaled(600, 150)).map(|number| format!("key:{number}")).collect();
     let mut random = SplitMix64::new(1);
@@ -156,9 +167,9 @@ fn import_reads_whatever_export_writes() {
     let library = b"#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
     store.headers("FUNCTION LOAD BLOB", library);
     let expected = store.describe(&keys);
-    tool(&cluster, &dir, "export all.rdb");
+    tool(cluster, dir, "export all.rdb");
     store.headers("FLUSHALL; FUNCTION FLUSH", b"");
-    tool(&cluster, &dir, "import all.rdb");
+    tool(cluster, dir, "import all.rdb");
     for (actual, expected) in store.describe(&keys).iter().zip(&expected) {
         assert_eq!(actual, expected);
     }

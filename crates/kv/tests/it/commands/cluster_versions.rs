@@ -9,7 +9,7 @@ use crate::support::redis::{Protocol, to_frame};
 use crate::support::requests::text;
 
 /// Commands, and a part of their logged replies before and at version 5.
-const CASES: [[&str; 3]; 10] = [
+const CASES: [[&str; 3]; 11] = [
     ["ZADD z 0.1 m; ZSCAN z 0", "$0.10000000000000001]", "$0.1]"],
     ["RPUSH l a; OBJECT ENCODING l", "quicklist", "listpack"],
     ["SADD t a; OBJECT ENCODING t", "hashtable", "listpack"],
@@ -22,6 +22,7 @@ const CASES: [[&str; 3]; 10] = [
         "lag, :1",
         "lag, :0",
     ],
+    ["XADD s 5 a b; XDEL s 5; XSETID s 3", "+OK", "current max_deleted_entry_id"],
     ["ACL SETUSER u alldbs; ACL SETUSER u -debug", "Unknown command", "+OK"],
     ["ACL SETUSER u +wait -@blocking", "+wait]", "-@blocking]"],
 ];

@@ -418,7 +418,12 @@ impl WriteCommand for XSetId {
         let Some((mut stream, expires)) = get_collection::<Stream>(state, &self.key)? else {
             return Err(error::fixed(error::NO_SUCH_KEY));
         };
-        let message = if stream.last_entry_id() > Some(self.last) {
+        // Redis 7.0 lacks this check, and an import must repeat whatever its source has accepted.
+        let is_import = state.now() != state.clock();
+        let checks_deleted = state.level() >= ClusterVersion::FIFTH && !is_import;
+        let message = if checks_deleted && stream.deleted > self.last {
+            "The ID specified in XSETID is smaller than current max_deleted_entry_id"
+        } else if stream.last_entry_id() > Some(self.last) {
             "The ID specified in XSETID is smaller than the target stream top item"
         } else if self.added.is_some_and(|added| added < stream.len() as u64) {
             "The entries_added specified in XSETID is smaller than the target stream length"

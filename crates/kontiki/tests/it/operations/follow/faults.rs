@@ -94,6 +94,10 @@ fn run(mut migration: Migration, seed: u64) {
     program.run_destructive();
 
     // From here on nothing is flushed or copied again, so no error is covered up.
+    migration.write("XADD lowered 5 a b");
+    migration.write("XDEL lowered 5");
+    // Redis 7.0 accepts and replicates this, whereas later versions refuse it.
+    migration.write("EVAL redis.pcall('XSETID','lowered','3') 0");
     importer.kill();
     program.run(steps);
     importer = migration.follow();
