@@ -3,8 +3,10 @@
 //!
 //! [`kontiki_types::injection`] describes the bugs. A search uses the same runs and faults as
 //! `kontiki sim`, and no checker knows which bug is enabled. One bug is in the real state engine,
-//! which is not simulated; `files` covers it.
+//! which is not simulated; `files` covers it. Another needs the gateway of an older release, which
+//! `chains` imitates.
 
+mod chains;
 mod files;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -42,11 +44,7 @@ pub fn run_of(bug: InjectedBug) -> fn(u64) -> Checked {
         | InjectedBug::WorkerLeaseIgnored => mapreduce_cluster::moments,
         InjectedBug::AnyErrorIsDamage => files::one_is_refused,
         InjectedBug::LevelIgnored => |seed| Upgrade { shards: 0 }.run(seed),
-        // Only older cluster versions have chains.
-        InjectedBug::PairReordered => |seed| {
-            let config = SwarmConfig { is_legacy: true, ..SwarmConfig::default() };
-            swarm::run(seed, &config).violation.map_or(Ok(()), Err)
-        },
+        InjectedBug::PairReordered => chains::keeps_its_order,
         bug if bug.affects_migration() => swarm::shards,
         InjectedBug::LastServedFirst
         | InjectedBug::WaitersLeftBehind

@@ -1,0 +1,63 @@
+//! A chain of pipelined writes that travel separately, over a lossy network.
+//!
+//! A current gateway submits a whole chain at once, so random faults do not separate its writes. An
+//! older one submits each write as it arrives, which matters during a rolling upgrade.
+
+use std::time::Duration;
+
+use kontiki_kv::command::{Parsed, parse};
+use kontiki_kv::{Proposal, Reply, WriteRequest};
+use kontiki_replica::{Answer, Ask, RETENTION_MILLIS, SessionWrite};
+use kontiki_types::{ClientId, ClusterVersion, Incarnation, LogTime, Seq, Slot};
+
+use crate::invariants::{Checked, Violation};
+use crate::network::Quality;
+use crate::store_cluster::{StoreCluster, StoreConfig};
+
+const LENGTH: u64 = 8;
+
+/// Increments a counter in a chain. Each reply must be the position of its write.
+pub(super) fn keeps_its_order(seed: u64) -> Checked {
+    let config = StoreConfig { newest: ClusterVersion::THIRD, ..StoreConfig::default() };
+    let mut cluster = StoreCluster::new(config, seed);
+    cluster.run(Duration::from_secs(1))?;
+    cluster.network().set_quality(Quality::unreliable());
+    let gateway = cluster.node_ids()[0];
+    let now = cluster.log_time_of(gateway).unwrap_or(LogTime(0));
+    let mut tickets = Vec::new();
+    for position in 1..=LENGTH {
+        tickets.push(cluster.request(gateway, increment(position, now)));
+        cluster.run(Duration::from_millis(2))?;
+    }
+    cluster.run(Duration::from_secs(5))?;
+    for response in cluster.take_responses() {
+        let Some(Answer::Reply(reply)) = response.answer else { continue };
+        let position = 1 + tickets.iter().take_while(|it| **it != Some(response.ticket)).count();
+        if reply != Reply::Integer((position as u64).cast_signed()) {
+            let message = format!("increment {position} returns {reply:?}");
+            return Err(Violation::new("Commands of a connection keep their order", message));
+        }
+    }
+    Ok(())
+}
+
+fn increment(position: u64, now: LogTime) -> Ask {
+    let Ok(Parsed::Write(write)) = parse(&["INCR".into(), "counter".into()], 0) else {
+        unreachable!("INCR is a write")
+    };
+    let mut command = Vec::new();
+    write.encode(&mut command);
+    let client = ClientId { incarnation: Incarnation(1), boot: 0, connection: 0 };
+    let seq = Seq(position);
+    let request = WriteRequest {
+        client,
+        seq,
+        low: Seq(1),
+        deadline: LogTime(now.0 + RETENTION_MILLIS),
+        after: (position > 1).then(|| Seq(position - 1)),
+        slot: Slot::default(),
+        command: command.into(),
+    };
+    let proposal = Proposal::write(LogTime(0), request).to_bytes();
+    Ask::Write(SessionWrite { client, seq, proposal })
+}
