@@ -70,7 +70,7 @@ test("a slow disk is named, with its sync time", async () => {
   await assertCounting();
   const { page: overview } = await openPage(browser, `${cluster.url}/#overview`);
   const row = cardOf(overview, "Disks and links").getByRole("row", { name: /^Node 2/ });
-  assert.match(await row.innerText(), /^Node 2\s+\d{3}\sms\s+[\d.]+\s[µm]s\s+–\s+[\d.]+\s[µm]s/);
+  assert.match(await row.innerText(), /^Node 2\s+\d{3}\sms\s+[\d.]+\s[µm]s\s+–\s+[\d.]+\s[µm]s\s+[\d.]+\s[µm]?s$/);
   await assertUsable(overview);
   await overview.close();
   await press("Repair node 2");
