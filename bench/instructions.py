@@ -4,8 +4,9 @@
 The load comes from redis-benchmark: 64 clients, 50,000 existing keys of 128 B, and a sorted set of
 as many members. Callgrind slows the node down, which would inflate whatever a clock triggers. So
 the slow log, retries and consistency checks are off, and heartbeats are rare. What an idle node
-executes in the same time is subtracted, or a slow disk would raise the counts. Batches are larger
-than at full speed, and no flush is included. The limits are for x86-64.
+executes in the same time is subtracted, or a slow disk would raise the counts. So are write-back,
+flushes and compaction, which timers start during whichever workload follows the writes. Batches
+are larger than at full speed. The limits are for x86-64.
 
 With --aged, the store first gets renewed and cancelled deadlines, further databases and deleted
 data. The limits are then a quarter higher.
@@ -94,6 +95,29 @@ TUNABLES = ":".join(f"glibc.cpu.x86_rep_{name}_threshold={10**9}" for name in ("
 # instructions per `SET`, depending on how the threads happen to have filled the heap.
 UNCOUNTED = ("_mi_malloc_generic", "mi_free_try_collect_mt")
 
+# The entry points of background work, as patterns for the ends of their names.
+WRITE_BACK = r"Machine<S>>::commit_at"
+STORAGE_THREADS = r"engine::Persist>::(?:persist|check_space|compact)"
+
+
+def calls_to(function: str, profile: str) -> tuple[int, int]:
+    """Returns the number of calls to a function, and their inclusive instruction count."""
+    edges = re.findall(rf"^cfn=.*{function}\ncalls=(\d+) .*\n\S+ (\d+)", profile, re.MULTILINE)
+    return sum(int(calls) for calls, _ in edges), sum(int(cost) for _, cost in edges)
+
+
+def foreground_instructions(profile: str, seconds: float) -> int:
+    """Returns a callgrind profile's total, less the background work."""
+    total = re.search(r"^totals: ([1-9]\d*)$", profile, re.MULTILINE)
+    if not total:
+        raise SystemExit("error: callgrind's profile has no instruction count")
+    _, background = calls_to(STORAGE_THREADS, profile)
+    commits, write_back = calls_to(WRITE_BACK, profile)
+    # The timer commits at most once a second. More commits mean that the commands force them.
+    if commits <= seconds + 1:
+        background += write_back
+    return int(total[1]) - background
+
 
 class Profiled(Kontiki):
     """One group under callgrind, with its data loaded."""
@@ -104,6 +128,7 @@ class Profiled(Kontiki):
         output("cc", "-O2", "-shared", "-fPIC", ROOT / "bench/slow-clock.c", "-o", clock)
         launcher = ["env", f"GLIBC_TUNABLES={TUNABLES}", f"LD_PRELOAD={clock}"]
         launcher += ["valgrind", "-q", "--tool=callgrind", "--trace-children=yes"]
+        launcher += ["--compress-strings=no"]
         launcher += [*(f"--toggle-collect={name}" for name in UNCOUNTED), "--collect-atstart=yes"]
         launcher += ["--instr-atstart=no", f"--callgrind-out-file={run.directory / name}/out.%p"]
         super().__init__(run, name, "--config", str(config), nodes=nodes, launcher=launcher)
@@ -182,12 +207,10 @@ class Profiled(Kontiki):
         if self.leader() != self.port:
             raise SystemExit("error: the leader changed during the measurement")
         [dump] = self.directory.glob(f"out.{pid}.*")
-        total = re.search(rb"^totals: ([1-9]\d*)$", dump.read_bytes(), re.MULTILINE)
-        if not total:
-            raise SystemExit(f"error: no instruction count in {dump}")
+        total = foreground_instructions(dump.read_text(), seconds)
         for dump in self.directory.glob("out.*.*"):
             dump.unlink()
-        return int(total[1]), seconds
+        return total, seconds
 
 
 def main() -> None:
