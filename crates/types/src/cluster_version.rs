@@ -27,8 +27,11 @@ impl ClusterVersion {
     /// Version 5: renewable snapshot barriers.
     pub const FIFTH: Self = Self(5);
 
+    /// Version 6: staged loading of large keys, and exact accounting of flushed keys.
+    pub const SIXTH: Self = Self(6);
+
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self::FIFTH;
+    pub const NEWEST: Self = Self::SIXTH;
 
     /// The last version that added a client command or changed a command's result. From this
     /// version on, the request path skips its version checks.
