@@ -294,7 +294,7 @@ pub(crate) struct OverwriteArgs {
     /// Allow a non-empty target: overwrite keys of the same name, and keep the others.
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Like --replace, and then delete every key that is not in the source.
+    /// Like --replace, and also delete every key that is not in the source.
     #[arg(long)]
     pub(crate) mirror: bool,
 }
