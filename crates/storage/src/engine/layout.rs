@@ -7,6 +7,8 @@ use lsm_tree::TableId;
 
 /// The subdirectory of a tree that holds its tables.
 pub(super) const TABLES_DIR: &str = "tables";
+/// The subdirectory of a tree in which a purge assembles the next version. It holds no data.
+pub(super) const SCRATCH_DIR: &str = "scratch";
 /// The data block size. At half a page, most blocks lie within a single page.
 pub(super) const BLOCK_BYTES: u32 = 2 << 10;
 /// The file that points to the current manifest: version (8), the manifest's XXH3-128 (16),

@@ -40,6 +40,7 @@ use super::memtable::deferred_drop;
 use super::memtable::overlay::{EngineCounters, EngineCounts, FlushBatch, Overlay};
 use super::merge::{Merge, Source, source};
 use super::sst::paced_io::with_writeback;
+use super::sst::purge::PURGE_BYTES;
 use super::sst::reader::Reader;
 use super::sst::space_sample::SampledRow;
 use super::sst::tables::{
@@ -409,6 +410,7 @@ impl GroupShared {
     /// Stalls a write: flushes the largest overlay, unless a concurrent flush has already freed
     /// enough of the budget. Also compacts this tree if it has too many runs.
     fn stall(&self) -> Result<(), EngineError> {
+        self.make_room();
         let bytes = |group: &Self| group.charged_bytes.load(Ordering::Relaxed);
         if let Some(largest) = self.budget.largest(bytes) {
             let _guard = largest.flush_lock.lock().unwrap_or_else(PoisonError::into_inner);
@@ -434,6 +436,23 @@ impl GroupShared {
         let is_full = matches!(result, Err(EngineError::Failed { full: true, .. }));
         *until() = is_full.then(|| Instant::now() + DISK_FULL_BACKOFF);
         if is_full { Ok(()) } else { result }
+    }
+
+    /// Purges the tables of any group until a flush leaves room for the next purge, if the disk is
+    /// full. A mass deletion could otherwise fill the reserve with tombstones, and free nothing.
+    fn make_room(&self) {
+        let is_short = || {
+            self.tree.trees.is_disk_full.load(Ordering::Relaxed)
+                && self.tree.free_bytes() < PURGE_BYTES + self.budget.used() as u64
+        };
+        if is_short() {
+            for group in self.budget.live_groups() {
+                // A failed purge loses nothing, and the driver's own compactions report the cause.
+                while is_short() && matches!(group.compact(Effort::Space), Ok(Compacted::Reclaimed))
+                {
+                }
+            }
+        }
     }
 
     /// Runs one compaction step, after any that is in progress on another thread.
@@ -499,6 +518,7 @@ impl GroupShared {
     }
 
     fn persist(&self, force: bool) -> Result<LogId, EngineError> {
+        self.make_room();
         let _guard = self.flush_lock.lock().unwrap_or_else(PoisonError::into_inner);
         self.persist_locked(force)
     }

@@ -2,6 +2,7 @@
 
 mod disk;
 mod errors;
+mod purge;
 mod row_indexes;
 mod space;
 mod suite;

@@ -6,7 +6,8 @@
 //! relative to the rows they may cover, or a [sample](super::space_sample) shows that a quarter of
 //! the bytes are dead, all upper levels are compacted downwards, smallest compaction first. The
 //! tombstones are dropped at the bottom level. This writes about three times the space that it
-//! reclaims, or less.
+//! reclaims, or less. If the disk may have no room for that, tables are [purged](super::purge) one
+//! by one instead.
 //!
 //! A compaction's input files stay on disk while older tree versions reference them. `lsm-tree`
 //! drops old versions only during the next compaction, which may never come, so this module drops
@@ -15,20 +16,18 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use kontiki_wal::disk::is_full;
 use lsm_tree::compaction::{Leveled, PullDown};
 use lsm_tree::{AbstractTree, AnyTree, Table};
 
 use super::paced_io::{ObsoleteFiles, with_writeback};
+use super::purge::{OBSOLETE_DIVISOR, RECLAIM_BYTES_MIN};
 use super::space_sample::SpaceSample;
 use super::tables::{Tables, Tree};
 use crate::engine::{Compacted, Effort};
 
 /// Reclaim space when tombstones may cover one in this many rows or bytes.
 const TOMBSTONE_DIVISOR: u64 = 4;
-/// The reclamation threshold on a full disk.
-const TOMBSTONE_DIVISOR_DISK_FULL: u64 = 16;
-/// The minimum reclaimable bytes that justify a compaction.
-const RECLAIM_BYTES_MIN: u64 = 1 << 20;
 /// The level 0 compaction threshold, in tables. A compaction rewrites all of the next level, so a
 /// higher threshold lowers write amplification, but every read probes each table's filter.
 const L0_THRESHOLD: u8 = 8;
@@ -71,12 +70,11 @@ impl TombstoneStats {
         stats
     }
 
-    /// Returns whether compacting downwards would reclaim enough space. The threshold is lower on a
-    /// full disk.
-    fn is_worth_reclaiming(&self, is_scarce: bool) -> bool {
+    /// Returns whether compacting downwards would reclaim enough space.
+    fn is_worth_reclaiming(&self) -> bool {
         let deleted = self.upper.min(self.rows);
         let bytes = u128::from(self.bytes) * u128::from(deleted) / u128::from(self.rows.max(1));
-        deleted * reclaim_divisor(is_scarce) >= self.rows && bytes >= u128::from(RECLAIM_BYTES_MIN)
+        deleted * TOMBSTONE_DIVISOR >= self.rows && bytes >= u128::from(RECLAIM_BYTES_MIN)
     }
 
     /// Returns whether the bottom level is mostly tombstones, which were moved there without being
@@ -115,20 +113,52 @@ impl Tree {
     }
 
     fn step(&self, tables: &Tables, effort: Effort) -> Result<Compacted, lsm_tree::Error> {
-        let tree = &tables.tree;
+        let is_scarce = self.trees.is_disk_full.load(Ordering::Relaxed);
+        if effort >= Effort::Space {
+            if is_scarce || self.needs_purge(tables) {
+                let outcome = self.purge(tables)?;
+                if is_scarce || outcome == Compacted::Reclaimed {
+                    return Ok(outcome);
+                }
+            } else {
+                tables.cancel_purge();
+            }
+        }
+        // On a full disk, save the temporary space for purges.
+        if is_scarce {
+            return Ok(Compacted::Nothing);
+        }
+        let outcome = self.merge(&tables.tree, effort);
+        if !matches!(outcome, Ok(Compacted::Nothing | Compacted::Held)) {
+            let has_failed = matches!(&outcome, Err(lsm_tree::Error::Io(error)) if is_full(error));
+            tables.has_merge_failed.store(has_failed, Ordering::Relaxed);
+        }
+        outcome
+    }
+
+    /// Returns whether there is space to reclaim, and a merge might not fit on a disk that is not
+    /// yet full.
+    fn needs_purge(&self, tables: &Tables) -> bool {
+        let merge_bytes_max = tables.tree.disk_space().min(FULL_COMPACTION_BYTES_MAX);
+        (tables.has_merge_failed.load(Ordering::Relaxed) || self.free_bytes() < merge_bytes_max)
+            && (tables.is_purging() || self.has_dead_rows(TombstoneStats::from_tree(&tables.tree)))
+    }
+
+    fn has_dead_rows(&self, deletions: TombstoneStats) -> bool {
+        deletions.is_worth_reclaiming() || self.is_worth_reclaiming(|sample| sample.dead_bytes)
+    }
+
+    fn merge(&self, tree: &AnyTree, effort: Effort) -> Result<Compacted, lsm_tree::Error> {
         let before = fingerprint(tree);
         let oldest = self.oldest_view().saturating_sub(1);
         // With only a few level 0 tables above the bottom level, a compaction would just move them,
         // at the cost of a manifest write.
         let is_due = table_count(tree, 0) >= L0_THRESHOLD.into()
             || (1..BOTTOM_LEVEL).any(|level| table_count(tree, level) > 0);
-        let is_scarce = self.trees.is_disk_full.load(Ordering::Relaxed);
-        // On a full disk, save the temporary space for compactions that reclaim some.
-        if is_due && !is_scarce {
+        if is_due {
             tree.compact(Arc::new(leveled()), oldest)?;
         }
         if effort == Effort::Reads
-            && !is_scarce
             && fingerprint(tree) == before
             && let Some(level) = idle_compaction_target(tree)
         {
@@ -139,23 +169,23 @@ impl Tree {
         }
         match effort {
             Effort::Needed => Ok(Compacted::Nothing),
-            Effort::Space | Effort::Reads => self.reclaim(tree, is_scarce),
+            Effort::Space | Effort::Reads => self.reclaim(tree),
         }
     }
 
     /// Returns whether the bytes that `gain` estimates from a sample justify a compaction.
     pub(crate) fn is_worth_reclaiming(&self, gain: impl FnOnce(&SpaceSample) -> u64) -> bool {
         let Some(reader) = self.reader() else { return false };
-        let divisor = reclaim_divisor(self.trees.is_disk_full.load(Ordering::Relaxed));
+        let is_scarce = self.trees.is_disk_full.load(Ordering::Relaxed);
+        let divisor = if is_scarce { OBSOLETE_DIVISOR } else { TOMBSTONE_DIVISOR };
         let needed = (reader.disk_bytes / divisor).max(RECLAIM_BYTES_MIN);
         reader.disk_bytes >= needed && reader.space_sample().map_or(0, gain) >= needed
     }
 
-    fn reclaim(&self, tree: &AnyTree, is_scarce: bool) -> Result<Compacted, lsm_tree::Error> {
+    fn reclaim(&self, tree: &AnyTree) -> Result<Compacted, lsm_tree::Error> {
         let (before, oldest) = (fingerprint(tree), self.oldest_view());
         let deletions = TombstoneStats::from_tree(tree);
-        let has_dead_rows = deletions.is_worth_reclaiming(is_scarce)
-            || self.is_worth_reclaiming(|sample| sample.dead_bytes);
+        let has_dead_rows = self.has_dead_rows(deletions);
         if !has_dead_rows && !deletions.bottom_is_mostly_tombstones() {
             return Ok(Compacted::Nothing);
         }
@@ -182,10 +212,6 @@ impl Tree {
         }
         Ok(if fingerprint(tree) == before { Compacted::Nothing } else { Compacted::Reclaimed })
     }
-}
-
-fn reclaim_divisor(is_scarce: bool) -> u64 {
-    if is_scarce { TOMBSTONE_DIVISOR_DISK_FULL } else { TOMBSTONE_DIVISOR }
 }
 
 fn leveled() -> Leveled {

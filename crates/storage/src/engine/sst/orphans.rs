@@ -20,7 +20,7 @@ use kontiki_wal::disk::{RealDisk, replace_file};
 use lsm_tree::{AbstractTree, AnyTree, TableId};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::engine::layout::{CURRENT, TABLES_DIR, manifest_path, table_path};
+use crate::engine::layout::{CURRENT, SCRATCH_DIR, TABLES_DIR, manifest_path, table_path};
 
 /// The flushes and compactions in progress on a tree.
 #[derive(Default)]
@@ -127,5 +127,13 @@ pub(crate) fn remove_temporary(tree: &Path) -> io::Result<()> {
             fs::remove_file(tree.join(name))?;
         }
     }
-    Ok(())
+    remove_scratch(tree)
+}
+
+/// Removes a tree's scratch directory, if it has one.
+pub(super) fn remove_scratch(tree: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(tree.join(SCRATCH_DIR)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }

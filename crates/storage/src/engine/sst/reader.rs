@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use lsm_tree::merge::Merger;
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
-use lsm_tree::{AbstractTree, AnyTree, InternalValue, SeqNo, Slice, TableId};
+use lsm_tree::{AbstractTree, AnyTree, InternalValue, SeqNo, Slice, Table, TableId};
 
 use kontiki_types::CollectBTree;
 
 use super::lookup_cache::VersionId;
 use super::row_index::{AbbreviatedKeys, FirstBlock, IndexedTable, Location, RowIndexes};
-use super::space_sample::SpaceSample;
+use super::space_sample::{SpaceSample, TableSample};
 use crate::engine::corruption::RetryDeadline;
 
 /// An immutable version of a tree, which keeps its tables alive. A read returns only rows with
@@ -34,6 +34,7 @@ pub(crate) struct Reader {
     /// The number of level 0 runs.
     pub(crate) unmerged_runs: usize,
     space_sample: OnceLock<SpaceSample>,
+    table_samples: OnceLock<Vec<TableSample>>,
 }
 
 /// A sorted run of non-overlapping tables.
@@ -70,11 +71,11 @@ impl Reader {
         let existing = previous.into_iter().flat_map(|previous| all_tables(&previous.runs));
         let existing: BTreeMap<TableId, &Arc<IndexedTable>> =
             existing.map(|indexed| (indexed.table.id(), indexed)).collect_btree();
-        let indexed = |table: &lsm_tree::Table| match existing.get(&table.id()) {
+        let indexed = |table: &Table| match existing.get(&table.id()) {
             Some(&indexed) => Arc::clone(indexed),
             None => Arc::new(IndexedTable::new(tree.id(), table.clone())),
         };
-        let run = |tables: &[lsm_tree::Table]| Run::new(tables.iter().map(indexed).collect());
+        let run = |tables: &[Table]| Run::new(tables.iter().map(indexed).collect());
         let levels: Vec<Vec<Run>> = tables
             .iter_levels()
             .map(|level| level.iter().map(|run_tables| run(run_tables)).collect())
@@ -90,6 +91,7 @@ impl Reader {
             disk_bytes: tree.disk_space(),
             unmerged_runs: tree.l0_run_count(),
             space_sample: OnceLock::new(),
+            table_samples: OnceLock::new(),
         }
     }
 
@@ -108,6 +110,51 @@ impl Reader {
             let sample = SpaceSample::take(&tables, &self.row_indexes).ok()?;
             Some(self.space_sample.get_or_init(|| sample))
         })
+    }
+
+    /// Returns a sample of each table, which the first call takes.
+    pub(crate) fn table_samples(&self) -> lsm_tree::Result<&[TableSample]> {
+        if let Some(samples) = self.table_samples.get() {
+            return Ok(samples);
+        }
+        let mut samples = Vec::new();
+        for (run, Run { tables, .. }) in self.runs.iter().enumerate() {
+            for table in tables {
+                samples.push(TableSample::take(table, &self.row_indexes, |key, is_tombstone| {
+                    self.is_obsolete(run, key, is_tombstone)
+                })?);
+            }
+        }
+        Ok(self.table_samples.get_or_init(|| samples))
+    }
+
+    /// Returns all tables, each with the number of its run. Run 0 is the newest.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (usize, &Table)> {
+        let runs = self.runs.iter().enumerate();
+        runs.flat_map(|(number, run)| run.tables.iter().map(move |it| (number, &it.table)))
+    }
+
+    /// Returns whether this version would read the same without the entry for `key` in the run
+    /// `run`: a newer run has the key, or the entry is a tombstone and no older run has it.
+    pub(crate) fn is_obsolete(
+        &self,
+        run: usize,
+        key: &[u8],
+        is_tombstone: bool,
+    ) -> lsm_tree::Result<bool> {
+        let hash = Filter::get_hash(key);
+        let has_key = |runs: &[Run]| -> lsm_tree::Result<bool> {
+            // Bypass the row indexes, whose eviction and latency statistics are for client reads.
+            for table in runs.iter().flat_map(|run| run.tables(key)).map(|it| &it.table) {
+                if table.metadata.key_range.contains_key(key)
+                    && table.get(key, SeqNo::MAX, hash)?.is_some()
+                {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        Ok(has_key(&self.runs[..run])? || (is_tombstone && !has_key(&self.runs[run + 1..])?))
     }
 
     /// Returns the value for `key`.

@@ -20,6 +20,7 @@ use super::orphans::TableWriters;
 use super::paced_io::remove_tree;
 use super::reader::{Published, Reader};
 use super::row_index::RowIndexes;
+use super::space_sample::TableSample;
 use crate::engine::Presence;
 use crate::engine::corruption::{describe, is_corruption, with_retries};
 use crate::engine::io_pause::{IoPause, PauseFilterFactory};
@@ -70,6 +71,10 @@ pub(crate) struct Tables {
     visible: SequenceNumberCounter,
     /// The tables already counted in the bytes-written metric.
     counted: Mutex<BTreeSet<TableId>>,
+    /// The tables that are yet to be [purged](super::purge), the next one last.
+    pub(super) purge_queue: Mutex<Vec<TableSample>>,
+    /// Whether the last merge failed for lack of space. The free space does not show a quota.
+    pub(super) has_merge_failed: AtomicBool,
 }
 
 /// A tree's first sequence number. Not 0, which as an instant selects the oldest retained version.
@@ -121,8 +126,15 @@ impl Trees {
         let tables = tree.current_version();
         let counted = tables.iter_tables().map(|table| table.metadata.id).collect_btree();
         let published = Published::new(&tree, Arc::clone(&self.row_indexes));
-        let writers = TableWriters::default();
-        Ok(Tables { tree, published, writers, visible, counted: Mutex::new(counted) })
+        Ok(Tables {
+            tree,
+            published,
+            writers: TableWriters::default(),
+            visible,
+            counted: Mutex::new(counted),
+            purge_queue: Mutex::default(),
+            has_merge_failed: AtomicBool::new(false),
+        })
     }
 }
 
@@ -159,6 +171,13 @@ impl Tree {
     /// Returns the tables, if the tree exists on disk.
     pub(crate) fn tables(&self) -> Option<&Tables> {
         self.tables.get()
+    }
+
+    /// Returns the free space on the tree's disk, or `u64::MAX` if it is unknown.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        // The tree's own directory may not exist yet.
+        let engine = self.path.parent().unwrap_or(&self.path);
+        RealDisk.free_space(engine).unwrap_or(u64::MAX)
     }
 
     /// Returns the current table files.
