@@ -1,6 +1,7 @@
 //! Modified keys, for invalidating client-side caches.
 
 use bytes::Bytes;
+use kontiki_commands::command::staging::is_staging_key;
 use kontiki_types::{ClientId, split_key};
 
 /// The maximum number of keys buffered between two polls. Beyond it, all keys count as modified.
@@ -18,7 +19,7 @@ pub struct ChangedKeys {
 
 impl ChangedKeys {
     pub(crate) fn add(&mut self, writer: Option<ClientId>, key: &[u8]) {
-        if self.all {
+        if self.all || is_staging_key(key) {
             return;
         }
         let (_, key) = split_key(key);

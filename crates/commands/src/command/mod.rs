@@ -14,7 +14,7 @@
 //! | `numeric`, `glob`, `framework` | the building blocks of a command |
 //! | `slot_ranges`, `txn` | per-group parts of keyspace commands; two-phase commit steps |
 //! | `generic`, `types`, `scripting` | the commands |
-//! | `run` | a pipeline's commands as one request |
+//! | `run`, `staging` | a pipeline's commands as one request; staged loading of large values |
 //! | `table` | lookup by name and by log tag, and parsing |
 //! | `server` | node-local commands, and ACL users, whose rules name table entries |
 //! | `dispatch` | execution, log encoding and properties of any [`Parsed`] command |
@@ -51,6 +51,8 @@ pub mod run;
 pub mod scripting;
 pub(crate) mod server;
 pub(crate) mod slot_ranges;
+#[doc(hidden)]
+pub mod staging;
 pub mod table;
 pub mod txn;
 pub(crate) mod types;

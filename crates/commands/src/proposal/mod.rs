@@ -326,6 +326,14 @@ impl Proposal {
         encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(Write::is_client_write)
     }
 
+    /// Returns whether an encoded proposal is a [`Write::Transaction`]. Unlike other clients' writes,
+    /// it may carry the steps of a staged load, which need cluster version 6.
+    #[doc(hidden)]
+    pub fn is_native_transaction(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&WRITE)
+            && encoded.get(COMMAND..).is_some_and(Write::is_native_transaction)
+    }
+
     /// Returns whether an encoded proposal is a [`Write::Txn`].
     pub fn is_txn_step(encoded: &[u8]) -> bool {
         encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(Write::is_txn_step)

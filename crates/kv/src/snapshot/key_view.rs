@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use kontiki_commands::command::import::IMPORT_KEY;
+use kontiki_commands::command::staging::is_staging_key;
 use kontiki_commands::key_row::{KeyRow, restorable_part};
 use kontiki_types::{LogId, LogTime, SLOTS, SYSTEM_DATABASE, Slot};
 use kontiki_values::position::ScanPosition;
@@ -213,9 +214,10 @@ impl<V: StoreView> KeyView<V> {
                     return Ok(page);
                 }
                 let header = row.meta()?;
-                // A store that is restored from a backup follows no source.
+                // A store that is restored from a backup follows no source, and has no uploads.
                 let is_wanted = key.starts_with(prefix)
                     && key != IMPORT_KEY
+                    && !is_staging_key(&key)
                     && !self.slots.flushed().hides(&key, header.version)
                     && (any_kind || header.kind == Kind::String);
                 if is_wanted && !header.is_expired(self.log_time) {

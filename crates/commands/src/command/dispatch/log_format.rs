@@ -13,6 +13,9 @@ const OWNERSHIP_TAG: u8 = 24;
 /// The tag of a transaction step.
 const TXN_TAG: u8 = 231;
 
+/// The tag of [`Write::Transaction`].
+const NATIVE_TRANSACTION_TAG: u8 = 21;
+
 /// The tags of the system commands that carry clients' writes.
 const CLIENT_TAGS: [u8; 6] = [20, 21, 22, 23, 26, 150];
 
@@ -29,6 +32,11 @@ impl Write {
             tags::write_cluster_version(*tag) <= ClusterVersion::ALL_COMMANDS
                 || CLIENT_TAGS.contains(tag)
         })
+    }
+
+    /// Returns whether `encoded` is a [`Write::Transaction`].
+    pub(crate) fn is_native_transaction(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&NATIVE_TRANSACTION_TAG)
     }
 
     /// Returns whether `encoded` is a [`Write::Txn`].

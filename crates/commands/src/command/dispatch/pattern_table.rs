@@ -32,6 +32,7 @@ use crate::command::scripting::scripts::{
     Eval, ExecScripts, KeepScript, ScriptExists, ScriptFlush, ScriptKill, ScriptLoad, ScriptText,
 };
 use crate::command::server::users::{AllUsers, ChangeUser, DeleteUsers};
+use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::txn::barrier::RenewBarrier;
 use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
@@ -128,7 +129,7 @@ static CLASSES: [[Class; 256]; 2] = classes! {
         FunctionFlush FunctionKill FunctionList FunctionLoad FunctionRestore FunctionStats
         KeepLibraries LibrariesOf RefusedCall AllUsers ChangeUser DeleteUsers
         Assign AwaitResolved AwaitedKeys ImportFence ImportStep Publish RaiseImportEpoch
-        RecordAccess RenewBarrier StaleVersions WatchAbsent;
+        RecordAccess RenewBarrier SetStagingLease StagePart StaleVersions WatchAbsent;
     per_argument:
         HDel.fields HExpire.fields HGetDel.fields HGetEx.fields HMGet.fields HPersist.fields
         HSet.pairs HSetEx.pairs HTtl.fields SAdd.members SMIsMember.members SRem.members

@@ -7,10 +7,10 @@ use kontiki_values::codec::{DecodeError, Reader};
 
 use super::index::str_eq;
 use super::{CommandId, Entry, Flag};
-use crate::command::framework::declare::{CommandEncoding, Decoder};
+use crate::command::framework::declare::{CommandEncoding, Declared, Decoder};
 use crate::command::framework::no_touch;
 use crate::command::txn::{barrier, resolved};
-use crate::command::{Read, TABLES, Write, import, run};
+use crate::command::{Read, TABLES, Write, import, run, staging};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
 type WriteDecoder = fn(&mut Reader<'_>) -> Result<Write, DecodeError>;
@@ -44,7 +44,7 @@ pub(crate) fn write_cluster_version(tag: u8) -> ClusterVersion {
     ENCODINGS[1][usize::from(tag)].map_or(ClusterVersion::NEWEST, |encoding| encoding.since)
 }
 
-/// Returns whether the write with this tag belongs to a `denyoom` command.
+/// Returns whether the write with this tag belongs to a `denyoom` command, or stages a value.
 pub(crate) fn needs_memory(tag: u8) -> bool {
     static DENY_OOM: LazyLock<[bool; 256]> = LazyLock::new(|| {
         let mut deny_oom = [false; 256];
@@ -54,6 +54,7 @@ pub(crate) fn needs_memory(tag: u8) -> bool {
                     matches!(encoding.decoder, Decoder::Write(_));
             }
         }
+        deny_oom[usize::from(staging::StagePart::ENCODING.tag)] = true;
         deny_oom
     });
     DENY_OOM[usize::from(tag)]
@@ -81,6 +82,7 @@ pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 25
     }
     add_all(&mut encodings, &run::ENCODINGS);
     add_all(&mut encodings, &import::ENCODINGS);
+    add_all(&mut encodings, &staging::ENCODINGS);
     add_all(&mut encodings, &no_touch::ENCODINGS);
     add_all(&mut encodings, &barrier::ENCODINGS);
     add_all(&mut encodings, &resolved::ENCODINGS);

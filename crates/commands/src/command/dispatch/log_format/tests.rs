@@ -12,6 +12,7 @@ use crate::command::scripting::functions::{
     Function, Home, KeepLibraries, Library, libraries_of, with_libraries,
 };
 use crate::command::scripting::scripts::{ExecScripts, KeepScript, text_of};
+use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::txn::barrier::RenewBarrier;
 use crate::command::txn::fetch::Fetch;
 use crate::command::txn::locks::LockSet;
@@ -413,6 +414,22 @@ fn coordinator_requests() -> Vec<Parsed> {
         ImportFence { epoch: 300 }.into(),
         RaiseImportEpoch { epoch: 300 }.into(),
         RenewBarrier { id: txn.id }.into(),
+        StagePart {
+            key: key.clone(),
+            copy: "copy".into(),
+            record: "record".into(),
+            upload: 300,
+            number: 2,
+            is_last: true,
+            replaces: false,
+            expires: Some(now),
+            kind: Kind::List,
+            before: 400,
+            form: key.clone(),
+        }
+        .into(),
+        SetStagingLease { copy: key.clone(), record: key.clone(), upload: 300, releases: true }
+            .into(),
         AwaitResolved { slot: txn.home }.into(),
         WatchAbsent { keys: vec![key.clone()] }.into(),
         RecordAccess { keys: vec![key.clone()], scripts: vec![key.clone()] }.into(),
