@@ -29,6 +29,16 @@ use crate::types::{Compare, Op, OpResult, Status, Version, Versioned};
 #[doc(hidden)]
 pub const LOAD_METADATA: &str = "kontiki-load";
 
+/// The value of [`LOAD_METADATA`] for a load that keeps existing keys. Its results say for each
+/// operation whether it was applied.
+#[doc(hidden)]
+pub const LOAD_IF_ABSENT: &str = "if-absent";
+
+/// The name in a `Command` call with stored keys, whose argument is an encoded step of a staged load.
+/// Nodes of earlier releases reject it as an unknown command.
+#[doc(hidden)]
+pub const STAGE_COMMAND: &str = "kontiki-stage";
+
 /// The bytes by which a collection's row in a load may exceed `entry-bytes-max`. An element may have
 /// filled an entry when it was added, with less framing and under a shorter key.
 #[doc(hidden)]
@@ -239,7 +249,22 @@ impl Client {
     /// # Errors
     /// See [`Client::batch`].
     pub async fn load_stored(&self, ops: &[Op]) -> Result<(), Error> {
-        match self.send_load(ops.to_vec()).await {
+        self.load(ops, "1").await.map(drop)
+    }
+
+    /// Applies sets like [`Client::load_stored`], but keeps the keys that exist, and returns their
+    /// number. The store must have cluster version 6: nodes of earlier releases overwrite them.
+    ///
+    /// # Errors
+    /// See [`Client::batch`].
+    #[doc(hidden)]
+    pub async fn load_absent_stored(&self, ops: &[Op]) -> Result<u64, Error> {
+        self.load(ops, LOAD_IF_ABSENT).await
+    }
+
+    /// Sends a load with this value of [`LOAD_METADATA`]. Returns the number of keys that it kept.
+    async fn load(&self, ops: &[Op], mode: &'static str) -> Result<u64, Error> {
+        match self.send_load(ops.to_vec(), mode).await {
             // The store has `cross-slot = "refuse"`, or cluster version 1.
             Err(Error::NotApplied { message, .. }) if message.contains("CROSSSLOT") => {}
             result => return result,
@@ -248,35 +273,59 @@ impl Client {
         for op in ops {
             parts.entry(Slot::of(op.key())).or_default().push(op.clone());
         }
-        let mut calls = JoinSet::new();
+        let (mut calls, mut kept) = (JoinSet::new(), 0);
         for part in parts.into_values() {
             if calls.len() == SLOT_LOADS_MAX
                 && let Some(joined) = calls.join_next().await
             {
-                joined.map_err(|error| task_error(&error))??;
+                kept += joined.map_err(|error| task_error(&error))??;
             }
             let client = self.clone();
-            calls.spawn(async move { client.send_load(part).await });
+            calls.spawn(async move { client.send_load(part, mode).await });
         }
         while let Some(joined) = calls.join_next().await {
-            joined.map_err(|error| task_error(&error))??;
+            kept += joined.map_err(|error| task_error(&error))??;
         }
-        Ok(())
+        Ok(kept)
     }
 
-    async fn send_load(&self, ops: Vec<Op>) -> Result<(), Error> {
+    async fn send_load(&self, ops: Vec<Op>, mode: &'static str) -> Result<u64, Error> {
         let slot = ops.first().map(|op| Slot::of(op.key()));
         let (ops, length) = to_proto(ops);
         let length = length.saturating_sub(LOAD_ALLOWANCE_BYTES);
         let request = |session| BatchRequest { session: Some(session), ops };
         let attempt = |node: Node, request| async move {
             let mut request = self.request(KeyForm::Stored, request);
-            request.metadata_mut().insert(LOAD_METADATA, MetadataValue::from_static("1"));
+            request.metadata_mut().insert(LOAD_METADATA, MetadataValue::from_static(mode));
             node.kv().batch(request).await
         };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
-        Ok(())
+        let is_kept = |result: &&proto::OpResult| mode == LOAD_IF_ABSENT && !result.found;
+        Ok(response.results.iter().filter(is_kept).count() as u64)
+    }
+
+    /// Executes an encoded step of the staged load of a stored `key`, and returns its encoded status.
+    ///
+    /// # Errors
+    /// See [`Error`]. Fails below cluster version 6.
+    #[doc(hidden)]
+    pub async fn stage_stored(&self, key: &[u8], step: Bytes) -> Result<Bytes, Error> {
+        let length = step.len().saturating_sub(LOAD_ALLOWANCE_BYTES);
+        let args = vec![STAGE_COMMAND.into(), step];
+        let request = |session| CommandRequest { session: Some(session), args };
+        let attempt = |node: Node, request| async move {
+            node.kv().command(self.request(KeyForm::Stored, request)).await
+        };
+        let response = self.write(length, Some(Slot::of(key)), request, attempt).await?;
+        self.0.request_ids.observe_log_time(response.log_time_ms);
+        match response.reply.and_then(|reply| reply.reply) {
+            Some(proto::command_reply::Reply::Text(status)) => Ok(status),
+            _ => Err(Error::Unknown {
+                reason: Reason::Internal,
+                message: "malformed response".to_owned(),
+            }),
+        }
     }
 
     async fn batch_by_slot(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {

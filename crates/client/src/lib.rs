@@ -64,7 +64,7 @@ pub use admin::{
 pub use audit::AUDIT_METADATA;
 pub use client::Client;
 #[doc(hidden)]
-pub use client::{LOAD_ALLOWANCE_BYTES, LOAD_METADATA};
+pub use client::{LOAD_ALLOWANCE_BYTES, LOAD_IF_ABSENT, LOAD_METADATA, STAGE_COMMAND};
 pub use error::{Error, Outcome, Reason};
 pub use import::{Checkpoint, ImportCommand, ImportError, ImportState};
 pub use lineage::Lineage;

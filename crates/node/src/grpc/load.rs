@@ -4,17 +4,20 @@
 //! replies. A load logs only the writes.
 
 use bytes::Bytes;
-use kontiki_client::LOAD_ALLOWANCE_BYTES;
+use kontiki_client::{LOAD_ALLOWANCE_BYTES, STAGE_COMMAND};
+use kontiki_kv::command::dump::Restore;
 use kontiki_kv::command::keys::Del;
-use kontiki_kv::command::strings::Set;
-use kontiki_kv::command::{Deadline, Expiry, Parsed, Write};
+use kontiki_kv::command::staging::{SetStagingLease, StagePart};
+use kontiki_kv::command::strings::{Condition, Set};
+use kontiki_kv::command::{Deadline, Expiry, Parsed, Read, Write};
 use kontiki_kv::{KeyRow, Reply};
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure, FailureCode};
 
 /// Returns the commands of a load, or `None` if it has operations other than sets and deletes.
-pub(super) fn commands(ops: &[proto::Op]) -> Option<Vec<Parsed>> {
+pub(super) fn commands(ops: &[proto::Op], if_absent: bool) -> Option<Vec<Parsed>> {
     let command = |op: &proto::Op| match op.op.as_ref()? {
+        op::Op::Set(set) if if_absent => Some(put_row_if_absent(set)),
         op::Op::Set(set) => Some(Parsed::Write(put_row(set))),
         op::Op::Delete(delete) => Some(Del { keys: vec![delete.key.clone()] }.into()),
         op::Op::Get(_) | op::Op::Append(_) => None,
@@ -28,12 +31,45 @@ pub(super) fn put_row(proto::SetOp { key, value, expires_at_ms, kind }: &proto::
         .unwrap_or_else(|| set(key.clone(), value.clone(), *expires_at_ms))
 }
 
+/// Returns the write that stores a string or a whole collection, unless its key exists.
+fn put_row_if_absent(row: &proto::SetOp) -> Parsed {
+    let (key, ends) = (row.key.clone(), deadline(row.expires_at_ms));
+    match KeyRow::unpacked(&key, u8::try_from(row.kind).unwrap_or_default(), &row.value, 0) {
+        Some(Write::PutForm { kind, form, before: 0, .. }) => {
+            Restore { key, kind, form, ends, replaces: false }.into()
+        }
+        Some(_) => Parsed::Read(Read::Answer(Reply::Error(
+            "ERR a part of a collection cannot be loaded conditionally".into(),
+        ))),
+        None => {
+            let expiry = ends.map_or(Expiry::Clear, Expiry::Until);
+            Set { expiry, condition: Condition::IfAbsent, ..Set::new(key, row.value.clone()) }
+                .into()
+        }
+    }
+}
+
+/// Returns whether a reply to [`put_row_if_absent`] means that the key existed.
+pub(super) fn is_kept(reply: &Reply) -> bool {
+    matches!(reply, Reply::Nil)
+        || matches!(reply, Reply::Error(line) if line.starts_with(b"BUSYKEY"))
+}
+
+/// Decodes the arguments of a step of a staged load. Returns `None` for any other command.
+pub(super) fn staging_step(args: &[Bytes]) -> Option<Parsed> {
+    let [name, step] = args else { return None };
+    let step = Write::decode(step).ok().filter(|_| name == STAGE_COMMAND)?;
+    let is_step = step.data::<StagePart>().is_some() || step.data::<SetStagingLease>().is_some();
+    (is_step && step.slot().is_some()).then_some(Parsed::Write(step))
+}
+
+fn deadline(expires_at_ms: u64) -> Option<Deadline> {
+    (expires_at_ms > 0).then(|| Deadline::At(i64::try_from(expires_at_ms).unwrap_or(i64::MAX)))
+}
+
 /// Builds a `SET` that expires at log time `expires_at_ms`, or never if that is 0.
 pub(super) fn set(key: Bytes, value: Bytes, expires_at_ms: u64) -> Write {
-    let expiry = match expires_at_ms {
-        0 => Expiry::Clear,
-        at => Expiry::Until(Deadline::At(i64::try_from(at).unwrap_or(i64::MAX))),
-    };
+    let expiry = deadline(expires_at_ms).map_or(Expiry::Clear, Expiry::Until);
     Set { expiry, ..Set::new(key, value) }.into()
 }
 
@@ -42,6 +78,9 @@ pub(super) fn allowance(write: &Write) -> usize {
     let Write::Transaction { commands, .. } = write else { return 0 };
     match commands.last() {
         Some(Parsed::Write(Write::PutForm { .. })) => LOAD_ALLOWANCE_BYTES,
+        Some(last) if last.data::<Restore>().is_some() || last.data::<StagePart>().is_some() => {
+            LOAD_ALLOWANCE_BYTES
+        }
         _ => 0,
     }
 }
@@ -52,7 +91,7 @@ pub(super) fn check(ops: &[proto::Op], replies: &[Reply], now: u64) -> Result<()
         match (&op.op, reply) {
             // The later parts of an expired collection have nothing to be appended to.
             (Some(op::Op::Set(set)), _) if (1..=now).contains(&set.expires_at_ms) => {}
-            (_, Reply::Error(line)) => return Err(partial_failure(nth, line)),
+            (_, Reply::Error(line)) if !is_kept(reply) => return Err(partial_failure(nth, line)),
             _ => {}
         }
     }

@@ -303,16 +303,21 @@ impl Kv for KvService {
         request: tonic::Request<proto::BatchRequest>,
     ) -> RpcResult<proto::BatchResponse> {
         let (form, epoch) = (KeyForm::of(&request), kontiki_net::import_epoch_of(&request));
-        let is_load = request.metadata().contains_key(kontiki_client::LOAD_METADATA);
+        let mode = request.metadata().get(kontiki_client::LOAD_METADATA);
+        let (is_load, if_absent) =
+            (mode.is_some(), mode.is_some_and(|mode| mode == kontiki_client::LOAD_IF_ABSENT));
         let proto::BatchRequest { session, ops } = request.into_inner();
         if form == KeyForm::Client {
             self.check_loaded()?;
             check_keys(&ops)?;
         }
-        let results = if is_load && let Some(commands) = load::commands(&ops) {
+        let results = if is_load && let Some(commands) = load::commands(&ops, if_absent) {
             let replies = self.transaction(session, epoch, Vec::new(), commands).await?;
-            load::check(&ops, &replies.ok_or_else(unexpected)?, self.now())?;
-            Vec::new()
+            let replies = replies.ok_or_else(unexpected)?;
+            load::check(&ops, &replies, self.now())?;
+            let result =
+                |reply| proto::OpResult { found: !load::is_kept(reply), ..Default::default() };
+            replies.iter().filter(|_| if_absent).map(result).collect()
         } else {
             self.execute_ops(session, epoch, Vec::new(), ops).await?.unwrap_or_default()
         };
@@ -346,6 +351,10 @@ impl Kv for KvService {
         &self,
         request: tonic::Request<proto::CommandRequest>,
     ) -> RpcResult<proto::CommandResponse> {
+        if KeyForm::of(&request) == KeyForm::Stored {
+            let epoch = kontiki_net::import_epoch_of(&request);
+            return self.stage(request.into_inner(), epoch).await.map(Response::new);
+        }
         self.check_loaded()?;
         self.0.local.await_topology().await.map_err(to_net_failure)?;
         let caller = kontiki_net::caller_address(&request);
@@ -484,6 +493,26 @@ impl KvService {
             }
             Reply::NilArray => Ok(None),
             _ => Err(unexpected()),
+        }
+    }
+
+    /// Executes a step of a staged load. It is a transaction, which can carry an importer's fence.
+    async fn stage(
+        &self,
+        proto::CommandRequest { session, args }: proto::CommandRequest,
+        import_epoch: Option<u64>,
+    ) -> Result<proto::CommandResponse, Status> {
+        let step = load::staging_step(&args)
+            .ok_or_else(|| invalid("a command with stored keys must be a step of a staged load"))?;
+        let replies = self.transaction(session, import_epoch, Vec::new(), vec![step]).await?;
+        match replies.and_then(|mut replies| replies.pop()).ok_or_else(unexpected)? {
+            Reply::Bulk(status) => Ok(proto::CommandResponse {
+                reply: Some(proto::CommandReply {
+                    reply: Some(proto::command_reply::Reply::Text(status)),
+                }),
+                log_time_ms: self.now(),
+            }),
+            error => Err(error_reply_status(error)),
         }
     }
 
