@@ -3,7 +3,6 @@
 //! The whole file is verified before anything is written. A pipe is therefore spooled to a temporary
 //! file first.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;
@@ -17,7 +16,7 @@ use kontiki_types::{SYSTEM_DATABASE, split_key};
 
 use super::file::{Header, Reader, SPLIT_WARNING, Totals};
 use super::location::Location;
-use crate::loader::{BulkLoader, LargeString, Overwrite, runtime};
+use crate::loader::{BulkLoader, LargeString, Overwrite, PartCounts, runtime};
 
 /// A verified backup.
 pub struct Backup {
@@ -80,8 +79,7 @@ pub(super) struct Verified {
     /// The number of keys besides the system keys, which hold users and function libraries.
     pub(super) user_keys: u64,
     largest_string: Option<LargeString>,
-    /// The number of rows of each key that has several.
-    pub(super) part_counts: BTreeMap<Bytes, u64>,
+    pub(super) part_counts: PartCounts,
 }
 
 impl Source {
@@ -104,7 +102,7 @@ impl Source {
 
     pub(super) fn verify(&self) -> Result<Verified> {
         let ((mut reader, header), mut largest_string) = (self.open()?, None);
-        let (mut user_keys, mut part_counts) = (0, BTreeMap::new());
+        let (mut user_keys, mut part_counts) = (0, PartCounts::new());
         while let Some(rows) = reader.next_rows().with_context(|| self.unusable())? {
             let keys = rows.iter().filter(|it| !it.is_later_part()).map(|it| &it.row.key);
             user_keys += keys.filter(|key| split_key(key).0 != SYSTEM_DATABASE).count() as u64;
@@ -146,7 +144,7 @@ async fn restore_into_store(
     }
     let (mut reader, _) = source.open()?;
     while let Some(rows) = reader.next_rows()? {
-        let written = loader.add(rows).await?;
+        let written = loader.add_interleaved(rows, &verified.part_counts).await?;
         show_progress(format_args!("{written} of {} keys", verified.totals.keys));
     }
     let client = loader.client().clone();

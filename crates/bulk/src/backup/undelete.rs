@@ -5,15 +5,20 @@ use std::io::Write;
 use anyhow::{Context, Result, ensure};
 use kontiki_client::{AnyRow, Client};
 use kontiki_kv::command::glob;
-use kontiki_terminal::Connector;
 use kontiki_terminal::calendar::now_ms;
-use kontiki_types::{SYSTEM_DATABASE, split_key};
+use kontiki_terminal::{Connector, client_error};
+use kontiki_types::{ClusterVersion, SYSTEM_DATABASE, split_key};
 
 use super::restore::Backup;
 use crate::contents;
-use crate::loader::{ConditionalLoader, Fingerprints, connect, describe_key, runtime};
+use crate::loader::{
+    BulkLoader, Fingerprints, OtherClients, connect, describe_stored_key, runtime,
+};
 
-const INCOMPLETE_HINT: &str = "restore the keys that are listed as incomplete with --replace";
+const STOPPED_HINT: &str = "the restore has stopped\nhint: run it again";
+/// The same for a store that cannot stage.
+const INCOMPLETE_HINT: &str = "the restore has stopped\nhint: run it again, and restore the keys \
+    that are listed as incomplete with --replace";
 
 /// A restore of the keys that match a pattern, in all databases.
 pub struct Undelete<'a> {
@@ -47,29 +52,27 @@ impl Undelete<'_> {
         action.extend(self.dry_run.then_some("--dry-run"));
         let client = connect(connector, &action).await?;
         // Earlier releases do not return the version of a collection.
-        ensure!(
-            client.describe(&[], false).await?.is_some(),
-            "--match needs nodes of 0.5.0 or later"
-        );
+        let description = client.describe(&[], false).await.map_err(client_error)?;
+        let version = description.context("--match needs nodes of 0.5.0 or later")?.cluster_version;
+        let can_stage = version >= ClusterVersion::SIXTH.get().into();
+        let hint = if can_stage { STOPPED_HINT } else { INCOMPLETE_HINT };
         let existing = self.existing_keys(&client).await?;
-        let mut loader = ConditionalLoader::new(client, self.replace);
-        let tally = self.copy(backup, existing, &mut loader).await;
-        loader.incomplete().for_each(|key| list("incomplete", key));
-        let Tally { missing, existing, expired } = tally.with_context(|| {
-            format!("the restore has stopped\nhint: run it again, and {INCOMPLETE_HINT}")
-        })?;
+        let mut loader = BulkLoader::new(client, self.replace, OtherClients::Writers, hint);
+        let Tally { missing, existing, expired } = self.copy(backup, existing, &mut loader).await?;
+        let loaded = loader.complete().await?;
         ensure!(
             missing + existing + expired > 0,
             "no key of the backup matches\nhint: a pattern must match the whole name, as in 'order:*'"
         );
         ensure!(
-            loader.incomplete().next().is_none(),
+            loaded.incomplete == 0,
             "clients wrote to large keys while they were restored; all others are complete\nhint: \
-             stop those clients, and {INCOMPLETE_HINT}"
+             upgrade the store to cluster version 6 or stop those clients, and restore the keys \
+             that are listed as incomplete with --replace"
         );
         let (restored, verb) = match self.dry_run {
             true => (missing + if self.replace { existing } else { 0 }, "would be restored"),
-            false => (loader.written, "restored"),
+            false => (loaded.written, "restored"),
         };
         let kept = missing + existing - restored;
         println!(
@@ -84,7 +87,7 @@ impl Undelete<'_> {
             && self.patterns.iter().any(|it| it == "*" || glob::matches(it.as_bytes(), key))
     }
 
-    /// Scans the store. The writes check again, but each rejection costs log entries.
+    /// Scans the store. The writes check again, but each costs a log entry.
     async fn existing_keys(&self, client: &Client) -> Result<Fingerprints> {
         let mut keys = Fingerprints::default();
         let add = async |AnyRow { row, .. }| {
@@ -101,11 +104,12 @@ impl Undelete<'_> {
         &self,
         backup: &Backup,
         mut existing: Fingerprints,
-        loader: &mut ConditionalLoader,
+        loader: &mut BulkLoader,
     ) -> Result<Tally> {
         let ((mut reader, _), mut tally, now) = (backup.source.open()?, Tally::default(), now_ms());
-        while let Some(rows) = reader.next_rows()? {
-            for row in rows.into_iter().filter(|it| self.matches(&it.row.key)) {
+        while let Some(mut rows) = reader.next_rows()? {
+            rows.retain(|it| self.matches(&it.row.key));
+            rows.retain(|row| {
                 let (key, is_first) = (&row.row.key, !row.is_later_part());
                 let (count, action) = match row.row.expires_at_ms {
                     Some(at) if at <= now => (&mut tally.expired, None),
@@ -115,25 +119,14 @@ impl Undelete<'_> {
                     _ => (&mut tally.missing, Some("would restore")),
                 };
                 *count += u64::from(is_first);
-                let Some(action) = action else { continue };
-                let parts = backup.verified.part_counts.get(key).copied().unwrap_or(1);
-                if is_first
-                    && (self.dry_run || ConditionalLoader::takes_several_writes(&row, parts))
-                {
-                    list(if self.dry_run { action } else { "restoring in parts" }, key);
+                if let Some(action) = action.filter(|_| is_first && self.dry_run) {
+                    // A closed stdout must not end the listing with a panic.
+                    let _ = writeln!(std::io::stdout(), "{action}: {}", describe_stored_key(key));
                 }
-                if !self.dry_run {
-                    loader.add(row, parts).await?;
-                }
-            }
+                action.is_some() && !self.dry_run
+            });
+            loader.add_interleaved(rows, &backup.verified.part_counts).await?;
         }
-        loader.flush().await?;
         Ok(tally)
     }
-}
-
-fn list(label: &str, stored_key: &[u8]) {
-    let (database, key) = split_key(stored_key);
-    // A closed stdout must not end the restore half way.
-    let _ = writeln!(std::io::stdout(), "{label}: {}", describe_key(database.into(), key));
 }

@@ -1,33 +1,38 @@
 //! Bulk reading and loading, shared by `backup`, `restore` and `import`.
 //!
-//! The loader assumes that the store has no other writers. Every write sets a key to its final
-//! value, so retried and delayed writes are harmless. Each batch has the keys of one group, and is
-//! one log entry there.
+//! Each batch has the keys of one group, and is one log entry there. A value that needs several
+//! entries is [`staged`], so every key changes atomically. All writes are idempotent, and are retried.
+//! A store below cluster version 6 is written [`in_place`] instead.
 
-mod conditional;
 mod fingerprints;
+mod in_place;
 mod key_difference;
 mod large_string;
 mod slot_owners;
+mod staged;
+mod writer;
 
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use kontiki_client::{AnyRow, Client, Compare, Error, Op, OpResult, Options, Reason, Row, Version};
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use kontiki_client::{AnyRow, Client, Op, Options, Row};
 use kontiki_kv::Value;
-use kontiki_kv::command::MAX_VALUE_BYTES;
-use kontiki_terminal::progress::show_progress;
+use kontiki_terminal::progress::{print_stderr, show_progress};
 use kontiki_terminal::{Connector, client_error};
-use kontiki_types::{DATABASES, SYSTEM_DATABASE, Slot, key_in, split_key};
-use tokio::task::JoinSet;
+use kontiki_types::{ClusterVersion, DATABASES, SYSTEM_DATABASE, Slot, key_in, split_key};
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinSet};
 
 use crate::contents::{self, StoredKey};
 use crate::digest::Digest;
-pub(crate) use conditional::ConditionalLoader;
 pub(crate) use fingerprints::Fingerprints;
 pub(crate) use key_difference::{KeyDifference, Side};
 pub(crate) use large_string::LargeString;
 use slot_owners::SlotOwners;
+pub(crate) use writer::{Loaded, MAXMEMORY_HINT};
+use writer::{Part, Writer, is_split_string, retry};
 
 /// Target size of a batch's keys and values.
 const BATCH_BYTES: usize = 512 << 10;
@@ -35,22 +40,12 @@ const BATCH_BYTES: usize = 512 << 10;
 const BATCH_KEYS: usize = 1024;
 /// The most groups for which the loader buffers a batch each. With more, batches get smaller.
 const BUFFERED_BATCHES_MAX: usize = 16;
-/// Longer strings are written in two parts, because one of [`MAX_VALUE_BYTES`] does not fit in a log
-/// entry by default.
-const STRING_BYTES: usize = MAX_VALUE_BYTES / 2;
 /// Upper bound on the size of a write, excluding its key and value.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// Longer keys are truncated in messages.
 const KEY_BYTES_SHOWN: usize = 1024;
-/// Maximum number of batches in flight.
+/// Maximum number of batches and large values in flight, besides those that still lack rows.
 const BATCHES_IN_FLIGHT_MAX: usize = 8;
-/// Total time for which a batch is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Delay between retries.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
-
-pub(crate) const MAXMEMORY_HINT: &str =
-    "hint: raise the store's `maxmemory`; the same data can count for more than in Redis";
 
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
@@ -81,6 +76,14 @@ pub(crate) fn describe_key(database: u64, key: &[u8]) -> String {
     format!("key \"{}\"{ellipsis} of database {database}", prefix.escape_ascii())
 }
 
+pub(crate) fn describe_stored_key(key: &[u8]) -> String {
+    let (database, key) = split_key(key);
+    describe_key(database.into(), key)
+}
+
+/// The number of rows of each key of a backup that has several.
+pub(crate) type PartCounts = BTreeMap<Bytes, u64>;
+
 /// The policy for a store that is not empty. By default, it is refused.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Overwrite {
@@ -90,16 +93,38 @@ pub struct Overwrite {
     pub mirror: bool,
 }
 
+/// The other clients of a store, which matter if it cannot stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OtherClients {
+    /// The store serves nobody until the load is complete.
+    None,
+    Readers,
+    Writers,
+}
+
+/// A value that takes several writes, and whose task may still be running.
+struct LargeValue {
+    /// The queue of its rows, and the number that it has yet to get. `None` once it has all.
+    pending: Option<(mpsc::Sender<Part>, u64)>,
+    task: AbortHandle,
+}
+
 /// A bulk loader, which writes batches of rows concurrently.
 pub(crate) struct BulkLoader {
-    client: Client,
+    writer: Writer,
+    other_clients: OtherClients,
+    /// The store's cluster version, which is queried before the first write.
+    version: Option<ClusterVersion>,
+    /// Whether the user knows that the store cannot stage.
+    has_warned: bool,
     owners: SlotOwners,
     /// The operations that have not been sent yet, and the size of their keys and values.
     buffer: Vec<(Slot, Op)>,
     buffered_bytes: usize,
-    in_flight: JoinSet<Result<u64>>,
-    /// The number of keys whose writes or deletions are acknowledged.
-    written: u64,
+    in_flight: JoinSet<Result<Loaded>>,
+    large_values: BTreeMap<Bytes, LargeValue>,
+    /// The keys whose writes or deletions are acknowledged.
+    loaded: Loaded,
     /// Whether any key besides the system keys was added.
     has_user_keys: bool,
     /// With `--mirror`: the keys written so far. All others are deleted at the end.
@@ -149,18 +174,34 @@ impl BulkLoader {
             }
         }
         let source_keys = overwrite.mirror.then(KeyDifference::new);
-        Ok(Self { source_keys, ..Self::replacing(client, hint) })
+        let replaces = overwrite.replace || overwrite.mirror;
+        Ok(Self { source_keys, ..Self::new(client, replaces, OtherClients::Readers, hint) })
     }
 
     /// Returns a loader that overwrites keys of the same name, and keeps all others.
     pub(crate) fn replacing(client: Client, hint: &'static str) -> Self {
+        Self::new(client, true, OtherClients::Readers, hint)
+    }
+
+    /// Returns a loader that overwrites keys of the same name if it `replaces`, and otherwise keeps
+    /// them. System keys are always overwritten.
+    pub(crate) fn new(
+        client: Client,
+        replaces: bool,
+        other_clients: OtherClients,
+        hint: &'static str,
+    ) -> Self {
         Self {
-            client,
+            writer: Writer { client, replaces },
+            other_clients,
+            version: None,
+            has_warned: false,
             owners: SlotOwners::default(),
             buffer: Vec::new(),
             buffered_bytes: 0,
             in_flight: JoinSet::new(),
-            written: 0,
+            large_values: BTreeMap::new(),
+            loaded: Loaded::default(),
             has_user_keys: false,
             source_keys: None,
             index: None,
@@ -170,7 +211,7 @@ impl BulkLoader {
     }
 
     pub(crate) fn client(&self) -> &Client {
-        &self.client
+        &self.writer.client
     }
 
     /// With `--mirror`, scans the store, so that unchanged keys can be [kept](BulkLoader::keep_if_equal).
@@ -182,7 +223,9 @@ impl BulkLoader {
             index.insert((database, &key[..], Digest::exact(&value, expires_at)?));
             keys.add(Side::Target, &key_in(database, &key)).with_context(spill_error)
         };
-        contents::keys(&contents::open(&self.client).await?, only_database, add).await.map(drop)
+        contents::keys(&contents::open(&self.writer.client).await?, only_database, add)
+            .await
+            .map(drop)
     }
 
     /// Keeps a key that already has this value and deadline. Returns `false` if it must be written.
@@ -205,20 +248,137 @@ impl BulkLoader {
         Ok(false)
     }
 
-    /// Submits rows for writing. Returns the number of keys acknowledged so far.
+    /// Submits whole keys for writing, each with its rows in sequence. Returns the number of keys
+    /// written so far.
     pub(crate) async fn add(&mut self, rows: Vec<AnyRow>) -> Result<u64> {
-        for row in rows {
-            if let Some(string) = LargeString::of_row(&row) {
-                string.ensure_fits(&self.client)?;
-            }
-            let key = &row.row.key;
-            self.has_user_keys |= split_key(key).0 != SYSTEM_DATABASE;
-            if let Some(keys) = &mut self.source_keys {
-                keys.add(Side::Source, key).with_context(spill_error)?;
-            }
-            self.push(Slot::of(key), to_op(row)).await?;
+        let mut rows = rows.into_iter();
+        while let Some(row) = rows.next() {
+            let later = rows.as_slice().iter().take_while(|next| next.is_later_part());
+            let parts = if row.is_later_part() { 0 } else { 1 + later.count() as u64 };
+            self.add_row(row, parts).await?;
         }
-        Ok(self.written)
+        Ok(self.loaded.written)
+    }
+
+    /// Submits rows like [`BulkLoader::add`], but of a backup, where the rows of groups alternate.
+    pub(crate) async fn add_interleaved(
+        &mut self,
+        rows: Vec<AnyRow>,
+        part_counts: &PartCounts,
+    ) -> Result<u64> {
+        for row in rows {
+            let parts = part_counts.get(&row.row.key).copied().unwrap_or(1);
+            self.add_row(row, parts).await?;
+        }
+        Ok(self.loaded.written)
+    }
+
+    /// Submits a row. If it is the first of its key, `parts` is the number of the key's rows.
+    async fn add_row(&mut self, row: AnyRow, parts: u64) -> Result<()> {
+        if row.is_later_part() {
+            return self.add_part(row).await;
+        }
+        if let Some(string) = LargeString::of_row(&row) {
+            string.ensure_fits(self.client())?;
+        }
+        let key = &row.row.key;
+        let is_system_key = split_key(key).0 == SYSTEM_DATABASE;
+        self.has_user_keys |= !is_system_key;
+        if let Some(keys) = &mut self.source_keys {
+            keys.add(Side::Source, key).with_context(spill_error)?;
+        }
+        let replaces = self.writer.replaces || is_system_key;
+        if parts > 1 || is_split_string(&row) {
+            self.start_large_value(key.clone(), parts, replaces).await?;
+            self.add_part(row).await
+        } else if replaces != self.writer.replaces {
+            self.start_batch(vec![to_op(row)], replaces).await
+        } else {
+            self.push(Slot::of(key), to_op(row)).await
+        }
+    }
+
+    /// Returns whether the store can stage values, and keep existing keys in a batch.
+    async fn can_stage(&mut self) -> Result<bool> {
+        if self.version.is_none() {
+            let described = retry(|| self.writer.client.describe(&[], false)).await;
+            let number = described.context(self.hint)?.0.map_or(0, |it| it.cluster_version);
+            self.version = Some(ClusterVersion::at_most(u8::try_from(number).unwrap_or(u8::MAX)));
+        }
+        Ok(self.version >= Some(ClusterVersion::SIXTH))
+    }
+
+    /// Warns once about what a store below cluster version 6 cannot guarantee.
+    fn warn_in_place(&mut self) {
+        let risk = match self.other_clients {
+            OtherClients::None => return,
+            OtherClients::Readers => "a key that a client writes meanwhile may be overwritten",
+            OtherClients::Writers => "a client's write to one of them can leave it incomplete",
+        };
+        if !std::mem::replace(&mut self.has_warned, true) {
+            show_progress(format_args!(""));
+            print_stderr(format_args!(
+                "warning: the store is below cluster version 6, so large keys are visible while \
+                 they are written, an interruption leaves them incomplete, and {risk}"
+            ));
+        }
+    }
+
+    async fn start_batch(&mut self, batch: Vec<Op>, replaces: bool) -> Result<()> {
+        self.drain_to(BATCHES_IN_FLIGHT_MAX - 1).await?;
+        let writer = Writer { client: self.client().clone(), replaces };
+        if self.can_stage().await? {
+            self.in_flight.spawn(staged::write_batch(writer, batch));
+        } else if self.other_clients == OtherClients::Writers {
+            self.in_flight.spawn(in_place::write_batch_guarded(writer, batch));
+        } else {
+            if !replaces {
+                self.warn_in_place();
+            }
+            self.in_flight.spawn(in_place::write_batch(writer.client, batch));
+        }
+        Ok(())
+    }
+
+    /// Starts the task that writes a value of `parts` rows.
+    async fn start_large_value(&mut self, key: Bytes, parts: u64, replaces: bool) -> Result<()> {
+        self.large_values.retain(|_, value| value.pending.is_some() || !value.task.is_finished());
+        // A scan may return a key twice, and its second upload would end the first.
+        let earlier = self.large_values.get(&key);
+        ensure!(earlier.is_none_or(|it| it.pending.is_none()), out_of_order(&key));
+        let max_in_flight = if earlier.is_some() { 0 } else { BATCHES_IN_FLIGHT_MAX - 1 };
+        self.drain_to(max_in_flight).await?;
+        let can_stage = self.can_stage().await?;
+        if !can_stage {
+            self.warn_in_place();
+        }
+        let (writer, name) = (Writer { client: self.client().clone(), replaces }, key.clone());
+        let is_guarded = self.other_clients == OtherClients::Writers;
+        let (sender, rows) = mpsc::channel(1);
+        let task = self.in_flight.spawn(async move {
+            let result = match (can_stage, is_guarded) {
+                (true, _) => staged::write_value(writer, name.clone(), rows).await,
+                (false, true) => in_place::write_value_guarded(writer, name.clone(), rows).await,
+                (false, false) => in_place::write_value(writer.client, rows).await,
+            };
+            result.with_context(|| format!("cannot load {}", describe_stored_key(&name)))
+        });
+        self.large_values.insert(key, LargeValue { pending: Some((sender, parts)), task });
+        Ok(())
+    }
+
+    /// Passes a row to the task of its value.
+    async fn add_part(&mut self, row: AnyRow) -> Result<()> {
+        let key = row.row.key.clone();
+        let value = self.large_values.get_mut(&key).with_context(|| out_of_order(&key))?;
+        let (sender, missing) = value.pending.take().with_context(|| out_of_order(&key))?;
+        // A task that has ended has kept an existing key, or its result is an error.
+        let _ = sender.send(Part { row, is_last: missing == 1 }).await;
+        value.pending = (missing > 1).then_some((sender, missing - 1));
+        while let Some(result) = self.in_flight.try_join_next() {
+            self.record(result?).await?;
+        }
+        Ok(())
     }
 
     async fn push(&mut self, slot: Slot, op: Op) -> Result<()> {
@@ -233,25 +393,23 @@ impl BulkLoader {
     }
 
     async fn send_buffer(&mut self) -> Result<()> {
-        self.owners.refresh(&self.client).await;
+        self.owners.refresh(&self.writer.client).await;
         self.buffered_bytes = 0;
         let parts = self.owners.partition(std::mem::take(&mut self.buffer));
         for batch in parts.flat_map(split_into_batches) {
-            // A continuation of a collection depends on the earlier parts, so wait for all batches
-            // in flight.
-            let max_in_flight =
-                if batch.iter().any(is_later_part) { 1 } else { BATCHES_IN_FLIGHT_MAX };
-            self.drain_to(max_in_flight - 1).await?;
-            self.in_flight.spawn(write_batch(self.client.clone(), batch));
+            self.start_batch(batch, self.writer.replaces).await?;
         }
         Ok(())
     }
 
-    /// Waits for all operations, and returns the number of their keys since the last call.
-    async fn complete(&mut self) -> Result<u64> {
+    /// Waits for all operations, and returns the numbers of their keys since the last call.
+    pub(crate) async fn complete(&mut self) -> Result<Loaded> {
+        if let Some((key, _)) = self.large_values.iter().find(|(_, it)| it.pending.is_some()) {
+            bail!("the source lacks the last part of {}", describe_stored_key(key));
+        }
         self.send_buffer().await?;
         self.drain_to(0).await?;
-        Ok(std::mem::take(&mut self.written))
+        Ok(std::mem::take(&mut self.loaded))
     }
 
     /// Waits for all writes, and returns the number of keys written.
@@ -260,8 +418,11 @@ impl BulkLoader {
     /// prints their count. System keys are kept. Fails instead if the source had no keys, which
     /// usually means that it was the wrong one.
     pub(crate) async fn finish(mut self) -> Result<u64> {
-        let written = self.complete().await?;
+        let Loaded { written, kept, .. } = self.complete().await?;
         show_progress(format_args!(""));
+        if kept > 0 {
+            println!("{kept} keys kept as they are, because they already existed");
+        }
         let Some(mut keys) = self.source_keys.take() else { return Ok(written) };
         let stored = match self.index {
             Some((_, count)) => count,
@@ -273,7 +434,8 @@ impl BulkLoader {
                 self.push(Slot::of(&key), Op::Delete { key }).await?;
             }
         }
-        println!("{} keys deleted, because the source does not have them", self.complete().await?);
+        let deleted = self.complete().await?.written;
+        println!("{deleted} keys deleted, because the source does not have them");
         if self.unchanged > 0 {
             println!("{} keys unchanged", self.unchanged);
         }
@@ -290,18 +452,35 @@ impl BulkLoader {
             count += 1;
             keys.add(Side::Target, &row.row.key).with_context(spill_error)
         };
-        contents::rows(&contents::open(&self.client).await?, add).await?;
+        contents::rows(&contents::open(&self.writer.client).await?, add).await?;
         Ok(count)
     }
 
+    /// Waits until at most `max_in_flight` tasks remain, besides those that wait for further rows.
     async fn drain_to(&mut self, max_in_flight: usize) -> Result<()> {
-        while self.in_flight.len() > max_in_flight
+        let waiting = self.large_values.values().filter(|it| it.pending.is_some()).count();
+        while self.in_flight.len() > max_in_flight + waiting
             && let Some(result) = self.in_flight.join_next().await
         {
-            self.written += result?.context(self.hint)?;
+            self.record(result?).await?;
         }
         Ok(())
     }
+
+    /// Counts the keys of a finished task. If it has failed, gives the others time to free their
+    /// staged copies.
+    async fn record(&mut self, result: Result<Loaded>) -> Result<()> {
+        if result.is_err() && !std::mem::take(&mut self.large_values).is_empty() {
+            let others = async { while self.in_flight.join_next().await.is_some() {} };
+            let _ = tokio::time::timeout(staged::RELEASE_TIMEOUT, others).await;
+        }
+        self.loaded.add(result.context(self.hint)?);
+        Ok(())
+    }
+}
+
+fn out_of_order(key: &[u8]) -> String {
+    format!("the source has the parts of {} out of order", describe_stored_key(key))
 }
 
 /// Refuses to mirror an empty source onto `stored` keys.
@@ -331,7 +510,7 @@ fn to_op(row: AnyRow) -> Op {
     }
 }
 
-fn key_of(op: &Op) -> &bytes::Bytes {
+fn key_of(op: &Op) -> &Bytes {
     match op {
         Op::Get { key }
         | Op::Delete { key }
@@ -352,10 +531,6 @@ fn op_bytes(op: &Op) -> usize {
     }
 }
 
-fn is_later_part(op: &Op) -> bool {
-    matches!(op, Op::SetAny(row) if row.is_later_part())
-}
-
 fn split_into_batches(ops: Vec<Op>) -> Vec<Vec<Op>> {
     let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
     for op in ops {
@@ -371,53 +546,4 @@ fn split_into_batches(ops: Vec<Op>) -> Vec<Vec<Op>> {
         batches.push(batch);
     }
     batches
-}
-
-/// Writes a batch, retrying until it is acknowledged or times out. Returns its number of keys.
-async fn write_batch(client: Client, batch: Vec<Op>) -> Result<u64> {
-    let keys = batch.iter().filter(|op| !is_later_part(op)).count() as u64;
-    let start = Instant::now();
-    loop {
-        match try_write_batch(&client, &batch).await {
-            Ok(()) => return Ok(keys),
-            // The client has already waited for evictions.
-            Err(error @ Error::MayRetry { .. }) if error.to_string().contains("'maxmemory'") => {
-                bail!("the store has reached its `maxmemory`\n{MAXMEMORY_HINT}")
-            }
-            Err(Error::MayRetry { .. } | Error::Unknown { .. })
-                if start.elapsed() < RETRY_TIMEOUT =>
-            {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-            Err(error) => return Err(client_error(error)),
-        }
-    }
-}
-
-/// Sends a batch once. A string longer than [`STRING_BYTES`] is always alone in its batch.
-async fn try_write_batch(client: &Client, batch: &[Op]) -> Result<(), Error> {
-    let mut first = batch.first().cloned();
-    let (key, value) = match &mut first {
-        Some(Op::Set { key, value } | Op::SetUntil { key, value, .. })
-            if (STRING_BYTES + 1..=MAX_VALUE_BYTES).contains(&value.len()) =>
-        {
-            (key.clone(), value.split_off(STRING_BYTES))
-        }
-        _ => return client.load_stored(batch).await,
-    };
-    let results = client.batch_stored(first).await?;
-    // The version check fences a delayed append from an earlier attempt, and keeps the append from
-    // recreating an expired key.
-    if let [OpResult::Set(version)] = &results[..]
-        && *version != Version::ABSENT
-    {
-        let unchanged = Compare { key: key.clone(), version: *version };
-        if client.transaction_stored([unchanged], [Op::Append { key, value }]).await?.is_none() {
-            return Err(Error::MayRetry {
-                reason: Reason::Conflict,
-                message: "a large string changed while it was written".to_owned(),
-            });
-        }
-    }
-    Ok(())
 }
