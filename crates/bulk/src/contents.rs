@@ -27,30 +27,34 @@ pub(crate) async fn open(client: &Client) -> Result<Views> {
 /// Visits the rows of views, and closes them.
 pub(crate) async fn rows(
     views: &Views,
-    mut visit: impl AsyncFnMut(AnyRow) -> Result<()>,
+    visit: impl AsyncFnMut(AnyRow) -> Result<()>,
 ) -> Result<()> {
-    let scan = async {
-        for view in &views.groups {
-            let mut after = None;
-            loop {
-                let page =
-                    view.node.read_view_of_any_kind(view.opened.view, after, PAGE_BYTES).await;
-                let context = || format!("cannot read group {} on {}", view.group, view.address);
-                let (rows, last) = page.map_err(client_error).with_context(context)?;
-                for row in rows {
-                    visit(row).await?;
-                }
-                after = last;
-                if after.is_none() {
-                    break;
-                }
-            }
-        }
-        Ok(())
-    };
-    let result = scan.await;
+    let result = read_rows(views, visit).await;
     views.close().await;
     result
+}
+
+/// Visits the rows of views, and leaves them open for another pass.
+pub(crate) async fn read_rows(
+    views: &Views,
+    mut visit: impl AsyncFnMut(AnyRow) -> Result<()>,
+) -> Result<()> {
+    for view in &views.groups {
+        let mut after = None;
+        loop {
+            let page = view.node.read_view_of_any_kind(view.opened.view, after, PAGE_BYTES).await;
+            let context = || format!("cannot read group {} on {}", view.group, view.address);
+            let (rows, last) = page.map_err(client_error).with_context(context)?;
+            for row in rows {
+                visit(row).await?;
+            }
+            after = last;
+            if after.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Visits the keys of `only_database`, or of all. In the latter case, returns the code of the function

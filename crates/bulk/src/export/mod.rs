@@ -1,26 +1,33 @@
 //! `kontiki export URL`: writes a snapshot of the store into a running Redis or Valkey server.
+//!
+//! `--mirror` reads the snapshot twice. The first pass lists its keys, so that the server's other
+//! keys are deleted before the second needs their memory.
 
+mod staging;
 mod writer;
 
 use std::io::Write;
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Buf;
-use kontiki_client::Views;
+use bytes::{Buf, Bytes};
+use kontiki_client::{AnyRow, Views};
 use kontiki_resp::Reply;
 use kontiki_terminal::Connector;
 use kontiki_terminal::progress::{ProgressLine, notice};
+use kontiki_types::{SYSTEM_DATABASE, split_key};
 
 use crate::contents::{self, StoredKey};
 use crate::loader::{
     KeyDifference, Overwrite, Side, check_mirror, connect, describe_key, runtime, spill_error,
 };
 use crate::redis::connection::{Connection, Info};
-use crate::redis::scan;
 use crate::redis::source::Source;
+use crate::redis::{balancer, scan};
 use writer::Writer;
 
 const PARTIAL_HINT: &str = "the keys were only partly exported\nhint: fix the cause, and export again with --mirror or --replace";
+const NO_BARRIER: &str =
+    "there was no snapshot barrier, so the export may hold part of a transaction";
 
 /// A one-time copy out of the store.
 pub struct Export<'a> {
@@ -41,24 +48,43 @@ impl Export<'_> {
     }
 
     async fn export(&self) -> Result<()> {
-        let target = self.target;
-        let client = connect(self.connector, &["export", &target.to_string()]).await?;
-        let mut redis = target.probe().await?;
-        let before = redis.info("default").await?;
-        self.check_target(&mut redis, &before).await?;
-        let mut writer = Writer::new(redis).await?;
-        let views = contents::open(&client).await?;
-        let mut names = self.overwrite.mirror.then(KeyDifference::new);
-        let (keys, skipped) =
-            self.copy(&views, &mut writer, &mut names).await.context(PARTIAL_HINT)?;
-        if let Some(names) = names {
-            self.delete_surplus(&mut writer, names, keys > 0).await?;
+        let client = connect(self.connector, &["export", &self.target.to_string()]).await?;
+        let target = &balancer::pin(self.target).await?;
+        if self.overwrite.mirror {
+            // Fail before the store is listed, which can outlast the server's idle timeout.
+            self.connect(target).await?;
         }
-        println!("{keys} keys exported to {target}, {skipped} left out");
+        let views = contents::open(&client).await?;
+        let result = self.export_views(&views, target).await;
+        if result.is_err() {
+            views.close().await;
+        }
+        result
+    }
 
+    async fn export_views(&self, views: &Views, target: &Source) -> Result<()> {
+        let listing = if self.overwrite.mirror { Some(self.list(views).await?) } else { None };
+        // All further checks and writes share this connection, and thus one server.
+        let (mut redis, before) = self.connect(target).await?;
+        self.prepare_databases(&mut redis).await?;
+        let mut writer = Writer::new(redis, self.may_replace()).await?;
+        if let Some((names, has_keys)) = listing {
+            self.delete_surplus(&mut writer, names, has_keys).await?;
+        }
+        writer.await_lazy_free().await?;
+        let (keys, skipped) = self.copy(views, &mut writer).await.context(PARTIAL_HINT)?;
+        if writer.kept > 0 {
+            println!("{} keys kept, because a client created them meanwhile", writer.kept);
+        }
+        println!("{} keys exported to {target}, {skipped} left out", keys - writer.kept);
+
+        let after = writer.flush().await?.info("default").await?;
+        ensure!(
+            !after.is_replica(),
+            "{target} became a replica during the export\nhint: export to its primary with --mirror"
+        );
         let evictions = |info: &Info| info.number("evicted_keys").unwrap_or(0);
-        let evicted = evictions(&writer.flush().await?.info("stats").await?)
-            .saturating_sub(evictions(&before));
+        let evicted = evictions(&after).saturating_sub(evictions(&before));
         ensure!(
             evicted == 0 || self.allow_partial,
             "{target} evicted {evicted} keys during the export\nhint: raise its maxmemory, and \
@@ -69,10 +95,9 @@ impl Export<'_> {
             "the export is incomplete: {skipped} keys or function libraries are left out\nhint: \
              they are listed on stdout; --allow-partial accepts this"
         );
-        let split = "there was no snapshot barrier, so the export may hold part of a transaction";
-        ensure!(!views.has_barrier_failed(), "{split}\nhint: export again with --mirror");
+        ensure!(!views.has_barrier_failed(), "{NO_BARRIER}\nhint: export again with --mirror");
         if !views.are_whole {
-            notice(format_args!("warning: {split}"));
+            notice(format_args!("warning: {NO_BARRIER}"));
         }
         Ok(())
     }
@@ -81,8 +106,10 @@ impl Export<'_> {
         self.overwrite.replace || self.overwrite.mirror
     }
 
-    async fn check_target(&self, redis: &mut Connection, info: &Info) -> Result<()> {
-        let target = self.target;
+    /// Connects to a server that can take an export, and returns its `INFO` too.
+    async fn connect(&self, target: &Source) -> Result<(Connection, Info)> {
+        let mut redis = target.connect().await?;
+        let info = redis.info("default").await?;
         ensure!(
             !info.is_cluster(),
             "{target} is a node of a Redis Cluster\nhint: export to a standalone server, and \
@@ -92,12 +119,18 @@ impl Export<'_> {
             bail!("{target} is Redis {version}, and an export needs 7.0 or later");
         }
         ensure!(
-            info.get("role") != Some("slave"),
+            !info.is_replica(),
             "{target} is a replica\nhint: name its primary; after a cutover, run REPLICAOF NO ONE on it"
         );
-        let mut existing = 0;
+        Ok((redis, info))
+    }
+
+    /// Deletes abandoned staging keys. Fails if other keys exist and may not be replaced.
+    async fn prepare_databases(&self, redis: &mut Connection) -> Result<()> {
+        let (target, mut existing) = (self.target, 0);
         for database in scan::databases(redis, target.database).await? {
             redis.run(&["SELECT", &database.to_string()]).await?;
+            staging::delete_abandoned(redis).await?;
             if let Reply::Integer(keys) = redis.run(&["DBSIZE"]).await? {
                 existing += keys;
             }
@@ -110,13 +143,32 @@ impl Export<'_> {
         Ok(())
     }
 
-    /// Returns the numbers of written keys and of skipped items, and adds the former to `names`.
-    async fn copy(
-        &self,
-        views: &Views,
-        writer: &mut Writer,
-        names: &mut Option<KeyDifference>,
-    ) -> Result<(u64, u64)> {
+    /// Returns the names of all keys to export, and whether there are any.
+    async fn list(&self, views: &Views) -> Result<(KeyDifference, bool)> {
+        // Without the barrier, a key that moves between groups may be in none of the views.
+        ensure!(
+            !views.has_barrier_failed(),
+            "there was no snapshot barrier, so --mirror cannot tell which keys to delete\nhint: \
+             nothing was changed; export again"
+        );
+        let (mut names, mut progress, mut keys) =
+            (KeyDifference::new(), ProgressLine::default(), 0_u64);
+        let add = async |row: AnyRow| {
+            let (database, key) = split_key(&row.row.key);
+            let is_selected = self.target.database.is_none_or(|only| only == u64::from(database));
+            if database == SYSTEM_DATABASE || !is_selected || row.is_later_part() {
+                return Ok(());
+            }
+            keys += 1;
+            progress.update(format_args!("{keys} keys listed"));
+            add_name(&mut names, Side::Source, database.into(), key)
+        };
+        contents::read_rows(views, add).await?;
+        Ok((names, keys > 0))
+    }
+
+    /// Returns the numbers of sent keys and of skipped items.
+    async fn copy(&self, views: &Views, writer: &mut Writer) -> Result<(u64, u64)> {
         let (mut progress, mut keys, mut skipped) = (ProgressLine::default(), 0, 0);
         let mut skip = |item: String, reason: &str| {
             skipped += 1;
@@ -131,14 +183,12 @@ impl Export<'_> {
             }
             keys += 1;
             progress.update(format_args!("{keys} keys"));
-            names
-                .iter_mut()
-                .try_for_each(|names| add_name(names, Side::Source, database, &stored.key))
+            Ok(())
         };
         let libraries = contents::keys(views, self.target.database, write).await?;
         writer.flush().await?;
         for code in libraries {
-            if let Some(reason) = writer.load_library(&code, self.may_replace()).await? {
+            if let Some(reason) = writer.load_library(&code).await? {
                 skip(
                     format!("function library \"{}\"", scan::library_title(&code).escape_ascii()),
                     &reason,
@@ -148,6 +198,7 @@ impl Export<'_> {
         Ok((keys, skipped))
     }
 
+    /// Deletes the server's keys that are not among `names`.
     async fn delete_surplus(
         &self,
         writer: &mut Writer,
@@ -157,16 +208,11 @@ impl Export<'_> {
         let (redis, mut found, mut deleted) = (writer.flush().await?, 0, 0_u64);
         for database in scan::databases(redis, self.target.database).await? {
             redis.run(&["SELECT", &database.to_string()]).await?;
-            let mut cursor = "0".to_owned();
-            loop {
-                for key in scan::next_page(redis, &mut cursor).await? {
-                    add_name(&mut names, Side::Target, database, &key)?;
-                    found += 1;
-                }
-                if cursor == "0" {
-                    break;
-                }
-            }
+            let add = |key: Bytes| {
+                found += 1;
+                add_name(&mut names, Side::Target, database, &key)
+            };
+            scan::names(redis, &[], add).await?;
         }
         check_mirror(has_keys, found)?;
         while let Some(surplus) = names.next_surplus().with_context(spill_error)? {

@@ -1,124 +1,162 @@
 //! The pipelined commands that recreate keys in a Redis or Valkey server.
 //!
-//! Most keys take one `RESTORE`. A large collection is added in parts, which block the server only
-//! briefly. So is a hash with field deadlines, for which Redis and Valkey share no RDB encoding.
+//! Each key changes in one step. Most take one `RESTORE`. A large collection is
+//! [staged](super::staging) instead. So is a hash with field deadlines, for which Redis and Valkey
+//! share no RDB encoding.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use kontiki_kv::{KeyRow, rdb};
+use kontiki_kv::rdb;
 use kontiki_resp::Reply;
-use kontiki_types::LogTime;
-use kontiki_values::Kind;
-use kontiki_values::collection::expiring_hash::ExpiringHash;
+use kontiki_terminal::progress::notice;
 use kontiki_values::collection::field_expiry::FieldExpiry;
 
+use super::staging::{self, Command, StagedKey, command, number};
 use crate::contents::StoredKey;
 use crate::loader::describe_key;
-use crate::redis::connection::{Connection, words};
+use crate::redis::connection::{Connection, LinkDown, words};
 
 const PIPELINE_COMMANDS: usize = 1024;
 
-/// The size of a pipeline, and of the largest collection that is restored in one command.
+/// The size of a pipeline, and of the largest collection that is written in one step.
 const PIPELINE_BYTES: usize = 1 << 20;
 
 /// Redis' default `proto-max-bulk-len`.
 const ARGUMENT_BYTES_DEFAULT: usize = 512 << 20;
 
+/// The longest wait for the server to free deleted keys. A busy server may always have some.
+const LAZY_FREE_TIMEOUT: Duration = Duration::from_secs(30);
+const LAZY_FREE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+const ROOM_HINT: &str = "hint: replacing a key needs room for its old and its new value; raise the \
+    server's maxmemory, or delete the key there";
+
 pub(super) struct Writer {
     redis: Connection,
+    /// Whether existing keys and function libraries are replaced, or else kept.
+    replaces: bool,
     has_field_expiry: bool,
+    has_transactions: bool,
     argument_bytes_max: usize,
-    /// The unsent commands of each database, each with its key as the first argument.
-    pending: BTreeMap<u64, Vec<Vec<Bytes>>>,
+    staging_suffix: Bytes,
+    pending: BTreeMap<u64, Batch>,
     pending_bytes: usize,
+    /// The number of keys that were not written, because a client had created them.
+    pub(super) kept: u64,
+}
+
+/// The unsent commands of a database.
+#[derive(Default)]
+struct Batch {
+    commands: Vec<Command>,
+    /// Each key in turn, with its number of commands. Several commands are a transaction.
+    keys: Vec<(Bytes, usize)>,
 }
 
 impl Writer {
-    pub(super) async fn new(mut redis: Connection) -> Result<Self> {
+    pub(super) async fn new(mut redis: Connection, replaces: bool) -> Result<Self> {
         // Without arguments, a known command fails on its arity.
         let probe = redis.try_run(&["HPEXPIREAT"]).await?;
         let has_field_expiry =
             !matches!(probe, Reply::Error(line) if line.starts_with(b"ERR unknown"));
+        // If only `MULTI` were rejected, a pipelined transaction would run command by command.
+        let has_transactions = redis.run_if_available(&["MULTI"]).await?.is_some()
+            && redis.run_if_available(&["EXEC"]).await?.is_some();
         let limit = redis.setting("proto-max-bulk-len").await.ok().and_then(|it| it.parse().ok());
-        let argument_bytes_max = limit.unwrap_or(ARGUMENT_BYTES_DEFAULT);
         Ok(Self {
             redis,
+            replaces,
             has_field_expiry,
-            argument_bytes_max,
+            has_transactions,
+            argument_bytes_max: limit.unwrap_or(ARGUMENT_BYTES_DEFAULT),
+            staging_suffix: staging::random_suffix(),
             pending: BTreeMap::new(),
             pending_bytes: 0,
+            kept: 0,
         })
     }
 
-    /// Replaces a key. Returns the reason instead, if the server cannot hold it.
+    /// Writes a key. Returns the reason instead, if the server cannot hold it.
     pub(super) async fn write(&mut self, stored: &StoredKey) -> Result<Option<&'static str>> {
-        let StoredKey { key, value, expires_at, .. } = stored;
+        let (database, StoredKey { key, value, .. }) = (stored.database.into(), stored);
         let has_deadlines = value.field_expiry() != FieldExpiry::NONE;
         if has_deadlines && !self.has_field_expiry {
             return Ok(Some("hash field deadlines need Redis 7.4 or Valkey 9"));
         }
-        let add = match value.kind() {
-            Kind::List => Some("RPUSH"),
-            Kind::Set => Some("SADD"),
-            Kind::SortedSet => Some("ZADD"),
-            Kind::Hash => Some("HSET"),
-            Kind::String | Kind::Stream => None,
-        };
-        if let Some(add) = add.filter(|_| has_deadlines || value.weight() > PIPELINE_BYTES) {
-            return self.write_in_parts(stored, add).await.map(|()| None);
+        if has_deadlines && !self.has_transactions {
+            return Ok(Some("hash field deadlines need the permission for MULTI and EXEC"));
         }
-        let payload = rdb::dump(value)?;
-        if payload.len() > self.argument_bytes_max {
-            return Ok(Some("it exceeds the server's proto-max-bulk-len"));
+        let is_large = value.weight() > PIPELINE_BYTES;
+        let is_staged = self.has_transactions && (is_large || has_deadlines);
+        let staged = is_staged.then(|| StagedKey::new(stored, &self.staging_suffix, self.replaces));
+        match staged.flatten() {
+            Some(staged) if is_large => self.write_large(stored, &staged).await?,
+            Some(staged) => self.push(database, key, staged.transaction()?).await?,
+            None => match self.restore_command(stored)? {
+                Some(restore) => self.push(database, key, vec![restore]).await?,
+                None => return Ok(Some("it exceeds the server's proto-max-bulk-len")),
+            },
         }
-        let args = [number(expires_at.unwrap_or(0)), payload, "REPLACE".into(), "ABSTTL".into()];
-        self.push(stored.database.into(), "RESTORE", key, args).await.map(|()| None)
+        Ok(None)
     }
 
-    async fn write_in_parts(&mut self, stored: &StoredKey, add: &'static str) -> Result<()> {
-        let (database, StoredKey { key, value, .. }) = (stored.database.into(), stored);
-        self.delete(database, key).await?;
-        for part in KeyRow::of(key, value, None) {
-            let mut elements = part.elements()?;
-            if part.kind == Kind::SortedSet {
-                elements.iter_mut().for_each(|pair| pair.reverse());
+    async fn write_large(&mut self, stored: &StoredKey, staged: &StagedKey<'_>) -> Result<()> {
+        let database = stored.database.into();
+        let key = describe_key(database, &stored.key);
+        self.select(database).await?;
+        let error = match staged.write_in_parts(&mut self.redis).await {
+            Ok(is_written) => {
+                self.kept += u64::from(!is_written);
+                return Ok(());
             }
-            if !elements.is_empty() {
-                self.push(database, add, key, elements.into_iter().flatten()).await?;
-            }
+            Err(error) => error,
+        };
+        // `RESTORE` is atomic too, and needs less memory and fewer permissions.
+        let can_restore =
+            !error.is::<LinkDown>() && stored.value.field_expiry() == FieldExpiry::NONE;
+        let Some(restore) = self.restore_command(stored)?.filter(|_| can_restore) else {
+            return Err(write_error(error, &key));
+        };
+        notice(format_args!("warning: restoring {key} in one command: {error}"));
+        self.await_lazy_free().await?;
+        self.push(database, &stored.key, vec![restore]).await
+    }
+
+    /// Returns the `RESTORE` of a key, or `None` if it is too large for the server.
+    fn restore_command(&self, stored: &StoredKey) -> Result<Option<Command>> {
+        let payload = rdb::dump(&stored.value)?;
+        if payload.len() > self.argument_bytes_max {
+            return Ok(None);
         }
-        // Deadlines come last, or a later part could recreate an expired key.
-        if let Some(hash) = value.typed::<ExpiringHash>().transpose()? {
-            for (field, _) in hash.iter(LogTime(0)) {
-                let Some(LogTime(at)) = hash.deadline(field) else { continue };
-                let args = [number(at), "FIELDS".into(), number(1), Bytes::copy_from_slice(field)];
-                self.push(database, "HPEXPIREAT", key, args).await?;
-            }
-        }
-        match stored.expires_at {
-            Some(at) => self.push(database, "PEXPIREAT", key, [number(at)]).await,
-            None => Ok(()),
-        }
+        let args = [number(stored.expires_at.unwrap_or(0)), payload, "ABSTTL".into()];
+        let args = args.into_iter().chain(self.replaces.then(|| "REPLACE".into()));
+        Ok(Some(command("RESTORE", &stored.key, args)))
     }
 
     pub(super) async fn delete(&mut self, database: u64, key: &Bytes) -> Result<()> {
-        self.push(database, "UNLINK", key, []).await
+        self.push(database, key, vec![command("UNLINK", key, [])]).await
     }
 
-    async fn push(
-        &mut self,
-        database: u64,
-        name: &'static str,
-        key: &Bytes,
-        args: impl IntoIterator<Item = Bytes>,
-    ) -> Result<()> {
-        let command: Vec<Bytes> = [name.into(), key.clone()].into_iter().chain(args).collect();
-        self.pending_bytes += command.iter().map(Bytes::len).sum::<usize>();
-        let commands = self.pending.entry(database).or_default();
-        commands.push(command);
-        if commands.len() >= PIPELINE_COMMANDS || self.pending_bytes >= PIPELINE_BYTES {
+    /// Waits for the background deletion of unlinked keys, which count against `maxmemory` until then.
+    pub(super) async fn await_lazy_free(&mut self) -> Result<()> {
+        let (redis, deadline) = (self.flush().await?, Instant::now() + LAZY_FREE_TIMEOUT);
+        while redis.info("memory").await?.number("lazyfree_pending_objects").unwrap_or(0) > 0
+            && Instant::now() < deadline
+        {
+            tokio::time::sleep(LAZY_FREE_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn push(&mut self, database: u64, key: &Bytes, commands: Vec<Command>) -> Result<()> {
+        self.pending_bytes += commands.iter().flatten().map(Bytes::len).sum::<usize>();
+        let batch = self.pending.entry(database).or_default();
+        batch.keys.push((key.clone(), commands.len()));
+        batch.commands.extend(commands);
+        if batch.commands.len() >= PIPELINE_COMMANDS || self.pending_bytes >= PIPELINE_BYTES {
             self.flush().await?;
         }
         Ok(())
@@ -127,28 +165,41 @@ impl Writer {
     /// Completes the pending commands, and returns the idle connection.
     pub(super) async fn flush(&mut self) -> Result<&mut Connection> {
         self.pending_bytes = 0;
-        for (database, commands) in std::mem::take(&mut self.pending) {
-            // Not pipelined: if it failed, the keys would land in another database.
-            let selected = self.redis.run(&["SELECT", &database.to_string()]).await;
-            selected.with_context(|| format!("cannot write to database {database}"))?;
-            for (command, reply) in commands.iter().zip(self.redis.pipeline(&commands).await?) {
-                if let Reply::Error(error) = reply {
-                    let context = format!("cannot write {}", describe_key(database, &command[1]));
-                    return Err(self.redis.rejection(&command[0], &error).context(context));
-                }
+        for (database, Batch { commands, keys }) in std::mem::take(&mut self.pending) {
+            self.select(database).await?;
+            let (replies, mut start) = (self.redis.pipeline(&commands).await?, 0);
+            for (key, count) in keys {
+                let range = start..start + count;
+                start = range.end;
+                let is_written = self
+                    .is_written(&commands[range.clone()], &replies[range])
+                    .map_err(|error| write_error(error, &describe_key(database, &key)))?;
+                self.kept += u64::from(!is_written);
             }
         }
         Ok(&mut self.redis)
     }
 
+    /// Checks the replies to one key's commands. Returns `false` if an existing key was kept.
+    fn is_written(&self, commands: &[Command], replies: &[Reply]) -> Result<bool> {
+        match replies {
+            [Reply::Error(error)] if error.starts_with(b"BUSYKEY") => Ok(false),
+            [Reply::Error(error)] => Err(self.redis.rejection(&commands[0][0], error)),
+            [_] => Ok(true),
+            _ => staging::results(&self.redis, commands, replies).map(staging::is_switched),
+        }
+    }
+
+    /// Selects a database. Never pipelined: if it failed, the keys would land in another one.
+    async fn select(&mut self, database: u64) -> Result<()> {
+        let selected = self.redis.run(&["SELECT", &database.to_string()]).await;
+        selected.map(drop).with_context(|| format!("cannot write to database {database}"))
+    }
+
     /// Loads a function library. Returns the reason instead, if the server rejects it.
-    pub(super) async fn load_library(
-        &mut self,
-        code: &Bytes,
-        replaces: bool,
-    ) -> Result<Option<String>> {
+    pub(super) async fn load_library(&mut self, code: &Bytes) -> Result<Option<String>> {
         let mut command = words(&["FUNCTION", "LOAD"]);
-        command.extend(replaces.then(|| "REPLACE".into()).into_iter().chain([code.clone()]));
+        command.extend(self.replaces.then(|| "REPLACE".into()).into_iter().chain([code.clone()]));
         Ok(match self.redis.pipeline(&[command]).await?.pop() {
             Some(Reply::Error(error)) => {
                 Some(self.redis.rejection(b"FUNCTION", &error).to_string())
@@ -158,6 +209,9 @@ impl Writer {
     }
 }
 
-fn number(number: u64) -> Bytes {
-    number.to_string().into()
+fn write_error(error: anyhow::Error, key: &str) -> anyhow::Error {
+    match error.to_string().contains("\"OOM ") {
+        true => error.context(format!("cannot write {key}\n{ROOM_HINT}")),
+        false => error.context(format!("cannot write {key}")),
+    }
 }

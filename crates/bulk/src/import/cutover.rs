@@ -22,15 +22,14 @@ use kontiki_terminal::progress::notice;
 use super::checkpoint::{await_position, ensure_following};
 use super::compare;
 use super::replication::Position;
-use crate::redis::connection::{Connection, Info};
+use crate::redis::connection::{Connection, NO_PRIMARY};
 use crate::redis::source::Source;
 
-/// The primary of a demoted source. Nothing can listen on port 0.
-const NO_PRIMARY: [&str; 2] = ["127.0.0.1", "0"];
 const IMPORTER_HINT: &str = "hint: check that `kontiki import --follow` is running, and its lag";
 
 pub(super) struct Cutover<'a> {
     pub(super) client: &'a Client,
+    /// The pinned server, so that all steps concern the same one.
     pub(super) source: &'a Source,
     /// The largest lag at which the cutover waits for the importer.
     pub(super) timeout: Duration,
@@ -46,7 +45,7 @@ impl Cutover<'_> {
         let info = redis.info("replication").await?;
         let Some(state) = self.client.import_state().await.map_err(client_error)? else {
             ensure!(
-                is_demoted(&info),
+                info.is_demoted(),
                 "the store follows no source\nhint: start with `kontiki import --follow URL`"
             );
             redis.run(&["CLIENT", "UNPAUSE"]).await?;
@@ -56,7 +55,7 @@ impl Cutover<'_> {
         ensure_following(&state, &info)?;
 
         let mut paused_at = None;
-        if !is_demoted(&info) {
+        if !info.is_demoted() {
             ensure!(
                 info.get("role") == Some("master"),
                 "{source} is a replica\nhint: pass the URL of its primary, which has the writers"
@@ -168,11 +167,6 @@ impl Cutover<'_> {
         }
         Ok(false)
     }
-}
-
-/// Returns whether a cutover has made the source read-only.
-pub(super) fn is_demoted(info: &Info) -> bool {
-    [info.get("master_host"), info.get("master_port")] == NO_PRIMARY.map(Some)
 }
 
 /// Opens the store for writes with whatever data it has.

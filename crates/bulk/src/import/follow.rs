@@ -18,7 +18,6 @@ use kontiki_terminal::client_error;
 use kontiki_terminal::progress::{ProgressLine, notice};
 
 use super::checkpoint::Phase;
-use super::cutover::is_demoted;
 use super::replication::{
     Command, Decoder, Link, Position, Received, Receiver, Transaction, scratch_file,
 };
@@ -26,6 +25,7 @@ use super::target::{RESUME_HINT, Rejected, TakenOver, Target};
 use super::{ImportSummary, file, impact};
 use crate::contents;
 use crate::loader::{BulkLoader, count_keys};
+use crate::redis::balancer;
 use crate::redis::connection::{Info, words};
 use crate::redis::source::Source;
 
@@ -62,7 +62,7 @@ pub(super) async fn run(client: &Client, source: &Source, spool_dir: &Path) -> R
     }
     println!("the import has ended, and the store accepts writes");
     // After a cutover, the source is a replica or already gone.
-    let role = async { source.connect().await?.info("replication").await };
+    let role = async { balancer::repin(source).await?.connect().await?.info("replication").await };
     if let Ok(Ok(info)) = tokio::time::timeout(ROLE_TIMEOUT, role).await
         && info.get("role") == Some("master")
     {
@@ -73,7 +73,7 @@ pub(super) async fn run(client: &Client, source: &Source, spool_dir: &Path) -> R
 
 /// Starts or resumes an import. An unsuitable source or store leaves the store as it was.
 async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a>, Link)> {
-    let mut redis = source.probe().await?;
+    let mut redis = source.connect().await?;
     redis.run(&["PING"]).await?;
     let state = client.import_state().await.map_err(client_error)?;
     // A source that forbids `INFO` can still be followed.
@@ -83,7 +83,7 @@ async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a
         None => {
             // This comes first, because emptying the store would lose the writes since the cutover.
             ensure!(
-                !is_demoted(&overview),
+                !overview.is_demoted(),
                 "{source} has already been cut over, and lacks all later writes\nhint: there is \
                  nothing to follow, unless you move back to it with REPLICAOF NO ONE"
             );
@@ -163,7 +163,7 @@ impl Follower<'_> {
                 }
             }
             let start = link.start.clone();
-            let receiver = Receiver::spawn(self.source, link, self.spool_dir);
+            let receiver = Receiver::spawn(link, self.spool_dir);
             if let Some(file) = snapshot {
                 self.load(&file, start).await?;
             }

@@ -5,20 +5,20 @@ use kontiki_kv::rdb;
 
 use super::{ImportSummary, RowBuffer};
 use crate::loader::BulkLoader;
+use crate::redis::connection::Connection;
 use crate::redis::scan::{self, DumpedKey};
-use crate::redis::source::Source;
 
 /// Copies the server's keys, and adds its function libraries to `summary`. A key that is modified
 /// during the copy may be imported with its old value.
 pub(super) async fn copy(
-    source: &Source,
+    redis: &mut Connection,
+    only_database: Option<u64>,
     summary: &mut ImportSummary,
     loader: &mut BulkLoader,
 ) -> Result<()> {
-    let mut redis = source.probe().await?;
     // Function libraries are server-wide, so they are not part of a single database.
-    if source.database.is_none() {
-        summary.libraries.extend(scan::libraries(&mut redis).await?);
+    if only_database.is_none() {
+        summary.libraries.extend(scan::libraries(redis).await?);
         // Each primary of a cluster has its own copy.
         summary.libraries.sort();
         summary.libraries.dedup();
@@ -35,6 +35,6 @@ pub(super) async fn copy(
         }
         Ok(())
     };
-    scan::keys(&mut redis, source.database, import).await?;
+    scan::keys(redis, only_database, import).await?;
     buffer.flush("keys", loader).await
 }

@@ -25,15 +25,18 @@ use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Error, LOAD_ALLOWANCE_BYTES, Row};
 use kontiki_kv::command::MAX_VALUE_BYTES;
 use kontiki_kv::{KeyRow, Reply, Value, check_client_key};
-use kontiki_terminal::progress::show_progress;
+use kontiki_terminal::progress::{notice, show_progress};
 use kontiki_terminal::{Connector, client_error};
 use kontiki_types::{DATABASES, LogTime, key_in};
 
 use crate::loader::{
     BulkLoader, ENTRY_OVERHEAD_BYTES, LargeString, Overwrite, connect, describe_key, runtime,
 };
+use crate::redis::balancer;
+use crate::redis::connection::Connection;
 use crate::redis::scan::library_title;
-use crate::redis::shard::{Servers, WHOLE_CLUSTER_HINT};
+use crate::redis::servers::{REPLICA_HINT, Servers};
+use crate::redis::shard::WHOLE_CLUSTER_HINT;
 use cutover::Cutover;
 use file::RdbFile;
 use preflight::Step;
@@ -60,8 +63,9 @@ impl Switch<'_> {
     pub fn follow(&self) -> Result<()> {
         runtime()?.block_on(async {
             let client = &self.connect("--follow").await?;
-            preflight::check(client, self.source, Step::Follow).await?;
-            follow::run(client, self.source, self.spool_dir).await
+            let source = &balancer::pin(self.source).await?;
+            preflight::check(client, source, Step::Follow).await?;
+            follow::run(client, source, self.spool_dir).await
         })
     }
 
@@ -69,8 +73,8 @@ impl Switch<'_> {
     pub fn cutover(&self, pause: Duration, compares_first: bool) -> Result<()> {
         runtime()?.block_on(async {
             let client = &self.connect("--cutover").await?;
-            preflight::check(client, self.source, Step::Cutover).await?;
-            let (source, timeout) = (self.source, self.connector.timeout);
+            let (source, timeout) = (&balancer::pin(self.source).await?, self.connector.timeout);
+            preflight::check(client, source, Step::Cutover).await?;
             let compare_in = compares_first.then_some(self.spool_dir);
             Cutover { client, source, timeout, pause, compare_in }.run().await
         })
@@ -80,14 +84,8 @@ impl Switch<'_> {
     pub fn compare(&self, is_whole_cluster: bool) -> Result<()> {
         runtime()?.block_on(async {
             let client = self.connect("--compare").await?;
-            compare::run(
-                &client,
-                self.source,
-                is_whole_cluster,
-                self.spool_dir,
-                self.connector.timeout,
-            )
-            .await
+            let (source, timeout) = (&balancer::pin(self.source).await?, self.connector.timeout);
+            compare::run(&client, source, is_whole_cluster, self.spool_dir, timeout).await
         })
     }
 
@@ -140,24 +138,44 @@ impl Import<'_> {
         runtime()?.block_on(async {
             let mut loader = self.open_loader(&source.to_string()).await?;
             let mut summary = ImportSummary::new(loader.client());
-            let servers = Servers::find(source, is_whole_cluster).await?;
-            let shard = servers.only_shard.as_ref();
-            if let Some(shard) = shard {
-                ensure!(
-                    !self.overwrite.mirror,
-                    "{source} is one shard of a Redis Cluster, so --mirror would delete the keys \
-                     of the others\n{WHOLE_CLUSTER_HINT}"
-                );
-                shard.warn(source);
+            let source = &balancer::pin(source).await?;
+            if self.overwrite.mirror {
+                // Fail before the store is read, which can outlast the source's idle timeout.
+                self.find_servers(source, is_whole_cluster).await?;
             }
             loader.index_store(source.database).await?;
-            for server in &servers.all {
-                live::copy(server, &mut summary, &mut loader).await?;
+            let mut servers = self.find_servers(source, is_whole_cluster).await?;
+            if servers.is_disconnected_replica() {
+                notice(format_args!("warning: {source} is a disconnected replica"));
             }
-            servers.ensure_unchanged().await?;
-            let origin = if shard.is_some() { " from one shard of a Redis Cluster" } else { "" };
+            let mut origin = "";
+            if let Some(shard) = servers.only_shard() {
+                shard.warn(source);
+                origin = " from one shard of a Redis Cluster";
+            }
+            let copy = async |redis: &mut Connection| {
+                live::copy(redis, source.database, &mut summary, &mut loader).await
+            };
+            servers.scan(copy).await?;
             self.finish(loader, origin, summary).await
         })
+    }
+
+    /// Finds the servers to scan. With `--mirror`, they must have all keys of the source.
+    async fn find_servers(&self, source: &Source, is_whole_cluster: bool) -> Result<Servers> {
+        let servers = Servers::find(source, is_whole_cluster).await?;
+        ensure!(
+            servers.only_shard().is_none() || !self.overwrite.mirror,
+            "{source} is one shard of a Redis Cluster, so --mirror would delete the keys of the \
+             others\n{WHOLE_CLUSTER_HINT}"
+        );
+        ensure!(
+            !servers.is_disconnected_replica() || self.allow_partial && !self.overwrite.mirror,
+            "{source} is a disconnected replica, and may lack keys\n{REPLICA_HINT}\nhint: to \
+             import what it has, run REPLICAOF NO ONE on it, or pass --allow-partial without \
+             --mirror"
+        );
+        Ok(servers)
     }
 
     async fn open_loader(&self, name: &str) -> Result<BulkLoader> {

@@ -31,7 +31,7 @@ pub(super) async fn check(client: &Client, source: &Source, step: Step) -> Resul
         source.database.is_none(),
         "replication covers all databases\nhint: remove the database from the URL"
     );
-    let mut redis = source.probe().await?;
+    let mut redis = source.connect().await?;
     let reply = redis.try_run(&["INFO"]).await?;
     if let Reply::Error(error) = &reply {
         let error = Err::<(), _>(redis.rejection(b"INFO", error));

@@ -24,6 +24,12 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 const TRANSIENT_ERRORS: [&str; 5] =
     ["LOADING", "BUSY", "NOMASTERLINK", "MASTERDOWN", "ERR max number of clients"];
 
+/// The primary of a source that a cutover has demoted. Nothing can listen on port 0.
+pub(crate) const NO_PRIMARY: [&str; 2] = ["127.0.0.1", "0"];
+
+pub(crate) const RESHARDING_HINT: &str =
+    "hint: a scan can miss moving keys; run this again once `redis-cli --cluster check` passes";
+
 /// A failure that reconnecting may cure.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -76,6 +82,22 @@ impl Connection {
         Ok(self.pipeline(&[words(command)]).await?.remove(0))
     }
 
+    /// Runs one command. Returns `None` if the server lacks or forbids it, and fails if the server
+    /// is only temporarily unable to run it.
+    pub(crate) async fn run_if_available(&mut self, command: &[&str]) -> Result<Option<Reply>> {
+        match self.try_run(command).await? {
+            Reply::Error(error) => self.ensure_permanent(command[0], &error).map(|()| None),
+            reply => Ok(Some(reply)),
+        }
+    }
+
+    /// Fails if an error reply to the command `name` is transient, and so says nothing about what
+    /// the server supports.
+    pub(crate) fn ensure_permanent(&self, name: &str, error: &[u8]) -> Result<()> {
+        let error = self.rejection(name.as_bytes(), error);
+        if error.is::<LinkDown>() { Err(error) } else { Ok(()) }
+    }
+
     /// Sends commands and returns their replies. Fails if any reply is an error.
     pub(crate) async fn call(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
         let replies = self.pipeline(commands).await?;
@@ -98,6 +120,9 @@ impl Connection {
             true => LinkDown(message).into(),
             false if error.starts_with("NOAUTH") => {
                 anyhow!("{message}\nhint: use redis://:PASSWORD@HOST, or a password file")
+            }
+            false if error.starts_with("MOVED ") || error.starts_with("ASK ") => {
+                anyhow!("{message}\n{RESHARDING_HINT}")
             }
             false => anyhow!(message),
         }
@@ -184,6 +209,11 @@ impl Connection {
     pub(crate) async fn info(&mut self, section: &str) -> Result<Info> {
         Ok(Info::from(&self.run(&["INFO", section]).await?))
     }
+
+    /// Returns a section of `INFO`, which has no fields if the server forbids the command.
+    pub(crate) async fn info_if_available(&mut self, section: &str) -> Result<Info> {
+        Ok(Info::from(&self.run_if_available(&["INFO", section]).await?.unwrap_or(Reply::Null)))
+    }
 }
 
 fn link_down(problem: &str, address: &str, cause: impl Display) -> anyhow::Error {
@@ -238,6 +268,24 @@ impl Info {
 
     pub(crate) fn is_cluster(&self) -> bool {
         self.get("redis_mode").or(self.get("server_mode")) == Some("cluster")
+    }
+
+    pub(crate) fn is_kontiki(&self) -> bool {
+        self.get("kontiki_version").is_some()
+    }
+
+    pub(crate) fn is_replica(&self) -> bool {
+        self.get("role") == Some("slave")
+    }
+
+    /// Returns whether a cutover has made the server read-only.
+    pub(crate) fn is_demoted(&self) -> bool {
+        [self.get("master_host"), self.get("master_port")] == NO_PRIMARY.map(Some)
+    }
+
+    /// Returns whether the server is a replica that may lack any number of its primary's keys.
+    pub(crate) fn is_disconnected_replica(&self) -> bool {
+        self.get("master_link_status") == Some("down") && !self.is_demoted()
     }
 
     pub(crate) fn number(&self, name: &str) -> Result<u64> {

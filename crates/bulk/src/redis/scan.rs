@@ -1,6 +1,6 @@
 //! A scan of a running server with unprivileged commands: `SCAN`, `DUMP` and `PEXPIRETIME`.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
@@ -12,6 +12,8 @@ use super::connection::{Connection, bulk};
 /// Maximum number of keys per pipeline, and the target size of their replies.
 const PIPELINE_KEYS: usize = 256;
 const PIPELINE_BYTES: usize = 8 << 20;
+/// How often a key is read, if its deadline changes during each read.
+const READS_MAX: usize = 8;
 
 /// A key with its `DUMP` payload.
 pub(crate) struct DumpedKey {
@@ -36,14 +38,17 @@ pub(crate) async fn keys(
     // Before Redis 7.0 there is only PTTL, which is off by the latency. A cluster node may redirect
     // the probe, but only if it knows the command.
     let has_deadlines = match redis.try_run(&["PEXPIRETIME", ""]).await? {
-        Reply::Error(error) => error.starts_with(b"MOVED"),
+        Reply::Error(error) => {
+            redis.ensure_permanent("PEXPIRETIME", &error)?;
+            error.starts_with(b"MOVED")
+        }
         _ => true,
     };
     for database in databases {
         redis.run(&["SELECT", &database.to_string()]).await?;
         let (mut cursor, mut depth) = ("0".to_owned(), 16);
         loop {
-            let mut keys = next_page(redis, &mut cursor).await?.into_iter().peekable();
+            let mut keys = next_page(redis, &mut cursor, &[]).await?.into_iter().peekable();
             while keys.peek().is_some() {
                 let batch: Vec<Bytes> = keys.by_ref().take(depth).collect();
                 let mut bytes = 0;
@@ -76,9 +81,28 @@ pub(crate) async fn databases(
     Ok(info.fields().filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok()).collect())
 }
 
+/// Visits the names in the selected database that pass the `options` of `SCAN`.
+pub(crate) async fn names(
+    redis: &mut Connection,
+    options: &[&str],
+    mut visit: impl FnMut(Bytes) -> Result<()>,
+) -> Result<()> {
+    let mut cursor = "0".to_owned();
+    loop {
+        next_page(redis, &mut cursor, options).await?.into_iter().try_for_each(&mut visit)?;
+        if cursor == "0" {
+            return Ok(());
+        }
+    }
+}
+
 /// Returns the keys of one `SCAN` call, and advances its cursor.
-pub(crate) async fn next_page(redis: &mut Connection, cursor: &mut String) -> Result<Vec<Bytes>> {
-    let page = redis.array(&["SCAN", cursor, "COUNT", "1000"]).await?;
+async fn next_page(
+    redis: &mut Connection,
+    cursor: &mut String,
+    options: &[&str],
+) -> Result<Vec<Bytes>> {
+    let page = redis.array(&[&["SCAN", cursor, "COUNT", "1000"], options].concat()).await?;
     let [Reply::Bulk(next), Reply::Array(keys)] = &page[..] else {
         bail!("{} sent a malformed reply to SCAN", redis.address);
     };
@@ -87,33 +111,59 @@ pub(crate) async fn next_page(redis: &mut Connection, cursor: &mut String) -> Re
 }
 
 /// Fetches those of `keys` that still exist.
+///
+/// The deadline is read before and after the value, and the key again if they differ. A concurrent
+/// write could otherwise give the old value its deadline. `MULTI` would need further permissions.
 async fn dump(
     redis: &mut Connection,
     database: u64,
     keys: &[Bytes],
     has_deadlines: bool,
 ) -> Result<Vec<DumpedKey>> {
-    let names = ["DUMP", if has_deadlines { "PEXPIRETIME" } else { "PTTL" }];
-    let commands = keys.iter().flat_map(|key| names.map(|name| vec![name.into(), key.clone()]));
-    let replies = redis.call(&commands.collect::<Vec<_>>()).await?;
-    let origin = if has_deadlines { 0 } else { unix_ms() };
-    let dumped = keys.iter().zip(replies.as_chunks::<2>().0).filter_map(|(key, replies)| {
-        // The time is -2 if the key was deleted after DUMP, and -1 if it has no expiry.
-        let [Reply::Bulk(payload), Reply::Integer(time @ -1..)] = replies else { return None };
-        let expires_at = u64::try_from(*time).ok().map(|time| origin + time.max(1));
-        Some(DumpedKey { database, key: key.clone(), payload: payload.clone(), expires_at })
-    });
-    Ok(dumped.collect())
+    let time = if has_deadlines { "PEXPIRETIME" } else { "PTTL" };
+    let (mut unread, mut dumped, mut reads) = (keys.to_vec(), Vec::new(), 0);
+    while !unread.is_empty() {
+        reads += 1;
+        let read = |key: &Bytes| [time, "DUMP", time].map(|name| vec![name.into(), key.clone()]);
+        let start = Instant::now();
+        let replies = redis.call(&unread.iter().flat_map(read).collect::<Vec<_>>()).await?;
+        // A relative time shrinks while the pipeline runs.
+        let (origin, drift) = match has_deadlines {
+            true => (0, 0),
+            false => (unix_ms(), start.elapsed().as_millis() as i64 + 1),
+        };
+        for (key, replies) in std::mem::take(&mut unread).into_iter().zip(replies.as_chunks().0) {
+            // A time is -2 if the key does not exist, and -1 if it has no deadline.
+            let (before, payload, after) = match replies {
+                [_, Reply::Null, _] => continue,
+                [Reply::Integer(before), Reply::Bulk(payload), Reply::Integer(after)] => {
+                    (*before, payload.clone(), *after)
+                }
+                _ => bail!("{} sent a malformed reply to DUMP or {time}", redis.address),
+            };
+            let drift = if after >= 0 { drift } else { 0 };
+            if !(after..=after.saturating_add(drift)).contains(&before) && reads < READS_MAX {
+                unread.push(key);
+            } else if after >= -1 {
+                let expires_at = u64::try_from(after).ok().map(|time| origin + time.max(1));
+                dumped.push(DumpedKey { database, key, payload, expires_at });
+            }
+        }
+    }
+    Ok(dumped)
 }
 
 /// Returns the code of the function libraries, or none if the server rejects `FUNCTION LIST`, as
 /// Redis before 7.0 does.
 pub(crate) async fn libraries(redis: &mut Connection) -> Result<Vec<Bytes>> {
     let reply = redis.try_run(&["FUNCTION", "LIST", "WITHCODE"]).await?;
-    if matches!(&reply, Reply::Error(error) if error.starts_with(b"NOPERM")) {
-        notice(format_args!(
-            "warning: ignoring any function libraries: FUNCTION LIST is forbidden"
-        ));
+    if let Reply::Error(error) = &reply {
+        redis.ensure_permanent("FUNCTION", error)?;
+        if error.starts_with(b"NOPERM") {
+            notice(format_args!(
+                "warning: ignoring any function libraries: FUNCTION LIST is forbidden"
+            ));
+        }
     }
     let Reply::Array(libraries) = reply else { return Ok(Vec::new()) };
     let code = |library: &Reply| {

@@ -1,100 +1,71 @@
-//! The shards of a Redis Cluster, each of which has a part of the keys.
+//! The shards of a Redis Cluster, as one of its nodes reports them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use kontiki_resp::Reply;
 use kontiki_terminal::progress::notice;
 use kontiki_types::{SLOTS, Slot};
 
-use super::connection::{Info, bulk};
+use super::connection::{Connection, Info, bulk};
 use super::source::Source;
 
 pub(crate) const WHOLE_CLUSTER_HINT: &str =
     "hint: stop the writers, and import all shards with `kontiki import URL --cluster`";
 
-const RESHARDING_HINT: &str =
-    "hint: a scan can miss moving keys; run this again once `redis-cli --cluster check` passes";
+/// The slots of each primary that has any, by node id.
+pub(super) type SlotMap = BTreeMap<String, Vec<RangeInclusive<u16>>>;
 
-/// The servers that a scan covers.
-pub(crate) struct Servers {
-    pub(crate) all: Vec<Source>,
-    /// The shard of a server that is scanned without the rest of its cluster.
-    pub(crate) only_shard: Option<Shard>,
-    /// The shard of each primary of a whole cluster.
-    shards: Vec<Shard>,
-}
-
-impl Servers {
-    /// Returns `source`, or all primaries of its cluster.
-    pub(crate) async fn find(source: &Source, is_whole_cluster: bool) -> Result<Self> {
-        if !is_whole_cluster {
-            return Ok(Self {
-                all: vec![source.clone()],
-                only_shard: Shard::of(source).await?,
-                shards: Vec::new(),
-            });
-        }
-        let seed = Shard::stable(source).await?;
-        let peer = |text: &String| {
-            Some(source.peer(text.split('@').next()?.rsplit_once(':')?, text.split(',').nth(1)))
-        };
-        let mut all: Vec<Source> = seed.others.iter().filter_map(peer).collect();
-        all.extend((seed.slot_count() > Some(0)).then(|| source.clone()));
-        let mut shards = Vec::new();
-        for primary in &all {
-            shards.push(Shard::stable(primary).await?);
-        }
-        let count: usize = shards.iter().filter_map(Shard::slot_count).sum();
-        ensure!(
-            count == usize::from(SLOTS),
-            "the cluster's primaries serve {count} of {SLOTS} slots\n{RESHARDING_HINT}"
-        );
-        Ok(Self { all, only_shard: None, shards })
-    }
-
-    /// Fails if slots have changed their primary since [`Servers::find`].
-    pub(crate) async fn ensure_unchanged(&self) -> Result<()> {
-        for (primary, before) in self.all.iter().zip(&self.shards) {
-            ensure!(
-                Shard::stable(primary).await?.slots == before.slots,
-                "the slots of {primary} changed during the scan\n{RESHARDING_HINT}"
-            );
-        }
-        Ok(())
-    }
-}
-
-#[derive(Debug, Default, PartialEq, Eq)]
+/// A cluster node's view of its own shard and of the others.
+#[derive(Debug, Default)]
 pub(crate) struct Shard {
-    /// The slots that the source serves, or `None` if it forbids `CLUSTER NODES`.
-    slots: Option<Vec<RangeInclusive<u16>>>,
-    /// The other primaries that have slots, as `IP:PORT@BUS[,HOST]`.
-    others: Vec<String>,
-    /// Whether a slot is moving to or from the source.
-    is_migrating: bool,
+    /// The node's id, or `None` if it forbids `CLUSTER NODES`.
+    pub(super) id: Option<String>,
+    pub(super) slot_map: SlotMap,
+    /// The announced `IP:PORT@BUS[,HOST]` of each node, by node id.
+    pub(super) addresses: BTreeMap<String, String>,
+    /// Whether a slot is moving to or from the node.
+    pub(super) is_migrating: bool,
+    /// The configuration epoch of each primary, by node id. Taking over slots raises it.
+    epochs: BTreeMap<String, String>,
+    /// The node's statistics of `RESTORE-ASKING`, with which `MIGRATE` delivers a key.
+    arrivals: Option<String>,
 }
 
 impl Shard {
-    /// Returns the source's shard, or `None` if the source has all keys.
-    pub(crate) async fn of(source: &Source) -> Result<Option<Self>> {
-        let mut redis = source.probe().await?;
-        // A proxy may close the connection at a command that it does not know.
-        let Ok(reply) = redis.try_run(&["INFO", "server"]).await else { return Ok(None) };
-        let info = Info::from(&reply);
-        // Every node of a Kontiki store serves all keys.
-        if bulk(&reply).is_some() && !info.is_cluster() || info.get("kontiki_version").is_some() {
+    /// Returns the shard of the server with this `INFO`, or `None` if it is no cluster node.
+    pub(super) async fn of(redis: &mut Connection, info: &Info) -> Result<Option<Self>> {
+        let is_cluster = match info.get("redis_version") {
+            // Every node of a Kontiki store serves all keys.
+            Some(_) => info.is_cluster() && !info.is_kontiki(),
+            // No ACL rule can forbid `HELLO`.
+            None => matches!(
+                redis.run_if_available(&["HELLO", "2"]).await?,
+                Some(Reply::Array(fields)) if fields.contains(&Reply::Bulk("cluster".into()))
+            ),
+        };
+        if !is_cluster {
             return Ok(None);
         }
-        let nodes = redis.try_run(&["CLUSTER", "NODES"]).await.ok();
-        let shard = match nodes.as_ref().and_then(bulk) {
-            Some(nodes) => Some(Self::parse(&String::from_utf8_lossy(&nodes))),
-            None => info.is_cluster().then(Self::default),
-        };
-        ensure!(
-            shard.as_ref().and_then(Self::slot_count) != Some(0),
-            "{source} is a replica in a Redis Cluster, or has no slots\nhint: pass --cluster"
-        );
-        Ok(shard.filter(|shard| shard.slot_count() != Some(usize::from(SLOTS))))
+        match redis.run_if_available(&["CLUSTER", "NODES"]).await? {
+            Some(nodes) => Self::from_nodes(redis, &nodes).await.map(Some),
+            None => Ok(Some(Self::default())),
+        }
+    }
+
+    /// Returns the shard of a server that must list the nodes of its cluster.
+    pub(super) async fn of_node(redis: &mut Connection) -> Result<Self> {
+        let nodes = redis.run(&["CLUSTER", "NODES"]).await;
+        Self::from_nodes(redis, &nodes.context("--cluster cannot list the nodes")?).await
+    }
+
+    async fn from_nodes(redis: &mut Connection, nodes: &Reply) -> Result<Self> {
+        // Read second, so that it counts every migration that had ended when the nodes were listed.
+        let statistics = redis.info_if_available("commandstats").await?;
+        let arrivals = statistics.get("cmdstat_restore-asking").map(str::to_owned);
+        let nodes = bulk(nodes).unwrap_or_default();
+        Ok(Self { arrivals, ..Self::parse(&String::from_utf8_lossy(&nodes)) })
     }
 
     /// Parses a reply to `CLUSTER NODES`.
@@ -102,31 +73,56 @@ impl Shard {
         let mut shard = Self::default();
         for line in nodes.lines() {
             let fields: Vec<&str> = line.split(' ').collect();
-            let [_, address, flags, _, _, _, _, _, slots @ ..] = &fields[..] else { continue };
+            let [id, address, flags, _, _, _, epoch, _, ref slots @ ..] = fields[..] else {
+                continue;
+            };
+            let has_flag = |wanted| flags.split(',').any(|flag| flag == wanted);
+            if has_flag("myself") {
+                shard.id = Some(id.to_owned());
+            }
+            if has_flag("master") {
+                shard.epochs.insert(id.to_owned(), epoch.to_owned());
+            }
+            shard.addresses.insert(id.to_owned(), address.to_owned());
             // A slot in migration is listed again, in brackets.
+            shard.is_migrating |= slots.iter().any(|slot| slot.starts_with('['));
             let range = |text: &&str| {
                 let (first, last) = text.split_once('-').unwrap_or((text, text));
                 Some(first.parse().ok()?..=last.parse().ok()?)
             };
-            shard.is_migrating |= slots.iter().any(|slot| slot.starts_with('['));
             let slots: Vec<_> = slots.iter().filter_map(range).collect();
-            if flags.split(',').any(|flag| flag == "myself") {
-                shard.slots = Some(slots);
-            } else if !slots.is_empty() {
-                shard.others.push((*address).to_owned());
+            if !slots.is_empty() {
+                shard.slot_map.insert(id.to_owned(), slots);
             }
         }
         shard
     }
 
-    fn slot_count(&self) -> Option<usize> {
-        Some(self.slots.as_ref()?.iter().map(ExactSizeIterator::len).sum())
+    /// Returns whether no key has moved to or from the node between this view and a `later` one.
+    /// The epochs and arrivals reveal a slot that has left and come back.
+    pub(super) fn is_unchanged_in(&self, later: &Self) -> bool {
+        // Primaries that share an epoch, as in a new cluster, change it without moving a slot.
+        let has_collision = self.epochs.values().collect::<BTreeSet<_>>().len() < self.epochs.len();
+        let has_same_epoch = |id: &String| self.epochs.get(id) == later.epochs.get(id);
+        !later.is_migrating
+            && (&self.slot_map, &self.arrivals) == (&later.slot_map, &later.arrivals)
+            && (has_collision || self.slot_map.keys().all(has_same_epoch))
+    }
+
+    /// Returns the node's slots, if they are known.
+    fn slots(&self) -> Option<&[RangeInclusive<u16>]> {
+        Some(self.slot_map.get(self.id.as_ref()?).map_or(&[], Vec::as_slice))
+    }
+
+    /// Returns the number of the node's slots, if it is known.
+    pub(super) fn slot_count(&self) -> Option<usize> {
+        Some(self.slots()?.iter().map(ExactSizeIterator::len).sum())
     }
 
     /// Returns whether a key may belong to the shard.
     pub(crate) fn may_own(&self, key: &[u8]) -> bool {
         let slot = Slot::of(key).get();
-        self.slots.as_ref().is_none_or(|slots| slots.iter().any(|range| range.contains(&slot)))
+        self.slots().is_none_or(|slots| slots.iter().any(|range| range.contains(&slot)))
     }
 
     /// Warns that the command covers only this shard.
@@ -137,30 +133,33 @@ impl Shard {
             share.unwrap_or_default()
         ));
     }
-
-    /// Asks a cluster node for its shard, which must not be in migration.
-    async fn stable(node: &Source) -> Result<Self> {
-        let nodes = node.probe().await?.run(&["CLUSTER", "NODES"]).await;
-        let nodes = nodes.context("--cluster cannot list the nodes")?;
-        let shard = Self::parse(&String::from_utf8_lossy(&bulk(&nodes).unwrap_or_default()));
-        ensure!(!shard.is_migrating, "{node} is migrating a slot\n{RESHARDING_HINT}");
-        Ok(shard)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const NODES: &str = "a 10.0.0.1:7000@17000,host myself,master - 0 0 1 connected 0-99 12182\n\
+                         b 10.0.0.2:7000@17000 master - 0 0 2 connected 100-12181 12183-16383\n\
+                         c 10.0.0.3:7000@17000 slave b 0 0 2 connected\n";
+
     #[test]
     fn parses_own_slots_and_other_primaries() {
-        let shard = Shard::parse(
-            "a 10.0.0.1:7000@17000,host myself,master - 0 0 1 connected 0-99 12182 [5->-b]\n\
-             b 10.0.0.2:7000@17000 master - 0 0 2 connected 100-12181 12183-16383\n\
-             c 10.0.0.3:7000@17000 slave b 0 0 2 connected\n",
-        );
-        assert_eq!(shard.others, ["10.0.0.2:7000@17000"]);
+        let shard = Shard::parse(&NODES.replace("12182\n", "12182 [5->-b]\n"));
+        assert!(shard.slot_map.keys().eq(["a", "b"]) && shard.is_migrating);
+        assert_eq!(shard.addresses["b"], "10.0.0.2:7000@17000");
         assert_eq!(shard.slot_count(), Some(101));
         assert!(shard.may_own(b"foo") && !shard.may_own(b"bar"));
+    }
+
+    #[test]
+    fn detects_every_movement_of_slots() {
+        let is_unchanged =
+            |before: &str, after: &str| Shard::parse(before).is_unchanged_in(&Shard::parse(after));
+        assert!(is_unchanged(NODES, &NODES.replace("slave b", "slave a")));
+        for (from, to) in [("0-99", "0-98"), ("0-99", "0-99 [5->-b]"), ("0 0 1", "0 0 3")] {
+            assert!(!is_unchanged(NODES, &NODES.replace(from, to)), "{to}");
+        }
+        assert!(is_unchanged(&NODES.replace("0 0 1", "0 0 2"), NODES));
     }
 }

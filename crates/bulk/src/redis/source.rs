@@ -6,8 +6,11 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 
 use super::access::SourceAccess;
-use super::connection::Connection;
+use super::connection::{Connection, LinkDown};
 use super::tls::SourceTls;
+
+/// The most connections that are opened to reach a pinned server through a load balancer.
+const REDIALS_MAX: usize = 100;
 
 /// A Redis or Valkey server. It displays as its URL without the credentials, and has no `Debug`.
 #[derive(Clone)]
@@ -18,6 +21,8 @@ pub struct Source {
     tls: Option<SourceTls>,
     /// The database to import, or `None` for all.
     pub(crate) database: Option<u64>,
+    /// The `run_id` of the only server that a connection may reach.
+    run_id: Option<String>,
 }
 
 impl Source {
@@ -62,19 +67,44 @@ impl Source {
         };
         let credentials = credentials.into_iter().filter(|word| !word.is_empty()).collect();
         let tls = has_tls.then(|| SourceTls::load(access)).transpose()?;
-        Ok(Some(Self { address, credentials, tls, database }))
+        Ok(Some(Self { address, credentials, tls, database, run_id: None }))
     }
 
-    /// Returns another node of the same cluster. Under TLS, its announced host name is preferred.
-    pub(crate) fn peer(&self, (ip, port): (&str, &str), host: Option<&str>) -> Self {
-        let host = host.filter(|host| self.tls.is_some() && !host.is_empty()).unwrap_or(ip);
+    /// Returns the cluster node that announces `IP:PORT@BUS[,HOST]`, or `None` if it has no address.
+    /// Under TLS, its host name is preferred.
+    pub(crate) fn peer(&self, announced: &str) -> Option<Self> {
+        let (ip, port) = announced.split('@').next()?.rsplit_once(':')?;
+        let name = announced.split(',').nth(1).unwrap_or_default();
+        let hosts = if self.tls.is_some() { [name, ip] } else { [ip, name] };
+        let host = hosts.into_iter().find(|host| !host.is_empty())?;
         let address =
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        Self { address, ..self.clone() }
+        Some(Self { address, run_id: None, ..self.clone() })
     }
 
-    /// Opens an authenticated connection.
+    /// Returns the same URL, restricted to the server with this `run_id`, or to none.
+    pub(super) fn pinned_to(&self, run_id: Option<&str>) -> Self {
+        Self { run_id: run_id.map(str::to_owned), ..self.clone() }
+    }
+
+    /// Opens an authenticated connection. If the source is pinned, redials until it reaches that
+    /// server.
     pub(crate) async fn connect(&self) -> Result<Connection> {
+        let Some(run_id) = &self.run_id else { return self.dial().await };
+        for _ in 0..REDIALS_MAX {
+            let mut redis = self.dial().await?;
+            if redis.info("server").await?.get("run_id") == Some(run_id) {
+                return Ok(redis);
+            }
+        }
+        bail!(LinkDown(format!(
+            "{self} no longer reaches the server with run_id {run_id}\nhint: it has restarted or \
+             failed over; run this again"
+        )))
+    }
+
+    /// Opens an authenticated connection to whichever server the address reaches.
+    pub(super) async fn dial(&self) -> Result<Connection> {
         let mut redis = Connection::open(&self.address, self.tls.as_ref()).await?;
         if !self.credentials.is_empty() {
             redis.call(&[[&[Bytes::from_static(b"AUTH")], &self.credentials[..]].concat()]).await?;
@@ -147,6 +177,16 @@ mod tests {
         check("redis://me:p:w@[::1]:7/0", "redis://[::1]:7/0", &["me", "p:w"]);
         check("redis://[::1]", "redis://[::1]:6379", &[]);
         assert!(parse("dump.rdb").unwrap().is_none());
+    }
+
+    #[test]
+    fn peers_have_their_announced_address() {
+        let seed = parse("redis://balancer/0").unwrap().unwrap();
+        let peer = |announced| seed.peer(announced).map(|peer| peer.address);
+        assert_eq!(peer("10.0.0.1:7000@17000,name").unwrap(), "10.0.0.1:7000");
+        assert_eq!(peer("::1:7000@17000").unwrap(), "[::1]:7000");
+        assert_eq!(peer(":7000@17000,name").unwrap(), "name:7000");
+        assert_eq!(peer(":7000@17000"), None);
     }
 
     #[test]

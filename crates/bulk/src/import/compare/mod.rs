@@ -22,9 +22,10 @@ use super::replication::{Decoder, Link, Position, Received, Receiver};
 use crate::contents::{self, StoredKey};
 use crate::digest::Digest;
 use crate::loader::describe_key;
-use crate::redis::connection::{Connection, Info};
+use crate::redis::connection::Connection;
 use crate::redis::scan::{self, DumpedKey, library_title, unix_ms};
-use crate::redis::shard::{Servers, Shard};
+use crate::redis::servers::Servers;
+use crate::redis::shard::Shard;
 use crate::redis::source::Source;
 use join::{Join, Side};
 
@@ -36,6 +37,7 @@ const DIFFERENCES_SHOWN: u64 = 1000;
 const CLOCK_SKEW_MS: u64 = 1000;
 
 /// Prints the differences, and fails if there are any. `timeout` bounds the wait for the importer.
+/// The source must be pinned, since offsets and keys are read on several connections.
 pub(super) async fn run(
     client: &Client,
     source: &Source,
@@ -43,20 +45,12 @@ pub(super) async fn run(
     spool_dir: &Path,
     timeout: Duration,
 ) -> Result<()> {
-    let servers = Servers::find(source, is_whole_cluster).await?;
-    if let Some(shard) = &servers.only_shard {
-        shard.warn(source);
-    }
-    let mut redis = source.connect().await?;
+    // Fail before the store is read, which can outlast the source's idle timeout.
+    Servers::find(source, is_whole_cluster).await?;
     let mut join = Join::new(spool_dir)?;
-    // Such a server has only `PTTL`, which is off by the latency.
-    let server = Info::from(&redis.try_run(&["INFO", "server"]).await?);
-    if let Some(version) = server.version_below([7, 0]) {
-        notice(format_args!("warning: for Redis {version}, only the presence of TTLs is compared"));
-    }
     let mut writes = None;
     if let Some(state) = client.import_state().await.map_err(client_error)? {
-        let info = redis.info("replication").await?;
+        let info = source.connect().await?.info("replication").await?;
         ensure_following(&state, &info)?;
         let start = Position::latest(&info)?;
         // A demoted source has no writes, and accepts no replica.
@@ -66,7 +60,7 @@ pub(super) async fn run(
                 !link.has_snapshot,
                 "the source's repl-backlog-size is too small\n{BACKLOG_HINT}"
             );
-            writes = Some((Receiver::spawn(source, link, spool_dir), start.offset));
+            writes = Some((Receiver::spawn(link, spool_dir), start.offset));
         }
         ensure!(
             await_position(client, &start, Instant::now() + timeout).await?.is_some(),
@@ -76,24 +70,33 @@ pub(super) async fn run(
     }
     let start = LogTime(unix_ms() - CLOCK_SKEW_MS);
     scan_store(client, source.database, &mut join).await?;
-    for server in &servers.all {
-        scan_source(&mut server.connect().await?, source.database, start, &mut join).await?;
+    let mut servers = Servers::find(source, is_whole_cluster).await?;
+    if let Some(shard) = servers.only_shard() {
+        shard.warn(source);
     }
-    servers.ensure_unchanged().await?;
+    if servers.is_disconnected_replica() {
+        notice(format_args!("warning: {source} is a disconnected replica"));
+    }
+    let mut old_version = None;
+    let scan = async |redis: &mut Connection| {
+        let server = redis.info_if_available("server").await?;
+        if let Some(version) = server.version_below([7, 0]) {
+            old_version = Some(version.to_owned());
+        }
+        scan_source(redis, source.database, start, &mut join).await
+    };
+    servers.scan(scan).await?;
+    // Such a server has only `PTTL`, which is off by the latency.
+    if let Some(version) = &old_version {
+        notice(format_args!("warning: for Redis {version}, only the presence of TTLs is compared"));
+    }
     let horizon = unix_ms() + CLOCK_SKEW_MS;
     let mut has_library_changes = false;
     if let Some((receiver, start)) = writes {
-        // The first connection may have exceeded the idle timeout of the source.
         let end = Position::latest(&source.connect().await?.info("replication").await?)?;
         has_library_changes = mark_written(receiver, start..end.offset, &mut join).await?;
     }
-    report(
-        join,
-        horizon,
-        has_library_changes,
-        servers.only_shard.as_ref(),
-        server.version_below([7, 0]).is_none(),
-    )
+    report(join, horizon, has_library_changes, servers.only_shard(), old_version.is_none())
 }
 
 async fn scan_store(client: &Client, only: Option<u64>, join: &mut Join) -> Result<()> {

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use kontiki_terminal::progress::{ProgressLine, notice};
 
 use super::position::Position;
+use crate::redis::balancer;
 use crate::redis::connection::{Connection, LinkDown, words};
 use crate::redis::source::Source;
 
@@ -18,6 +19,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// A connection on which the source has accepted `PSYNC`.
 pub(crate) struct Link {
     pub(super) connection: Connection,
+    /// The source, pinned to the server at the other end.
+    pub(super) server: Source,
     /// Where the stream starts.
     pub(crate) start: Position,
     /// Whether a snapshot precedes the stream.
@@ -44,10 +47,11 @@ impl Link {
         }
         let (start, has_snapshot) = parse_reply(&line, position)
             .with_context(|| format!("{source} sent a malformed reply to PSYNC"))?;
-        Ok(Self { connection, start, has_snapshot })
+        Ok(Self { connection, server: source.clone(), start, has_snapshot })
     }
 
-    /// Attaches again after `error`, for as long as the failures are transient.
+    /// Attaches again after `error`, for as long as the failures are transient. After a restart
+    /// or a failover, the URL reaches another server than before.
     pub(crate) async fn reopen(
         source: &Source,
         position: Option<&Position>,
@@ -61,7 +65,8 @@ impl Link {
                 reported = problem;
             }
             tokio::time::sleep(RECONNECT_DELAY).await;
-            match Self::open(source, position).await {
+            let open = async { Self::open(&balancer::repin(source).await?, position).await };
+            match open.await {
                 Ok(link) => return Ok(link),
                 Err(next) => error = next,
             }

@@ -45,7 +45,7 @@ pub(crate) enum Received {
 
 impl Receiver {
     /// Starts to receive from a link whose snapshot, if any, has been downloaded.
-    pub(crate) fn spawn(source: &Source, link: Link, spool_dir: &Path) -> Self {
+    pub(crate) fn spawn(link: Link, spool_dir: &Path) -> Self {
         let spool = Arc::new(Mutex::new(Spool::new(spool_dir)));
         let (received_sender, received) = watch::channel(link.start);
         // Offset 0 keeps the link alive without claiming that the snapshot is loaded.
@@ -58,7 +58,7 @@ impl Receiver {
             is_connected: is_connected.clone(),
         };
         let mut task = JoinSet::new();
-        task.spawn(pump.run(source.clone(), link.connection));
+        task.spawn(pump.run(link.server, link.connection));
         Self { spool, received, committed, is_connected, task }
     }
 
@@ -104,7 +104,7 @@ struct Pump {
 
 impl Pump {
     /// Receives until the source demands a full resynchronization.
-    async fn run(mut self, source: Source, mut connection: Connection) -> Result<Link> {
+    async fn run(mut self, mut source: Source, mut connection: Connection) -> Result<Link> {
         loop {
             let shutdown = shutdown::await_start(&source, self.received.subscribe());
             let failure = tokio::select! {
@@ -127,7 +127,7 @@ impl Pump {
             self.is_connected.store(true, Ordering::Relaxed);
             notice(format_args!("reconnected at offset {}", position.offset));
             self.received.send_replace(link.start);
-            connection = link.connection;
+            (source, connection) = (link.server, link.connection);
         }
     }
 
