@@ -223,7 +223,9 @@ impl<P: Payload> Raft<P> {
         let had_output = self.changed || self.quiescent || term != self.term();
         self.changed = true;
         if to != self.config.me {
-            self.removed |= is_from_leader(&body) && self.is_succeeded_by(to);
+            // A deposed leader may have chosen a higher id for an addition that never committed.
+            let is_current = is_from_leader(&body) && term >= self.term();
+            self.removed |= is_current && self.is_succeeded_by(to);
             return self.on_mismatch(from, to);
         }
         // The maximum term could never be incremented for another election.
@@ -326,7 +328,9 @@ impl<P: Payload> Raft<P> {
         let role = match self.role {
             _ if self.quiescent => Instant::MAX,
             Role::Leader => self.leader_deadline(),
-            Role::Follower | Role::PreCandidate | Role::Candidate if self.may_campaign() => {
+            Role::Follower | Role::PreCandidate | Role::Candidate
+                if self.may_campaign() || self.seeks_leader() =>
+            {
                 self.election_at
             }
             _ => Instant::MAX,
@@ -344,7 +348,7 @@ impl<P: Payload> Raft<P> {
             Role::Leader => self.leader_deadline(),
             _ => Instant::MAX,
         };
-        // Skipping the `may_campaign` check is safe, because it can only make the deadline later.
+        // Skipping the check for a running timer is safe, because it can only make the deadline later.
         if deadline_bound.min(self.forwarded.deadline()) >= limit {
             return None;
         }
@@ -491,7 +495,8 @@ impl<P: Payload> Raft<P> {
         self.flush_forwarded(now);
         self.flush_acknowledgement();
         self.emit_role_change();
-        if self.durability.has_unwritten(&self.log) {
+        // The driver deletes a removed replica's log, and a late write would recreate it.
+        if self.durability.has_unwritten(&self.log) && self.role != Role::Removed {
             let batch = self.durability.next_batch(&self.log, self.hard_state, now);
             self.outbox.push_back(Output::Write(batch));
         }

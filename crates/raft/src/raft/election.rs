@@ -66,6 +66,10 @@ impl<P: Payload> Raft<P> {
         if now < self.election_at {
             return;
         }
+        if self.seeks_leader() {
+            let term = self.term();
+            self.send_to_voters(|from, to| Message { from, to, term, body: Body::Wake });
+        }
         if !self.may_campaign()
             || self.disk_is_stalled(now)
             || !self.durability.has_hard_state()

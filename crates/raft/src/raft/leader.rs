@@ -26,6 +26,9 @@ const ROUNDS_MAX: usize = 1024;
 /// The number of election timeouts for which a removed member is notified of its removal.
 const DEPARTING_TIMEOUTS: u32 = 10;
 
+/// The number of write deadlines after which a disk counts as hung rather than slow.
+const HUNG_DEADLINES: u32 = 5;
+
 pub(crate) struct Leader {
     pub(crate) peers: Vec<Progress>,
     /// The index of the term's first entry. Once it is committed, so are all earlier entries, and
@@ -244,7 +247,7 @@ impl<P: Payload> Raft<P> {
         // Step down if the disk has stalled. Heartbeats would otherwise prevent the election of a
         // healthy leader.
         let is_stalled = self.disk_is_stalled(now);
-        if is_stalled && self.has_faster_quorum(now) {
+        if is_stalled && (self.has_faster_quorum(now) || self.may_block_quorum(now)) {
             self.transfer_immediately(now);
             return self.become_follower(now, self.term(), None);
         }
@@ -366,6 +369,23 @@ impl<P: Payload> Raft<P> {
                 (now.since(oldest) / 4 * 3).min(self.config.write_deadline.saturating_mul(2));
             index > self.durability.durable() && now.since(since) >= margin
         })
+    }
+
+    /// Returns whether the local disk hangs, and the other voters might commit without it. They cannot
+    /// prove that if some are cut off from the leader, or need entries from its disk. So a voter
+    /// counts unless it responds, takes appends, and has synced no more than the leader.
+    fn may_block_quorum(&self, now: Instant) -> bool {
+        let (Some(lead), Some(oldest)) = (&self.lead, self.durability.oldest()) else {
+            return false;
+        };
+        let is_no_better = |peer: &Progress| {
+            matches!(peer.state, ProgressState::Replicate)
+                && !peer.reading
+                && now.since(peer.acked_at) <= self.check_quorum_timeout()
+                && peer.matched <= self.durability.durable()
+        };
+        now.since(oldest) >= self.config.write_deadline.saturating_mul(HUNG_DEADLINES)
+            && lead.quorum_value(false, false, |peer| !is_no_better(peer))
     }
 
     /// Generates the leader's outputs during a drain.

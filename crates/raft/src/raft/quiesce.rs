@@ -9,6 +9,8 @@
 //!   quiesce request and its reply. A follower that wakes also wakes its leader ([`Body::Wake`]),
 //!   and grants it one more election timeout, so that the leader is not deposed for having been
 //!   quiescent.
+//! - A restarted replica does not know its leader. A voter wakes the group with its pre-vote, and a
+//!   learner sends [`Body::Wake`] to all voters at each election timeout.
 //! - **A quiescent replica cannot detect a failed leader.** The driver monitors each node, on
 //!   behalf of all groups, and calls [`Raft::peer_down`].
 //!
@@ -89,6 +91,13 @@ impl<P: Payload> Raft<P> {
         if let Some(lead) = &mut self.lead {
             lead.heartbeat_at = lead.heartbeat_at.min(now);
         }
+    }
+
+    /// Returns whether this is a learner without a leader, in a group that may be quiescent.
+    pub(crate) fn seeks_leader(&self) -> bool {
+        self.leader.is_none()
+            && self.config.quiesce_after.is_some()
+            && self.membership().learners.contains(&self.config.me)
     }
 
     fn wake_leader(&mut self) {

@@ -224,7 +224,11 @@ impl<P: Payload> Raft<P> {
                 ProgressState::Snapshot(_) => false,
             };
         if lost {
-            peer.probe(received.min(self.log.last().index).next());
+            // `received` is only a lower bound, and as low as the commit index after a restart. So a
+            // lost probe is repeated, or the follower would be sent entries that it has.
+            let next = received.min(self.log.last().index).next();
+            let is_probing = matches!(peer.state, ProgressState::Probe { .. });
+            peer.probe(if is_probing { next.max(peer.next) } else { next });
         }
         self.on_matched(from, matched);
         self.confirm_reads();

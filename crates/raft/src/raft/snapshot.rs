@@ -387,7 +387,9 @@ impl<P: Payload> Raft<P> {
     fn install(&mut self, base: Base) {
         let me = self.config.me;
         let index = base.id.index;
-        let was_member = self.log.membership_at(self.commit).1.contains(me);
+        // Appends may have overtaken the snapshot during its installation. It can then predate this
+        // replica's addition, and the log has already shown any removal.
+        let was_member = index > self.commit && self.log.membership_at(self.commit).1.contains(me);
         self.removed |= was_member && !base.membership.contains(me);
         if self.log.install(base) {
             self.durability.superseded(index);

@@ -1,7 +1,7 @@
 //! Membership changes and member identity (paper §6, thesis §4).
 
-use kontiki_raft::{AppendResult, Body, ChangeError, Membership, Role};
-use kontiki_types::{Incarnation, Index, Member, ReplicaId};
+use kontiki_raft::{AppendResult, Body, ChangeError, Membership, Message, Role};
+use kontiki_types::{Incarnation, Index, Member, ReplicaId, Term};
 
 use crate::cluster::{Cluster, isolate, log_id, membership, ms, n};
 
@@ -330,4 +330,20 @@ fn accepts_leader_outside_configuration() {
     cluster.run_all(ms(200));
     assert_eq!(cluster.status(3).leader, Some(leader));
     assert_eq!(*cluster.status(3).membership, membership(&[3, 4, 5], &[]));
+}
+
+/// A message for a later replica in the same directory proves a removal, unless its sender is deposed.
+#[test]
+fn only_a_current_leader_supersedes_a_replica() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    cluster.elect(1);
+    cluster.crash_node(1);
+    cluster.elect(2);
+    let to = Member { replica: ReplicaId(9), ..n(3) };
+    for (from, term, is_removed) in [(n(1), 1, false), (n(2), 2, true)] {
+        let body = Body::Commit { commit: Index(0) };
+        cluster.net.push_back(Message { from, to, term: Term(term), body });
+        cluster.deliver_all();
+        assert_eq!(cluster.node(3).tombstone, is_removed);
+    }
 }

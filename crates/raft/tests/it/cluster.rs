@@ -39,6 +39,8 @@ pub struct Node {
     pub unsynced: VecDeque<WriteBatch<Vec<u8>>>,
     snapshot: Option<(SnapshotMeta, Vec<u8>)>,
     staged: Vec<u8>,
+    /// The snapshot whose installation has begun.
+    pub installing: Option<SnapshotMeta>,
     pub reads: Vec<(u64, Option<Index>)>,
     pub tombstone: bool,
     starts: u64,
@@ -50,8 +52,14 @@ pub struct Auto {
     pub persist: bool,
     pub apply: bool,
     pub snapshots: bool,
+    pub install: bool,
     /// Whether reads of evicted entries succeed.
     pub readable: bool,
+}
+
+impl Auto {
+    pub const ALL: Self =
+        Self { persist: true, apply: true, snapshots: true, install: true, readable: true };
 }
 
 pub struct Cluster {
@@ -78,7 +86,7 @@ impl Cluster {
             nodes: Vec::new(),
             net: VecDeque::new(),
             now: Instant(1_000_000),
-            auto: Auto { persist: true, apply: true, snapshots: true, readable: true },
+            auto: Auto::ALL,
             invariants: Invariants::default(),
             trace: Vec::new(),
             boot_counts: BTreeMap::new(),
@@ -120,6 +128,7 @@ impl Cluster {
             unsynced: VecDeque::new(),
             snapshot: None,
             staged: Vec::new(),
+            installing: None,
             reads: Vec::new(),
             tombstone: false,
             starts: 0,
@@ -160,6 +169,7 @@ impl Cluster {
         node.unsynced.clear();
         node.snapshot = None;
         node.staged.clear();
+        node.installing = None;
         self.invariants.crashed(node.me);
     }
 
@@ -203,6 +213,7 @@ impl Cluster {
             }
             Output::Write(batch) => {
                 self.trace.push(format!("{name} writes {}", show::batch(&batch)));
+                assert!(!node.tombstone, "{name} writes to its deleted log");
                 self.invariants.written(raft, &batch);
                 node.unsynced.push_back(batch);
                 if self.auto.persist {
@@ -266,14 +277,10 @@ impl Cluster {
             }
             Output::InstallSnapshot(meta) => {
                 self.trace.push(format!("{name} installs snapshot {}", meta.id));
-                let state = State::from_bytes(&node.staged);
-                let ok = hash(&node.staged) == meta.hash;
-                assert!(ok, "snapshot hash mismatch");
-                assert_eq!(state.index, meta.id.index.0);
-                self.invariants.installed(state);
-                node.machine.state = state;
-                node.machine.installed = Some(state);
-                raft.snapshot_installed(now, &meta, ok);
+                node.installing = Some(*meta);
+                if self.auto.install {
+                    self.finish_install(position);
+                }
             }
             Output::Removed => {
                 self.trace.push(format!("{name} is removed"));
@@ -288,6 +295,19 @@ impl Cluster {
                 ));
             }
         }
+    }
+
+    /// Completes the installation of a snapshot, if one has begun.
+    pub fn finish_install(&mut self, position: usize) {
+        let node = &mut self.nodes[position];
+        let (Some(raft), Some(meta)) = (node.raft.as_mut(), node.installing.take()) else { return };
+        let state = State::from_bytes(&node.staged);
+        assert_eq!(hash(&node.staged), meta.hash, "snapshot hash mismatch");
+        assert_eq!(state.index, meta.id.index.0);
+        self.invariants.installed(state);
+        node.machine.state = state;
+        node.machine.installed = Some(state);
+        raft.snapshot_installed(self.now, &meta, true);
     }
 
     /// Syncs up to `count` batches.

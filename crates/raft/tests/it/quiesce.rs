@@ -437,3 +437,23 @@ fn aligned_heartbeats_coincide() {
     }
     assert!(deadlines.iter().all(|deadline| deadline % 30_000 == 0));
 }
+
+#[test]
+fn restarted_learner_finds_its_leader() {
+    let mut cluster = quiescent(&[1, 2, 3, 4], &[1, 2, 3]);
+    cluster.change(1, &[1, 2, 3], &[4]);
+    cluster.run_all(ms(1_000));
+    assert_quiescent(&mut cluster, &[1, 2, 3, 4]);
+    cluster.crash_node(4);
+    cluster.start_node(4);
+    // Its first requests are lost.
+    cluster.run(ms(1_000), isolate(4));
+    cluster.run_all(ms(400));
+    cluster.read(4, 7);
+    cluster.run_all(ms(1_000));
+    let commit = cluster.raft(1).commit();
+    assert_eq!(cluster.node(4).reads, [(7, Some(commit))]);
+    assert_eq!(cluster.commands(), [1, 1, 1, 1]);
+    assert_eq!(cluster.leader(), Some(n(1)));
+    assert_quiescent(&mut cluster, &[1, 2, 3, 4]);
+}

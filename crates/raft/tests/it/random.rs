@@ -1,5 +1,5 @@
 //! Randomized simulation: dropped, duplicated and reordered messages, slow and failing disks,
-//! crashes that lose unsynced writes, partitions, membership changes, compaction, snapshots,
+//! crashes that lose unsynced writes, partitions, membership changes, compaction, slow snapshots,
 //! leadership transfers and reads. Every step is checked
 //! ([`Invariants`](crate::invariants::Invariants)). At the end the faults stop, and the group must
 //! recover and converge.
@@ -49,6 +49,7 @@ struct Plan {
     quiesce: bool,
     cache: Option<u64>,
     commits_can_wait: bool,
+    slow_install: bool,
 }
 
 impl Plan {
@@ -66,6 +67,7 @@ impl Plan {
             cache: [None, Some(0), Some(300), Some(2_000)][random.below(4)],
             quiesce: random.chance(500),
             commits_can_wait: random.chance(500),
+            slow_install: random.chance(500),
         }
     }
 }
@@ -96,7 +98,7 @@ impl Run {
             config.commits_can_wait = plan.commits_can_wait;
         })
         .seed(seed);
-        cluster.auto = Auto { persist: !plan.slow_disk, ..cluster.auto };
+        cluster.auto = Auto { persist: !plan.slow_disk, install: !plan.slow_install, ..Auto::ALL };
         Self {
             cluster,
             random: Random::new(seed),
@@ -147,6 +149,10 @@ impl Run {
                 if let Some(raft) = self.cluster.nodes[position].raft.as_mut() {
                     raft.set_storage_full(full);
                 }
+            }
+            988..998 if self.plan.slow_install => {
+                self.cluster.finish_install(position);
+                self.cluster.drain(position);
             }
             _ => self.deliver(),
         }
@@ -295,9 +301,10 @@ impl Run {
     /// Stops all faults, and checks that a leader is elected and all its members converge.
     fn heal(&mut self) {
         check_log_matching(&self.cluster.nodes);
-        self.cluster.auto = Auto { persist: true, apply: true, snapshots: true, readable: true };
+        self.cluster.auto = Auto::ALL;
         for position in 0..self.cluster.nodes.len() {
             self.cluster.persist(position, usize::MAX);
+            self.cluster.finish_install(position);
             if let Some(raft) = self.cluster.nodes[position].raft.as_mut() {
                 raft.set_storage_full(false);
             } else {
@@ -405,10 +412,10 @@ proptest! {
         quiesce: bool,
         cache in prop::option::of(0u64..3_000),
     ) {
-        let commits_can_wait = seed.is_multiple_of(2);
+        let (commits_can_wait, slow_install) = (seed.is_multiple_of(2), seed.is_multiple_of(3));
         let plan = Plan {
             nodes, steps, loss, reorder, crash, change, slow_disk, lease, quiesce, cache,
-            commits_can_wait,
+            commits_can_wait, slow_install,
         };
         let mut run = Run::new(seed, plan);
         for _ in 0..steps {

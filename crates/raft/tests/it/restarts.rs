@@ -1,7 +1,7 @@
 //! Crash recovery and validation of recovered state (Figure 2, §5.5).
 
 use kontiki_raft::{
-    Base, Config, Entry, EntryData, HardState, Output, Raft, Recovered, RestartError, Stored,
+    Base, Body, Config, Entry, EntryData, HardState, Output, Raft, Recovered, RestartError, Stored,
     StoredRun,
 };
 use kontiki_types::{Index, Instant, Term};
@@ -193,4 +193,29 @@ fn reports_member_with_lost_storage() {
     cluster.run_all(ms(500));
     let reported: Vec<_> = cluster.raft(1).members_with_lost_storage().collect();
     assert_eq!(reported, [n(3)]);
+}
+
+/// The new leader's first probe is lost, and the restarted replica's commit index is zero.
+#[test]
+fn restarted_leader_is_sent_only_what_it_lacks() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    cluster.elect(1);
+    for command in 0..20 {
+        cluster.propose(1, &command.to_string());
+        cluster.deliver_all();
+    }
+    cluster.crash_node(1);
+    cluster.elect(2);
+    cluster.run_all(ms(500));
+    cluster.start_node(1);
+    cluster.time_out(2);
+    let mut sent = Vec::new();
+    while let Some(message) = cluster.net.front() {
+        if let Body::Append { entries, .. } = &message.body {
+            sent.extend(entries.iter().map(|entry| entry.id));
+        }
+        cluster.deliver_at(0);
+    }
+    assert_eq!(sent, [log_id(22, 2)]);
+    assert_eq!(cluster.commands(), [20, 20, 20]);
 }

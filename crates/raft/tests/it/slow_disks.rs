@@ -1,11 +1,21 @@
 //! Elections and leaders on disks whose syncs outlast the election timeout.
 
 use kontiki_raft::{Body, Role};
+use kontiki_types::Member;
 
 use crate::cluster::{Cluster, ms, n};
 
 /// Runs a cluster whose disks take `sync_ms` per group commit. The leader gets a proposal every 50 ms.
 fn run(cluster: &mut Cluster, sync_ms: &[u64], millis: u64) {
+    run_with_losses(cluster, sync_ms, millis, |_, _| false);
+}
+
+fn run_with_losses(
+    cluster: &mut Cluster,
+    sync_ms: &[u64],
+    millis: u64,
+    lost: impl Fn(Member, Member) -> bool,
+) {
     cluster.auto.persist = false;
     let mut syncs = vec![None; sync_ms.len()];
     for time in (0..millis).step_by(10) {
@@ -24,7 +34,7 @@ fn run(cluster: &mut Cluster, sync_ms: &[u64], millis: u64) {
         {
             cluster.propose(leader.node.0, "x");
         }
-        cluster.run_all(ms(10));
+        cluster.run(ms(10), &lost);
     }
 }
 
@@ -55,6 +65,38 @@ fn leader_steps_down_only_for_a_faster_quorum() {
         run(&mut cluster, sync_ms, 10_000);
         assert_eq!(cluster.raft(1).term() == term, stays, "{sync_ms:?}");
         assert_eq!(cluster.leader().expect("a leader") == n(1), stays, "{sync_ms:?}");
+    }
+}
+
+const HUNG: u64 = 1_000_000;
+
+/// The leader's links to the voters after `reached` are broken, in one direction or both.
+#[test]
+fn hung_leader_steps_down_despite_broken_links() {
+    for (voters, reached) in [(3, 2), (4, 3), (5, 3), (5, 4)] {
+        for (drops_requests, drops_replies) in [(true, true), (true, false), (false, true)] {
+            let mut cluster = Cluster::new(&[1, 2, 3, 4, 5][..voters]);
+            cluster.elect(1);
+            let before = cluster.raft(2).commit();
+            let is_cut = |one: Member, other: Member| one == n(1) && other.node.0 > reached;
+            run_with_losses(&mut cluster, &[HUNG, 0, 0, 0, 0][..voters], 6_000, |from, to| {
+                drops_requests && is_cut(from, to) || drops_replies && is_cut(to, from)
+            });
+            let case = (voters, reached, drops_requests, drops_replies);
+            assert!(cluster.leader().is_some_and(|leader| leader != n(1)), "{case:?}");
+            assert!(cluster.raft(2).commit() > before, "{case:?}");
+        }
+    }
+}
+
+/// It can still serve reads, and no successor could be elected.
+#[test]
+fn hung_leader_stays_without_another_quorum() {
+    for sync_ms in [&[HUNG][..], &[HUNG, 0], &[HUNG, HUNG, 0], &[HUNG; 3]] {
+        let mut cluster = Cluster::new(&[1, 2, 3][..sync_ms.len()]);
+        cluster.elect(1);
+        run(&mut cluster, sync_ms, 7_000);
+        assert_eq!(cluster.leader(), Some(n(1)), "{sync_ms:?}");
     }
 }
 

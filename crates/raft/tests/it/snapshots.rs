@@ -304,3 +304,49 @@ fn compaction_returns_last_index() {
     assert_eq!(cluster.raft(1).compact_up_to(Index(1)), Index(1));
     assert_eq!(cluster.raft(1).compact_up_to(Index(100)), applied);
 }
+
+/// Returns a group whose learner, node 4, is installing a snapshot from before its addition. The
+/// next leader, node 2, has caught it up from the log meanwhile.
+fn with_overtaken_installation() -> Cluster {
+    let mut cluster = Cluster::with(&[1, 2, 3, 4], &[1, 2, 3], |_| {});
+    cluster.elect(1);
+    cluster.propose(1, "a");
+    cluster.deliver_all();
+    cluster.compact(1);
+    cluster.build_snapshot(0);
+    cluster.auto.install = false;
+    cluster.change(1, &[1, 2, 3], &[4]);
+    cluster.run_all(ms(200));
+    assert!(cluster.node(4).installing.as_ref().is_some_and(|it| !it.membership.contains(n(4))));
+    cluster.crash_node(1);
+    cluster.elect(2);
+    cluster.run_all(ms(200));
+    assert_eq!(cluster.raft(4).commit(), cluster.raft(2).commit());
+    cluster
+}
+
+#[test]
+fn snapshot_from_before_the_addition_is_no_removal() {
+    let mut cluster = with_overtaken_installation();
+    cluster.change(2, &[1, 2, 3, 4], &[]);
+    cluster.run_all(ms(200));
+    cluster.finish_install(3);
+    cluster.drain(3);
+    assert!(!cluster.node(4).tombstone);
+    cluster.propose(2, "b");
+    cluster.run_all(ms(200));
+    assert_eq!(cluster.commands()[1..], [2, 2, 2]);
+}
+
+/// The new log base would recreate the log that the driver is deleting.
+#[test]
+fn replica_removed_during_an_installation_writes_nothing() {
+    let mut cluster = with_overtaken_installation();
+    cluster.change(2, &[1, 2, 3], &[]);
+    cluster.run_all(ms(200));
+    assert!(cluster.node(4).tombstone);
+    cluster.trace.clear();
+    cluster.finish_install(3);
+    cluster.drain(3);
+    assert!(!cluster.trace.iter().any(|line| line.contains("writes")), "{:?}", cluster.trace);
+}
