@@ -14,7 +14,7 @@ jobs:
       fail-fast: false
       matrix:
         # The CI workflow covers the minimum Rust version and macOS.
-        parts: [docs library mutations, seeds, chaos races, upgrades, failover moves disks mapreduce redis operation]
+        parts: [docs api library mutations, seeds, chaos races, upgrades, failover moves disks mapreduce redis operation]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:

@@ -38,6 +38,9 @@ Usage: cargo xtask COMMAND
         builds the releases into target/released, for the upgrade tests, and type-checks their
         examples and library tests against the current crates; --newest builds only the newest and
         checks only the examples; --check builds no release; binaries are cached in ~/.cache/kontiki
+  released --types [COMMIT]
+        checks with cargo-semver-checks that no exhaustive enum, struct or trait has grown since
+        the newest release, or since COMMIT
   dist [--binary FILE]
         builds the tarball, the Debian package and the Helm chart into target/packages, and runs the
         first two; --binary packages an existing binary instead of building one

@@ -1,6 +1,7 @@
 //! Builds of past releases from git history, the starting points of the upgrade tests.
 
 mod source_compatibility;
+mod type_growth;
 
 use anyhow::{Context, Result, bail, ensure};
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ struct Release {
     adapt: fn(&Path) -> Result<()>,
 }
 
-const RELEASES: [Release; 4] = [
+const RELEASES: [Release; 5] = [
     Release { commit: "ea28346", binary: "kontiki", version: Some("0.0.0"), adapt: adapt_ea28346 },
     Release {
         commit: "3559ac7",
@@ -37,6 +38,7 @@ const RELEASES: [Release; 4] = [
         adapt: |_| Ok(()),
     },
     Release { commit: "611dd214", binary: "kontiki-611dd214", version: None, adapt: |_| Ok(()) },
+    Release { commit: "be10e32a", binary: "kontiki-be10e32a", version: None, adapt: |_| Ok(()) },
 ];
 
 /// Runs `cargo xtask released`: builds each missing release into `released/` in the target
@@ -47,7 +49,15 @@ pub fn build(root: &Path, arguments: &[String]) -> Result<bool> {
         [] => (&RELEASES[..], Scope::All),
         [flag] if flag == "--newest" => (&RELEASES[RELEASES.len() - 1..], Scope::Examples),
         [flag] if flag == "--check" => (&[][..], Scope::All),
-        _ => bail!("unknown arguments {arguments:?}\nhint: give either --newest or --check"),
+        [flag, commit @ ..] if flag == "--types" && commit.len() <= 1 => {
+            let newest = RELEASES[RELEASES.len() - 1].commit;
+            return type_growth::check(
+                root,
+                &target,
+                commit.first().map_or(newest, String::as_str),
+            );
+        }
+        _ => bail!("unknown arguments {arguments:?}\nhint: give --newest, --check or --types"),
     };
     for release in releases {
         let binary = target.join("released").join(release.binary);
