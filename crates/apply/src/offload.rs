@@ -187,7 +187,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             outcomes,
             events: machine.take_events(),
         });
-        outputs.events.extend(machine.size().map(|size| Event::Sized { group, size }));
+        outputs.events.extend(machine.size_to_report().map(|size| Event::Sized { group, size }));
         let keys = machine.changed();
         if !keys.is_empty() {
             outputs.events.push(Event::Changed { group, keys });

@@ -7,13 +7,14 @@ mod databases;
 mod dirty_keys;
 mod fields;
 mod flush;
+mod name_index;
 mod pages;
 mod script_cache;
 
 use std::cell::Cell;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, Index, LogTime, SLOTS, Slot};
+use kontiki_types::{ClusterVersion, Index, LogTime, SLOTS, Slot, split_key};
 
 pub(crate) use self::fields::{Reclaimed, version_after};
 pub(crate) use self::flush::next_marker;
@@ -291,6 +292,9 @@ impl<S: Store> Batch<'_, S> {
             self.update_size_totals(&row_key, (slot, incarnation), old_size, key_size(key, &row));
         }
         self.overlay.set(row);
+        if old.is_none() {
+            self.index_created(slot, key);
+        }
     }
 
     /// Records an access to the key, for LRU and LFU eviction.
@@ -320,8 +324,10 @@ impl<S: Store> Batch<'_, S> {
         let new_size = self.check(new_size).unwrap_or_default();
         let is_live = self.tables.slots.get(slot_incarnation.0).incarnation == slot_incarnation.1;
         if let Some(sizes) = &mut self.tables.slots.sizes {
-            sizes.remove(row_key, slot_incarnation, old_size, is_live);
-            sizes.add(row_key, slot_incarnation, new_size, is_live);
+            let database = layout::split_data_key(row_key).map_or(0, |(_, key)| split_key(key).0);
+            let total = (slot_incarnation.0, slot_incarnation.1, database);
+            sizes.remove(row_key, total, old_size, is_live);
+            sizes.add(row_key, total, new_size, is_live);
         }
     }
 
@@ -358,6 +364,7 @@ impl<S: Store> Batch<'_, S> {
         self.remove_expiry(expiry, slot, incarnation, key);
         self.update_key_counts((slot, incarnation), key, -1, 0);
         self.overlay.delete(&*row_key);
+        self.index_deleted(slot, key);
     }
 
     fn remove_expiry(&mut self, expiry: Option<LogTime>, slot: Slot, incarnation: u64, key: &[u8]) {

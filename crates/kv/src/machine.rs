@@ -15,6 +15,7 @@ mod participant;
 mod register;
 mod run;
 mod savepoint;
+mod sizes;
 mod tick;
 mod write;
 mod write_back;
@@ -26,7 +27,7 @@ pub use register::Register;
 pub(crate) use write::Completed;
 use write_back::WriteBack;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 
 use bytes::Bytes;
 use kontiki_commands::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage};
@@ -95,6 +96,8 @@ pub struct Machine<S> {
     factory: Option<Box<dyn OwnershipFactory>>,
     /// The index of the last ownership entry applied since the machine was opened.
     ownership_index: Index,
+    /// A cache of the frozen slots, which is valid until the next ownership entry.
+    frozen_slots: OnceCell<Vec<Slot>>,
     /// Cached checksums and dirty keys of migrating slots.
     export_cache: ExportCache,
     pub(crate) locks: Locks,
@@ -173,6 +176,7 @@ impl<S: Store> Machine<S> {
             ownership: None,
             factory: None,
             ownership_index: Index(0),
+            frozen_slots: OnceCell::new(),
             export_cache: ExportCache::default(),
             locks,
             contradictions: Vec::new(),
@@ -763,6 +767,7 @@ impl<S: Store> Machine<S> {
         self.overlay.put(layout::OWNERSHIP, ownership.to_bytes());
         self.ownership = Some(ownership);
         self.ownership_index = index;
+        self.frozen_slots.take();
         let result = result.map_err(|source| MachineError::Entry { index, source })?;
         error.map_or(Ok(()), Err)?;
         if slots_changed {

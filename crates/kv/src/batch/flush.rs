@@ -1,14 +1,15 @@
 //! The lazy flush of a database, and the reclamation of its keys.
 //!
 //! Entries reclaim them like expired keys, so the remaining rows are a function of the log. See
-//! [`flush_markers`](crate::state::flush_markers).
+//! [`flush_markers`](crate::state::flush_markers). Where the flushed keys are a small part of their
+//! slot, the [name index](name_index) finds them.
 
 use std::collections::BTreeMap;
 
 use kontiki_commands::access::Access;
 use kontiki_types::{SYSTEM_DATABASE, Slot, split_key};
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, KeyMeta, Store, sizes};
+use kontiki_values::{BadBytes, KeyMeta, Row, Store, layout, sizes};
 
 use super::Batch;
 use crate::outcome::MachineError;
@@ -16,7 +17,9 @@ use crate::ownership::{Gate, SlotOwnership};
 use crate::state::database_keys::DatabaseKeys;
 use crate::state::databases;
 use crate::state::flush_markers::{COUNTER_BITS, FlushMarker, MarkerId};
-use crate::state::scan::{LiveRow, LiveRows};
+use crate::state::name_index;
+use crate::state::overlay::Rows;
+use crate::state::scan::{CHUNK, LiveRow, LiveRows};
 use crate::state::slots::Slots;
 
 /// The bytes of a row that count as another row, since a scan reads the values too.
@@ -24,6 +27,9 @@ const BYTES_PER_ROW: u64 = 2 << 10;
 
 /// The cost of a seek, in rows.
 const ROWS_PER_SEEK: usize = 4;
+
+/// The cost of finding a key through the name index, in scanned rows.
+const ROWS_PER_LOOKUP: u64 = 3;
 
 /// Returns the marker whose keys are reclaimed next. The rows of a slot must not change during its
 /// cutover.
@@ -51,9 +57,17 @@ impl<S: Store> Batch<'_, S> {
             if self.tables.slots.get(slot).version >> (COUNTER_BITS - 1) > 0 {
                 exhausted.push(slot);
             } else if keys > self.tables.slots.flushed().keys((slot, database)) {
-                let (version, cursor) =
-                    (self.tables.slots.record_delete(slot), ScanPosition::start_of(slot));
-                self.put_marker((slot, database), FlushMarker { version, keys, cursor, expiring });
+                let state = self.tables.slots.get(slot);
+                let is_indexed = state.indexed > 0 && database != state.primary;
+                let cursor = match is_indexed && keys * ROWS_PER_LOOKUP < state.keys {
+                    true => name_index::start(slot, database),
+                    false => ScanPosition::start_of(slot),
+                };
+                let version = self.tables.slots.record_delete(slot);
+                let bytes = self.tables.slots.stored_bytes((slot, database));
+                let marker = FlushMarker { version, keys, cursor, expiring, bytes };
+                self.put_marker((slot, database), marker);
+                self.tables.slots.has_flushed = true;
             }
         }
         if !exhausted.is_empty() {
@@ -118,8 +132,14 @@ impl<S: Store> Batch<'_, S> {
     }
 
     fn reclaim(&mut self, key: &[u8], meta: &KeyMeta, marker: &mut FlushMarker) {
+        let position = ScanPosition::of(key);
+        let id = (position.slot(), split_key(key).0);
+        let bytes_before = self.tables.slots.stored_bytes(id);
         self.delete_field_rows_of(key, meta);
-        self.delete_row(ScanPosition::of(key), key, meta.expires, meta.location);
+        self.delete_row(position, key, meta.expires, meta.location);
+        // A key that the initial scan has not reached is in neither total.
+        let freed = bytes_before - self.tables.slots.stored_bytes(id);
+        marker.bytes = marker.bytes.saturating_sub(freed);
         marker.keys = marker.keys.saturating_sub(1);
         marker.expiring = marker.expiring.saturating_sub(meta.expires.is_some().into());
     }
@@ -130,13 +150,56 @@ impl<S: Store> Batch<'_, S> {
             && let Some(id) = next_marker(&self.tables.slots, self.ownership)
             && let Some(mut marker) = self.tables.slots.flushed().get(id)
         {
-            self.reclaim_slot(id, &mut marker, &mut rows_max)?;
+            match marker.cursor >= name_index::start(id.0, id.1) {
+                true => self.reclaim_indexed(id, &mut marker, &mut rows_max)?,
+                false => self.reclaim_slot(id, &mut marker, &mut rows_max)?,
+            }
             self.put_marker(id, marker);
             rows_max = rows_max.saturating_sub(ROWS_PER_SEEK);
         }
         self.error.take().map_or(Ok(()), Err)
     }
 
+    /// Reclaims a marker's keys through the name index. At its end, starts a scan for the rest.
+    fn reclaim_indexed(
+        &mut self,
+        (slot, database): MarkerId,
+        marker: &mut FlushMarker,
+        rows_left: &mut usize,
+    ) -> Result<(), MachineError> {
+        let incarnation = self.tables.slots.get(slot).incarnation;
+        let mut from = layout::data_at(marker.cursor, incarnation);
+        let to = layout::data_at(name_index::start(slot, database + 1), incarnation);
+        loop {
+            let limit = CHUNK.min(*rows_left + 1);
+            let entries = self.merged().range(&from, &to, limit)?;
+            for (row_key, entry) in &entries {
+                let (.., page) = layout::read_data_key(row_key)?;
+                // The range may include pages of a collection.
+                if !name_index::is_entry(&page) {
+                    continue;
+                }
+                let position = ScanPosition::of(&page);
+                if std::mem::replace(&mut marker.cursor, position) != position && *rows_left == 0 {
+                    return Ok(());
+                }
+                let key = layout::value(&entry.to_bytes());
+                let stored = self.stored_row(ScanPosition::of(&key), &key);
+                if let Some(row) = stored.and_then(|(_, row)| row.to_row()) {
+                    self.examine((&key, &row), database, marker, rows_left)?;
+                }
+                if marker.keys == 0 {
+                    return Ok(());
+                }
+            }
+            let Some((last, _)) = entries.get(limit - 1) else { break };
+            from = layout::successor(last);
+        }
+        marker.cursor = ScanPosition::start_of(slot);
+        Ok(())
+    }
+
+    /// Reclaims a marker's keys by scanning its slot.
     fn reclaim_slot(
         &mut self,
         (slot, database): MarkerId,
@@ -147,23 +210,34 @@ impl<S: Store> Batch<'_, S> {
             LiveRows::from(marker.cursor, &self.tables.slots).without_pages().up_to(slot);
         while let Some(chunk) = rows.chunk(&self.merged(), &self.tables.slots, *rows_left + 1)? {
             for LiveRow { key, row, .. } in chunk {
-                let (position, meta) = (ScanPosition::of(&key), row.meta()?);
+                let position = ScanPosition::of(&key);
                 // The cursor cannot point between two keys with the same position.
                 if std::mem::replace(&mut marker.cursor, position) != position && *rows_left == 0 {
                     return Ok(());
                 }
-                let bytes = if meta.location.is_some() { 0 } else { sizes::key_size(&key, &row)? };
-                *rows_left = rows_left.saturating_sub(1 + (bytes / BYTES_PER_ROW) as usize);
-                if split_key(&key).0 == database
-                    && self.tables.slots.flushed().hides(&key, meta.version)
-                {
-                    self.reclaim(&key, &meta, marker);
-                }
+                self.examine((&key, &row), database, marker, rows_left)?;
                 if marker.keys == 0 {
                     return Ok(());
                 }
             }
         }
         Err(BadBytes::new("flush marker: missing keys").into())
+    }
+
+    /// Charges a row to `rows_left`, and reclaims it if the marker of `database` hides it.
+    fn examine(
+        &mut self,
+        (key, row): (&[u8], &Row),
+        database: u8,
+        marker: &mut FlushMarker,
+        rows_left: &mut usize,
+    ) -> Result<(), MachineError> {
+        let meta = row.meta()?;
+        let bytes = if meta.location.is_some() { 0 } else { sizes::key_size(key, row)? };
+        *rows_left = rows_left.saturating_sub(1 + (bytes / BYTES_PER_ROW) as usize);
+        if split_key(key).0 == database && self.tables.slots.flushed().hides(key, meta.version) {
+            self.reclaim(key, &meta, marker);
+        }
+        Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Eviction: keeps the keys of a group within its quota of `maxmemory`.
 //!
-//! Every replica tracks the total size of its keys. The leader picks the victims and deletes them
-//! with a log entry, so that all replicas keep the same keys.
+//! Every replica tracks the [size](Machine::size) of its keys. The leader picks the victims and
+//! deletes them with a log entry, so that all replicas keep the same keys.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use bytes::Bytes;
 use kontiki_commands::command::SYSTEM_KEYS;
 use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::{AccessMut, EventClass};
-use kontiki_types::Slot;
+use kontiki_types::{ClusterVersion, Slot};
 use kontiki_values::checksum::hash64;
-use kontiki_values::layout::{self, read_data_key, read_expiry_key};
+use kontiki_values::layout::{self, read_expiry_key};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Row, Store, sizes};
@@ -21,8 +21,7 @@ use crate::batch::Batch;
 use crate::eviction::{Limit, Order, Policy};
 use crate::state::field_index::is_field_row;
 use crate::state::overlay::Rows;
-use crate::state::row_totals::RowTotals;
-use crate::state::scan::{LiveRows, ReadPacer};
+use crate::state::scan::{LiveRow, LiveRows};
 use crate::{Gate, MachineError};
 
 /// The approximate maximum number of keys that one entry evicts.
@@ -56,6 +55,14 @@ struct Candidate {
     version: u64,
 }
 
+/// The result of sampling.
+#[derive(Default)]
+struct Sample {
+    candidates: Vec<Candidate>,
+    /// The flushed or frozen keys that were read instead of candidates, with their versions.
+    departing: Vec<(Bytes, u64)>,
+}
+
 impl<S: Store> Machine<S> {
     /// Sets the store-wide memory limit and the eviction policy.
     pub fn set_limit(&mut self, limit: Limit) {
@@ -64,27 +71,13 @@ impl<S: Store> Machine<S> {
         }
         self.eviction.limit = limit;
         self.eviction.quota = None;
-        let sizes = &mut self.tables.slots.sizes;
-        match limit.bytes {
-            0 => *sizes = None,
-            _ => drop(sizes.get_or_insert_with(RowTotals::new)),
-        }
+        self.tables.slots.track_sizes(limit.bytes > 0);
         match (limit.policy.counts_uses(), &mut self.eviction.key_usage) {
             (Some(is_lfu), Some(uses)) => uses.is_lfu = is_lfu,
             (is_lfu, uses) => {
                 *uses = is_lfu.map(|is_lfu| AccessTable::new(is_lfu, self.tables.log_time))
             }
         }
-    }
-
-    /// Returns the total size of all keys, measured as `MEMORY USAGE` does for strings. Returns
-    /// `None` if there is no limit, or until the initial scan after opening is complete.
-    pub fn size(&self) -> Option<u64> {
-        let slots = &self.tables.slots;
-        let stored = slots.sizes.as_ref()?.live()?;
-        // Flushed keys must not cause evictions. They count as keys of the mean size.
-        let flushed = u128::from(stored) * u128::from(slots.flushed().total().keys);
-        Some(stored - (flushed / u128::from(slots.keys().max(1))) as u64)
     }
 
     /// Returns the number of keys evicted since the machine was opened.
@@ -102,7 +95,7 @@ impl<S: Store> Machine<S> {
     /// whole limit if no quota is set.
     pub fn excess(&mut self) -> u64 {
         let quota = self.eviction.quota.unwrap_or(self.eviction.limit.bytes);
-        self.size().map_or(0, |size| size.saturating_sub(quota))
+        self.size_to_report().map_or(0, |size| size.saturating_sub(quota))
     }
 
     /// Picks the next batch of keys to evict to get within the quota, with their versions. The
@@ -116,14 +109,21 @@ impl<S: Store> Machine<S> {
         let Policy::Evict { order, only_expiring } = self.eviction.limit.policy else {
             return Ok(Vec::new());
         };
+        let mut sample = Sample::default();
         for attempt in 0..ATTEMPTS {
             if excess == 0 || victims.len() >= VICTIMS_MAX {
                 break;
             }
-            let mut candidates = Vec::new();
+            sample.departing.clear();
             if order != Order::Expiry {
-                self.sample(attempt, order, only_expiring, &mut candidates)?;
+                self.sample(attempt, order, only_expiring, &mut sample)?;
             }
+            // A sample that departing keys have thinned out would leave the policy no choice.
+            let is_thin = !sample.departing.is_empty() && sample.candidates.len() < SAMPLES / 2;
+            if is_thin && attempt + 1 < ATTEMPTS {
+                continue;
+            }
+            let mut candidates = std::mem::take(&mut sample.candidates);
             let mut victim_count = candidates.len().div_ceil(SAMPLES_PER_VICTIM);
             let is_last = candidates.is_empty();
             if is_last && only_expiring {
@@ -142,6 +142,11 @@ impl<S: Store> Machine<S> {
                 break;
             }
         }
+        // An empty result means that nothing can be evicted, which fails writes with `OOM`. That is
+        // unknown while departing keys crowd out the others. Evicting those harms nothing.
+        if victims.is_empty() && !only_expiring {
+            victims.extend(sample.departing);
+        }
         Ok(victims.into_iter().collect())
     }
 
@@ -151,7 +156,7 @@ impl<S: Store> Machine<S> {
         attempt: u64,
         order: Order,
         only_expiring: bool,
-        candidates: &mut Vec<Candidate>,
+        sample: &mut Sample,
     ) -> Result<(), MachineError> {
         let slots = &self.tables.slots;
         let choice = hash64(self.applied().index.0, &attempt.to_be_bytes());
@@ -173,8 +178,18 @@ impl<S: Store> Machine<S> {
                 && let Some(chunk) = live.chunk(&rows, slots, remaining)?
             {
                 remaining = remaining.saturating_sub(chunk.len().max(1));
-                for row in chunk {
-                    candidates.extend(self.candidate(row.key, &row.row, order, only_expiring)?);
+                for LiveRow { slot, key, row, .. } in chunk {
+                    let version = row.header()?.version;
+                    if slots.flushed().hides(&key, version) || !self.is_open(slot) {
+                        sample.departing.push((key, version));
+                    } else {
+                        sample.candidates.extend(self.candidate(
+                            key,
+                            &row,
+                            order,
+                            only_expiring,
+                        )?);
+                    }
                 }
             }
         }
@@ -230,6 +245,7 @@ impl<S: Store> Machine<S> {
             || self.tables.slots.flushed().hides(&key, header.version)
             || SYSTEM_KEYS.iter().any(|system_key| **system_key == key)
             || !self.locks.may_evict(&key, position.slot())
+            || !self.is_open(position.slot())
         {
             return Ok(None);
         }
@@ -245,14 +261,18 @@ impl<S: Store> Machine<S> {
         Ok(Some(Candidate { rank, size, key, version: header.version }))
     }
 
+    fn is_open(&self, slot: Slot) -> bool {
+        self.ownership.as_ref().is_none_or(|ownership| ownership.gate(slot) == Gate::Open)
+    }
+
     /// Applies an eviction entry. Skips victims whose slot is not served or has locked keys, and all
     /// during a live import.
     pub(super) fn evict(&mut self, victims: &[(Bytes, u64)]) -> Result<(), MachineError> {
         let open = |key: &[u8]| {
             let slot = Slot::of(key);
-            let is_open =
-                self.ownership.as_ref().is_none_or(|ownership| ownership.gate(slot) == Gate::Open);
-            is_open && !self.tables.import.is_following() && self.locks.may_evict(key, slot)
+            self.is_open(slot)
+                && !self.tables.import.is_following()
+                && self.locks.may_evict(key, slot)
         };
         let eligible: Vec<_> = victims.iter().filter(|(key, _)| open(key)).collect();
         let mut batch = self.batch();
@@ -264,55 +284,15 @@ impl<S: Store> Machine<S> {
         self.eviction.evicted += evicted;
         error.map_or(Ok(()), Err)
     }
-
-    /// Adds up to `limit` rows to the size totals. Returns whether rows remain.
-    pub(super) fn count_sizes(&mut self, limit: usize) -> Result<bool, MachineError> {
-        /// The limit on bytes read. Rows include their values, which may be megabytes.
-        const BYTES: usize = 1 << 20;
-        let (mut remaining, mut bytes, mut pacer) = (limit, 0, ReadPacer::START);
-        while remaining > 0 && bytes < BYTES {
-            let Some(sizes) = &self.tables.slots.sizes else { return Ok(false) };
-            let Some(cursor) = sizes.cursor() else { return Ok(false) };
-            let (start, end) = layout::all_data();
-            let from = if cursor.is_empty() { start } else { layout::successor(cursor) };
-            let batch_size = pacer.rows().min(remaining);
-            let rows = self.merged().range(&from, &end, batch_size)?;
-            pacer.observe(&rows);
-            remaining -= batch_size;
-            bytes += rows.iter().map(|(_, row)| row.weight()).sum::<usize>();
-            self.add_row_sizes(&rows, batch_size)?;
-        }
-        Ok(self.tables.slots.sizes.as_ref().is_some_and(|sizes| sizes.cursor().is_some()))
-    }
-
-    /// Adds the result of a range read with limit `limit` to the size totals.
-    fn add_row_sizes(&mut self, rows: &[(Bytes, Row)], limit: usize) -> Result<(), MachineError> {
-        let mut last = rows.get(limit - 1).map(|(last, _)| last.clone());
-        for (position, row) in rows {
-            let (slot, incarnation, key) = read_data_key(position)?;
-            if PageKey::is_page_key(&key) {
-                // Pages sort after the keys of their slot and count towards those keys, so skip to
-                // the end of the slot.
-                last = Some(layout::data_of(slot, incarnation).1.into());
-                break;
-            }
-            let size = sizes::key_size(&key, row)?;
-            let slots = &mut self.tables.slots;
-            let is_live = slots.get(slot).incarnation == incarnation;
-            if let Some(sizes) = &mut slots.sizes {
-                sizes.count((slot, incarnation), size, is_live);
-            }
-        }
-        if let Some(sizes) = &mut self.tables.slots.sizes {
-            sizes.set_cursor(last);
-        }
-        Ok(())
-    }
 }
 
 impl<S: Store> Batch<'_, S> {
-    /// Deletes a key if it still has this version.
+    /// Deletes a key if it still has this version. A flushed key is reclaimed, and does not count
+    /// as evicted.
     fn evict(&mut self, key: &Bytes, version: u64) -> bool {
+        if self.cluster_version >= ClusterVersion::SIXTH && self.reclaim_if_flushed(key) {
+            return false;
+        }
         let Some(header) = self.header(ScanPosition::of(key), key) else { return false };
         if header.version != version || header.is_expired(self.now) {
             return false;

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_values::page_key::PageKey;
+use kontiki_values::position::ScanPosition;
 use kontiki_values::{Store, layout};
 
+use crate::state::name_index;
 use crate::state::overlay::for_each_row;
 use crate::state::pages::materialize;
 use crate::{Gate, Machine, MachineError};
@@ -13,9 +15,9 @@ impl<S: Store> Machine<S> {
     /// Returns the number of rows that are not live. Reads every row, so it is meant for tests.
     ///
     /// Counts rows of slots that are not owned, rows of old incarnations, migration rows, pages of
-    /// deleted collections, and collections with inconsistent pages. Without an active migration,
-    /// the count is 0 once [`Machine::run_gc_step`] has finished and entries have collected the
-    /// dead pages.
+    /// deleted collections, index entries of deleted keys, and collections with inconsistent pages.
+    /// Without an active migration, the count is 0 once [`Machine::run_gc_step`] has finished and
+    /// entries have collected the dead pages.
     ///
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
@@ -31,6 +33,10 @@ impl<S: Store> Machine<S> {
             let is_dead = incarnation != self.tables().slots.get(slot).incarnation;
             if is_away || is_dead {
                 dead += 1;
+            } else if name_index::is_entry(&key) {
+                let name = layout::value(row);
+                let row_key = layout::data(ScanPosition::of(&name), incarnation, &name);
+                dead += u64::from(rows.get(&row_key)?.is_none());
             } else if let Some(page) = PageKey::read(&key) {
                 *pages.entry((slot, page.generation)).or_default() += 1;
             } else if let Some(home) = layout::read_header(row)?.location {

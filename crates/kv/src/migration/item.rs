@@ -6,6 +6,7 @@ use kontiki_values::encoding::{BadBytes, Cursor, put_blob, put_varint};
 use kontiki_values::layout::{read_cluster_version, read_header, read_slot};
 
 use crate::sessions::Record;
+use crate::state::slots::SlotState;
 use crate::state::watch_markers::Marker;
 
 const ROW: u8 = b'R';
@@ -16,6 +17,7 @@ const LOW: u8 = b'L';
 const RECORD: u8 = b'C';
 const MARKER: u8 = b'W';
 const IMPORT_EPOCH: u8 = b'I';
+const NAME_INDEX: u8 = b'N';
 
 /// An item of a migration chunk.
 #[derive(Debug)]
@@ -28,6 +30,8 @@ pub(super) enum Item<'a> {
     Cleared { slot: Slot },
     /// The slot's version counters.
     Slot { slot: Slot, version: u64, deleted: u64 },
+    /// The state of the slot's name index, whose entries are rows.
+    NameIndex { slot: Slot, primary: u8, rebuild: u64 },
     /// A client's low-water mark.
     Low { client: ClientId, low: Seq, until: LogTime },
     /// A completion record, with its reply if that has its own row.
@@ -63,6 +67,12 @@ impl Item<'_> {
                 out.extend_from_slice(&slot.get().to_be_bytes());
                 put_varint(out, *version);
                 put_varint(out, version - deleted);
+            }
+            Self::NameIndex { slot, primary, rebuild } => {
+                out.push(NAME_INDEX);
+                out.extend_from_slice(&slot.get().to_be_bytes());
+                out.push(*primary);
+                put_varint(out, *rebuild);
             }
             Self::Low { client, low, until } => {
                 out.push(LOW);
@@ -112,6 +122,11 @@ pub(super) fn for_each_item<'a>(
                     deleted.ok_or(BadBytes::new("slot: deletion version out of range"))?;
                 Item::Slot { slot, version, deleted }
             }
+            NAME_INDEX => Item::NameIndex {
+                slot: read_slot(&mut cursor)?,
+                primary: SlotState::read_primary(&mut cursor)?,
+                rebuild: cursor.varint()?,
+            },
             LOW => {
                 let client = ClientId::from_bytes(cursor.array()?);
                 let (low, until) = read_low(&mut cursor)?;

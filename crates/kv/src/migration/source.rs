@@ -147,6 +147,10 @@ impl<S: Store> Machine<S> {
                 let state = self.tables().slots.get(*slot);
                 let (version, deleted) = (state.version, state.deleted);
                 Item::Slot { slot: *slot, version, deleted }.encode(&mut out);
+                let (primary, rebuild) = (state.primary, state.rebuild);
+                if (primary, rebuild) != (0, 0) {
+                    Item::NameIndex { slot: *slot, primary, rebuild }.encode(&mut out);
+                }
             }
         }
         let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else {

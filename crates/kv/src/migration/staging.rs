@@ -146,7 +146,9 @@ impl<S: Store> Batch<'_, S> {
     ) -> Result<(), MachineError> {
         let slot = match &item {
             Item::Row { key, .. } | Item::Deleted { key } => Slot::of(key),
-            Item::Cleared { slot } | Item::Slot { slot, .. } => *slot,
+            Item::Cleared { slot } | Item::Slot { slot, .. } | Item::NameIndex { slot, .. } => {
+                *slot
+            }
             Item::Record { record, .. } => record.slot,
             Item::Marker(marker) => marker.slot(),
             Item::Low { .. } | Item::ImportEpoch(_) => slots.first().copied().unwrap_or_default(),
@@ -191,6 +193,9 @@ impl<S: Store> Batch<'_, S> {
             Item::Slot { version, deleted, .. } => {
                 staged.state = SlotState { version, deleted, ..staged.state };
                 self.tables.markers.remove_slot(slot, self.overlay);
+            }
+            Item::NameIndex { primary, rebuild, .. } => {
+                staged.state = SlotState { primary, rebuild, ..staged.state };
             }
             Item::ImportEpoch(epoch) => self.raise_import_epoch(epoch),
             // Markers need no staging, since nothing reads them until the slot is served.

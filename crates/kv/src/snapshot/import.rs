@@ -195,7 +195,8 @@ impl<S: Store> Import<S> {
                 let hash = u128::from_be_bytes(*cursor.array()?);
                 let computed =
                     self.digest.finish(self.cluster_version, applied, self.tables.log_time);
-                let pages = self.tables.slots.used().map(|(_, state)| state.pages).sum::<u64>();
+                let states = self.tables.slots.used();
+                let pages = states.map(|(_, state)| state.pages + state.indexed).sum::<u64>();
                 if hash != computed || (self.rows, self.pages) != (self.tables.slots.keys(), pages)
                 {
                     return Err(SnapshotError::Differs);

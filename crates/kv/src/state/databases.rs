@@ -80,7 +80,9 @@ pub(crate) fn load_markers(
     for id in ids.filter(|id| slots.flushed().get(*id).is_none()).collect::<Vec<_>>() {
         let row = get(&layout::page(FlushMarker::page(id), slots.get(id.0).incarnation))?;
         let row = row.ok_or_else(|| BadBytes::new("flush marker: missing"))?;
-        slots.set_marker(id, Some(FlushMarker::decode(&row.into_bytes())?));
+        // Staged keys arrive before their marker, so any that are counted may be hidden.
+        let (marker, bytes) = (FlushMarker::decode(&row.into_bytes())?, slots.stored_bytes(id));
+        slots.set_marker(id, Some(FlushMarker { bytes, ..marker }));
     }
     Ok(())
 }

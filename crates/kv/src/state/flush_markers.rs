@@ -35,10 +35,15 @@ pub(crate) struct FlushMarker {
     pub(crate) version: u64,
     /// The number of hidden keys, which the slot and its counter rows still include.
     pub(crate) keys: u64,
-    /// The position before which no hidden key remains.
+    /// The position at which reclamation resumes: first among the database's entries in the name
+    /// index if that is used, and then among the slot's keys.
     pub(crate) cursor: ScanPosition,
     /// The hidden keys with an expiry, as far as this replica knows. It is not stored.
     pub(crate) expiring: u64,
+    /// The part of the slot's size totals that the hidden keys make up. It is not stored. After a
+    /// migration it includes the database's newer keys too, which thus do not count until the marker
+    /// is gone.
+    pub(crate) bytes: u64,
 }
 
 impl FlushMarker {
@@ -56,7 +61,7 @@ impl FlushMarker {
     pub(crate) fn encode(self) -> Bytes {
         let mut value = Vec::new();
         put_varint(&mut value, self.keys);
-        put_varint(&mut value, self.cursor.cursor());
+        put_varint(&mut value, self.cursor.number());
         layout::data_row(
             Header { kind: Kind::String, expires: None, version: self.version, location: None },
             &value,
@@ -69,8 +74,9 @@ impl FlushMarker {
         Ok(Self {
             version,
             keys: value.varint()?,
-            cursor: ScanPosition::from_cursor(value.varint()?),
+            cursor: ScanPosition::numbered(value.varint()?),
             expiring: 0,
+            bytes: 0,
         })
     }
 }
@@ -80,6 +86,8 @@ impl FlushMarker {
 pub(crate) struct FlushMarkers {
     markers: BTreeMap<MarkerId, FlushMarker>,
     totals: EachDatabase,
+    // Invariant: the sum of the `bytes` of all markers.
+    bytes: u64,
 }
 
 impl FlushMarkers {
@@ -111,6 +119,17 @@ impl FlushMarkers {
         self.totals.into_iter().fold(DatabaseKeys::default(), DatabaseKeys::and)
     }
 
+    /// Returns the size of the hidden keys of all databases.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Resets the sizes, along with the totals of which they are part.
+    pub(super) fn clear_bytes(&mut self) {
+        self.bytes = 0;
+        self.markers.values_mut().for_each(|marker| marker.bytes = 0);
+    }
+
     /// Returns whether the row of `key` with this version has been flushed.
     #[inline]
     pub(crate) fn hides(&self, key: &[u8], version: u64) -> bool {
@@ -135,7 +154,8 @@ impl FlushMarkers {
             None => self.markers.remove(&id),
         };
         for (marker, sign) in [(new, 1), (old, -1)] {
-            if let Some(FlushMarker { keys, expiring, .. }) = marker {
+            if let Some(FlushMarker { keys, expiring, bytes, .. }) = marker {
+                self.bytes = self.bytes.saturating_add_signed(sign * bytes.cast_signed());
                 self.totals[usize::from(id.1)]
                     .add(sign * keys.cast_signed(), sign * expiring.cast_signed());
             }

@@ -19,6 +19,7 @@ use kontiki_values::{BadBytes, Row, layout};
 use super::deferred_pages::DeferredPages;
 use super::empty_ranges::EmptyRanges;
 use super::key_table::KeyTable;
+use super::name_index;
 use super::page_loader::{PageLoads, StoredPages};
 
 /// The assumed size of a page that has not been read or written.
@@ -107,6 +108,8 @@ impl MemoryRows {
         if !layout::is_page(key) {
             self.growth += old_weight.map_or(0, |old| weight as i64 - old as i64);
             self.table.update(hash, &row, layout::split_data_key(key).is_some());
+        } else if layout::split_data_key(key).is_some_and(|(_, page)| name_index::is_entry(page)) {
+            self.growth += weight as i64 - old_weight.unwrap_or(0) as i64;
         } else if row.is_tombstone() {
             self.growth -= PAGE_BYTES as i64;
         }

@@ -15,6 +15,7 @@ pub(crate) mod import_epoch;
 mod key_lists;
 mod key_table;
 mod memory_rows;
+pub(crate) mod name_index;
 pub(crate) mod overlay;
 pub(crate) mod page_loader;
 pub(crate) mod pages;

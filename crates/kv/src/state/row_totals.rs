@@ -27,6 +27,23 @@ impl Amount for u64 {
     }
 }
 
+/// The rows that share a total: a slot, an incarnation and a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TotalId(Slot, u64, u8);
+
+impl From<(Slot, u64, u8)> for TotalId {
+    fn from((slot, incarnation, database): (Slot, u64, u8)) -> Self {
+        Self(slot, incarnation, database)
+    }
+}
+
+/// A total that does not distinguish databases is that of database 0.
+impl From<(Slot, u64)> for TotalId {
+    fn from((slot, incarnation): (Slot, u64)) -> Self {
+        Self(slot, incarnation, 0)
+    }
+}
+
 /// The progress of the initial scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ScanProgress {
@@ -38,15 +55,15 @@ enum ScanProgress {
 /// Running totals of rows, per slot.
 #[derive(Debug)]
 pub(crate) struct RowTotals<A> {
-    /// The totals by slot and incarnation, including staged and dead incarnations.
-    slots: BTreeMap<(Slot, u64), A>,
+    /// The totals, including those of staged and dead incarnations.
+    slots: BTreeMap<TotalId, A>,
     // Invariant: the sum over the live incarnations of all slots.
     live: A,
     progress: ScanProgress,
     /// `live` and `progress` as of the savepoint, while there is one.
     saved: Option<(A, ScanProgress)>,
     /// The totals replaced since the savepoint, oldest first.
-    undo: Vec<((Slot, u64), A)>,
+    undo: Vec<(TotalId, A)>,
 }
 
 impl<A: Amount> RowTotals<A> {
@@ -84,7 +101,7 @@ impl<A: Amount> RowTotals<A> {
         }
     }
 
-    fn update(&mut self, key: (Slot, u64), change: impl FnOnce(A) -> A) {
+    fn update(&mut self, key: TotalId, change: impl FnOnce(A) -> A) {
         let sum = self.slots.entry(key).or_default();
         if self.saved.is_some() {
             self.undo.push((key, *sum));
@@ -96,18 +113,18 @@ impl<A: Amount> RowTotals<A> {
     }
 
     /// Accounts for an inserted row. `is_live` means that it is in its slot's live incarnation.
-    pub(crate) fn add(&mut self, row: &[u8], key: (Slot, u64), amount: A, is_live: bool) {
+    pub(crate) fn add(&mut self, row: &[u8], key: impl Into<TotalId>, amount: A, is_live: bool) {
         if self.has_scanned(row) {
             self.count(key, amount, is_live);
         }
     }
 
     /// Accounts for a deleted row.
-    pub(crate) fn remove(&mut self, row: &[u8], key: (Slot, u64), amount: A, is_live: bool) {
+    pub(crate) fn remove(&mut self, row: &[u8], key: impl Into<TotalId>, amount: A, is_live: bool) {
         if !self.has_scanned(row) {
             return;
         }
-        self.update(key, |sum| sum.without(amount));
+        self.update(key.into(), |sum| sum.without(amount));
         if is_live {
             self.live = self.live.without(amount);
         }
@@ -120,7 +137,8 @@ impl<A: Amount> RowTotals<A> {
 
     /// Drops the slot's totals for incarnations below `incarnation`.
     pub(crate) fn remove_before(&mut self, slot: Slot, incarnation: u64) {
-        while let Some((&key, _)) = self.slots.range((slot, 0)..(slot, incarnation)).next() {
+        let dead = TotalId(slot, 0, 0)..TotalId(slot, incarnation, 0);
+        while let Some((&key, _)) = self.slots.range(dead.clone()).next() {
             self.update(key, |_| A::default());
         }
     }
@@ -132,7 +150,18 @@ impl<A: Amount> RowTotals<A> {
 
     /// Returns the total of one slot incarnation, as far as it is scanned.
     pub(crate) fn of(&self, slot: Slot, incarnation: u64) -> A {
-        self.slots.get(&(slot, incarnation)).copied().unwrap_or_default()
+        let all = TotalId(slot, incarnation, 0)..=TotalId(slot, incarnation, u8::MAX);
+        self.slots.range(all).fold(A::default(), |sum, (_, amount)| sum.and(*amount))
+    }
+
+    /// Returns one database's part of [`RowTotals::of`].
+    pub(crate) fn of_database(&self, slot: Slot, incarnation: u64, database: u8) -> A {
+        self.slots.get(&TotalId(slot, incarnation, database)).copied().unwrap_or_default()
+    }
+
+    /// Returns the total over live incarnations, as far as they are scanned.
+    pub(crate) fn scanned(&self) -> A {
+        self.live
     }
 
     /// Returns the last row key scanned, which is empty at the start, or `None` once the scan is
@@ -150,8 +179,8 @@ impl<A: Amount> RowTotals<A> {
     }
 
     /// Adds a row found by the scan.
-    pub(crate) fn count(&mut self, key: (Slot, u64), amount: A, is_live: bool) {
-        self.update(key, |sum| sum.and(amount));
+    pub(crate) fn count(&mut self, key: impl Into<TotalId>, amount: A, is_live: bool) {
+        self.update(key.into(), |sum| sum.and(amount));
         if is_live {
             self.live = self.live.and(amount);
         }

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 
 use kontiki_types::SYSTEM_DATABASE;
-use kontiki_types::{SLOTS, Slot};
+use kontiki_types::{SLOTS, Slot, split_key};
 use kontiki_values::encoding::{BadBytes, Cursor, put_varint};
 use kontiki_values::layout::read_slot;
 use kontiki_values::page_key::PageKey;
+use kontiki_values::position::ScanPosition;
 
 use crate::state::database_keys::DatabaseTotals;
 use crate::state::expiry_stats::ExpiryTotals;
 use crate::state::flush_markers::{FlushMarker, FlushMarkers, MarkerId};
+use crate::state::name_index;
 use crate::state::row_totals::RowTotals;
 
 /// Slots per checkpoint [page](crate::state::delta_log).
@@ -23,6 +25,7 @@ const HAS_INCARNATION: u8 = 1;
 const HAS_GARBAGE: u8 = 2;
 const HAS_PAGES: u8 = 4;
 const HAS_FLUSHED: u8 = 8;
+const HAS_INDEX: u8 = 16;
 
 /// The metadata of one slot. All zero if the slot was never written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +46,12 @@ pub(crate) struct SlotState {
     pub(crate) pages: u64,
     /// A bit for each database that has a [`FlushMarker`] among those pages.
     pub(crate) flushed: u32,
+    /// The database that needs no entries in the [name index](name_index).
+    pub(crate) primary: u8,
+    /// The number of entries in the name index, which `pages` does not include.
+    pub(crate) indexed: u64,
+    /// One more than the scan hash at which a rebuild of the name index resumes, or 0 without one.
+    pub(crate) rebuild: u64,
     /// Whether dead incarnations may still have rows. Not part of the logical state.
     pub(crate) has_garbage: bool,
 }
@@ -55,7 +64,25 @@ impl SlotState {
 
     /// Returns the number of rows in the live incarnation.
     pub(crate) fn rows(&self) -> u64 {
-        self.keys + self.pages
+        self.keys + self.pages + self.indexed
+    }
+
+    /// Returns whether creating or deleting `key` may concern the name index.
+    #[inline]
+    pub(crate) fn may_index(&self, key: &[u8]) -> bool {
+        split_key(key).0 != self.primary || self.rebuild > 0
+    }
+
+    /// Returns the position at which a rebuild of the name index resumes, given the state's slot.
+    pub(crate) fn rebuild_cursor(&self, slot: Slot) -> Option<ScanPosition> {
+        let hash = self.rebuild.checked_sub(1)?;
+        Some(ScanPosition::hashed(slot, hash << (64 - ScanPosition::HASH_BITS)))
+    }
+
+    /// Decodes the primary database of a name index.
+    pub(crate) fn read_primary(cursor: &mut Cursor<'_>) -> Result<u8, BadBytes> {
+        let primary = Some(cursor.u8()?).filter(|it| *it <= SYSTEM_DATABASE);
+        primary.ok_or(BadBytes::new("slot: primary database out of range"))
     }
 
     /// Returns the databases that have a flush marker.
@@ -65,17 +92,23 @@ impl SlotState {
             .filter(move |it| self.flushed >> it & 1 == 1)
     }
 
-    /// Returns the counter for the kind of row that `key` names: pages or keys.
+    /// Returns the counter for the kind of row that `key` names.
     pub(crate) fn counter_for(&mut self, key: &[u8]) -> &mut u64 {
-        if PageKey::is_page_key(key) { &mut self.pages } else { &mut self.keys }
+        match PageKey::is_page_key(key) {
+            true if name_index::is_entry(key) => &mut self.indexed,
+            true => &mut self.pages,
+            false => &mut self.keys,
+        }
     }
 
     pub(crate) fn encode(self, slot: Slot, out: &mut Vec<u8>) {
         out.extend_from_slice(&slot.get().to_be_bytes());
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         let incarnation = flag(self.incarnation > 0, HAS_INCARNATION);
+        let has_index = u64::from(self.primary) | self.indexed | self.rebuild > 0;
         out.push(
             incarnation
+                | flag(has_index, HAS_INDEX)
                 | flag(self.has_garbage, HAS_GARBAGE)
                 | flag(self.pages > 0, HAS_PAGES)
                 | flag(self.flushed > 0, HAS_FLUSHED),
@@ -92,12 +125,17 @@ impl SlotState {
         if self.flushed > 0 {
             out.extend_from_slice(&self.flushed.to_be_bytes());
         }
+        if has_index {
+            out.push(self.primary);
+            put_varint(out, self.indexed);
+            put_varint(out, self.rebuild);
+        }
     }
 
     pub(crate) fn decode(cursor: &mut Cursor<'_>) -> Result<(Slot, Self), BadBytes> {
         let slot = read_slot(cursor)?;
         let flags = cursor.u8()?;
-        if flags & !(HAS_INCARNATION | HAS_GARBAGE | HAS_PAGES | HAS_FLUSHED) != 0 {
+        if flags & !(HAS_INCARNATION | HAS_GARBAGE | HAS_PAGES | HAS_FLUSHED | HAS_INDEX) != 0 {
             return Err(BadBytes::new("slot: unknown flags"));
         }
         let version = cursor.varint()?;
@@ -109,7 +147,23 @@ impl SlotState {
         let flushed =
             if flags & HAS_FLUSHED > 0 { u32::from_be_bytes(*cursor.array()?) } else { 0 };
         let has_garbage = flags & HAS_GARBAGE > 0;
-        Ok((slot, Self { incarnation, version, deleted, keys, pages, flushed, has_garbage }))
+        let (primary, indexed, rebuild) = match flags & HAS_INDEX {
+            0 => (0, 0, 0),
+            _ => (Self::read_primary(cursor)?, cursor.varint()?, cursor.varint()?),
+        };
+        let state = Self {
+            incarnation,
+            version,
+            deleted,
+            keys,
+            pages,
+            flushed,
+            primary,
+            indexed,
+            rebuild,
+            has_garbage,
+        };
+        Ok((slot, state))
     }
 }
 
@@ -139,6 +193,9 @@ const UNWRITTEN: Chunk = Chunk {
         keys: 0,
         pages: 0,
         flushed: 0,
+        primary: 0,
+        indexed: 0,
+        rebuild: 0,
         has_garbage: false,
     }; SLOTS_PER_CHUNK],
     changed: 0,
@@ -157,8 +214,10 @@ pub(crate) struct Slots {
     swept: BTreeMap<Slot, u64>,
     /// Running totals of the keys with an expiry.
     pub(crate) expiry_totals: ExpiryTotals,
-    /// Running totals of key sizes, if they are tracked.
+    /// Running totals of key sizes by database, if they are tracked. They include flushed keys.
     pub(crate) sizes: Option<RowTotals<u64>>,
+    /// Whether keys have been flushed or slots dropped since the table was opened.
+    pub(crate) has_flushed: bool,
     /// Whether databases other than 0 may have keys.
     pub(crate) has_databases: bool,
     /// Running totals of their keys. A change of incarnations must be followed by a recount.
@@ -180,6 +239,7 @@ impl Slots {
             swept: BTreeMap::new(),
             expiry_totals: ExpiryTotals::new(),
             sizes: None,
+            has_flushed: false,
             has_databases: false,
             database_totals: DatabaseTotals::default(),
             has_savepoint: false,
@@ -253,6 +313,34 @@ impl Slots {
             self.marker_undo.push((id, old));
         }
         old.is_some()
+    }
+
+    /// Starts or stops tracking the sizes of keys.
+    pub(crate) fn track_sizes(&mut self, is_enabled: bool) {
+        if is_enabled != self.sizes.is_some() {
+            self.sizes = is_enabled.then(RowTotals::new);
+            self.flushed.clear_bytes();
+        }
+    }
+
+    /// Returns the counted size of a database's keys in a slot, including flushed ones.
+    pub(crate) fn stored_bytes(&self, (slot, database): MarkerId) -> u64 {
+        let sizes = self.sizes.as_ref();
+        sizes.map_or(0, |sizes| sizes.of_database(slot, self.get(slot).incarnation, database))
+    }
+
+    /// Returns the counted size of a slot's keys, without flushed ones.
+    pub(crate) fn visible_bytes(&self, slot: Slot) -> u64 {
+        let state = self.get(slot);
+        let stored = self.sizes.as_ref().map_or(0, |sizes| sizes.of(slot, state.incarnation));
+        let markers = state.flushed_databases().filter_map(|it| self.flushed.get((slot, it)));
+        stored.saturating_sub(markers.map(|marker| marker.bytes).sum())
+    }
+
+    /// Accounts for a flushed key that the initial scan has found.
+    pub(crate) fn count_flushed_bytes(&mut self, id: MarkerId, bytes: u64) {
+        let marker = self.flushed.get(id);
+        self.set_marker(id, marker.map(|it| FlushMarker { bytes: it.bytes + bytes, ..it }));
     }
 
     fn drop_markers(&mut self, slot: Slot) {
@@ -393,6 +481,19 @@ impl Slots {
         state.pages = state.pages.saturating_add_signed(delta);
     }
 
+    /// Adjusts the number of entries in the slot's name index by `delta`.
+    pub(crate) fn count_indexed(&mut self, slot: Slot, delta: i64) {
+        let state = self.modify(slot);
+        state.indexed = state.indexed.saturating_add_signed(delta);
+    }
+
+    /// Sets the primary database of the slot's name index, and the position of its rebuild.
+    pub(crate) fn set_index(&mut self, slot: Slot, primary: u8, rebuild: Option<ScanPosition>) {
+        let state = self.modify(slot);
+        state.primary = primary;
+        state.rebuild = rebuild.map_or(0, |at| at.cursor() % (1 << ScanPosition::HASH_BITS) + 1);
+    }
+
     /// Returns whether the slot has an incarnation left for [`Slots::flush`].
     pub(crate) fn can_flush(&self, slot: Slot) -> bool {
         self.get(slot).incarnation as u32 != u32::MAX
@@ -407,10 +508,11 @@ impl Slots {
         state.version += 1;
         state.deleted = state.version;
         state.has_garbage = true;
-        state.pages = 0;
+        (state.pages, state.primary, state.indexed, state.rebuild) = (0, 0, 0, 0);
         let keys = core::mem::take(&mut state.keys);
         let incarnation = state.incarnation;
         self.keys -= keys;
+        self.has_flushed = true;
         self.change_incarnation(slot, incarnation - 1, incarnation);
     }
 
@@ -468,7 +570,8 @@ mod tests {
         let plain = SlotState { version: 300, deleted: 299, keys: 1, ..SlotState::default() };
         let moved = SlotState { incarnation: 7 << 32 | 1, has_garbage: true, ..plain };
         let paged = SlotState { pages: 500, ..moved };
-        for state in [SlotState::default(), plain, moved, paged] {
+        let indexed = SlotState { primary: 3, indexed: 200, rebuild: 1 << 39, ..paged };
+        for state in [SlotState::default(), plain, moved, paged, indexed] {
             let mut bytes = Vec::new();
             state.encode(slot, &mut bytes);
             assert_eq!(SlotState::decode(&mut Cursor::new(&bytes)).unwrap(), (slot, state));

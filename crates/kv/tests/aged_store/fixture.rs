@@ -10,6 +10,8 @@ pub const SESSIONS: u8 = 0;
 pub const CACHE: u8 = 1;
 /// The database with a fixed number of keys: a `small` and a `large` value of each type.
 pub const VALUES: u8 = 2;
+/// A database with a fixed number of strings, in the slots of the sessions.
+pub const SETTINGS: u8 = 4;
 
 /// Returns the `n`th element, member or field of a collection.
 pub fn element(n: usize) -> String {
@@ -21,6 +23,7 @@ pub fn aged_store(size: usize) -> Replica {
     let mut store = Replica::new(ClusterVersion::NEWEST, FjallConfig::default());
     // A large store has keys in every slot. Few hash tags give a small one the same density.
     let key = |name: &str, n: usize| format!("{{{}}}{name}:{n}", n % 8);
+    store.load(SETTINGS, 16, |n| format!("SET {} v", key("setting", n)));
     store.load(SESSIONS, size, |n| format!("SET {} v PX {}", key("session", n), 3_600_000 + n));
     store.load(SESSIONS, size, |n| format!("SET {} v PX {}", key("lock", n), 30_000 + n));
     store

@@ -1,9 +1,11 @@
 //! The cost of every command and background step on an aged store, at one and at ten times the size.
 
 use kontiki_kv::{Check, Limit, Policy, Proposal, Reply};
+use kontiki_storage::engine::FjallConfig;
+use kontiki_types::ClusterVersion;
 
 use crate::calls::{Shape, calls};
-use crate::fixture::{CACHE, SESSIONS, VALUES, aged_store};
+use crate::fixture::{CACHE, SESSIONS, SETTINGS, VALUES, aged_store};
 use crate::replica::{Costs, Replica, parse};
 
 const SIZE: usize = 600;
@@ -32,6 +34,7 @@ const STEPS: &[(&str, Step, Step)] = &[
     ),
     ("mass expiry", |it| it.tick(86_000_000), |it| it.tick(1_000_000)),
     ("tick after FLUSHDB", |it| _ = it.run(CACHE, "FLUSHDB"), |it| it.tick(1)),
+    ("all ticks after a small FLUSHDB", |it| _ = it.run(SETTINGS, "FLUSHDB"), Replica::reclaim),
     ("SCAN after FLUSHDB", |it| _ = it.run(CACHE, "FLUSHDB"), |it| _ = it.run(CACHE, "SCAN 0")),
     ("FLUSHDB of a cache", |_| (), |it| _ = it.run(CACHE, "FLUSHDB")),
     ("FLUSHDB of sessions", |_| (), |it| _ = it.run(SESSIONS, "FLUSHDB")),
@@ -111,4 +114,37 @@ fn costs_grow_only_as_redis_documents() {
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+/// Flushes a database of a fixed size beside a growing one, whichever of them is database 0, and
+/// whenever its keys were written.
+#[test]
+fn flush_reclaims_in_proportion_to_its_keys() {
+    const FLUSHED_KEYS: usize = 16;
+    let set = |n: usize| format!("SET {{moved}}{n} v");
+    for (flushed, kept) in [(1, 0), (0, 1)] {
+        for (tenths_before, is_upgraded) in [(0, false), (10, false), (5, true)] {
+            let costs = [120, 1200].map(|size| {
+                let version =
+                    if is_upgraded { ClusterVersion::FIFTH } else { ClusterVersion::NEWEST };
+                let mut store = Replica::new(version, FjallConfig::default());
+                let before = size * tenths_before / 10;
+                store.load(kept, before, set);
+                store.load(flushed, FLUSHED_KEYS / 2, set);
+                store.apply(&Proposal::upgrade(store.machine.log_time(), ClusterVersion::NEWEST));
+                store.load(flushed, FLUSHED_KEYS, set);
+                store.load(kept, size - before, |n| set(before + n));
+                store.migrate();
+                store.settle();
+                store.flush();
+                let mut store = store.restart();
+                store.run(flushed, "FLUSHDB");
+                let costs = store.measure(Replica::reclaim);
+                assert_eq!(store.run(kept, "DBSIZE"), Reply::Integer(size as i64));
+                costs
+            });
+            let case = (flushed, kept, tenths_before, is_upgraded);
+            assert!(!grows(costs, 2), "{case:?}: {costs:?}");
+        }
+    }
 }

@@ -70,11 +70,16 @@ impl Replica {
         self.apply(&Proposal::tick(LogTime(self.machine.log_time().0 + elapsed_ms)));
     }
 
-    /// Finishes all background work.
-    pub fn settle(&mut self) {
+    /// Applies ticks until no expired or flushed key remains.
+    pub fn reclaim(&mut self) {
         while self.machine.next_due().is_some_and(|due| due <= self.machine.log_time()) {
             self.tick(1);
         }
+    }
+
+    /// Finishes all background work.
+    pub fn settle(&mut self) {
+        self.reclaim();
         while self.machine.run_gc_step().unwrap() {}
     }
 

@@ -1,9 +1,11 @@
 //! Eviction under `maxmemory`.
 
+use kontiki_kv::command::{Parsed, Write, parse_in};
 use kontiki_kv::{EventFlags, Limit, Policy, Proposal, Reply};
-use kontiki_types::LogTime;
+use kontiki_types::{ClusterVersion, LogTime};
 
-use crate::support::group::Group;
+use crate::storage::pages::{from_snapshot, restarted};
+use crate::support::group::{Group, args};
 
 /// Builds a group of 200 keys, with a limit of `bytes` and the named policy.
 fn filled(bytes: u64, policy: &str) -> Group {
@@ -101,6 +103,73 @@ fn modified_keys_and_noeviction_are_spared() {
     assert_eq!(group.machine.victims().unwrap(), []);
     group.run("FLUSHALL");
     assert_eq!((group.machine.excess(), group.machine.size()), (0, Some(0)));
+}
+
+/// Runs `count` writes in a database, as one transaction.
+fn load(group: &mut Group, database: u8, count: usize, line: impl Fn(usize) -> String) {
+    let commands = (0..count).map(|n| parse_in(database, &args(&line(n)), 0).unwrap());
+    let commands: Vec<Parsed> = commands.collect();
+    let reply = group.execute(&Write::Exec { watched: Vec::new(), commands });
+    assert!(matches!(reply, Reply::Array(_)), "{reply:?}");
+}
+
+fn counted_size(group: &mut Group) -> u64 {
+    group.machine.set_limit(Limit { bytes: u64::MAX, ..Limit::default() });
+    while group.machine.count_expiring().unwrap() {}
+    group.machine.size().unwrap()
+}
+
+#[test]
+fn flushed_keys_of_any_size_do_not_count() {
+    type Line = fn(usize) -> String;
+    let caches: [(usize, Line); 3] = [
+        (2000, |n| format!("SET page{n} v")),
+        (30, |n| format!("SET page{n} {}", "v".repeat(100_000))),
+        (300, |n| format!("HSET page{} {n} {}", n % 3, "v".repeat(1000))),
+    ];
+    for version in [ClusterVersion::FIFTH, ClusterVersion::NEWEST] {
+        for ((count, page), (kept, flushed)) in caches.into_iter().zip([(0, 1), (1, 0), (2, 1)]) {
+            let mut group = Group::new();
+            group.apply(&[Proposal::upgrade(LogTime(0), version)]);
+            load(&mut group, kept, 300, |n| format!("SET {{page{n}}}kept {}", "v".repeat(200)));
+            let kept_bytes = counted_size(&mut group);
+            load(&mut group, flushed, count, page);
+            let full_bytes = counted_size(&mut group);
+
+            // A replica that has not counted its keys yet reports a lower bound after the flush.
+            let mut uncounted = restarted(&group);
+            uncounted.machine.set_limit(Limit { bytes: u64::MAX, ..Limit::default() });
+            assert_eq!(uncounted.machine.size_to_report(), None);
+            load(&mut uncounted, flushed, 1, |_| "FLUSHDB".into());
+            assert!(uncounted.machine.size_to_report().unwrap() <= kept_bytes);
+            uncounted.tick(1);
+            assert_eq!(counted_size(&mut uncounted), kept_bytes);
+
+            load(&mut group, flushed, 1, |_| "FLUSHDB".into());
+            assert_eq!(group.machine.size(), Some(kept_bytes));
+            for mut replica in [restarted(&group), from_snapshot(&group), group] {
+                assert_eq!(counted_size(&mut replica), kept_bytes);
+                replica.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::NEWEST)]);
+                replica.tick(1);
+                assert_eq!(replica.machine.size(), Some(kept_bytes));
+                load(&mut replica, flushed, count, page);
+                assert_eq!(replica.machine.size(), Some(full_bytes));
+            }
+        }
+    }
+}
+
+/// Finding no victims would fail writes with `OOM`.
+#[test]
+fn victims_are_found_among_flushed_keys() {
+    let mut group = Group::upgraded();
+    load(&mut group, 0, 2, |n| format!("SET {{a}}{n} {}", "v".repeat(1000)));
+    load(&mut group, 1, 10_000, |n| format!("SET {{a}}{n} v"));
+    load(&mut group, 1, 1, |_| "FLUSHDB".into());
+    counted_size(&mut group);
+    group.machine.set_limit(Limit { bytes: 1, policy: Policy::named("allkeys-lru").unwrap() });
+    evict(&mut group);
+    assert_eq!((group.machine.size(), group.machine.evicted()), (Some(0), 2));
 }
 
 #[test]

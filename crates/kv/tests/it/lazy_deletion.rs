@@ -3,7 +3,7 @@
 use crate::support::random_log::Random;
 use kontiki_kv::command::scripts::{KeepScript, LOADED_BYTES_MAX};
 use kontiki_kv::command::{Parsed, Write, parse_in};
-use kontiki_kv::{KeyView, Proposal, Reply, Store, sha1_hex};
+use kontiki_kv::{KeyView, Limit, Proposal, Reply, Store, sha1_hex};
 use kontiki_types::{ClusterVersion, LogTime};
 
 use crate::storage::pages::{from_snapshot, restarted};
@@ -23,6 +23,7 @@ fn run(group: &mut Group, database: u8, lines: &str) -> Reply {
 }
 
 /// Runs random commands at both versions, and on a replica that restarts and installs snapshots.
+/// Compares their replies, and the sizes that count against `maxmemory`.
 fn compare(steps: u64, databases: u64, line: fn(&mut Random) -> String) {
     let (mut random, mut eager) = (Random::new(steps), Group::new());
     eager.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::FOURTH)]);
@@ -36,10 +37,14 @@ fn compare(steps: u64, databases: u64, line: fn(&mut Random) -> String) {
         if line == "KEYS *" {
             eager = restarted(&eager);
         }
+        let mut sizes = Vec::new();
         let [expected, replies @ ..] = [&mut eager, &mut lazy, &mut replica].map(|group| {
+            group.machine.set_limit(Limit { bytes: u64::MAX, ..Limit::default() });
             if step % 50 == 0 {
                 group.tick(step);
             }
+            // Expired keys count until they are deleted, which the versions do at different times.
+            sizes.extend(group.machine.size().filter(|_| step % 50 <= 5));
             // This entry advances log time, and reclaims nothing.
             if step % 10 == 5 {
                 group.apply(&[Proposal::upgrade(LogTime(step), ClusterVersion::FOURTH)]);
@@ -47,6 +52,7 @@ fn compare(steps: u64, databases: u64, line: fn(&mut Random) -> String) {
             run(group, database, &line)
         });
         assert!(replies.iter().all(|reply| *reply == expected), "{step}: {line:.80}");
+        assert!(sizes.iter().all(|size| *size == sizes[0]), "{step}: {sizes:?}");
         if step % 67 == 0 {
             assert_eq!(lazy.machine.differences(&replica.machine).unwrap(), [""; 0], "{step}");
             assert!(backup(&lazy) == backup(&eager), "{step}");

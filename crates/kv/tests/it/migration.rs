@@ -9,8 +9,8 @@ mod watch;
 
 use bytes::Bytes;
 use kontiki_kv::{
-    BadBytes, Body, Gate, Import, Machine, MachineError, MemStore, Outcome, Proposal, QueryAnswer,
-    Reply, SlotOwnership, SlotRows, Verdict,
+    BadBytes, Body, Gate, Import, KeyCounts, Machine, MachineError, MemStore, Outcome, Proposal,
+    QueryAnswer, Reply, SlotOwnership, SlotRows, Verdict,
 };
 use kontiki_shard::{
     BadPayload, Changes, Command, Controller, Cursor, Entry, Garbage, GroupCommand, GroupRef,
@@ -214,7 +214,8 @@ impl Group {
         while self.machine.count_expiring().unwrap() {}
         let mut reopened = open(self.machine.store().clone(), &self.initial);
         while reopened.count_expiring().unwrap() {}
-        assert_eq!(self.machine.key_counts().unwrap(), reopened.key_counts().unwrap());
+        let counts = KeyCounts { size: 0, ..self.machine.key_counts().unwrap() };
+        assert_eq!(counts, reopened.key_counts().unwrap());
     }
 
     /// Advances the cached checksums of migrating slots, and checks them against a full scan.

@@ -1,10 +1,10 @@
 //! A lazy `FLUSHDB` at each step of a migration.
 
 use kontiki_kv::command::{Parsed, parse_in};
-use kontiki_kv::{Proposal, QueryAnswer, Reply, Verdict};
+use kontiki_kv::{Limit, Proposal, QueryAnswer, Reply, Verdict};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
 
-use super::{Cluster, bulk, slots_of};
+use super::{Cluster, Group, bulk, slots_of};
 use crate::support::group::{Write, args};
 
 #[test]
@@ -40,4 +40,46 @@ fn flushed_keys_stay_hidden_and_are_reclaimed_by_either_group() {
         assert_eq!(target.rows_left(), keys as usize + 1, "flushed at {flushed_at}");
     }
     assert!(flushes > 2);
+}
+
+/// Returns the size that a group counts against `maxmemory`.
+fn size(group: &mut Group) -> u64 {
+    group.machine.set_limit(Limit { bytes: u64::MAX, ..Limit::default() });
+    while group.machine.count_expiring().unwrap() {}
+    group.machine.size().unwrap()
+}
+
+/// The slot also has entries in its name index, and a rebuild of it is under way.
+#[test]
+fn migrating_and_flushed_keys_never_count_twice() {
+    let Ok(Parsed::Write(flush)) = parse_in(0, &args("FLUSHDB"), 0) else { panic!() };
+    let flush = Write::from_command(7, 1, Slot::of(b"{k}"), &flush);
+    for flushed_at in (0..60).step_by(3).chain([usize::MAX]) {
+        let mut cluster = Cluster::new();
+        cluster.limits.chunk_bytes = 256;
+        for group in &mut cluster.groups {
+            group.apply(&Proposal::upgrade(LogTime(0), ClusterVersion::NEWEST));
+        }
+        let source = &mut cluster.groups[0];
+        for key in 0..5 {
+            source.run(100 + key, &format!("SET {{k}}page{key} {}", "v".repeat(500)));
+        }
+        let flushed_bytes = size(source);
+        for key in 0..13 {
+            source.run(200 + key, &format!("SET {{k}}{key} v"));
+            source.run(300 + key, &format!("MOVE {{k}}{key} 1"));
+        }
+        let mut expected = size(source);
+        let id = cluster.plan(slots_of("{k}"), 1);
+        cluster.run_migration(id, |cluster, step| {
+            if step == flushed_at && cluster.groups[0].write(&flush) == Verdict::Done(Reply::Ok) {
+                expected -= flushed_bytes;
+            }
+            let sizes = cluster.groups.each_mut().map(size);
+            assert!([[expected, 0], [0, 0], [0, expected]].contains(&sizes), "{step}: {sizes:?}");
+        });
+        let target = &mut cluster.groups[1];
+        target.tick(1);
+        assert_eq!((size(target), target.machine.dead_rows().unwrap()), (expected, 0));
+    }
 }
