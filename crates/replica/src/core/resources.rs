@@ -8,6 +8,7 @@ use kontiki_types::GroupId;
 use super::Core;
 use crate::cluster::disk_space;
 use crate::effect::Effect;
+use crate::group::Group;
 use crate::peer::{GroupUsage, LimitSetting};
 
 // Memory.
@@ -61,14 +62,23 @@ impl Core {
     /// Records the usage that a peer has reported for the groups it leads.
     pub(super) fn receive_usage(&mut self, groups: Vec<GroupUsage>) {
         for usage in groups {
-            if !self.replicas.leads(usage.group) {
-                self.maxmemory.record_usage(usage);
+            self.maxmemory.record_report(usage, &self.replicas);
+        }
+    }
+
+    /// Compares the store's size with the limit, and resumes the writes that wait for a flush.
+    pub(super) fn enforce_limit(&mut self) {
+        let was_full = self.maxmemory.is_full();
+        self.evaluate_limit();
+        if was_full {
+            for group in self.replicas.select(Group::awaits_flush) {
+                self.with_group(group, Group::resume_after_flush);
             }
         }
     }
 
     /// Evicts, or marks the store as full, if sizes have changed since the last call.
-    pub(super) fn enforce_limit(&mut self) {
+    fn evaluate_limit(&mut self) {
         let Some(evaluation) = self.maxmemory.evaluate(&self.replicas) else { return };
         for (group, quota) in evaluation.quotas {
             self.with_group_clean(group, |group, node| group.evict_to(quota, node));

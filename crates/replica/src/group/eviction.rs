@@ -5,8 +5,10 @@ use bytes::Bytes;
 use kontiki_kv::Proposal;
 use kontiki_types::{ClusterVersion, Index, LogTime};
 
+use super::admission::decode;
 use super::{Group, Node};
 use crate::effect::Effect;
+use crate::txn::locks::QueuedWrite;
 
 /// The eviction in progress. There is at most one.
 #[derive(Debug, Default)]
@@ -15,6 +17,11 @@ pub(super) struct Eviction {
     pending_quota: Option<u64>,
     /// Index of the last proposed eviction. No more victims are chosen until it is applied.
     last_index: Index,
+    /// Index of a flush that was proposed in a full store. Writes wait until its effect on the size
+    /// is known, since a follower may acknowledge the flush before the leader has applied it.
+    flush_index: Option<Index>,
+    /// The forwarded writes that wait for that flush.
+    held: Vec<QueuedWrite>,
 }
 
 impl Group {
@@ -50,6 +57,36 @@ impl Group {
     /// Returns whether a write is refused because the store is full.
     pub(super) fn is_out_of_memory(&self, proposal: &Bytes, node: &Node<'_>) -> bool {
         node.is_store_full && self.enforces_limit() && Proposal::needs_memory(proposal)
+    }
+
+    /// Records the entry at `index`, which was proposed in a full store, if it is a flush.
+    #[cold]
+    pub(super) fn note_flush(&mut self, proposal: &[u8], index: Index) {
+        if decode(&Bytes::copy_from_slice(proposal))
+            .is_some_and(|(_, write)| write.leaves_garbage())
+        {
+            self.eviction.flush_index = Some(index);
+        }
+    }
+
+    /// Returns whether writes wait for a flush.
+    pub(crate) fn awaits_flush(&self) -> bool {
+        self.eviction.flush_index.is_some()
+    }
+
+    /// Holds a forwarded write until the awaited flush is applied. Beyond the limit on waiting
+    /// requests it is dropped, and its gateway resends it.
+    pub(super) fn hold_for_flush(&mut self, write: QueuedWrite) {
+        if self.eviction.held.len() < self.config.waiting_max {
+            self.eviction.held.push(write);
+        }
+    }
+
+    /// Returns the forwarded writes that were held, if the wait for a flush is over.
+    pub(super) fn end_flush_wait(&mut self, node: &Node<'_>) -> Option<Vec<QueuedWrite>> {
+        let is_moot = !node.is_store_full || !self.is_leader();
+        self.eviction.flush_index.take_if(|index| is_moot || self.applied.index >= *index)?;
+        Some(std::mem::take(&mut self.eviction.held))
     }
 
     /// Returns whether this replica enforces the limit. Cluster version 1 supports neither

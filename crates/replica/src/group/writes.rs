@@ -197,8 +197,9 @@ impl Pending {
 /// The result of dispatching a write to the leader.
 enum Dispatch {
     Sent,
-    /// Retry later: there is no leader, leadership is being transferred, the slot is throttled, or
-    /// the group is about to reach the cluster version that the write needs.
+    /// Retry later: there is no leader, leadership is being transferred, the slot is throttled, a
+    /// full store is being flushed, or the group is about to reach the cluster version that the
+    /// write needs.
     Later,
     /// Rejected permanently. Returned only if no earlier attempt may have been appended.
     Refused(Failure),
@@ -252,6 +253,7 @@ impl Group {
         // may be in a log.
         if !self.throttle.admits(&pending.proposal, node.now)
             || !self.has_version_for(&pending.proposal)
+            || self.awaits_flush()
         {
             return Dispatch::Later;
         }
@@ -345,7 +347,23 @@ impl Group {
             }
             proposed => proposed,
         };
-        proposed.inspect(|id| self.handoffs.proposed = id.index).map_err(|refused| refused.reason)
+        let id = proposed.map_err(|refused| refused.reason)?;
+        self.handoffs.proposed = id.index;
+        if node.is_store_full {
+            self.note_flush(proposal, id.index);
+        }
+        Ok(id)
+    }
+
+    /// Admits the writes that have waited for a flush, once it is applied.
+    pub(crate) fn resume_after_flush(&mut self, node: &mut Node<'_>) {
+        let Some(held) = self.end_flush_wait(node) else { return };
+        for QueuedWrite { id, from, proposal } in held {
+            if let Some(from) = from {
+                self.on_forwarded_write(from, id, &proposal, node);
+            }
+        }
+        self.dispatch_pending(node);
     }
 
     /// Returns whether the group has the cluster version that a write needs. Gateways reject
@@ -424,11 +442,14 @@ impl Group {
             // The sender will retry, as it does after a leader change.
             return node.frames.to(from).refused(self.id, id.0, id.1, Refusal::NotLeader);
         }
+        let write = QueuedWrite { id, from: Some(from), proposal: proposal.clone() };
+        if self.awaits_flush() {
+            return self.hold_for_flush(write);
+        }
         if self.is_out_of_memory(proposal, node) {
             let frames = node.frames.to(from);
             return frames.refused(self.id, id.0, id.1, Refusal::OutOfMemory);
         }
-        let write = QueuedWrite { id, from: Some(from), proposal: proposal.clone() };
         let (proposal, stamp) = match self.admit(write.clone(), node) {
             Admission::Propose(proposal, stamp) => (proposal, stamp),
             Admission::Later => return self.refuse(&write, Refusal::Overloaded, node),

@@ -4,7 +4,8 @@
 //! replica and from the group's leader. When the total exceeds the limit, each leader evicts down
 //! to a [quota](usage). When nothing can be evicted, the store is full and leaders
 //! reject writes that need memory. Sizes arrive with a delay, so the store can exceed the limit by
-//! the amount written meanwhile.
+//! the amount written meanwhile. A size that is too high would evict keys for nothing, so decreases
+//! are reported sooner than increases.
 
 mod usage;
 
@@ -110,7 +111,23 @@ impl MaxMemory {
         }
     }
 
-    pub(crate) fn record_usage(&mut self, usage: GroupUsage) {
+    /// Records the usage that a group's leader has reported.
+    pub(crate) fn record_report(&mut self, mut usage: GroupUsage, replicas: &Replicas) {
+        let replica = replicas.get(usage.group);
+        if replica.is_some_and(|replica| replica.is_leader()) {
+            return;
+        }
+        // The local replica may have applied a flush or a freeze before the leader.
+        if let Some((replica, known)) = replica.zip(self.usage.get(usage.group))
+            && usage.applied < known.applied
+            && known.applied <= replica.applied_index()
+        {
+            usage = GroupUsage { is_exhausted: usage.is_exhausted, ..known };
+        }
+        self.record_usage(usage);
+    }
+
+    fn record_usage(&mut self, usage: GroupUsage) {
         self.usage.set(usage);
         self.needs_evaluation = true;
     }
@@ -147,19 +164,21 @@ impl MaxMemory {
         let has_crossed =
             std::mem::replace(&mut self.is_over_limit, is_over_limit) != is_over_limit;
         let is_full = (std::mem::replace(&mut self.is_full, is_full) != is_full).then_some(is_full);
-        Some(Evaluation { quotas, is_full, urgent: self.take_urgent_changes(has_crossed) })
+        Some(Evaluation { quotas, is_full, urgent: self.take_urgent_changes(has_crossed, limit) })
     }
 
-    /// Returns the usage changes that cannot wait for the next gossip interval: large ones, and
-    /// those that took the store across the limit.
-    fn take_urgent_changes(&mut self, has_crossed: bool) -> Vec<GroupUsage> {
-        let step = self.setting.limit.bytes / REPORT_FRACTION;
+    /// Returns the usage changes that cannot wait for the next gossip interval: large ones, those
+    /// that took the store across `limit`, and decreases without which peers might think that it is.
+    fn take_urgent_changes(&mut self, has_crossed: bool, limit: u64) -> Vec<GroupUsage> {
+        let (step, tolerance) =
+            (self.setting.limit.bytes / REPORT_FRACTION, self.usage.tolerance(limit));
         let changed = std::mem::take(&mut self.changed);
         let is_urgent = |usage: &GroupUsage| {
             let Some(reported) = self.reported.get(&usage.group) else { return true };
             has_crossed
                 || reported.is_exhausted != usage.is_exhausted
                 || reported.size.abs_diff(usage.size) > step
+                || reported.size.saturating_sub(usage.size) > tolerance
         };
         changed.into_iter().filter_map(|group| self.usage.get(group)).filter(is_urgent).collect()
     }
@@ -181,7 +200,6 @@ impl MaxMemory {
             let groups: BTreeSet<_> =
                 configuration.groups().map(|(group, _)| group).collect_btree();
             self.usage.retain(|group| groups.contains(&group));
-            self.reported.retain(|group, _| groups.contains(group));
             // An older leader reports nothing, and keeps its group within an equal share.
             self.has_older_peer = nodes.peers().any(|peer| peer.level_max < ClusterVersion::THIRD);
             let is_unreported =
@@ -189,6 +207,8 @@ impl MaxMemory {
             let unreported = groups.iter().filter(is_unreported).count() as u64;
             self.reserved = limit / groups.len().max(1) as u64 * unreported;
         }
+        // Another leader's reports supersede ours.
+        self.reported.retain(|group, _| replicas.leads(*group));
         let led = self.led_usage(replicas);
         self.to_probe.extend(led.iter().map(|usage| usage.group));
         self.needs_evaluation = true;

@@ -43,6 +43,13 @@ impl Usage {
         u64::try_from(self.total.saturating_sub(limit.into())).unwrap_or(u64::MAX)
     }
 
+    /// Returns by how much each group's size may be overestimated, such that all errors together take
+    /// half of the room below `limit`.
+    pub(crate) fn tolerance(&self, limit: u64) -> u64 {
+        let room = u128::from(limit).saturating_sub(self.total) as u64;
+        room / 2 / self.groups.len().max(1) as u64
+    }
+
     /// Returns the largest quota such that the store fits into `limit` once every group that can
     /// evict is within the quota. Returns `None` if the groups that cannot evict exceed the limit
     /// by themselves.
