@@ -689,7 +689,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         initial_state: &InitialOwnership,
         outputs: &mut Outputs<E, D>,
     ) -> Result<(), StageError> {
-        if self.machines.contains(group) {
+        // The request may be older than the replica's removal, and would then fork the group.
+        if self.machines.contains(group) || self.directory().is_removed(group, member.replica) {
             return Ok(());
         }
         let machine = self
@@ -753,3 +754,6 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

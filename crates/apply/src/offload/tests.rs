@@ -1,36 +1,12 @@
 //! Tests of the events that follow an applied batch.
 
-use std::path::Path;
-use std::sync::{Arc, Mutex};
-
 use kontiki_kv::command::Write;
 use kontiki_kv::command::txn::protocol::Part;
 use kontiki_kv::{Body, LockSet, Payload, Proposal, Step, Txn, TxnId, WriteRequest, encode_field};
-use kontiki_raft::Config;
-use kontiki_storage::directory::{Directory, Expected, Format};
-use kontiki_storage::disk::SimDisk;
-use kontiki_storage::engine::MemoryEngine;
-use kontiki_storage::snapshot::Snapshots;
-use kontiki_types::{ClientId, Incarnation, LogTime, Member, NodeId, ReplicaId, Seq, Slot, Term};
+use kontiki_types::{ClientId, LogTime, Seq, Slot, Term};
 
 use super::*;
-use crate::transfers::Transfers;
-
-const GROUP: GroupId = GroupId(1);
-
-fn stage() -> Stage<MemoryEngine, SimDisk> {
-    let (disk, path) = (SimDisk::new(), Path::new("data"));
-    let (node, incarnation) = (NodeId(1), Incarnation(1));
-    Directory::format(&disk, path, Format { cluster: 1, node, incarnation }).unwrap();
-    let directory = Directory::open(disk.clone(), path, Expected::default()).unwrap();
-    let transfers = Transfers::new(Snapshots::open(disk, &directory.snapshot_path()).unwrap());
-    let mut engine = MemoryEngine::new();
-    let machine = Machine::open(engine.open_group(GROUP).unwrap()).unwrap();
-    let raft = Config::new(Member::new(node, incarnation, ReplicaId(1)));
-    let mut stage = Stage::new(engine, transfers, Arc::new(Mutex::new(directory)), raft, 1);
-    stage.add(GROUP, machine, (LogId::ZERO, Arc::default()));
-    stage
-}
+use crate::stage::tests::{GROUP, stage};
 
 fn prepare() -> Body {
     let (client, seq, slot, deadline) = (ClientId::default(), Seq(1), Slot::of(b"k"), LogTime(100));

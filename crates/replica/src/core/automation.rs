@@ -148,7 +148,8 @@ impl Core {
     /// Bootstraps the local replica of the controller. All its voters do, so no one disk is critical.
     pub(super) fn bootstrap_controller(&mut self) {
         if let Some(me) = self.pending_controller_replica()
-            && self.replicas.begin_create(CONTROLLER, me.replica)
+            && !self.replicas.has_tombstone(CONTROLLER, me.replica)
+            && self.replicas.begin_create(CONTROLLER)
         {
             let voters = self.roster().automation.controller.iter();
             let voters = voters

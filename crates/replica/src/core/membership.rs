@@ -156,6 +156,11 @@ impl Core {
                     self.send_membership(from, &Message::Removed { group, member });
                 }
             }
+            Message::Removed { group, member } if member.node == from => {
+                if self.replicas.get_mut(group).is_some_and(|it| it.record_tombstone(member)) {
+                    self.reconciler.wake(self.now);
+                }
+            }
             Message::Removed { group, member } => self.remove(group, member),
             Message::Capacity { report } => self.on_capacity_report(from, report),
             Message::Size { group, size } => drop(self.capacity.sizes.insert(group, size)),

@@ -298,7 +298,7 @@ impl Core {
                 PeerMessage::Raft(group, message) => {
                     let to = message.to;
                     if !self.replicas.deliver(group, message, self.now) {
-                        self.on_unknown_replica(group, to);
+                        self.on_unknown_replica(from, group, to);
                     }
                 }
                 PeerMessage::Forward(group, client, seq, write) => {

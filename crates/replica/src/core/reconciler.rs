@@ -258,7 +258,8 @@ impl Core {
             let is_automatic = settings.is_automatic(info) && settings.is_automatic(self.me());
             is_automatic && desired.contains(&info.id) && is_replaced()
         });
-        let readmission = readmission(status, &readmissible.cloned().collect::<Vec<_>>());
+        let readmission = readmission(status, &readmissible.cloned().collect::<Vec<_>>())
+            .or_else(|| self.tombstone_readmission(id, &desired));
         if readmission.is_none() && !self.knows_placement((id, status), planner) {
             return false;
         }
@@ -301,6 +302,17 @@ impl Core {
         let caller = self.internal.register(call);
         self.with_group(id, |group, node| group.begin_change(caller, kind, node));
         false
+    }
+
+    /// Returns the change that replaces a member whose replica was deleted by a new one on the same
+    /// node. That needs no opt-in, since the data directory has been admitted.
+    fn tombstone_readmission(&self, id: GroupId, desired: &[NodeId]) -> Option<ChangeKind> {
+        let member = self.replicas.get(id)?.tombstoned_members().find(|member| {
+            desired.contains(&member.node)
+                && self.nodes.is_alive(member.node, self.now)
+                && self.incarnation(member.node) == Some(member.incarnation)
+        })?;
+        Some(ChangeKind::Add(member.node, member.incarnation))
     }
 
     /// Returns whether this leader has confirmed its group's desired placement. After a restart, the

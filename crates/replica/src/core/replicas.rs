@@ -14,7 +14,9 @@ use super::{Core, Opened};
 use crate::effect::Effect;
 use crate::group::{AppliedState, Group, GroupStatus};
 use crate::membership::NodeState;
+use crate::membership::message::MembershipMessage;
 use crate::ownership::CONTROLLER;
+use crate::placement::generation_of;
 
 /// The most that a stalled follower delays a read. Each expiry of the timer wakes the event loop.
 const READ_HEDGE_DELAY: Duration = Duration::from_millis(2);
@@ -78,20 +80,20 @@ impl Core {
         self.queues.leader_changes.push(group);
     }
 
-    /// Handles a message for a replica that does not exist locally: creates the replica, unless it
-    /// has a tombstone.
-    pub(super) fn on_unknown_replica(&mut self, group: GroupId, member: Member) {
+    /// Handles a message for a replica that does not exist locally: creates the replica, or reports
+    /// its tombstone to the sender.
+    pub(super) fn on_unknown_replica(&mut self, from: NodeId, group: GroupId, member: Member) {
         let me = self.nodes.me();
         let is_local = member.node == me.id
             && (member.incarnation == me.incarnation || injected(InjectedBug::WrongMemberVotes));
         let is_leaving = self.roster().state(me.id) == Some(NodeState::Leaving);
+        let has_tombstone = self.replicas.has_tombstone(group, member.replica);
+        if is_local && has_tombstone && !injected(InjectedBug::OldSessionCounts) {
+            return self.send_membership(from, &MembershipMessage::Removed { group, member });
+        }
         // An empty replica could never lead, which may be needed if the sender fails now.
         let is_initial = group == CONTROLLER && self.pending_controller_replica() == Some(member);
-        if is_local
-            && !is_leaving
-            && !is_initial
-            && self.replicas.begin_create(group, member.replica)
-        {
+        if is_local && !is_leaving && !is_initial && self.replicas.begin_create(group) {
             self.effects.push(Effect::Create { group, member });
         }
     }
@@ -227,7 +229,14 @@ impl Core {
 
     /// Completes an [`Effect::BuildSnapshot`]. `built` is `None` if no snapshot was built.
     pub fn snapshot_built(&mut self, group: GroupId, built: Option<SnapshotMeta>) {
-        self.with_group(group, |group, node| group.raft().snapshot_built(node.now, built));
+        self.with_group(group, |group, node| {
+            // A build can outlast its group, and the next generation's log reuses the same ids.
+            let generation = generation_of(group.member().replica);
+            let is_current = |member: Member| generation_of(member.replica) == generation;
+            if built.as_ref().is_none_or(|meta| meta.membership.members().all(is_current)) {
+                group.raft().snapshot_built(node.now, built);
+            }
+        });
     }
 
     /// Completes an [`Effect::ReadChunk`].

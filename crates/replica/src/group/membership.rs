@@ -87,9 +87,8 @@ impl Group {
         let status = self.raft.status();
         let voters = &status.membership.voters;
         let has_voter = |node| voters.iter().any(|voter| voter.node == node);
-        let is_voter = |node, incarnation| {
-            voters.iter().any(|voter| voter.node == node && voter.incarnation == incarnation)
-        };
+        let is_voter =
+            |node, incarnation| voters.iter().any(|it| self.is_replica_of(*it, node, incarnation));
         match kind {
             ChangeKind::Add(node, incarnation) if is_voter(node, incarnation) => {
                 Err(ChangeFailure::Senseless("the node is already a voter of the group"))
@@ -113,6 +112,27 @@ impl Group {
         }
     }
 
+    /// Returns whether `member` is a replica that exists, or may be created, in this data directory.
+    fn is_replica_of(&self, member: Member, node: NodeId, incarnation: Incarnation) -> bool {
+        (member.node, member.incarnation) == (node, incarnation)
+            && !self.tombstoned.contains(&member)
+    }
+
+    /// Records that a member's node has a tombstone for it, so that only a new member can take its
+    /// place. Returns whether that was unknown, and concerns the current configuration.
+    pub(crate) fn record_tombstone(&mut self, member: Member) -> bool {
+        let membership = self.raft.membership();
+        self.tombstoned.retain(|it| membership.contains(*it));
+        let is_new = membership.contains(member) && !self.tombstoned.contains(&member);
+        self.tombstoned.extend(is_new.then_some(member));
+        is_new
+    }
+
+    /// Returns the current members that have a tombstone.
+    pub(crate) fn tombstoned_members(&self) -> impl Iterator<Item = Member> {
+        self.tombstoned.iter().copied().filter(|it| self.raft.membership().contains(*it))
+    }
+
     pub(crate) fn is_changing(&self) -> bool {
         self.change.is_some()
     }
@@ -128,7 +148,7 @@ impl Group {
         // A change whose last entry is in the log is about to complete.
         let is_complete = match *kind {
             ChangeKind::Add(id, incarnation) => {
-                membership.voters.iter().any(|it| (it.node, it.incarnation) == (id, incarnation))
+                membership.voters.iter().any(|it| self.is_replica_of(*it, id, incarnation))
             }
             _ => membership.members().all(|member| member.node != kind.node()),
         };
@@ -210,18 +230,18 @@ impl Group {
         }
         let (mut voters, mut learners) = (membership.voters.clone(), membership.learners.clone());
         if let Some(position) = voters.iter().position(|voter| voter.node == to) {
-            if voters.get(position).is_some_and(|voter| voter.incarnation == incarnation) {
+            if self.is_replica_of(voters[position], to, incarnation) {
                 return Ok(true);
             }
-            // The voter's data directory is gone, along with its votes. Remove it first, since the
-            // new incarnation could otherwise vote twice.
+            // The voter's log is gone, along with its votes. Remove it first, since the node could
+            // otherwise vote twice.
             voters.remove(position);
             return self.reconfigure(now, voters, learners, status.membership_id);
         }
         let learner = learners.iter().position(|learner| learner.node == to);
         // Promote the learner once it has caught up, or add it if there is none.
         match learner.map(|position| learners[position]) {
-            Some(learner) if learner.incarnation == incarnation => {
+            Some(learner) if self.is_replica_of(learner, to, incarnation) => {
                 let caught_up = status
                     .peers
                     .iter()
@@ -233,7 +253,7 @@ impl Group {
                 voters.push(learner);
             }
             _ => {
-                // Replace any learner left over from another incarnation of the node.
+                // Replace any learner that has a tombstone, or is of another incarnation.
                 learners.retain(|learner| learner.node != to);
                 let index = status.last.index.next();
                 let mut replica = later_replica(status.me.replica, index.0)

@@ -238,6 +238,8 @@ pub(crate) struct Group {
     change: Option<Change>,
     /// The time since which the change has been waiting for a majority to respond.
     change_blocked_at: Option<Instant>,
+    /// The members whose nodes have reported a tombstone for them.
+    tombstoned: Vec<Member>,
     /// The local result of the last consistency check.
     checked: Option<Checked>,
     /// Index of the last proposed consistency check. No other is proposed until it is applied.
@@ -323,6 +325,7 @@ impl Group {
             reads: Reads::default(),
             change: None,
             change_blocked_at: None,
+            tombstoned: Vec::new(),
             checked: None,
             check_index: Index(0),
             eviction: Eviction::default(),

@@ -54,7 +54,8 @@ pub(crate) enum MembershipMessage {
         member: Member,
         term: Term,
     },
-    /// The reply, if it has.
+    /// The reply, if it has. From the member's own node, the reply to a Raft message for a replica
+    /// with a tombstone; releases up to 0.5.0 ignore that.
     Removed {
         group: GroupId,
         member: Member,

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kontiki_raft::Message;
-use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{CollectBTree, GroupId, GroupMap, Instant, NodeId, ReplicaId};
 
 use crate::group::Group;
@@ -95,12 +94,10 @@ impl Replicas {
         }
     }
 
-    /// Returns whether the driver should create a replica: it has no tombstone, and the group has
-    /// none that is withheld or being created.
-    pub(crate) fn begin_create(&mut self, id: GroupId, replica: ReplicaId) -> bool {
-        let has_tombstone =
-            self.has_tombstone(id, replica) && !injected(InjectedBug::OldSessionCounts);
-        !has_tombstone && !self.withheld.contains(&id) && self.creating.insert(id)
+    /// Returns whether the driver should create a replica: the group has none that is withheld or
+    /// being created.
+    pub(crate) fn begin_create(&mut self, id: GroupId) -> bool {
+        !self.withheld.contains(&id) && self.creating.insert(id)
     }
 
     pub(crate) fn has_tombstone(&self, id: GroupId, replica: ReplicaId) -> bool {

@@ -11,6 +11,8 @@
 
 mod operator;
 mod simulated;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 

@@ -105,6 +105,12 @@ impl StoreCluster {
         }
     }
 
+    /// Deletes a replica without a membership change, as releases up to 0.5.0 could.
+    #[cfg(test)]
+    pub(crate) fn delete_replica(&mut self, group: GroupId, member: Member) {
+        self.with_node(member.node, |node| node.input(Input::Remove { group, member }));
+    }
+
     fn departed_replicas(
         &self,
         node: NodeId,
