@@ -36,6 +36,7 @@ use kontiki_types::{ClusterVersion, CollectBTree};
 use crate::invariants::{Checked, Violation};
 use crate::labs::Lab;
 use crate::random::Random;
+use crate::scenarios::PREVIOUS_VERSION;
 use crate::store_cluster::{StoreCluster, StoreConfig};
 pub use backend::Backend;
 pub use episode::Oracle;
@@ -243,5 +244,10 @@ pub const SCENARIOS: &[Lab] = &[
         name: "oracle-upgrade-4",
         about: "the same with all features, during a rolling upgrade from cluster version 4",
         run: |seed| run(seed, &OracleConfig::upgrade_from(ClusterVersion::FOURTH, 3)).map(drop),
+    },
+    Lab {
+        name: "oracle-upgrade-previous",
+        about: "the same, from the cluster version before the newest",
+        run: |seed| run(seed, &OracleConfig::upgrade_from(PREVIOUS_VERSION, 3)).map(drop),
     },
 ];

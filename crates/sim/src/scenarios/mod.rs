@@ -16,7 +16,7 @@ pub use load::{LOST, Load};
 pub use power_loss::{DataLoss, PowerLoss, PowerLossStats};
 pub use random_faults::RandomFaults;
 pub use registers::Registers;
-pub use upgrade::Upgrade;
+pub use upgrade::{PREVIOUS_VERSION, Upgrade};
 
 #[doc(hidden)]
 pub use crate::compat::renamed::scenarios::*;

@@ -20,6 +20,12 @@ pub struct Upgrade {
     pub shards: u32,
 }
 
+/// The cluster version before the newest. Tests of an upgrade start here, since a named version would
+/// stop covering the latest step.
+#[doc(hidden)]
+pub const PREVIOUS_VERSION: ClusterVersion =
+    ClusterVersion::at_most(ClusterVersion::NEWEST.get() - 1);
+
 /// The time limit for the cluster version to rise after the last node is upgraded.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 

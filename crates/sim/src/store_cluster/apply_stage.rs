@@ -98,6 +98,8 @@ pub(super) struct ApplyStage {
     max_version: ClusterVersion,
     pub(super) snapshots_installed: u64,
     pub(super) snapshots_built: u64,
+    /// The lowest cluster version at which a script has been executed.
+    pub(super) lowest_script_version: Option<ClusterVersion>,
 }
 
 /// The size limit for an entry of script effects.
@@ -123,6 +125,7 @@ impl ApplyStage {
             scripts: None,
             libraries: Arc::default(),
             max_version: newest,
+            lowest_script_version: None,
             snapshots_installed: 0,
             snapshots_built: 0,
         }
@@ -241,6 +244,8 @@ impl ApplyStage {
     fn execute_job(&mut self, job: Job) -> Result<(), StageError> {
         let (group, id, log_time, writes) = (job.group, job.id, job.log_time, job.writes.clone());
         let machines = self.stage.machines_mut();
+        let version = machines.get(group).map(|machine| machine.cluster_version());
+        self.lowest_script_version = self.lowest_script_version.into_iter().chain(version).min();
         let groups: Vec<GroupId> = machines.iter_mut().map(|(group, _)| group).collect();
         let lent = groups.into_iter().filter_map(|group| Some((group, machines.remove(group)?)));
         let lent = Mutex::new(Lent { machines: lent.collect_btree(), ..Lent::default() });

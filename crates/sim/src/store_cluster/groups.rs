@@ -114,6 +114,13 @@ impl StoreCluster {
         stage.map_or((0, 0), |stage| (stage.snapshots_built, stage.snapshots_installed))
     }
 
+    /// Returns the lowest cluster version at which a running node has executed a script since it
+    /// started.
+    #[doc(hidden)]
+    pub fn lowest_script_version(&self, node: NodeId) -> Option<ClusterVersion> {
+        self.node(node)?.stage.lowest_script_version
+    }
+
     /// Returns the applied index and the state hash of a running node's replica.
     pub fn state_hash(&self, node: NodeId) -> Option<(Index, u128)> {
         self.state_hash_of(GROUP, node)

@@ -47,6 +47,13 @@ fn rolling_upgrade_from_version_4_is_serializable() {
 
 #[test]
 #[ignore = "nightly"]
+fn rolling_upgrade_from_previous_version_is_serializable() {
+    let config = OracleConfig::upgrade_from(kontiki_sim::scenarios::PREVIOUS_VERSION, 3);
+    passes("rolling_upgrade_from_previous_version_is_serializable", &config);
+}
+
+#[test]
+#[ignore = "nightly"]
 fn version_2_reruns_pipelined_scripts_with_undeclared_keys() {
     let features = [Feature::UndeclaredKeys, Feature::Pipelines];
     let config = OracleConfig { version: ClusterVersion::SECOND, ..OracleConfig::new(3, features) };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kontiki_resp::Reply;
-use kontiki_sim::scenarios::Upgrade;
+use kontiki_sim::scenarios::{PREVIOUS_VERSION, Upgrade};
 use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
 use kontiki_storage::disk::Crash;
 use kontiki_testkit::form::scaled;
@@ -31,26 +31,24 @@ fn sharded_rolling_upgrade() {
 
 #[test]
 #[ignore = "nightly"]
-fn rolling_upgrade_from_version_4() {
-    run_upgrade("rolling_upgrade_from_version_4", ClusterVersion::FOURTH, 0);
+fn rolling_upgrade_from_previous_version() {
+    run_upgrade("rolling_upgrade_from_previous_version", PREVIOUS_VERSION, 0);
 }
 
 #[test]
-fn sharded_rolling_upgrade_from_version_4() {
-    run_upgrade("sharded_rolling_upgrade_from_version_4", ClusterVersion::FOURTH, 2);
+fn sharded_rolling_upgrade_from_previous_version() {
+    run_upgrade("sharded_rolling_upgrade_from_previous_version", PREVIOUS_VERSION, 2);
 }
 
 /// A restarted node is elected with an upgrade in its log, but not in its state. If it executed a
-/// script at once, it would refuse `HEXPIRE` for needing a version that the cluster already has.
+/// script at once, that would have the results of the previous version.
 #[test]
 fn restarted_leader_executes_at_the_current_version() {
-    const SCRIPT: &str = "redis.call('HSET', KEYS[1], 'f', 'v') \
-                          return redis.call('HEXPIRE', KEYS[1], 100, 'FIELDS', 1, 'f')[1]";
+    const SCRIPT: &str = "return redis.call('INCR', KEYS[1])";
     const WAIT: Duration = Duration::from_secs(3);
     each_seed("restarted_leader_executes_at_the_current_version", 10, |seed| {
         // With five voters, a follower can learn of a commit only from the leader.
-        let config =
-            StoreConfig { voters: 5, newest: ClusterVersion::THIRD, ..StoreConfig::default() };
+        let config = StoreConfig { voters: 5, newest: PREVIOUS_VERSION, ..StoreConfig::default() };
         let mut cluster = StoreCluster::new(config, seed);
         cluster.run(WAIT).unwrap();
 
@@ -90,5 +88,7 @@ fn restarted_leader_executes_at_the_current_version() {
         let replies: Vec<_> =
             cluster.take_completed().into_iter().flat_map(|call| call.replies).collect();
         assert_eq!(replies, vec![Reply::Integer(1); followers.len()]);
+        let lowest = followers.iter().filter_map(|&node| cluster.lowest_script_version(node)).min();
+        assert_eq!(lowest, Some(ClusterVersion::NEWEST));
     });
 }

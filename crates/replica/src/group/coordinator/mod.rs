@@ -250,8 +250,10 @@ impl Group {
     /// Starts the batches that are ready to run.
     pub(super) fn begin_batches(&mut self, node: &mut Node<'_>) {
         // Replicas validate an execution's reads, but not the cluster version that it has assumed. A
-        // restarted node can be elected before it has replayed an upgrade.
-        if self.cluster_version < ClusterVersion::ALL_COMMANDS && self.applied.term < self.term {
+        // restarted node can be elected before it has replayed an upgrade, and a follower can apply
+        // one before its leader.
+        let may_lag = self.applied.term < self.term || self.applied.index < self.upgrade_index;
+        if self.cluster_version < ClusterVersion::NEWEST && may_lag {
             return;
         }
         if !std::mem::take(&mut self.coordinator.may_start) || !self.is_leader() {
