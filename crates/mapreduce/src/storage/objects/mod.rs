@@ -25,7 +25,7 @@ use bytes::Bytes;
 use kontiki_types::CollectBTree;
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use tokio_stream::StreamExt;
 
 use crate::runtime::parallel::{THREADS, try_map};
@@ -150,16 +150,17 @@ impl ObjectUrl {
         }
     }
 
-    /// Returns the location `name` under this one.
+    /// Returns the location `name` under this one. The name is literal, as a listing returns it.
     #[must_use]
     pub fn child(&self, name: &str) -> Self {
         Self(match &self.0 {
             Backend::Directory(path) => Backend::Directory(path.join(name)),
-            Backend::Store { root, store, path } => Backend::Store {
-                root: root.clone(),
-                store: Arc::clone(store),
-                path: path.clone().join(name),
-            },
+            Backend::Store { root, store, path } => {
+                // `Path::join` would percent-encode the name, which the request then encodes again.
+                let key = keys::escape_key(&(key_prefix(path) + name));
+                let path = Path::parse(key).expect("an escaped key is a valid path");
+                Backend::Store { root: root.clone(), store: Arc::clone(store), path }
+            }
         })
     }
 
@@ -217,22 +218,32 @@ impl ObjectUrl {
         match &self.0 {
             Backend::Directory(path) => local::list(path, &mut objects)?,
             Backend::Store { root, store, path } => {
-                let prefix = (!path.as_ref().is_empty()).then_some(path);
-                block_on(async {
-                    let mut entry = store.list(prefix);
-                    while let Some(entry) = entry.next().await.transpose()? {
-                        let key = keys::unescape_key(entry.location.as_ref());
-                        let is_dir_marker = key.ends_with('/') || key.ends_with("_$folder$");
-                        if entry.size > 0 || !is_dir_marker {
-                            objects.push((format!("{root}/{key}").into_bytes(), entry.size));
-                        }
-                    }
-                    Ok(())
+                visit_objects(store, path, &mut |key, meta| {
+                    objects.push((format!("{root}/{key}").into_bytes(), meta.size));
                 })?;
             }
         }
         objects.sort();
         Ok(objects)
+    }
+
+    /// Lists a store's objects directly under this prefix: the name for [`ObjectUrl::child`], the
+    /// length and the modification time of each.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be accessed, or the location is a local directory.
+    #[doc(hidden)]
+    pub fn list_children(&self) -> io::Result<Vec<(String, u64, SystemTime)>> {
+        let Backend::Store { store, path, .. } = &self.0 else {
+            return Err(io::Error::other("a local directory cannot be listed as a prefix"));
+        };
+        let (prefix, mut children) = (key_prefix(path), Vec::new());
+        visit_objects(store, path, &mut |key, meta| {
+            if let Some(name) = key.strip_prefix(&prefix).filter(|name| !name.contains('/')) {
+                children.push((name.to_owned(), meta.size, meta.last_modified.into()));
+            }
+        })?;
+        Ok(children)
     }
 
     /// Uploads a file to this object, which stays invisible until [`Upload::finish`].
@@ -306,6 +317,37 @@ impl ObjectUrl {
             Backend::Store { store, path, .. } => block_on(store.put(path, bytes.into())).map(drop),
         }
     }
+}
+
+/// Returns the literal text with which the keys under `path` start.
+fn key_prefix(path: &Path) -> String {
+    match path.as_ref() {
+        "" => String::new(),
+        escaped => keys::unescape_key(escaped) + "/",
+    }
+}
+
+/// Visits all objects under `path` with their literal keys. Skips empty directory markers.
+fn visit_objects(
+    store: &Store,
+    path: &Path,
+    visit: &mut (dyn FnMut(String, ObjectMeta) + Send),
+) -> io::Result<()> {
+    // A trailing space is escaped only at the end of a key, and a prefix is not the end.
+    let escaped = keys::escape_key(&(key_prefix(path) + "x"));
+    let prefix =
+        escaped.strip_suffix("/x").map(Path::parse).transpose().map_err(io::Error::other)?;
+    block_on(async {
+        let mut entries = store.list(prefix.as_ref());
+        while let Some(entry) = entries.next().await.transpose()? {
+            let key = keys::unescape_key(entry.location.as_ref());
+            let is_dir_marker = key.ends_with('/') || key.ends_with("_$folder$");
+            if entry.size > 0 || !is_dir_marker {
+                visit(key, entry);
+            }
+        }
+        Ok(())
+    })
 }
 
 /// An unfinished, invisible upload. Dropping it aborts the upload.
@@ -441,6 +483,27 @@ mod tests {
         for (url, _) in listed {
             let object = ObjectUrl::parse_verbatim(&url).expect("valid URL").read().expect("read");
             assert!(url.ends_with(&object));
+        }
+    }
+
+    #[test]
+    fn listed_names_are_literal_under_any_prefix() {
+        let names = ["\u{e4}", "%C3%A4", "50%", "a#b?", "[{*^|~}]", " x ", "e\n", "\u{f8fe}", ".."];
+        for prefix in names {
+            let root = format!("memory:///literal/{prefix}");
+            let location = ObjectUrl::parse(root.as_bytes()).expect("valid URL");
+            location.child("below").child("x").write("x").expect("written");
+            for name in names {
+                let url = format!("{root}/{name}");
+                ObjectUrl::parse(url.as_bytes()).expect("valid URL").write(name).expect("written");
+            }
+            let listed = location.list_children().expect("listed");
+            assert_eq!(listed.len(), names.len(), "{prefix:?}: {listed:?}");
+            for (name, ..) in listed {
+                assert_eq!(location.child(&name).read().expect("read"), name);
+                location.child(&name).remove().expect("removed");
+            }
+            assert_eq!(location.list_children().expect("listed"), []);
         }
     }
 
