@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::client::Client;
 use crate::error::{Error, Reason};
 use crate::options::Options;
-use crate::view::Opened;
+use crate::view::{Opened, ViewId};
 
 /// Time to wait for more nodes after the first one has connected. The first may have the needed
 /// replicas.
@@ -21,6 +21,13 @@ const CONNECT_GRACE: Duration = Duration::from_secs(2);
 
 /// The alias for the first group, whatever its number.
 const FIRST_GROUP: u32 = 0;
+
+/// The most views that are opened at once. Further calls would spend their timeout queued behind
+/// a connection's limit. It covers a snapshot barrier's groups, so that those need one round trip.
+const OPENS_MAX: usize = 128;
+
+/// Keep-alives per view idle timeout.
+const KEEPALIVES_PER_TIMEOUT: u64 = 4;
 
 /// A view of one group.
 #[derive(Clone)]
@@ -88,11 +95,12 @@ impl ReplicaFinder {
         let mut views = Vec::new();
         let result = self.open_into(&mut views).await;
         views.sort_indirect_by_key(|view| view.group);
-        let is_complete = |view: &GroupView| {
-            view.opened.epoch == views[0].opened.epoch
-                && view.opened.groups.iter().all(|group| self.groups.contains_key(group))
+        // Views of one epoch list the same groups.
+        let is_complete = |first: &GroupView| {
+            views.iter().all(|view| view.opened.epoch == first.opened.epoch)
+                && first.opened.groups.iter().all(|group| self.groups.contains_key(group))
         };
-        if result.is_ok() && views.iter().all(is_complete) {
+        if result.is_ok() && views.first().is_none_or(is_complete) {
             return Ok(Some(views));
         }
         // The groups may have changed.
@@ -100,7 +108,7 @@ impl ReplicaFinder {
         if result.is_err() {
             self.attempt_timeout = (self.attempt_timeout * 2).min(self.attempt_timeout_max);
         }
-        close(views).await;
+        close(&views).await;
         result.map(|()| None)
     }
 
@@ -114,14 +122,25 @@ impl ReplicaFinder {
             self.groups.insert(group, position);
             views.push(GroupView { group, ..view });
         }
-        let mut calls = JoinSet::new();
-        for (&group, &first) in &self.groups {
-            if views.first().is_none_or(|view| view.group != group) {
+        let mut pending = self.groups.clone();
+        if let Some(view) = views.first() {
+            pending.remove(&view.group);
+        }
+        let (mut calls, mut result) = (JoinSet::new(), Ok(()));
+        let mut renewed_at = Instant::now();
+        loop {
+            // With thousands of groups, the first views could expire before the last are open.
+            if views.first().is_some_and(|it| renewed_at.elapsed() > keepalive_interval(it)) {
+                renewed_at = Instant::now();
+                renew(&handles(views)).await;
+            }
+            while result.is_ok()
+                && calls.len() < OPENS_MAX
+                && let Some((group, first)) = pending.pop_first()
+            {
                 calls.spawn(self.open(group, first));
             }
-        }
-        let mut result = Ok(());
-        while let Some(opened) = calls.join_next().await {
+            let Some(opened) = calls.join_next().await else { return result };
             match opened.map_err(|error| internal(&error)).flatten() {
                 Ok((position, view)) => {
                     self.groups.insert(view.group, position);
@@ -130,7 +149,6 @@ impl ReplicaFinder {
                 Err(error) => result = Err(error),
             }
         }
-        result
     }
 
     /// Opens a view on the first node that succeeds, from position `first` on. Returns that node's
@@ -162,10 +180,28 @@ impl ReplicaFinder {
     }
 }
 
+/// Returns the time between two renewals of a view.
+pub(crate) fn keepalive_interval(view: &GroupView) -> Duration {
+    Duration::from_millis((view.opened.idle_ms / KEEPALIVES_PER_TIMEOUT).max(1))
+}
+
+/// Returns the node and the id of each view, without the list of all groups that it carries.
+pub(crate) fn handles(views: &[GroupView]) -> Vec<(Client, ViewId)> {
+    views.iter().map(|view| (view.node.clone(), view.opened.view)).collect()
+}
+
+/// Resets the idle timers of views, all at once. If one has expired, its next read reports that.
+pub(crate) async fn renew(views: &[(Client, ViewId)]) {
+    let renew = |(node, id): (Client, ViewId)| async move { drop(node.keep_view(id).await) };
+    let calls: JoinSet<_> = views.iter().cloned().map(renew).collect();
+    calls.join_all().await;
+}
+
 /// Closes views. It is best effort, since idle views expire anyway.
-pub(crate) async fn close(views: Vec<GroupView>) {
-    let close = |view: GroupView| async move { drop(view.node.close_view(view.opened.view).await) };
-    views.into_iter().map(close).collect::<JoinSet<_>>().join_all().await;
+pub(crate) async fn close(views: &[GroupView]) {
+    let close = |(node, id): (Client, ViewId)| async move { drop(node.close_view(id).await) };
+    let calls: JoinSet<_> = handles(views).into_iter().map(close).collect();
+    calls.join_all().await;
 }
 
 fn unreachable() -> Error {

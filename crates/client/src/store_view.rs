@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use crate::client::Client;
 use crate::error::{Error, Reason};
 use crate::nodes::Node;
-use crate::replica_finder::{GroupView, ReplicaFinder, close};
+use crate::replica_finder::{GroupView, ReplicaFinder, close, handles, keepalive_interval, renew};
 
 /// The most groups that a snapshot barrier can cover. In a larger store, [`Views::are_whole`] is
 /// always `false`.
@@ -17,9 +17,6 @@ pub const BARRIER_GROUPS_MAX: usize = 128;
 
 /// The shortest delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-
-/// Keep-alives per view idle timeout.
-const KEEPALIVES_PER_TIMEOUT: u64 = 4;
 
 /// One view per group, in group order. The views are kept alive until this value is dropped or
 /// their node stops.
@@ -34,16 +31,12 @@ pub struct Views {
 
 impl Views {
     fn new(groups: Vec<GroupView>, are_whole: bool) -> Self {
-        let idle = groups.iter().map(|view| view.opened.idle_ms).min().unwrap_or_default();
-        let interval = Duration::from_millis((idle / KEEPALIVES_PER_TIMEOUT).max(1));
-        let views = groups.clone();
+        let interval = groups.iter().map(keepalive_interval).min().unwrap_or(Duration::MAX);
+        let views = handles(&groups);
         let keepalive = tokio::spawn(async move {
             loop {
                 sleep(interval).await;
-                for view in &views {
-                    // If the view has expired, the next read reports the error.
-                    let _ = view.node.keep_view(view.opened.view).await;
-                }
+                renew(&views).await;
             }
         });
         Self { groups, are_whole, keepalive }
@@ -60,7 +53,7 @@ impl Views {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn close(&self) {
-        close(self.groups.clone()).await;
+        close(&self.groups).await;
     }
 }
 
@@ -98,7 +91,7 @@ impl Client {
                 let are_whole = views.len() == 1;
                 return Ok(Views::new(views, are_whole));
             }
-            close(views).await;
+            close(&views).await;
 
             let start = Instant::now();
             match self.open_under_barrier(&mut finder).await {
@@ -135,7 +128,7 @@ impl Client {
         if has_held && views.iter().all(|view| view.opened.epoch == epoch) {
             return Ok(Some(views));
         }
-        close(views).await;
+        close(&views).await;
         Ok(None)
     }
 

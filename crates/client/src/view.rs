@@ -76,7 +76,7 @@ impl Client {
     /// the call began, so it includes all previously acknowledged writes.
     ///
     /// # Errors
-    /// See [`Error`]. Also fails if the node has no replica of the group, or too many open views.
+    /// See [`Error`]. Also fails if the node has no replica of the group, or too many views of it.
     ///
     /// # Cancel safety
     /// A view may have been opened. It expires after its idle timeout.

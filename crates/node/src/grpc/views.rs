@@ -54,14 +54,14 @@ impl KvService {
             let message = format!("node {} has no replica of group {group}", self.0.local.id);
             return Err(Failure::not_applied(FailureCode::NotFound, message).into());
         }
-        if !self.0.views.has_room() {
-            return Err(too_many_views());
+        if !self.0.views.has_room(GroupId(group)) {
+            return Err(too_many_views(group));
         }
         let (pending, epoch) = self.take_view(GroupId(group)).await?;
         let keys = blocking(pending.open).await?;
         let (view, applied_index, count) = (self.0.local.random(), keys.applied(), keys.keys());
-        if !self.0.views.insert(view, keys) {
-            return Err(too_many_views());
+        if !self.0.views.insert(view, GroupId(group), keys) {
+            return Err(too_many_views(group));
         }
         Ok(proto::OpenViewResponse {
             view,
@@ -162,8 +162,9 @@ fn row_to_proto(row: KeyRow, as_elements: bool) -> Result<KeyAndValue, kontiki_k
     Ok(KeyAndValue { key: row.key, value, expires_at_ms, kind: kind.into(), elements })
 }
 
-fn too_many_views() -> Status {
-    let message = format!("this node has reached its limit of {VIEWS_MAX} open views");
+fn too_many_views(group: u32) -> Status {
+    let message =
+        format!("this node has reached its limit of {VIEWS_MAX} open views of group {group}");
     Failure::not_applied(FailureCode::Overloaded, message).into()
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kontiki_client::{Error, Reason, ViewId};
 use kontiki_types::CollectBTree;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
 use super::client;
@@ -52,17 +52,22 @@ pub(crate) fn keep_ranges_alive<'a>(
 async fn renew_views(mut views: BTreeSet<(String, u64)>) {
     while !views.is_empty() {
         sleep(RENEW_INTERVAL).await;
-        let mut expired = Vec::new();
-        for entry in &views {
-            let (address, view) = entry;
-            let Ok(client) = client(std::slice::from_ref(address), false).await else { continue };
-            let result = client.keep_view(ViewId(*view)).await;
-            // Stop renewing an expired view. The task that reads it will report the error.
-            if matches!(result, Err(Error::NotApplied { reason: Reason::NotFound, .. })) {
-                expired.push(entry.clone());
+        let addresses: BTreeSet<String> = views.iter().map(|it| it.0.clone()).collect_btree();
+        for address in addresses {
+            let Ok(client) = client(std::slice::from_ref(&address), false).await else { continue };
+            // One by one, the views of thousands of groups would expire before their turn.
+            let mut renewals = JoinSet::new();
+            for &(_, view) in views.iter().filter(|it| it.0 == address) {
+                let client = client.clone();
+                renewals.spawn(async move { (view, client.keep_view(ViewId(view)).await) });
+            }
+            for (view, result) in renewals.join_all().await {
+                // Stop renewing an expired view. The task that reads it will report the error.
+                if matches!(result, Err(Error::NotApplied { reason: Reason::NotFound, .. })) {
+                    views.remove(&(address.clone(), view));
+                }
             }
         }
-        views.retain(|entry| !expired.contains(entry));
     }
 }
 
