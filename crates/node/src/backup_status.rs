@@ -20,6 +20,8 @@ pub(crate) struct BackupStatus {
     pub(crate) has_failed: bool,
     /// Whether it failed for lack of a snapshot barrier.
     pub(crate) lacks_barrier: bool,
+    /// Whether the retention policy could not be applied after it.
+    pub(crate) is_retention_blocked: bool,
     /// The destination's warnings after that backup.
     pub(crate) warnings: Vec<String>,
 }

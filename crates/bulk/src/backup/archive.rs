@@ -1,11 +1,10 @@
 //! The destination of scheduled backups.
 
 use std::fs::DirBuilder;
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -17,8 +16,8 @@ use tokio::task::block_in_place;
 use tracing::warn;
 
 use super::file::{EXTENSION, Header, SPLIT_WARNING};
-use super::location::{Location, PARTIAL};
-use super::retention::{self, Retention};
+use super::location::{ListedFile, Location, PARTIAL};
+use super::retention::{self, Retention, StoredBackup};
 use super::{open_snapshot, write_backup};
 use crate::loader::runtime;
 
@@ -30,8 +29,8 @@ pub struct Archive {
     interval: Duration,
     /// Whether the last attempt got no snapshot barrier.
     lacks_barrier: AtomicBool,
-    /// The warnings of the last retention pass.
-    warnings: Mutex<Vec<String>>,
+    /// The outcome of the last retention pass.
+    retention: Mutex<Retention>,
 }
 
 impl Archive {
@@ -44,7 +43,7 @@ impl Archive {
                 keep,
                 interval,
                 lacks_barrier: AtomicBool::new(false),
-                warnings: Mutex::default(),
+                retention: Mutex::default(),
             }),
         }
     }
@@ -70,7 +69,8 @@ impl Archive {
             if header.has_barrier_failed() && self.has_recent_torn_backup(prefix, name) {
                 views.close().await;
             } else {
-                write_backup(&header, &views, output, &location).await?;
+                let (output, _) = write_backup(&header, &views, output, &location).await?;
+                output.finish().with_context(|| format!("cannot write {location}"))?;
             }
             Ok(!header.has_barrier_failed())
         })
@@ -78,9 +78,9 @@ impl Archive {
 
     /// Returns whether the last backup before `name` lacks a barrier, and is under an interval old.
     fn has_recent_torn_backup(&self, prefix: &str, name: &str) -> bool {
-        let names = block_in_place(|| self.directory.list()).unwrap_or_default();
-        let last = own_files(names, prefix, name).0.pop();
-        last.and_then(|last| block_in_place(|| self.header(&last))).is_some_and(|header| {
+        let files = block_in_place(|| self.directory.list()).unwrap_or_default();
+        let last = own_files(files, prefix, name).0.pop();
+        last.and_then(|(last, _)| block_in_place(|| self.header(&last))).is_some_and(|header| {
             let age = Duration::from_millis(now_ms().abs_diff(header.taken_at_ms));
             header.has_barrier_failed() && age < self.interval
         })
@@ -90,18 +90,45 @@ impl Archive {
         Some(self.directory.child(name).summary().ok()??.header)
     }
 
-    fn delete_expired(&self, prefix: &str, newest: &str) -> io::Result<()> {
-        let (complete, partials) = own_files(self.directory.list()?, prefix, newest);
-        let summarize = |name: String| self.directory.child(&name).summary().map(|it| (name, it));
-        let backups = complete.into_iter().map(summarize).collect::<io::Result<_>>()?;
-        let Retention { expired, warnings } = retention::plan(backups, self.keep);
-        *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
+    fn last_retention(&self) -> MutexGuard<'_, Retention> {
+        self.retention.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Deletes the expired backups and the partial files up to `newest`.
+    fn apply_retention(&self, prefix: &str, newest: &str) -> Retention {
+        let directory = &self.directory;
+        // An error names the location, so only the log gets it.
+        let block = |mut retention: Retention, problem: &str| {
+            retention.warnings.push(format!("Retention is blocked: {problem}."));
+            Retention { is_blocked: true, ..retention }
+        };
+        let (complete, partials) = match directory.list() {
+            Ok(files) => own_files(files, prefix, newest),
+            Err(error) => {
+                warn!(%error, "cannot list the backups in {directory}");
+                return block(Retention::default(), "the backups cannot be listed");
+            }
+        };
+        let read = |(name, bytes): OwnFile| {
+            let summary = directory.child(&name).summary();
+            StoredBackup { name, bytes, summary }
+        };
+        let backups: Vec<_> = complete.into_iter().map(read).collect();
+        // An archive may hold thousands, which fail for the same reason.
+        let unreadable = backups.iter().rev().find_map(|it| Some((it, it.summary.as_ref().err()?)));
+        if let Some((backup, error)) = unreadable {
+            warn!(%error, "cannot read the backup {}", directory.child(&backup.name));
+        }
+        let mut retention = retention::plan(&backups, self.keep);
         // Oldest first, so that an interruption leaves no gap that looks like a drop.
-        expired
-            .iter()
-            .rev()
-            .chain(&partials)
-            .try_for_each(|name| self.directory.child(name).remove())
+        let expired = std::mem::take(&mut retention.expired).into_iter().rev();
+        for name in expired.chain(partials.into_iter().map(|(name, _)| name)) {
+            if let Err(error) = directory.child(&name).remove() {
+                warn!(%error, "cannot delete expired backups in {directory}");
+                return block(retention, &format!("{name} cannot be deleted"));
+            }
+        }
+        retention
     }
 }
 
@@ -117,9 +144,8 @@ impl BackupDestination for Archive {
         let written = self.write(addresses, options, prefix, &name);
         self.lacks_barrier.store(matches!(written, Ok(false)), Ordering::Relaxed);
         let is_sound = written.map_err(|error| error_chain(&error))?;
-        if let Err(error) = self.delete_expired(prefix, &name) {
-            warn!(%error, "cannot delete expired backups in {}", self.directory);
-        }
+        let retention = self.apply_retention(prefix, &name);
+        *self.last_retention() = retention;
         if !is_sound {
             return Err(format!(
                 "no snapshot barrier was established, so the newest backup in {} {SPLIT_WARNING}",
@@ -130,36 +156,46 @@ impl BackupDestination for Archive {
     }
 
     fn has_backup_since(&self, prefix: &str, timestamp: &str) -> bool {
-        let is_current = |name: &String| {
+        let is_current = |name: &str| {
             let time = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(EXTENSION));
             time.is_some_and(|time| time.len() == timestamp.len() && time >= timestamp)
                 && !self.header(name).is_some_and(|header| header.has_barrier_failed())
         };
-        self.directory.list().is_ok_and(|names| names.iter().any(is_current))
+        self.directory
+            .list()
+            .is_ok_and(|files| files.iter().filter_map(|it| it.name.to_str()).any(is_current))
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_retention().warnings.clone()
     }
 
     fn lacks_barrier(&self) -> bool {
         self.lacks_barrier.load(Ordering::Relaxed)
     }
+
+    fn is_retention_blocked(&self) -> bool {
+        self.last_retention().is_blocked
+    }
 }
 
+/// The name and the size of a file that this cluster has written.
+type OwnFile = (String, u64);
+
 /// Returns the backups up to `newest`, and the partial files of earlier attempts. Names sort by
-/// time. A name that anyone has changed is left out.
-fn own_files(mut names: Vec<String>, prefix: &str, newest: &str) -> (Vec<String>, Vec<String>) {
+/// time. A name that differs from `newest` in more than the digits of its time is left out.
+fn own_files(files: Vec<ListedFile>, prefix: &str, newest: &str) -> (Vec<OwnFile>, Vec<OwnFile>) {
     let partial = format!(".{PARTIAL}");
-    names.retain(|name| {
-        let complete = name.strip_suffix(&partial).unwrap_or(name);
-        complete.starts_with(prefix)
-            && complete.ends_with(EXTENSION)
-            && complete.len() == newest.len()
+    let shape = |name: &str| name.replace(|char: char| char.is_ascii_digit(), "0");
+    let is_own = |name: &String| {
+        name.starts_with(prefix)
+            && shape(name.strip_suffix(&partial).unwrap_or(name)) == shape(newest)
             && name.as_str() <= newest
-    });
-    names.sort_unstable();
-    names.into_iter().partition(|name| name.ends_with(EXTENSION))
+    };
+    let own = |file: ListedFile| Some((file.name.into_string().ok().filter(is_own)?, file.bytes));
+    let mut files: Vec<_> = files.into_iter().filter_map(own).collect();
+    files.sort_unstable();
+    files.into_iter().partition(|(name, _)| name.ends_with(EXTENSION))
 }
 
 #[cfg(test)]
@@ -176,11 +212,14 @@ mod tests {
             "a-5.backup",
             "a-6.backup.partial",
             "a-0-keep.backup",
+            "a-!.backup",
             "b-1.backup",
             "notes.txt",
         ];
-        let (complete, partials) = own_files(names.map(String::from).into(), "a-", "a-4.backup");
-        assert_eq!(complete, ["a-1.backup", "a-3.backup", "a-4.backup"]);
-        assert_eq!(partials, ["a-2.backup.partial"]);
+        let files = names.map(|name| ListedFile { name: name.into(), bytes: 0, modified: None });
+        let (complete, partials) = own_files(files.into(), "a-", "a-4.backup");
+        let names = |files: Vec<OwnFile>| files.into_iter().map(|it| it.0).collect::<Vec<_>>();
+        assert_eq!(names(complete), ["a-1.backup", "a-3.backup", "a-4.backup"]);
+        assert_eq!(names(partials), ["a-2.backup.partial"]);
     }
 }

@@ -1,5 +1,7 @@
 //! The source of the restore at bootstrap: the setting `restore-from`.
 
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -13,12 +15,15 @@ use tracing::warn;
 
 use super::choice::{self, Candidate, Choice, Contents};
 use super::file::{BackupError, EXTENSION, Header, SPLIT_WARNING, Summary};
-use super::location::Location;
+use super::location::{ListedFile, Location};
 use super::restore::{Source, Verified};
 use crate::loader::{BulkLoader, runtime};
 
 /// The most system keys in a backup: the permanent ones, and the state of a live import.
 const SYSTEM_KEYS_MAX: u64 = SYSTEM_KEYS.len() as u64 + 1;
+
+/// The end of a backup id whose location is percent-encoded.
+const ENCODED_MARK: char = '%';
 
 /// The name of a backup, or of a directory or S3 prefix with backups. It is resolved only when it
 /// is needed, so that an obsolete setting cannot keep a node from starting.
@@ -95,27 +100,44 @@ fn choose(name: &Path) -> Result<String> {
 }
 
 fn choose_in(directory: &Location) -> Result<(Verified, Location)> {
-    let mut names = directory.list().with_context(|| format!("cannot list {directory}"))?;
-    names.retain(|name| name.ends_with(EXTENSION));
-    let inspected = names.iter().filter_map(|name| inspect(directory, name).transpose());
-    let mut candidates = inspected.collect::<Result<Vec<_>>>()?;
+    let mut files = directory.list().with_context(|| format!("cannot list {directory}"))?;
+    files.retain(|file| file.name.as_bytes().ends_with(EXTENSION.as_bytes()));
+    let (mut candidates, mut unreadable) = (Vec::new(), Vec::new());
+    for file in &files {
+        match inspect(directory, &file.name) {
+            Ok(candidate) => candidates.extend(candidate),
+            Err(error) => unreadable.push((file, error)),
+        }
+    }
     // Verifying reads a whole file, so only the winner is verified. If it is corrupt, choose again.
     loop {
         let (chosen, passed_over) = match choice::choose(&candidates) {
-            None => bail!("{directory} has no intact backup"),
+            None => match unreadable.pop() {
+                Some((_, error)) => return Err(error),
+                None => bail!("{directory} has no intact backup"),
+            },
             Some(Choice::Ambiguous(choices)) => bail!(Ambiguity::new(directory, &choices)),
             Some(Choice::Restore(chosen, passed_over)) => (chosen, passed_over),
         };
         let (name, backup) = (chosen.name.clone(), directory.child(&chosen.name));
+        let listed = files.iter().find(|file| file.name == name).context("the file is unlisted")?;
+        let is_obstacle = |file| !is_older(file, listed, &chosen.header);
+        if let Some((_, error)) = unreadable.iter().find(|(file, _)| is_obstacle(file)) {
+            bail!(
+                "an unreadable backup may be newer than {backup}: {}\nhint: make it readable, or \
+                 name a file in restore-from and restart this node",
+                error_chain(error)
+            );
+        }
         let Some(verified) = verify_or_skip(&backup)? else {
             candidates.retain(|it| it.name != name);
             continue;
         };
         if verified.user_keys == 0 {
             ensure!(
-                candidates.len() == names.len(),
-                "{backup} has no keys, and {directory} has a corrupt backup that may have had \
-                 some\nhint: name a file, or move the corrupt one away"
+                candidates.len() == files.len(),
+                "{backup} has no keys, and {directory} has a corrupt or unreadable backup that \
+                 may have some\nhint: name a file, or move that one away"
             );
             if candidates.iter().any(|it| it.contents == Contents::Keys) {
                 warn!(
@@ -128,12 +150,38 @@ fn choose_in(directory: &Location) -> Result<(Verified, Location)> {
             let (newer, facts) = (directory.child(name), describe(header, *keys));
             warn!("restore-from passes over the newer {newer} ({facts}): {objection}");
         }
+        for (_, error) in unreadable {
+            warn!("restore-from skips an older backup that is unreadable: {}", error_chain(&error));
+        }
         return Ok((verified, backup));
     }
 }
 
+/// Returns whether the listing shows `file` to be older than the chosen backup.
+fn is_older(file: &ListedFile, chosen: &ListedFile, header: &Header) -> bool {
+    // A copy has a new modification time, so the time in a scheduled backup's name comes first.
+    let taken =
+        || digits(&format_utc(header.taken_at_ms)) + &format!("{:03}", header.taken_at_ms % 1000);
+    match scheduled_time(&file.name) {
+        Some(time) => time < scheduled_time(&chosen.name).unwrap_or_else(taken),
+        None => file.modified.zip(chosen.modified).is_some_and(|(file, chosen)| file < chosen),
+    }
+}
+
+/// Returns the digits of the time in a name like `kontiki-CLUSTER-20240131T235959.000Z.backup`.
+fn scheduled_time(name: &OsStr) -> Option<String> {
+    let rest = name.to_str()?.strip_prefix("kontiki-")?.strip_suffix(EXTENSION)?;
+    let (_, time) = rest.split_once('-')?;
+    let shape = time.replace(|char: char| char.is_ascii_digit(), "0");
+    (shape == "00000000T000000.000Z").then(|| digits(time))
+}
+
+fn digits(text: &str) -> String {
+    text.chars().filter(char::is_ascii_digit).collect()
+}
+
 /// Reads the facts on which the choice depends. Returns `None` if the backup is corrupt.
-fn inspect(directory: &Location, name: &str) -> Result<Option<Candidate>> {
+fn inspect(directory: &Location, name: &OsStr) -> Result<Option<Candidate>> {
     let backup = directory.child(name);
     let summary = backup.summary().with_context(|| format!("cannot read {backup}"))?;
     let Some(Summary { header, keys }) = summary else {
@@ -180,13 +228,38 @@ fn describe(Header { cluster, taken_at_ms, .. }: &Header, keys: u64) -> String {
 
 /// Returns a backup's location and time, which distinguishes it from a later one of the same name.
 fn backup_id(location: &Location, header: &Header) -> String {
-    format!("{location}@{}", header.taken_at_ms)
+    let (name, time) = (location.name(), header.taken_at_ms);
+    // An id is one line of UTF-8, which a name need not be.
+    if let Some(name) = name.to_str().filter(|name| !name.contains(['\n', '\r'])) {
+        return format!("{name}@{time}");
+    }
+    let encode = |&byte: &u8| match byte.is_ascii_graphic() && byte != b'%' {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    format!("{}@{time}{ENCODED_MARK}", name.as_bytes().iter().map(encode).collect::<String>())
+}
+
+/// Returns the name of the location in a [`backup_id`].
+fn name_in_id(id: &str) -> Option<OsString> {
+    let (name, _) = id.rsplit_once('@')?;
+    if !id.ends_with(ENCODED_MARK) {
+        return Some(name.into());
+    }
+    let mut parts = name.split('%');
+    let mut bytes = Vec::from(parts.next()?);
+    for part in parts {
+        let (hex, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(hex, 16).ok()?);
+        bytes.extend(rest.bytes());
+    }
+    Some(OsString::from_vec(bytes))
 }
 
 fn restore(id: &str, addresses: &[String], options: Options) -> Result<()> {
     const HINT: &str = "an interrupted restore needs the same backup\nhint: to restore another, \
                         empty the data directories of all nodes";
-    let location = Location::parse(id.rsplit_once('@').map_or(id, |(name, _)| name).as_ref())?;
+    let location = Location::parse(name_in_id(id).unwrap_or_else(|| id.into()).as_ref())?;
     let source = Source::new(location.clone(), true)?;
     let (mut reader, header) = source.open().context(HINT)?;
     ensure!(backup_id(&location, &header) == id, "{location} was replaced, but {HINT}");
@@ -209,11 +282,70 @@ fn restore(id: &str, addresses: &[String], options: Options) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::time::{Duration, UNIX_EPOCH};
 
     use kontiki_client::{AnyRow, Row};
 
     use super::super::file::Writer;
     use super::*;
+
+    fn write_backup(path: &Path, taken_at_ms: u64, keys: u8) {
+        let header = Header { taken_at_ms, ..Header::default() };
+        let mut writer = Writer::new(Vec::new(), &header).unwrap();
+        let row = |key: u8| Row { key: vec![key].into(), value: "v".into(), expires_at_ms: None };
+        let rows: Vec<_> = (0..keys).map(|key| AnyRow { row: row(key), kind: 0 }).collect();
+        writer.write_rows(&rows).unwrap();
+        fs::write(path, writer.finish().unwrap().0).unwrap();
+    }
+
+    #[test]
+    fn unreadable_backup_is_skipped_only_if_it_is_listed_as_older() {
+        let scheduled = |second| format!("kontiki-01-19700101T0000{second}.000Z.backup");
+        // The readable backup was taken and modified at second 20.
+        for (name, modified, keys, is_skipped) in [
+            ("a.backup".to_owned(), 19, 10, true),
+            ("a.backup".to_owned(), 20, 10, false),
+            ("a.backup".to_owned(), 21, 10, false),
+            ("a.backup".to_owned(), 19, 0, false),
+            (scheduled(19), 21, 10, true),
+            (scheduled(21), 19, 10, false),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let (readable, unreadable) = (dir.path().join("b.backup"), dir.path().join(&name));
+            write_backup(&readable, 20_000, keys);
+            // Not even root can read a directory.
+            fs::create_dir(&unreadable).unwrap();
+            fs::write(unreadable.join("file"), "").unwrap();
+            for (path, second) in [(readable, 20), (unreadable, modified)] {
+                let time = UNIX_EPOCH + Duration::from_secs(second);
+                fs::File::open(path).unwrap().set_modified(time).unwrap();
+            }
+            match choose(dir.path()) {
+                Ok(id) => {
+                    assert!(is_skipped && id.ends_with("b.backup@20000"), "{name} {modified}")
+                }
+                Err(error) => {
+                    assert!(!is_skipped && error.to_string().contains("unreadable"), "{error}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn any_listed_name_survives_in_the_id() {
+        for name in ["\u{e4}@1".as_bytes(), b"%41", b"two\nlines 100%", b"latin-\xe4"] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join(OsStr::from_bytes(&[name, b".backup"].concat()));
+            // The file systems of macOS take only UTF-8.
+            if fs::write(&path, "").is_err() && cfg!(target_os = "macos") {
+                continue;
+            }
+            write_backup(&path, 1, 10);
+            let id = choose(dir.path()).unwrap();
+            assert!(!id.contains('\n'), "{id}");
+            assert_eq!(name_in_id(&id).unwrap(), path);
+        }
+    }
 
     #[test]
     fn newest_sound_backup_is_chosen() {

@@ -8,6 +8,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::fmt;
 
 use kontiki_types::{CollectBTree, IndirectSort};
@@ -26,7 +27,7 @@ pub(super) enum Contents {
 /// A backup that is not known to be corrupt.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
-    pub(super) name: String,
+    pub(super) name: OsString,
     pub(super) header: Header,
     pub(super) keys: u64,
     pub(super) contents: Contents,
@@ -136,20 +137,22 @@ mod tests {
             (_, true) => Contents::SystemKeys,
             _ => Contents::Keys,
         };
-        Candidate { name: word[..2].to_owned(), header, keys: 0, contents }
+        Candidate { name: word[..2].into(), header, keys: 0, contents }
     }
 
     fn outcome(backups: &[Candidate]) -> String {
         match choose(backups) {
             None => "none".to_owned(),
             Some(Choice::Ambiguous(all)) => {
-                all.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(" or ")
+                all.iter().map(|it| it.name.to_str().unwrap()).collect::<Vec<_>>().join(" or ")
             }
             Some(Choice::Restore(chosen, passed)) => {
-                let mut words: Vec<_> =
-                    passed.iter().map(|(it, why)| format!(", not {} {why:?}", it.name)).collect();
+                let mut words: Vec<_> = passed
+                    .iter()
+                    .map(|(it, why)| format!(", not {} {why:?}", it.name.display()))
+                    .collect();
                 words.sort();
-                chosen.name.clone() + &words.concat()
+                format!("{}{}", chosen.name.display(), words.concat())
             }
         }
     }

@@ -13,8 +13,8 @@ use super::location::{Location, PARTIAL};
 pub fn list(directory: &Path) -> Result<String> {
     let directory = Location::parse(directory)?;
     let mut backups = Vec::new();
-    for name in directory.list().with_context(|| format!("cannot list {directory}"))? {
-        let file = directory.child(&name);
+    for listed in directory.list().with_context(|| format!("cannot list {directory}"))? {
+        let (file, name) = (directory.child(&listed.name), listed.name.to_string_lossy());
         if name.ends_with(&format!(".{PARTIAL}")) || !file.is_rereadable() {
             continue;
         }

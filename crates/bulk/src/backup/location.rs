@@ -3,13 +3,15 @@
 //! Object store calls block on a runtime of their own. They are wrapped in `block_in_place`, so
 //! that they also work inside the commands' multi-threaded runtime.
 
+use std::ffi::{OsStr, OsString};
 use std::fmt;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, BufWriter, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 use kontiki_mapreduce::storage::objects::{ObjectUrl, ObjectWriter, is_url};
@@ -29,6 +31,13 @@ pub(super) enum Location {
     File(PathBuf),
     /// An object, with its URL.
     Object(ObjectUrl, String),
+}
+
+/// A file in the listing of a directory or prefix.
+pub(super) struct ListedFile {
+    pub(super) name: OsString,
+    pub(super) bytes: u64,
+    pub(super) modified: Option<SystemTime>,
 }
 
 impl Location {
@@ -75,7 +84,7 @@ impl Location {
                 Target::Stream(BufWriter::new(io::stdout().as_fd().try_clone_to_owned()?.into()))
             }
             Self::File(path) => {
-                let file = create_private(&with_suffix(path, PARTIAL))?;
+                let file = create_partial(&with_suffix(path, PARTIAL))?;
                 Target::File(BufWriter::new(file), path.clone())
             }
             Self::Object(object, _) => Target::Object(block_in_place(|| object.create())?),
@@ -103,31 +112,49 @@ impl Location {
         }
     }
 
+    /// Returns the name from which [`Location::parse`] makes this location.
+    pub(super) fn name(&self) -> &OsStr {
+        match self {
+            Self::Stream => "-".as_ref(),
+            Self::File(path) => path.as_ref(),
+            Self::Object(_, url) => url.as_ref(),
+        }
+    }
+
     /// Returns an entry of this directory or prefix.
-    pub(super) fn child(&self, name: &str) -> Self {
+    pub(super) fn child(&self, name: impl AsRef<OsStr>) -> Self {
         match self {
             Self::Stream => Self::Stream,
-            Self::File(path) => Self::File(path.join(name)),
+            Self::File(path) => Self::File(path.join(name.as_ref())),
             Self::Object(prefix, url) => {
-                Self::Object(prefix.child(name), format!("{}/{name}", url.trim_end_matches('/')))
+                // The name of an object is always UTF-8.
+                let name = name.as_ref().to_string_lossy();
+                Self::Object(prefix.child(&name), format!("{}/{name}", url.trim_end_matches('/')))
             }
         }
     }
 
-    /// Returns the names directly in this directory or prefix.
-    pub(super) fn list(&self) -> io::Result<Vec<String>> {
+    /// Returns the files directly in this directory or prefix.
+    pub(super) fn list(&self) -> io::Result<Vec<ListedFile>> {
+        let file = |entry: fs::DirEntry| {
+            // A link counts as its target, if it has one.
+            let metadata = fs::metadata(entry.path()).or_else(|_| entry.metadata()).ok();
+            ListedFile {
+                name: entry.file_name(),
+                bytes: metadata.as_ref().map_or(0, fs::Metadata::len),
+                modified: metadata.and_then(|it| it.modified().ok()),
+            }
+        };
+        let object = |(name, bytes, modified): (String, u64, SystemTime)| ListedFile {
+            name: name.into(),
+            bytes,
+            modified: Some(modified),
+        };
         match self {
             Self::Stream => Ok(Vec::new()),
-            Self::File(path) => fs::read_dir(path)?
-                .map(|entry| Ok(entry?.file_name().to_string_lossy().into()))
-                .collect(),
-            Self::Object(prefix, url) => {
-                let directory = format!("{}/", url.trim_end_matches('/'));
-                let name = |(url, _)| {
-                    Some(String::from_utf8(url).ok()?.strip_prefix(&directory)?.to_owned())
-                };
-                let names = prefix.list()?.into_iter().filter_map(name);
-                Ok(names.filter(|name| !name.contains('/')).collect())
+            Self::File(path) => fs::read_dir(path)?.map(|entry| entry.map(file)).collect(),
+            Self::Object(prefix, _) => {
+                Ok(prefix.list_children()?.into_iter().map(object).collect())
             }
         }
     }
@@ -135,7 +162,11 @@ impl Location {
     pub(super) fn remove(&self) -> io::Result<()> {
         match self {
             Self::Stream => Ok(()),
-            Self::File(path) => fs::remove_file(path),
+            Self::File(path) => match fs::remove_file(path) {
+                // Another node has deleted it first.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                result => result,
+            },
             Self::Object(object, _) => object.remove(),
         }
     }
@@ -183,11 +214,7 @@ fn is_prefix(url: &str) -> bool {
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Stream => f.write_str("-"),
-            Self::File(path) => path.display().fmt(f),
-            Self::Object(_, url) => f.write_str(url),
-        }
+        self.name().display().fmt(f)
     }
 }
 
@@ -221,7 +248,12 @@ impl Output {
         self.flush()?;
         if let Some(Target::File(file, path)) = &self.0 {
             file.get_ref().sync_all()?;
-            fs::rename(with_suffix(path, PARTIAL), path)?;
+            let partial = with_suffix(path, PARTIAL);
+            if !is_named(file.get_ref(), &partial) {
+                let message = format!("{} was removed or replaced meanwhile", partial.display());
+                return Err(io::Error::other(message));
+            }
+            fs::rename(partial, path)?;
             sync_parent(path)?;
         }
         match self.0.take() {
@@ -251,21 +283,44 @@ impl Write for Output {
 impl Drop for Output {
     fn drop(&mut self) {
         match self.0.take() {
-            Some(Target::File(_, path)) => drop(fs::remove_file(with_suffix(&path, PARTIAL))),
+            Some(Target::File(file, path)) => {
+                let partial = with_suffix(&path, PARTIAL);
+                if is_named(file.get_ref(), &partial) {
+                    drop(fs::remove_file(partial));
+                }
+            }
             Some(Target::Object(upload)) => block_in_place(|| drop(upload)),
             _ => {}
         }
     }
 }
 
-/// Creates a file with mode 0600, because a backup contains all data and the password hashes.
-fn create_private(path: &Path) -> io::Result<File> {
+/// Creates and locks a partial file, which a second writer must not replace: the first would then
+/// give the unfinished replacement the final name. Its mode is 0600, because a backup contains all
+/// data and the password hashes.
+fn create_partial(path: &Path) -> io::Result<File> {
+    // Where the file system has no locks, `Output::finish` detects the replacement.
+    let lock = |file: &File| match file.try_lock() {
+        Err(TryLockError::WouldBlock) => {
+            Err(io::Error::other(format!("another process is writing {}", path.display())))
+        }
+        _ => Ok(()),
+    };
     // A file left by an interrupted run would keep its mode, and other processes may have it open.
+    let leftover = path.is_file().then(|| File::options().write(true).open(path).ok()).flatten();
+    leftover.as_ref().map_or(Ok(()), lock)?;
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    File::options().write(true).create_new(true).mode(0o600).open(path)
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    lock(&file).map(|()| file)
+}
+
+/// Returns whether `path` still names the open file.
+fn is_named(file: &File, path: &Path) -> bool {
+    let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+    file.metadata().is_ok_and(|own| fs::metadata(path).is_ok_and(|named| id(own) == id(named)))
 }
 
 /// Returns `path` with a suffix appended, for temporary files.
@@ -281,4 +336,31 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     let dir = dir.unwrap_or(Path::new("."));
     File::open(dir)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn second_writer_cannot_publish_an_unfinished_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("store.backup");
+        let start = |text: &str| {
+            let mut output = Location::File(path.clone()).create()?;
+            output.write_all(text.as_bytes()).map(|()| output)
+        };
+        let first = start("good").unwrap();
+        assert!(start("rival").is_err_and(|error| error.to_string().contains("another process")));
+        first.finish().unwrap();
+
+        // Without locks, a rival removes the partial file and starts its own.
+        let first = start("lost").unwrap();
+        fs::remove_file(with_suffix(&path, PARTIAL)).unwrap();
+        let rival = start("rival").unwrap();
+        assert!(first.finish().is_err());
+        assert_eq!(fs::read(&path).unwrap(), b"good");
+        rival.finish().unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"rival");
+    }
 }

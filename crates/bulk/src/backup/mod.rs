@@ -16,6 +16,7 @@ mod retention;
 mod salvage;
 mod undelete;
 
+use std::io;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
@@ -25,7 +26,7 @@ use kontiki_terminal::calendar::now_ms;
 use kontiki_terminal::progress::print_stderr;
 use kontiki_terminal::{Connector, client_error};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, block_in_place};
 
 use crate::contents::PAGE_BYTES;
 use crate::loader::{connect, runtime};
@@ -51,7 +52,10 @@ pub fn backup(connector: &Connector, file: &Path, force: bool) -> Result<()> {
         let client = connect(connector, &["backup", &location.to_string()]).await?;
         let output = location.create().with_context(|| format!("cannot write {location}"))?;
         let (header, views) = open_snapshot(&client).await?;
-        let Totals { keys, bytes } = write_backup(&header, &views, output, &location).await?;
+        protect_existing(&location, &views).await?;
+        let (output, Totals { keys, bytes }) =
+            write_backup(&header, &views, output, &location).await?;
+        publish(output, &location, &views).await?;
         let groups = header.groups.len();
         let groups = if groups == 1 { "1 group".to_owned() } else { format!("{groups} groups") };
         location.print_summary(&format!("{keys} keys, {bytes} bytes, of {groups}"));
@@ -79,24 +83,24 @@ async fn open_snapshot(client: &Client) -> Result<(Header, Views)> {
     Ok((header, views))
 }
 
-/// Writes the backup durably.
+/// Writes the backup, and returns the output that is still to be finished.
 async fn write_backup(
     header: &Header,
     views: &Views,
     output: Output,
     location: &Location,
-) -> Result<Totals> {
+) -> Result<(Output, Totals)> {
     let context = || format!("cannot write {location}");
     let mut writer = Writer::new(output, header).with_context(context)?;
 
     let (sender, mut pages) = mpsc::channel::<Vec<AnyRow>>(READERS);
-    let mut pending_views = views.groups.clone();
+    let mut pending_views = views.groups.iter().rev();
     let mut readers = JoinSet::new();
     loop {
         while readers.len() < READERS
-            && let Some(view) = pending_views.pop()
+            && let Some(view) = pending_views.next()
         {
-            readers.spawn(read_view(view, sender.clone()));
+            readers.spawn(read_view(view.clone(), sender.clone()));
         }
         tokio::select! {
             Some(rows) = pages.recv() => writer.write_rows(&rows).with_context(context)?,
@@ -111,9 +115,42 @@ async fn write_backup(
     while let Some(rows) = pages.recv().await {
         writer.write_rows(&rows).with_context(context)?;
     }
-    let (output, totals) = writer.finish().with_context(context)?;
-    output.finish().with_context(context)?;
-    Ok(totals)
+    writer.finish().with_context(context)
+}
+
+/// Gives a command's complete output its name.
+async fn publish(output: Output, location: &Location, views: &Views) -> Result<()> {
+    // A better file may have appeared during the copy.
+    protect_existing(location, views).await?;
+    output.finish().with_context(|| format!("cannot write {location}"))
+}
+
+/// Fails, and closes the views, if their copy is not atomic and would replace a file that may be.
+async fn protect_existing(location: &Location, views: &Views) -> Result<()> {
+    if views.are_whole || !location.is_rereadable() {
+        return Ok(());
+    }
+    let is_replaceable = match block_in_place(|| location.summary()) {
+        Ok(Some(summary)) => summary.header.may_split,
+        // An RDB file has no mark. A store that never gets a barrier must still be able to renew it.
+        Ok(None) => !views.has_barrier_failed(),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    };
+    if is_replaceable {
+        return Ok(());
+    }
+    views.close().await;
+    let (reason, remedy) = match views.has_barrier_failed() {
+        true => (
+            "no snapshot barrier was established".to_owned(),
+            "check `kontiki cluster status` and try again, or choose another name",
+        ),
+        false => (
+            format!("a store of over {BARRIER_GROUPS_MAX} groups has no snapshot barrier"),
+            "choose another name, or delete the file",
+        ),
+    };
+    bail!("{reason}, so {location} is not replaced by a copy that {SPLIT_WARNING}\nhint: {remedy}")
 }
 
 /// Reports a finished file that has no snapshot barrier: with an error, unless the store has too many

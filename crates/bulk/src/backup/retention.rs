@@ -5,9 +5,13 @@
 //! next one stays too, as the evidence of the drop once the store has grown again. A backup that may
 //! split transactions never displaces the last one that does not. One whose barrier has failed
 //! displaces none, and is itself kept only until the next backup.
+//!
+//! A file that cannot be read, as in an archive storage class, is never deleted, and does not count.
+//! If it is the newest, nothing proves that the older ones are expendable, so all stay.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::io;
 
 use kontiki_types::{CollectBTree, IndirectSort};
 
@@ -20,10 +24,45 @@ pub(super) struct Retention {
     pub(super) expired: Vec<String>,
     /// Sentences for the operator.
     pub(super) warnings: Vec<String>,
+    /// Whether the policy could not be applied.
+    pub(super) is_blocked: bool,
 }
 
-/// Applies the policy to backups in chronological order. A corrupt one has no summary.
-pub(super) fn plan(backups: Vec<(String, Option<Summary>)>, keep: usize) -> Retention {
+/// A scheduled backup in its destination.
+pub(super) struct StoredBackup {
+    pub(super) name: String,
+    /// The size of the file.
+    pub(super) bytes: u64,
+    /// `None` if the file is corrupt.
+    pub(super) summary: io::Result<Option<Summary>>,
+}
+
+/// Applies the policy to backups in chronological order.
+pub(super) fn plan(backups: &[StoredBackup], keep: usize) -> Retention {
+    if let Some(StoredBackup { name, summary: Err(_), .. }) = backups.last() {
+        let warning = format!("Retention is blocked: the newest backup, {name}, cannot be read.");
+        return Retention { expired: Vec::new(), warnings: vec![warning], is_blocked: true };
+    }
+    let readable = |it: &StoredBackup| Some((it.name.clone(), it.summary.as_ref().ok()?.clone()));
+    let mut retention = plan_readable(backups.iter().filter_map(readable).collect(), keep);
+    // Without the key counts, any smaller successor may be a sharp drop, so both sides stay.
+    for (before, after) in backups.iter().zip(backups.iter().skip(1)) {
+        if (before.summary.is_err() || after.summary.is_err()) && after.bytes < before.bytes {
+            retention.expired.retain(|name| *name != before.name && *name != after.name);
+        }
+    }
+    let unreadable: Vec<_> = backups.iter().filter(|it| it.summary.is_err()).collect();
+    if let Some((StoredBackup { name, .. }, older)) = unreadable.split_last() {
+        let others = if older.is_empty() { "" } else { &format!(" and {} older", older.len()) };
+        retention.warnings.push(format!(
+            "Retention skips backups that cannot be read, and never deletes them: {name}{others}."
+        ));
+    }
+    retention
+}
+
+/// Applies the policy to the readable backups. A corrupt one has no summary.
+fn plan_readable(backups: Vec<(String, Option<Summary>)>, keep: usize) -> Retention {
     let mut retention = Retention::default();
     let (drops, mut kept, mut needs_atomic) = (sharp_drops(&backups, keep), 0, true);
     let mut is_newest = true;
@@ -97,10 +136,36 @@ mod tests {
                 name.to_owned(),
                 name.trim_end_matches(['?', '!']).parse().ok().map(summary),
             ));
-            let expired = plan(backups.clone(), keep).expired;
+            let expired = plan_readable(backups.clone(), keep).expired;
             backups.retain(|(name, _)| !expired.contains(name));
         }
         backups.into_iter().map(|(name, _)| name).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn unreadable_backups_stay_and_block_only_as_the_newest() {
+        // Each backup is its key count, which is also its size, with `x` if it cannot be read.
+        for (backups, keep, expired, is_blocked) in [
+            ("10x 11 12 13", 2, "11", false),
+            ("10 11x 12x 13 14", 1, "13 10", false),
+            ("10 11 12x 13", 2, "10", false),
+            ("10 11 12x", 1, "", true),
+            ("99 100 0x 60 61", 1, "60 99", false),
+            ("100x 0 60 61", 1, "60", false),
+        ] {
+            let backup = |name: &str| {
+                let keys = name.trim_end_matches('x').parse().unwrap();
+                let summary = match name.ends_with('x') {
+                    true => Err(io::ErrorKind::PermissionDenied.into()),
+                    false => Ok(Some(Summary { header: Header::default(), keys })),
+                };
+                StoredBackup { name: name.to_owned(), bytes: keys, summary }
+            };
+            let retention = plan(&backups.split(' ').map(backup).collect::<Vec<_>>(), keep);
+            assert_eq!(retention.expired.join(" "), expired, "{backups}");
+            assert_eq!(retention.is_blocked, is_blocked, "{backups}");
+            assert!(retention.warnings.concat().contains("cannot be read"), "{backups}");
+        }
     }
 
     #[test]

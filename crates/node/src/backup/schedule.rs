@@ -100,6 +100,7 @@ async fn back_up(node: &ControlPlane, schedule: &BackupSchedule) -> bool {
     node.backups.send_modify(|status| {
         (status.attempted_at, status.has_failed) = (started, result.is_err());
         status.lacks_barrier = schedule.destination.lacks_barrier();
+        status.is_retention_blocked = schedule.destination.is_retention_blocked();
         status.warnings = warnings;
     });
     node.metadata.update(|own| {

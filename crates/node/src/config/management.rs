@@ -117,6 +117,11 @@ pub trait BackupDestination: Debug + Send + Sync {
     fn lacks_barrier(&self) -> bool {
         false
     }
+
+    /// Returns whether the retention policy could not be applied after the last backup.
+    fn is_retention_blocked(&self) -> bool {
+        false
+    }
 }
 
 /// The source of the restore at bootstrap. Its methods run on a thread of their own.

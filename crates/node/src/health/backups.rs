@@ -43,6 +43,9 @@ fn add_attempts(
     if fails(true) {
         qualify(health, "Degraded", "scheduled backups get no snapshot barrier");
     }
+    if statuses.values().any(|it| it.is_retention_blocked) {
+        qualify(health, "Degraded", "backup retention is blocked");
+    }
     for (id, status) in statuses {
         let advice = status.has_failed.then(|| match status.lacks_barrier {
             true => "Check that every group has a leader and a responsive majority. A snapshot \
@@ -50,8 +53,11 @@ fn add_attempts(
                 .to_owned(),
             false => format!("Check `backup-to` on node {id}. Its log has the backup's error."),
         });
+        let retention = status.is_retention_blocked.then(|| {
+            format!("Check that node {id} may list, read and delete in `backup-to`. Its log has the error.")
+        });
         // Nodes that share a destination have the same warnings.
-        for advice in advice.into_iter().chain(status.warnings) {
+        for advice in advice.into_iter().chain(status.warnings).chain(retention) {
             if !health.advice.contains(&advice) {
                 health.advice.push(advice);
             }

@@ -11,6 +11,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 
+#[cfg(feature = "s3")]
+use crate::support::s3_server;
 use crate::support::{Cluster, Nodes, await_probe, kontiki, run, temp_dir, until};
 
 /// Starts a gRPC proxy in front of a node, on which every call for a barrier fails.
@@ -65,6 +67,47 @@ fn commands_keep_their_file_but_fail() {
     let (is_done, output) =
         tool(&format!("mr run wc --input kontiki://{address}/ --output counts"));
     assert!(!is_done && output.contains("no snapshot barrier"), "{output}");
+}
+
+#[test]
+fn force_keeps_a_file_that_may_be_atomic() {
+    let ((_root, dir), runtime) = (temp_dir(), Runtime::new().expect("a runtime"));
+    let cluster = Cluster::with_settings(1, &dir, 2, &[]);
+    let direct = &cluster.nodes[0].grpc;
+    let proxy = &start_proxy(&runtime, direct.clone()).to_string();
+    #[cfg(feature = "s3")]
+    let server = s3_server::S3Server::start();
+    let tool = |address: &str, line: &str| {
+        let mut command = Command::new(kontiki());
+        #[cfg(feature = "s3")]
+        s3_server::configure(&mut command, &server.url());
+        command.args(line.split(' ')).env("KONTIKI_ADDR", address).current_dir(&dir);
+        run(&mut command).expect("a binary")
+    };
+    let check = |name: &str, contents: &dyn Fn() -> Vec<u8>| {
+        for verb in ["backup", "export"] {
+            let line = format!("{verb} --force {name}");
+            assert!(tool(direct, &line).0, "{line}");
+            let good = contents();
+            cluster.client(0).text(&["INCR", "writes"]);
+            let (is_done, output) = tool(proxy, &line);
+            assert!(!is_done && output.contains("is not replaced"), "{line}: {output}");
+            assert_eq!(contents(), good, "{line}");
+        }
+    };
+    check("good", &|| fs::read(dir.join("good")).expect("a file"));
+    assert!(!dir.join("good.partial").exists());
+    #[cfg(feature = "s3")]
+    {
+        check(&format!("s3://{}/good", s3_server::BUCKET), &|| {
+            server.objects("good")["good"].clone()
+        });
+        assert_eq!(server.uploads_open(), 0);
+    }
+    for _ in 0..2 {
+        let (is_done, output) = tool(proxy, "backup --force torn");
+        assert!(!is_done && output.contains("the file is kept"), "{output}");
+    }
 }
 
 /// A node is its own client here, so no proxy fits in, and each attempt takes the client's timeout.

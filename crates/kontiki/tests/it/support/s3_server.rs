@@ -1,6 +1,6 @@
 //! A minimal mock S3 server on loopback HTTP, with fault injection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -41,6 +41,9 @@ struct BucketContents {
     object_metadata: BTreeMap<String, Headers>,
     /// The same for unfinished uploads, by upload id.
     upload_metadata: BTreeMap<String, Headers>,
+    /// The keys in an archive storage class. They are listed as a year older than the others.
+    archived: BTreeSet<String>,
+    denies_deletions: bool,
 }
 
 #[derive(Default)]
@@ -132,6 +135,16 @@ impl S3Server {
     /// Answers all requests for `key` with an error that is not retried.
     pub(crate) fn break_key(&self, key: &str) {
         *self.shared.broken_key.lock().expect("a lock") = Some(key.to_owned());
+    }
+
+    /// Moves an object to an archive storage class, in which it cannot be read.
+    pub(crate) fn archive(&self, key: &str) {
+        self.shared.contents.lock().expect("a lock").archived.insert(key.to_owned());
+    }
+
+    /// Sets whether the deletion of objects is denied.
+    pub(crate) fn deny_deletions(&self, is_denied: bool) {
+        self.shared.contents.lock().expect("a lock").denies_deletions = is_denied;
     }
 
     /// Returns the number of injected failures that have not occurred yet.
@@ -252,6 +265,12 @@ impl Shared {
             ("GET", true) => list(&contents, &request.query),
             // Some S3-compatible services lack bulk deletion.
             ("POST", true) => Response::error("501 Not Implemented", "NotImplemented"),
+            ("GET", false) if contents.archived.contains(&request.key) => {
+                Response::error("403 Forbidden", "InvalidObjectState")
+            }
+            ("DELETE", false) if upload.is_empty() && contents.denies_deletions => {
+                Response::error("403 Forbidden", "AccessDenied")
+            }
             ("GET" | "HEAD", false) => match contents.objects.get(&request.key) {
                 Some(bytes) => {
                     let metadata = contents.object_metadata.get(&request.key).into_iter().flatten();
@@ -351,9 +370,10 @@ fn list(contents: &BucketContents, query: &BTreeMap<String, String>) -> Response
     );
     for (key, bytes) in &page {
         let length = bytes.len();
+        let year = if contents.archived.contains(*key) { 2023 } else { 2024 };
         let _ = write!(
             text,
-            "<Contents><Key>{key}</Key><LastModified>2024-01-01T00:00:00.000Z</LastModified>\
+            "<Contents><Key>{key}</Key><LastModified>{year}-01-01T00:00:00.000Z</LastModified>\
              <ETag>\"{length}\"</ETag><Size>{length}</Size></Contents>"
         );
     }
