@@ -5,18 +5,18 @@ mod console;
 mod counter;
 mod direct_write;
 mod playground;
+mod ports;
 mod topology;
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::ops::RangeInclusive;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use kontiki_platform::free_ports::FreePorts;
+use kontiki_terminal::progress::print_stderr;
 use kontiki_types::NodeId;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -24,6 +24,7 @@ use crate::cli::{LogArgs, UpArgs};
 use crate::commands::reload::Terminals;
 use crate::config::{Config, ConfigArgs, Groups};
 use children::{Children, Event, LocalNode, NodeState};
+use ports::plan_nodes;
 use topology::Topology;
 
 /// Startup timeout for the cluster.
@@ -35,14 +36,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_BYTES_MAX: u64 = 4096;
 
-/// Offset of a node's cluster port from its Redis port. It is below the HTTP offset, so it does not
-/// widen the cluster's port range. It is not a round number, which avoids collisions with other
-/// clusters on round base ports.
-const CLUSTER_PORT_OFFSET: u16 = 160;
-
 pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
     let topology = Topology::resolve(args)?;
-    check_ports(args.base_port, topology.nodes + topology.added)?;
+    if let Some(note) = topology.explain_node_count(args) {
+        print_stderr(format_args!("{note}"));
+    }
     let mut nodes = plan_nodes(args, 1..=topology.nodes + topology.added)?;
     let (members, added) = nodes.split_at_mut(topology.nodes as usize);
     added.iter_mut().for_each(|node| node.join = Some(members[0].grpc));
@@ -56,52 +54,13 @@ pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
     match await_ready(&children, &inbox)? {
         Some(()) => {
             let console = console::start(args, &children, events)?;
-            print_table(&children.nodes, console)?;
-            children.supervise(&inbox, |id| {
-                check_ports(args.base_port, id)?;
-                Ok(plan_nodes(args, id..=id)?.remove(0))
-            });
+            print_table(&children, console)?;
+            children.supervise(&inbox, |id| Ok(plan_nodes(args, id..=id)?.remove(0)));
         }
         None => eprintln!("stopped before it was ready"),
     }
     children.stop();
     Ok(())
-}
-
-fn check_ports(base: u16, nodes: u64) -> Result<()> {
-    if u64::from(base) + 200 + nodes > u64::from(u16::MAX) {
-        bail!("--base-port {base} leaves no room for the ports above it");
-    }
-    Ok(())
-}
-
-fn plan_nodes(args: &UpArgs, ids: RangeInclusive<u64>) -> Result<Vec<LocalNode>> {
-    let mut free = FreePorts::default();
-    let mut port = |offset: u16, id: u64| -> Result<u16> {
-        let fixed = args.base_port + offset + id as u16;
-        // Clients learn the cluster port from the slot map, so any free port can replace one that
-        // is in use.
-        let is_usable = || {
-            offset != CLUSTER_PORT_OFFSET || TcpListener::bind((Ipv4Addr::LOCALHOST, fixed)).is_ok()
-        };
-        if args.base_port != 0 && is_usable() {
-            return Ok(fixed);
-        }
-        free.choose(|_| true).context("cannot find a free port")
-    };
-    ids.map(|id| {
-        Ok(LocalNode {
-            id,
-            dir: args.dir.join(format!("node-{id}")),
-            resp: port(0, id)?,
-            cluster: port(CLUSTER_PORT_OFFSET, id)?,
-            grpc: port(100, id)?,
-            http: port(200, id)?,
-            pid: 0,
-            join: None,
-        })
-    })
-    .collect()
 }
 
 /// Formats the data directories of a new cluster. An existing cluster is left untouched: a node
@@ -189,6 +148,8 @@ fn await_ready(children: &Children<'_>, inbox: &mpsc::Receiver<Event>) -> Result
             }
             Ok(Event::Exited(id, reason)) => {
                 children.set_state(id, NodeState::Stopped);
+                // Another server may have taken a port since it was checked.
+                ports::ensure_free(std::slice::from_ref(nodes[id as usize - 1]))?;
                 exited.push((id, reason));
                 // The cluster cannot serve without a majority.
                 if exited.len() * 2 >= nodes.len() {
@@ -237,7 +198,9 @@ fn probe_ready(port: u16) -> std::io::Result<bool> {
     Ok(status == Some(b"200"))
 }
 
-fn print_table(nodes: &[LocalNode], console: Option<SocketAddr>) -> Result<()> {
+fn print_table(children: &Children<'_>, console: Option<SocketAddr>) -> Result<()> {
+    let nodes = &children.nodes;
+    let running = children.first_running().context("all nodes have exited")?;
     let mut out = std::io::stdout().lock();
     for LocalNode { id, pid, resp, grpc, http, .. } in nodes {
         writeln!(
@@ -249,7 +212,7 @@ fn print_table(nodes: &[LocalNode], console: Option<SocketAddr>) -> Result<()> {
     if let Some(address) = console {
         writeln!(out, "console: http://{address}")?;
     }
-    writeln!(out, "ready: redis-cli -p {}", nodes[0].resp)?;
+    writeln!(out, "ready: redis-cli -p {}", running.resp)?;
     out.flush()?;
     Ok(())
 }

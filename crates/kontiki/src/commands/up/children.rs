@@ -86,6 +86,8 @@ pub(super) struct Children<'a> {
     processes: Vec<Child>,
     /// The state of each node, in id order.
     pub(super) states: watch::Sender<Vec<NodeState>>,
+    /// The HTTP port of each node, in id order. An added node appears here before it has a state.
+    pub(super) http_ports: watch::Sender<Vec<u16>>,
 }
 
 impl<'a> Children<'a> {
@@ -95,7 +97,9 @@ impl<'a> Children<'a> {
         events: mpsc::Sender<Event>,
     ) -> Result<Self> {
         let states = watch::Sender::new(vec![NodeState::Starting; nodes.len()]);
-        let mut children = Self { options, events, nodes, processes: Vec::new(), states };
+        let http_ports = watch::Sender::new(nodes.iter().map(|node| node.http).collect());
+        let mut children =
+            Self { options, events, nodes, processes: Vec::new(), states, http_ports };
         for index in 0..children.nodes.len() {
             let process = children.spawn(index)?;
             children.processes.push(process);
@@ -112,6 +116,11 @@ impl<'a> Children<'a> {
 
     pub(super) fn set_state(&self, id: u64, state: NodeState) {
         self.states.send_modify(|states| states[id as usize - 1] = state);
+    }
+
+    pub(super) fn first_running(&self) -> Option<&LocalNode> {
+        let running = self.states.borrow().iter().position(|state| *state == NodeState::Running);
+        running.map(|index| &self.nodes[index])
     }
 
     /// Supervises the nodes until Ctrl-C. If a node exits, reports it and leaves the others running.
@@ -146,11 +155,11 @@ impl<'a> Children<'a> {
         if index as u64 >= NODES_MAX {
             bail!("A local cluster has at most {NODES_MAX} nodes.");
         }
-        let running = self.states.borrow().iter().position(|state| *state == NodeState::Running);
-        let join = Some(self.nodes[running.context("No node is running.")?].grpc);
+        let join = Some(self.first_running().context("No node is running.")?.grpc);
         self.nodes.push(LocalNode { join, ..plan_node(index as u64 + 1)? });
         let process = self.spawn(index).inspect_err(|_| self.nodes.truncate(index))?;
         self.processes.push(process);
+        self.http_ports.send_modify(|ports| ports.push(self.nodes[index].http));
         self.states.send_modify(|states| states.push(NodeState::Starting));
         Ok(self.nodes[index].clone())
     }

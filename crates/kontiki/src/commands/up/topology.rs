@@ -49,6 +49,18 @@ impl Topology {
             None => new_topology(args),
         }
     }
+
+    /// Returns the explanation for a number of nodes that is neither the default nor requested.
+    pub(super) fn explain_node_count(&self, args: &UpArgs) -> Option<String> {
+        let (dir, nodes) = (args.dir.display(), self.nodes);
+        let count = if nodes == 1 { "a single node".to_owned() } else { format!("{nodes} nodes") };
+        (args.nodes.is_none() && nodes != NODES).then(|| {
+            format!(
+                "note: starting {count}, because {dir} already holds a store of {count}\nhint: \
+                 for a new cluster of {NODES} nodes, pass another --dir"
+            )
+        })
+    }
 }
 
 fn new_topology(args: &UpArgs) -> Result<Topology> {
