@@ -58,7 +58,7 @@ impl Servers {
             let url = (seed.id.as_ref() == Some(id)).then(|| source.clone());
             let mut found = Err(anyhow!("the primary {id} announces no address"));
             for address in announced.into_iter().chain(url) {
-                found = connect_primary(&address, id, &seed.slot_map).await.map(|_| address);
+                found = pin_primary(&address, id, &seed.slot_map).await;
                 if found.is_ok() {
                     break;
                 }
@@ -112,6 +112,12 @@ impl Servers {
         }
         Ok(())
     }
+}
+
+/// Checks a primary, and pins its process. After a restart it has the same node id, but may be empty.
+async fn pin_primary(address: &Source, id: &str, slot_map: &SlotMap) -> Result<Source> {
+    let (mut redis, _) = connect_primary(address, id, slot_map).await?;
+    Ok(address.pinned_to(redis.info_if_available("server").await?.get("run_id")))
 }
 
 /// Connects to the primary `id`, which must agree with `slot_map`.
