@@ -58,18 +58,25 @@ pub(super) async fn copy(input: RdbFile<'_>, keys: u64, loader: &mut BulkLoader)
     let (mut buffer, mut database) = (RowBuffer::default(), 0);
     let progress_suffix = format!("of {keys} keys");
     loop {
-        let Record::Item(item) = dump.next()? else { continue };
-        match item {
-            Item::Key { key, value, ends_at: expires_at } => {
+        match dump.next()? {
+            Record::Item(Item::Key { key, value, ends_at: expires_at }) => {
                 if loader.keep_if_equal(database, &key, &value, expires_at)? {
                     continue;
                 }
                 let rows = summary.convert_key(database, &key, &value, expires_at);
+                if rows.is_empty() {
+                    loader.keep_skipped(database, &key)?;
+                }
                 buffer.add(rows, &progress_suffix, loader).await?;
             }
-            Item::Database(number) => database = number,
-            Item::End => return buffer.flush(&progress_suffix, loader).await,
-            _ => {}
+            Record::Unsupported { key, .. } => loader.keep_skipped(database, &key)?,
+            Record::Item(Item::Database(number)) => database = number,
+            Record::Item(Item::End) => {
+                // The file may have been overwritten since the first pass.
+                dump.verify_trailer()?;
+                return buffer.flush(&progress_suffix, loader).await;
+            }
+            Record::Item(_) => {}
         }
     }
 }

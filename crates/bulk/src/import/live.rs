@@ -29,9 +29,15 @@ pub(super) async fn copy(
             Ok(value) if loader.keep_if_equal(database, &key, &value, expires_at)? => {}
             Ok(value) => {
                 let rows = summary.convert_key(database, &key, &value, expires_at);
+                if rows.is_empty() {
+                    loader.keep_skipped(database, &key)?;
+                }
                 buffer.add(rows, "keys", loader).await?;
             }
-            Err(error) => summary.skip_key(database, &key, &error.to_string()),
+            Err(error) => {
+                summary.skip_key(database, &key, &error.to_string());
+                loader.keep_skipped(database, &key)?;
+            }
         }
         Ok(())
     };

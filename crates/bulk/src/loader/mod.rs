@@ -18,7 +18,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Op, Options, Row};
-use kontiki_kv::Value;
+use kontiki_kv::{Value, check_client_key};
 use kontiki_terminal::progress::{print_stderr, show_progress};
 use kontiki_terminal::{Connector, client_error};
 use kontiki_types::{ClusterVersion, DATABASES, SYSTEM_DATABASE, Slot, key_in, split_key};
@@ -246,6 +246,17 @@ impl BulkLoader {
             return Ok(true);
         }
         Ok(false)
+    }
+
+    /// Keeps `--mirror` from deleting a key that the source has, but that cannot be loaded.
+    pub(crate) fn keep_skipped(&mut self, database: u64, key: &[u8]) -> Result<()> {
+        match (&mut self.source_keys, u8::try_from(database)) {
+            // With the reserved prefix, it would stand for a key of another database.
+            (Some(keys), Ok(database @ ..DATABASES)) if check_client_key(key).is_ok() => {
+                keys.add(Side::Source, &key_in(database, key)).with_context(spill_error)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Submits whole keys for writing, each with its rows in sequence. Returns the number of keys

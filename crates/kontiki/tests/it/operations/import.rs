@@ -192,6 +192,9 @@ fn imports_newer_rdb_versions_and_lists_skipped_keys() {
         ] {
             assert_eq!(client.text(&read.split(' ').collect::<Vec<_>>()), reply, "{name}: {read}");
         }
+        client.text(&["SET", "array", "old"]);
+        expect_imported(&import(&file, &store, &["--mirror", "--allow-partial"]));
+        assert_eq!(client.text(&["DEL", "array"]), u8::from(!expected.is_empty()).to_string());
         let stdout = expect_imported(&import(&file, &store, &["--replace", "--allow-partial"]));
         assert!(expected.iter().all(|line| stdout.contains(line)), "{stdout}");
         assert!(stdout.contains("12 keys imported"), "{stdout}");
@@ -246,6 +249,12 @@ fn skips_overlong_and_reserved_keys() {
         assert_eq!(client.text(&["KEYS", "*"]), "fits");
         let keyspace = client.text(&["INFO", "keyspace"]);
         assert!(!keyspace.contains("db1"), "{keyspace}");
+
+        // The old copy of a skipped key is no surplus.
+        client.text(&["MSET", "long string", "old", "surplus", "old"]);
+        expect_imported(&import(&from, &store, &["--mirror", "--allow-partial"]));
+        assert_eq!(client.text(&["MGET", "long string", "surplus"]), "old\n");
+        client.text(&["FUNCTION", "FLUSH"]);
         client.text(&["FLUSHALL"]);
     }
 }
