@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use super::program::DATABASES;
 use crate::support::WireClient;
 
+/// The function libraries, and the value and deadline of each key.
+pub(super) type Dataset = BTreeMap<String, Vec<String>>;
+
 /// Asserts that two idle servers have the same keys, values, deadlines and function libraries.
 #[track_caller]
 pub(super) fn assert_equal(source: &str, store: &str) {
@@ -14,12 +17,16 @@ pub(super) fn assert_equal(source: &str, store: &str) {
     }
 }
 
-fn read(client: &mut WireClient) -> BTreeMap<String, Vec<String>> {
+/// Reads an idle server, and leaves database 0 selected.
+pub(super) fn read(client: &mut WireClient) -> Dataset {
     let mut libraries = client.run("FUNCTION LIST WITHCODE");
     libraries.sort();
     let mut all = BTreeMap::from([("libraries".to_owned(), libraries)]);
-    for database in DATABASES {
-        client.run(&format!("SELECT {database}"));
+    for database in DATABASES.into_iter().rev() {
+        // A cluster node has only database 0.
+        if client.run(&format!("SELECT {database}"))[0].contains("cluster mode") {
+            continue;
+        }
         for key in &client.run("KEYS *")[1..] {
             let mut value = read_value(client, &key[1..]);
             // KEYS may list a hash whose fields have all expired.

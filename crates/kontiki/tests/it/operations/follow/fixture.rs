@@ -43,7 +43,7 @@ impl Migration {
     }
 
     fn arguments(&self, line: &str) -> Vec<String> {
-        let line = format!("import {line} --timeout 120 --addr {}", self.cluster.nodes[0].grpc);
+        let line = format!("{line} --timeout 120 --addr {}", self.cluster.nodes[0].grpc);
         line.split(' ')
             .map(|word| if word == "URL" { &self.url } else { word }.to_owned())
             .collect()
@@ -51,6 +51,11 @@ impl Migration {
 
     /// Starts `kontiki import` with these arguments, in which `URL` stands for the source.
     pub(super) fn spawn(&self, line: &str) -> Process {
+        self.spawn_command(&format!("import {line}"))
+    }
+
+    /// Like [`Self::spawn`], but the line begins with the subcommand.
+    pub(super) fn spawn_command(&self, line: &str) -> Process {
         let number = self.processes.replace(self.processes.get() + 1);
         let log = self.dir.path().join(format!("import-{number}"));
         Program::new(kontiki()).args(self.arguments(line)).spawn_logged(&log).expect("a process")
@@ -67,7 +72,8 @@ impl Migration {
     /// Runs `kontiki import`, which must succeed and print `expected`. Returns its output.
     #[track_caller]
     pub(super) fn succeeds(&self, line: &str, expected: &str) -> String {
-        let (success, output) = run(Command::new(kontiki()).args(self.arguments(line))).unwrap();
+        let arguments = self.arguments(&format!("import {line}"));
+        let (success, output) = run(Command::new(kontiki()).args(arguments)).unwrap();
         assert!(success && output.contains(expected), "{line}: {output}");
         output
     }

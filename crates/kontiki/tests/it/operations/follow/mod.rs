@@ -1,5 +1,6 @@
-//! `kontiki import --follow` with its cutover and comparison, against real Redis and Valkey servers.
+//! Imports from and exports to real Redis and Valkey servers, with the cutover and the comparison.
 
+mod balancers;
 mod compare;
 mod cutover;
 mod dataset;
@@ -7,9 +8,12 @@ mod faults;
 mod fixture;
 mod guide;
 mod impact;
+mod interceptor;
+mod interruptions;
 mod preflight;
 mod program;
 mod proxy;
+mod redis_cluster;
 mod shard;
 mod sources;
 mod way_back;

@@ -1,5 +1,6 @@
-//! A TCP proxy whose destination can change, and whose connections can be cut.
+//! A TCP proxy whose destinations can change, and whose connections can be cut.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -12,7 +13,8 @@ pub(super) struct Proxy {
 
 #[derive(Default)]
 struct Route {
-    destination: Option<String>,
+    /// The destinations of the next connections, in turn.
+    destinations: VecDeque<String>,
     clients: Vec<TcpStream>,
 }
 
@@ -34,7 +36,13 @@ impl Proxy {
 
     /// Sends new connections to `destination`.
     pub(super) fn point_to(&self, destination: &str) {
-        self.route.lock().unwrap().destination = Some(destination.to_owned());
+        self.balance(&[destination]);
+    }
+
+    /// Sends new connections to `destinations`, round robin.
+    pub(super) fn balance(&self, destinations: &[&str]) {
+        self.route.lock().unwrap().destinations =
+            destinations.iter().map(|&it| it.into()).collect();
     }
 
     /// Closes all connections, and new ones too until [`Proxy::point_to`].
@@ -47,7 +55,8 @@ impl Proxy {
 
 impl Route {
     fn connect(&mut self, client: TcpStream) -> io::Result<()> {
-        let Some(destination) = &self.destination else { return Ok(()) };
+        let Some(destination) = self.destinations.pop_front() else { return Ok(()) };
+        self.destinations.push_back(destination.clone());
         let server = TcpStream::connect(destination)?;
         for (from, to) in [(&client, &server), (&server, &client)] {
             let (mut from, mut to) = (from.try_clone()?, to.try_clone()?);

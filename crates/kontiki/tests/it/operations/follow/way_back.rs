@@ -8,7 +8,7 @@ use super::dataset::assert_equal;
 use super::fixture::{LIBRARY, Migration, expect_exit, run_all};
 use super::program::{Program, SHORT_TTL_MS};
 use crate::support::page::{Example, examples, output_matches};
-use crate::support::{kontiki, run};
+use crate::support::{WireClient, kontiki, run};
 
 const GUIDE: &str = include_str!("../../../../../../docs/guide/switch-from-redis.md");
 
@@ -81,4 +81,55 @@ fn export_fails_unless_it_is_safe_and_complete() {
     export("/2 --replace", false, "OOM");
     migration.write("CONFIG SET maxmemory 0; REPLICAOF 127.0.0.1 0");
     export(" --mirror", false, "REPLICAOF NO ONE");
+}
+
+/// Runs `kontiki export`, which must exit with `code` and print `expected`.
+#[track_caller]
+fn export(migration: &Migration, flags: &str, code: i32, expected: &str) {
+    expect_exit(&mut migration.spawn_command(&format!("export URL {flags}")), code, expected);
+}
+
+/// Returns the server's used memory.
+fn used_memory(server: &mut WireClient) -> u64 {
+    server.fields("INFO memory")["used_memory"].parse().expect("a number")
+}
+
+#[test]
+#[ignore = "slow"]
+fn mirror_deletes_the_surplus_before_it_needs_the_memory() {
+    let Some(mut migration) = Migration::small(Reference::Redis7) else { return };
+    let fill = |client: &mut WireClient, prefix: &str| {
+        let script = "for n = 1, 150 do redis.call('SETRANGE', ARGV[1] .. n, 50000, n) end";
+        assert_eq!(client.call(&["EVAL", script, "0", prefix]), ["$-1"]);
+    };
+    fill(&mut migration.source, "old");
+    fill(&mut migration.store(), "new");
+    let limit = used_memory(&mut migration.source) * 100 / 58;
+    migration.write(&format!("CONFIG SET maxmemory {limit}"));
+    export(&migration, "--mirror", 0, "150 keys deleted");
+    migration.succeeds("--compare URL", "150 equal, 0 different");
+}
+
+#[test]
+#[ignore = "slow"]
+fn large_key_that_cannot_be_staged_is_restored_or_kept() {
+    let Some(mut migration) = Migration::small(Reference::Redis7) else { return };
+    let script = "for n = 1, 300 do redis.call('SADD', 'S', string.rep('x', 5000) .. n) end";
+    assert_eq!(migration.store().call(&["EVAL", script, "0"]), ["$-1"]);
+    migration.write("SADD S old; CONFIG SET maxmemory 1");
+    export(&migration, "--mirror", 1, "room for its old and its new value");
+    assert_eq!(migration.source.run("SMEMBERS S"), ["*1", "$old"]);
+    migration.write("CONFIG SET maxmemory 0");
+    for (rules, expected) in [("-rename", "in one command"), ("-multi", "1 keys exported")] {
+        migration.write(&format!("SADD S old; ACL SETUSER default {rules}"));
+        export(&migration, "--mirror", 0, expected);
+        assert_eq!(migration.source.run("SCARD S"), [":300"]);
+        assert_eq!(migration.source.run("KEYS *"), ["*1", "$S"]);
+    }
+
+    // The old copy of a key that is left out is no surplus.
+    run_all(&mut migration.store(), "HSET h new 1; HEXPIRE h 9000 FIELDS 1 new");
+    migration.write("HSET h old 1");
+    export(&migration, "--mirror", 1, "left out: key \"h\"");
+    assert_eq!(migration.source.run("HKEYS h"), ["*1", "$old"]);
 }
