@@ -22,6 +22,7 @@ const STALL_MS = 50;
 
 const PACES = Object.entries({ fast: "Fast", slow: "Slow", stopped: "Stopped" });
 const HINT = "Kill or isolate the leader, or slow its disk, and watch the counter and the logs.";
+const ONE_GROUP_HINT = "One group has all slots, so migrating them adds a node, and the store shards itself.";
 /** The number of writes to a just isolated leader. Each holds one of the browser's six connections. */
 const DIVERGENT_WRITES = 2;
 
@@ -105,7 +106,7 @@ export function playgroundPage(context) {
 
   return () => [
     overview.data && !overview.failure ? verdict(overview.data) : heading("Playground"),
-    loaded(playground, ({ nodes, counter }) => {
+    loaded(playground, ({ nodes, counter, auto_groups }) => {
       const { data: group, failure } = renderGroup(counter.group);
       leaveReplay = group?.leaveReplay;
       const leaders = group?.snapshot.replicas.filter(({ role }) => role === "leader");
@@ -119,10 +120,11 @@ export function playgroundPage(context) {
             disabled: nodes.find(({ id }) => id === leader)?.state !== "running",
           }),
           button("Add a node", () => act("add")),
-          button("Migrate slots", () => act("migrate"), { disabled: counter.group === null }),
+          button("Migrate slots", () => act("migrate"), { disabled: counter.group === null && !auto_groups }),
         ),
         nodes.map((node) => controls(node, leader)),
         h("p.note", { role: "status" }, latest.message || HINT),
+        auto_groups && counter.group === null && note(ONE_GROUP_HINT),
       );
       const ring = group && !failure ? group.ring : card("Replicas", null, empty(failure ?? "Loading…"));
       return [

@@ -205,6 +205,7 @@ interface AuditSnapshot {
 
 interface PlaygroundSnapshot {
   nodes: { id: number; state: string }[];
+  auto_groups: boolean;
   counter: {
     key: string;
     group: number | null;

@@ -3,7 +3,7 @@
 //! A page that a node served would die with that node, just when there is something to watch.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -21,6 +21,7 @@ use tokio_stream::StreamExt;
 
 use super::children::{Children, Event, NodeState};
 use super::playground::Playground;
+use super::topology::has_auto_groups;
 use crate::cli::UpArgs;
 use crate::config::{Config, ConfigArgs};
 
@@ -51,14 +52,12 @@ pub(super) fn start(
     listener.set_nonblocking(true)?;
     let address = listener.local_addr()?;
 
-    let proxy = Proxy {
-        ports: children.nodes.iter().map(|node| node.http).collect(),
-        states: children.states.subscribe(),
-    };
+    let proxy =
+        Proxy { ports: children.http_ports.subscribe(), states: children.states.subscribe() };
     let routes = pages()
         .route("/api/{page}", get(forward))
         .with_state(proxy)
-        .merge(Playground::routes(config, children, events))
+        .merge(Playground::routes(config, has_auto_groups(&args.dir), children, events))
         .layer(map_response(async |response: Response| ([PLAYGROUND_HEADER], response)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::spawn(move || {
@@ -72,7 +71,7 @@ pub(super) fn start(
 
 #[derive(Clone)]
 struct Proxy {
-    ports: Arc<[u16]>,
+    ports: watch::Receiver<Vec<u16>>,
     states: watch::Receiver<Vec<NodeState>>,
 }
 
@@ -88,7 +87,8 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Result<Respons
         let (mut changes, state) = (proxy.states.clone(), states[index]);
         // A stream from a node that has since been paused or isolated must move to another.
         let changed = async move { drop(changes.wait_for(|states| states[index] != state).await) };
-        let response = fetch(proxy.ports[index], target, &request.headers, changed);
+        let port = proxy.ports.borrow()[index];
+        let response = fetch(port, target, &request.headers, changed);
         if let Ok(Ok(response)) = tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
             return Ok(response);
         }

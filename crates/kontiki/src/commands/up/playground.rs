@@ -1,5 +1,6 @@
 //! The playground's API, which injects faults into a local cluster, adds nodes and migrates slots.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router};
-use kontiki_client::{AddNode, Change, Client, MoveSlots, Options, SlotRange};
+use kontiki_client::{AddNode, Change, Client, Error, MoveSlots, Options, Reason, SlotRange};
 use kontiki_console::{ApiError, Credentials, respond};
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
@@ -40,6 +41,10 @@ const ACTIONS: [(&str, Action); 8] = [
 
 pub(super) struct Playground {
     config: Config,
+    /// Whether the store shards itself as nodes are added.
+    has_auto_groups: bool,
+    /// Whether the playground has added a node.
+    has_grown: AtomicBool,
     /// The nodes' gRPC addresses.
     addresses: watch::Sender<Vec<String>>,
     states: watch::Receiver<Vec<NodeState>>,
@@ -50,6 +55,7 @@ pub(super) struct Playground {
 impl Playground {
     pub(super) fn routes(
         config: Config,
+        has_auto_groups: bool,
         children: &Children<'_>,
         events: mpsc::Sender<Event>,
     ) -> Router {
@@ -58,6 +64,8 @@ impl Playground {
         let (states, counter) = (children.states.subscribe(), Arc::default());
         let playground = Arc::new(Self {
             config,
+            has_auto_groups,
+            has_grown: AtomicBool::new(false),
             addresses: watch::Sender::new(addresses),
             states,
             events,
@@ -102,7 +110,7 @@ impl Playground {
         self.addresses.borrow().clone()
     }
 
-    async fn connect(&self, options: Options) -> Result<Client, kontiki_client::Error> {
+    async fn connect(&self, options: Options) -> Result<Client, Error> {
         Client::connect(
             &self.addresses(),
             Options { attempt_timeout: Options::default().attempt_timeout, ..options },
@@ -117,6 +125,7 @@ impl Playground {
         let _ = self.events.send(Event::Add(done));
         let LocalNode { id, resp, grpc, .. } =
             result.await.map_err(|_| "The cluster is stopping.")??;
+        self.has_grown.store(true, Ordering::Relaxed);
         self.addresses.send_modify(|addresses| addresses.push(format!("127.0.0.1:{grpc}")));
         let _ = self
             .states
@@ -124,15 +133,31 @@ impl Playground {
             .wait_for(|states| states[id as usize - 1] != NodeState::Starting)
             .await;
         Ok(match client.reshape(Change::AddNode(AddNode { node: id })).await {
+            Ok(_) if self.has_auto_groups => format!(
+                "Node {id} has joined, on port {resp}. Slots now migrate, until each node has a group."
+            ),
             Ok(_) => format!("Node {id} has joined, on port {resp}."),
             Err(error) => format!("Node {id} was started, but has no replicas: {error}"),
         })
     }
 
-    /// Migrates the slots around the counter's to the next group.
-    async fn migrate(&self, options: Options) -> Result<String, kontiki_client::Error> {
-        let client = self.connect(options).await?;
-        let slots = client.slots(None).await?;
+    /// Migrates the slots around the counter's to the next group. A store that is to shard itself
+    /// first needs another node.
+    async fn migrate(&self, options: Options) -> Result<String, String> {
+        let client = self.connect(options.clone()).await.map_err(|error| error.to_string())?;
+        let slots = client.slots(None).await;
+        let has_one_group = match &slots {
+            Ok(slots) => slots.groups.len() < 2,
+            // An unsharded store refuses the call.
+            Err(error) => matches!(error, Error::NotApplied { reason: Reason::Conflict, .. }),
+        };
+        if self.has_auto_groups && has_one_group {
+            return match self.has_grown.load(Ordering::Relaxed) {
+                true => Ok("The store shards itself once all nodes are healthy.".to_owned()),
+                false => self.add_node(options).await,
+            };
+        }
+        let slots = slots.map_err(|error| error.to_string())?;
         let owner = counter::owner(&slots);
         let others =
             || slots.groups.iter().filter(|it| Some(it.id) != owner && !it.leaving).map(|it| it.id);
@@ -142,7 +167,10 @@ impl Playground {
         let first = counter::slot() / MIGRATED_SLOTS * MIGRATED_SLOTS;
         let last = first + MIGRATED_SLOTS - 1;
         let ranges = vec![SlotRange { first, last, group: 0 }];
-        client.reshape(Change::Move(MoveSlots { ranges, to })).await?;
+        client
+            .reshape(Change::Move(MoveSlots { ranges, to }))
+            .await
+            .map_err(|error| error.to_string())?;
         Ok(format!("Started to migrate slots {first} to {last} to group {to}."))
     }
 }
@@ -152,14 +180,14 @@ async fn status(State(playground): State<Arc<Playground>>, headers: HeaderMap) -
     let credentials = Credentials::of(&headers);
     let is_stream = headers.get(header::ACCEPT).is_some_and(|accept| accept == "text/event-stream");
     let snapshot = move || {
-        let Playground { addresses, states, counter, .. } = &*playground;
+        let Playground { addresses, states, counter, has_auto_groups, .. } = &*playground;
         std::future::ready(playground.authorize(credentials.as_ref()).map(|options| {
             if is_stream {
                 counter.keep_running(&addresses.borrow(), options);
             }
             let node = |(id, state): (u64, &NodeState)| json!({ "id": id, "state": format!("{state:?}").to_lowercase() });
             let nodes: Vec<Value> = (1..).zip(&*states.borrow()).map(node).collect();
-            json!({ "nodes": nodes, "counter": counter.to_json() })
+            json!({ "nodes": nodes, "counter": counter.to_json(), "auto_groups": has_auto_groups })
         }))
     };
     respond(&headers, UPDATE_INTERVAL, snapshot).await
@@ -173,8 +201,7 @@ async fn act(
     let options = playground.authorize(Credentials::of(&headers).as_ref())?;
     let conflict = |message: String| ApiError(StatusCode::CONFLICT, message);
     if request["action"] == "migrate" {
-        let message =
-            playground.migrate(options).await.map_err(|error| conflict(error.to_string()))?;
+        let message = playground.migrate(options).await.map_err(conflict)?;
         return Ok(Json(json!({ "message": message })));
     }
     if request["action"] == "add" {

@@ -1,0 +1,34 @@
+// The playground on the README's cluster, which has one group until it grows.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { assertUsable } from "./checks.js";
+import { cardOf, openPage, startBrowser, startCluster, until } from "./support.js";
+
+let browser, cluster;
+before(async () => {
+  [browser, cluster] = await Promise.all([startBrowser(), startCluster({ args: ["--groups", "auto"] })]);
+});
+after(() => Promise.all([browser?.close(), cluster?.stop()]));
+
+const api = async (path) => (await fetch(`${cluster.url}/api/${path}`)).json();
+
+test("a migration of the only group's slots adds a node, and shows its progress", async () => {
+  const { page, errors } = await openPage(browser, `${cluster.url}/#playground`);
+  const migrate = () => page.getByRole("button", { name: "Migrate slots" }).click();
+  await page.getByText("One group has all slots").waitFor();
+  await assertUsable(page);
+  await migrate();
+  await page.getByRole("button", { name: "Kill node 4" }).waitFor();
+  await page.getByText(/Resharding to 4 groups for 4 nodes/).waitFor();
+  await until("four groups", async () => new Set((await api("slots")).ranges?.map(([, , group]) => group)).size === 4);
+  await page.getByText(/Resharding to 4 groups/).waitFor({ state: "detached" });
+
+  // Now there are other groups, so the counter's slot moves to one of them.
+  const { group } = (await api("playground")).counter;
+  await migrate();
+  await page.getByText(`in group ${(group % 4) + 1}`).waitFor();
+  assert.equal((await api("playground")).nodes.length, 4);
+  assert.match(await cardOf(page, "Counter").innerText(), /Lost\s+0\s/);
+  assert.deepEqual(errors, []);
+});
