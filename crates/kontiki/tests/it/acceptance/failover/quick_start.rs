@@ -1,5 +1,5 @@
-//! Quick start: `cargo run --release -- up`, a key read from all three nodes, Ctrl-C, and a
-//! restart.
+//! Quick start: `cargo run --release -- up --groups auto`, a key read from all three nodes, Ctrl-C,
+//! and a restart.
 
 use anyhow::{Result, ensure};
 use kontiki_testkit::http;
@@ -9,6 +9,8 @@ use crate::acceptance::free_base_port;
 use crate::acceptance::{Context, Measurements, require_programs};
 use crate::support::{Cluster, TIMEOUT};
 use kontiki_testkit::program::Program;
+
+const GROUPS: [&str; 2] = ["--groups", "auto"];
 
 #[test]
 #[ignore = "slow"]
@@ -21,7 +23,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let base = free_base_port()?;
     let started = Instant::now();
     let cluster = match context.small {
-        true => context.cluster_at(base, &["--groups", "1"], &[])?,
+        true => context.cluster_at(base, &GROUPS, &[])?,
         false => cargo_run_up(context, base)?,
     };
     let ready = started.elapsed();
@@ -37,7 +39,7 @@ fn run(context: &Context) -> Result<Measurements> {
     cluster.stop()?;
 
     let restart = Instant::now();
-    let cluster = context.cluster_at(base, &[], &[])?;
+    let cluster = context.cluster_at(base, &GROUPS, &[])?;
     let ready_again = restart.elapsed();
     expect_everywhere(base)?;
     cluster.stop()?;
@@ -55,6 +57,7 @@ fn cargo_run_up(context: &Context, base: u16) -> Result<Cluster> {
     let up = Program::new("cargo")
         .args(["run", "--release", "--quiet", "--locked", "--"])
         .args(context.up_arguments(base))
+        .args(GROUPS)
         .current_dir(&context.root)
         .spawn_logged(&log)?;
     Ok(Cluster::launch(up, &context.scratch)?)
