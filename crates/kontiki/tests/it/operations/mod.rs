@@ -2,6 +2,8 @@
 
 mod audit;
 mod backup;
+#[cfg(feature = "s3")]
+mod backup_archive;
 mod backup_locations;
 #[cfg(feature = "s3")]
 mod backup_pages;
@@ -24,6 +26,8 @@ mod idle;
 mod import;
 mod import_state;
 mod large_strings;
+mod local_cluster;
+mod many_views;
 mod membership;
 mod monitoring;
 mod name_lookups;
