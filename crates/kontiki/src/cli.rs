@@ -203,7 +203,7 @@ pub(crate) struct BackupArgs {
     /// Output file, `s3://BUCKET/KEY`, or `-` for stdout. A file or object appears only once it is
     /// complete and durable.
     pub(crate) file: PathBuf,
-    /// Overwrite the file if it exists.
+    /// Overwrite the file if it exists. A backup that is not atomic never replaces one that is.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -219,7 +219,7 @@ pub(crate) struct ExportArgs {
     /// `s3://BUCKET/KEY`, or `-` for stdout.
     #[arg(value_name = "URL|FILE")]
     pub(crate) file: PathBuf,
-    /// Overwrite the file if it exists.
+    /// Overwrite the file if it exists, unless the snapshot barrier fails.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
