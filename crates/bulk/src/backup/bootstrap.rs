@@ -17,7 +17,7 @@ use super::choice::{self, Candidate, Choice, Contents};
 use super::file::{BackupError, EXTENSION, Header, SPLIT_WARNING, Summary};
 use super::location::{ListedFile, Location};
 use super::restore::{Source, Verified};
-use crate::loader::{BulkLoader, runtime};
+use crate::loader::{BulkLoader, OtherClients, runtime};
 
 /// The most system keys in a backup: the permanent ones, and the state of a live import.
 const SYSTEM_KEYS_MAX: u64 = SYSTEM_KEYS.len() as u64 + 1;
@@ -261,6 +261,8 @@ fn restore(id: &str, addresses: &[String], options: Options) -> Result<()> {
                         empty the data directories of all nodes";
     let location = Location::parse(name_in_id(id).unwrap_or_else(|| id.into()).as_ref())?;
     let source = Source::new(location.clone(), true)?;
+    // Only a first pass tells which row of a large value is its last.
+    let Verified { part_counts, .. } = source.verify().context(HINT)?;
     let (mut reader, header) = source.open().context(HINT)?;
     ensure!(backup_id(&location, &header) == id, "{location} was replaced, but {HINT}");
     if header.may_split {
@@ -268,10 +270,10 @@ fn restore(id: &str, addresses: &[String], options: Options) -> Result<()> {
     }
     runtime()?.block_on(async {
         let client = Client::connect(addresses, options).await.map_err(client_error)?;
-        let mut loader =
-            BulkLoader::replacing(client.clone(), "the backup was only partly restored");
+        let hint = "the backup was only partly restored";
+        let mut loader = BulkLoader::new(client.clone(), true, OtherClients::None, hint);
         while let Some(rows) = reader.next_rows()? {
-            loader.add(rows).await?;
+            loader.add_interleaved(rows, &part_counts).await?;
         }
         loader.finish().await?;
         let lineage = header.restored_lineage(now_ms());
