@@ -372,6 +372,7 @@ impl Group {
         self.cluster_version == ClusterVersion::NEWEST
             || self.cluster_version >= ClusterVersion::ALL_COMMANDS
                 && Proposal::is_client_write(proposal)
+                && !Proposal::is_native_transaction(proposal)
             || injected(InjectedBug::LevelIgnored)
             || required_version(proposal).is_some_and(|needed| needed <= self.cluster_version)
     }
