@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_commands::command::SYSTEM_KEYS;
+use kontiki_commands::command::staging::is_staging_key;
 use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::{AccessMut, EventClass};
 use kontiki_types::{ClusterVersion, Slot};
@@ -244,6 +245,7 @@ impl<S: Store> Machine<S> {
             || PageKey::is_page_key(&key)
             || self.tables.slots.flushed().hides(&key, header.version)
             || SYSTEM_KEYS.iter().any(|system_key| **system_key == key)
+            || is_staging_key(&key)
             || !self.locks.may_evict(&key, position.slot())
             || !self.is_open(position.slot())
         {

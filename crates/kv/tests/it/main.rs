@@ -22,6 +22,7 @@ mod register;
 mod replay;
 mod runs;
 mod speculation;
+mod staged_load;
 mod storage;
 mod support;
 mod time;

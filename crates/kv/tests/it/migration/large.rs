@@ -1,9 +1,12 @@
 //! Migration of large collections, page by page.
 
 use kontiki_kv::command::Parsed;
-use kontiki_kv::{QueryAnswer, Reply, Verdict};
+use kontiki_kv::command::staging::UploadStatus;
+use kontiki_kv::{Proposal, QueryAnswer, Reply, Verdict};
+use kontiki_types::{ClusterVersion, LogTime, Slot};
 
 use super::{Cluster, Group, Limits, slots_of};
+use crate::staged_load::{parts_of, source, status};
 use crate::support::group::{Write, parsed, read};
 use crate::support::model::Model;
 
@@ -88,4 +91,41 @@ fn field_deadlines_migrate_and_are_indexed_again() {
     }
     source.tick(1100);
     assert_eq!((source.rows_left(), target.rows_left()), (0, 0));
+}
+
+#[test]
+fn staged_load_continues_at_the_new_owner() {
+    let source = source("RPUSH k N");
+    let parts = parts_of(&source, 1, true);
+    for steps_per_part in [1, 5, 1000] {
+        let mut cluster = Cluster::new();
+        cluster.limits = Limits { chunk_bytes: 3_000, freeze_bytes: 500 };
+        for group in &mut cluster.groups {
+            group.apply(&Proposal::upgrade(LogTime(0), ClusterVersion::NEWEST));
+        }
+        let (mut sent, mut connection, mut last_reply) = (0, 10, None);
+        // Sends the next part to both groups. Neither takes it during the cutover.
+        let mut send_next = |cluster: &mut Cluster| {
+            let Some(part) = parts.get(sent) else { return };
+            connection += 1;
+            let write = Write::from_command(connection, 1, Slot::of(b"k"), &part.clone().into());
+            for group in &mut cluster.groups {
+                if let Verdict::Done(reply) = group.write(&write) {
+                    (sent, last_reply) = (sent + 1, Some(reply));
+                }
+            }
+        };
+        (0..2).for_each(|_| send_next(&mut cluster));
+        let id = cluster.plan(slots_of("k"), 1);
+        cluster.run_migration(id, |cluster, step| {
+            if step % steps_per_part == 0 {
+                send_next(cluster);
+            }
+        });
+        parts.iter().for_each(|_| send_next(&mut cluster));
+        assert_eq!(last_reply, Some(status(UploadStatus::Written)));
+        let [first, second] = &mut cluster.groups;
+        let expected = QueryAnswer::Reply(source.query("LRANGE k 0 -1"));
+        assert_eq!((second.query("LRANGE k 0 -1"), first.rows_left()), (expected, 0));
+    }
 }
