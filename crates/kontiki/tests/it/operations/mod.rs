@@ -25,6 +25,7 @@ mod hosts;
 mod idle;
 mod import;
 mod import_state;
+mod interrupted_loads;
 mod large_strings;
 mod local_cluster;
 mod many_views;
