@@ -9,6 +9,7 @@ mod import;
 mod labs;
 mod linearizability;
 mod mapreduce;
+mod maxmemory;
 mod membership;
 mod oracle;
 mod power_loss;
