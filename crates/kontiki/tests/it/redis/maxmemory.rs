@@ -160,3 +160,36 @@ fn growth_evicts_keys_of_other_groups() {
     let push = ["RPUSH", "{b}queue", &value];
     until("a rejection", || is_oom(&mut client, &push).then_some(()));
 }
+
+/// Writes `count` keys with values of `bytes`, and fails if one is rejected.
+fn fill(client: &mut Client, name: &str, count: usize, bytes: usize) {
+    let value = "x".repeat(bytes);
+    let keys: Vec<String> = (0..count).map(|key| format!("{name}:{key}")).collect();
+    for keys in keys.chunks((100_000 / bytes).clamp(1, 500)) {
+        let pairs = keys.iter().flat_map(|key| [key.as_str(), &value]);
+        assert_eq!(client.text(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>()), "OK");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn flush_and_reshard_of_a_full_store_evict_nothing() {
+    // The sessions count as 161,000 bytes, and the pages as 1,001,600.
+    const LIMIT: &str = "1170000";
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::up(&dir, 3);
+    let (mut sessions, mut cache) = (cluster.client(0), cluster.client(1));
+    cache.text(&["SELECT", "1"]);
+    set_maxmemory(&cluster, LIMIT, "allkeys-lru");
+    fill(&mut sessions, "session", 2000, 3);
+    fill(&mut cache, "page", 20, 50_000);
+    for (policy, slots) in [("allkeys-lru", "0-511"), ("noeviction", "512-1023")] {
+        set_maxmemory(&cluster, LIMIT, policy);
+        assert_eq!(cache.text(&["FLUSHDB"]), "OK");
+        fill(&mut cache, "page", 20, 50_000);
+        cluster.cluster(2, &["move", "--slots", slots, "--to", "3"]);
+        assert_eq!([sessions.text(&["DBSIZE"]), cache.text(&["DBSIZE"])], ["2000", "20"]);
+    }
+    fill(&mut cache, "excess", 1, 50_000);
+    until("a rejection", || is_oom(&mut sessions, &["SET", "session:0", "xxx"]).then_some(()));
+}
