@@ -203,7 +203,8 @@ pub(crate) struct BackupArgs {
     /// Output file, `s3://BUCKET/KEY`, or `-` for stdout. A file or object appears only once it is
     /// complete and durable.
     pub(crate) file: PathBuf,
-    /// Overwrite the file if it exists. A backup that is not atomic never replaces one that is.
+    /// Overwrite the file if it exists. A copy whose snapshot barrier fails never replaces a
+    /// good file.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -219,7 +220,8 @@ pub(crate) struct ExportArgs {
     /// `s3://BUCKET/KEY`, or `-` for stdout.
     #[arg(value_name = "URL|FILE")]
     pub(crate) file: PathBuf,
-    /// Overwrite the file if it exists, unless the snapshot barrier fails.
+    /// Overwrite the file if it exists. A copy whose snapshot barrier fails never replaces a
+    /// good file.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]

@@ -12,10 +12,13 @@ const KEYS: usize = 200;
 
 #[test]
 #[ignore = "slow"]
-fn every_tool_reads_more_groups_than_a_barrier_covers() {
+fn every_tool_reads_a_node_with_many_groups() {
     let (_root, dir) = temp_dir();
     let start = |name: &str, groups: usize| {
-        let cluster = Cluster::with_nodes(1, &dir.join(name), &dir, groups as u32);
+        // The timeout bounds the snapshot barrier, and the machine may be busy.
+        let mut up = Command::new(kontiki());
+        up.env("KONTIKI_REQUEST_TIMEOUT", "60s");
+        let cluster = Cluster::with_program(up, 1, &dir.join(name), &dir, groups as u32);
         cluster.client(0).fill(KEYS, "v");
         cluster
     };
@@ -31,18 +34,7 @@ fn every_tool_reads_more_groups_than_a_barrier_covers() {
     let cluster = start("small", VIEWS_MAX + 1);
     expect(&cluster, "backup atomic.backup", "of 65 groups");
     expect(&cluster, "restore --check atomic.backup", "sound: 200 keys");
-    drop(cluster);
-
-    let cluster = start("large", BARRIER_GROUPS_MAX + 2);
-    for _ in 0..2 {
-        expect(&cluster, "backup --force large.backup", "200 keys");
-        expect(&cluster, "export --force large.rdb", "200 keys");
-    }
-    let atomic = fs::read(dir.join("atomic.backup")).expect("a file");
-    let (is_done, output) = tool(&cluster, "backup --force atomic.backup");
-    assert!(!is_done && output.contains("is not replaced"), "{output}");
-    assert_eq!(fs::read(dir.join("atomic.backup")).expect("a file"), atomic);
-
+    expect(&cluster, "export dump.rdb", "200 keys");
     cluster.client(0).text(&["SET", "surplus", "v"]);
     expect(&cluster, "restore --mirror atomic.backup", "200 keys");
     assert_eq!(cluster.client(0).text(&["DBSIZE"]), KEYS.to_string());
@@ -53,6 +45,18 @@ fn every_tool_reads_more_groups_than_a_barrier_covers() {
         Some((is_done, output)) => assert!(is_done && output.contains("success"), "{output}"),
         None => kontiki_testkit::skip::skipped("redis-cli is not installed"),
     }
+    drop(cluster);
+
+    // Without a barrier, a copy replaces any file but an atomic backup.
+    let cluster = start("large", BARRIER_GROUPS_MAX + 2);
+    for _ in 0..2 {
+        expect(&cluster, "backup --force large.backup", "200 keys");
+    }
+    expect(&cluster, "export --force dump.rdb", "200 keys");
+    let atomic = fs::read(dir.join("atomic.backup")).expect("a file");
+    let (is_done, output) = tool(&cluster, "backup --force atomic.backup");
+    assert!(!is_done && output.contains("is not replaced"), "{output}");
+    assert_eq!(fs::read(dir.join("atomic.backup")).expect("a file"), atomic);
 }
 
 #[test]
