@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kontiki_types::{CollectBTree, IndirectSort};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::client::Client;
 use crate::error::{Error, Reason};
@@ -22,9 +22,9 @@ const CONNECT_GRACE: Duration = Duration::from_secs(2);
 /// The alias for the first group, whatever its number.
 const FIRST_GROUP: u32 = 0;
 
-/// The most views that are opened at once. Further calls would spend their timeout queued behind
+/// The most calls on views that run at once. Further calls would spend their timeout queued behind
 /// a connection's limit. It covers a snapshot barrier's groups, so that those need one round trip.
-const OPENS_MAX: usize = 128;
+const CALLS_MAX: usize = 128;
 
 /// Keep-alives per view idle timeout.
 const KEEPALIVES_PER_TIMEOUT: u64 = 4;
@@ -131,11 +131,11 @@ impl ReplicaFinder {
         loop {
             // With thousands of groups, the first views could expire before the last are open.
             if views.first().is_some_and(|it| renewed_at.elapsed() > keepalive_interval(it)) {
-                renewed_at = Instant::now();
                 renew(&handles(views)).await;
+                renewed_at = Instant::now();
             }
             while result.is_ok()
-                && calls.len() < OPENS_MAX
+                && calls.len() < CALLS_MAX
                 && let Some((group, first)) = pending.pop_first()
             {
                 calls.spawn(self.open(group, first));
@@ -190,17 +190,31 @@ pub(crate) fn handles(views: &[GroupView]) -> Vec<(Client, ViewId)> {
     views.iter().map(|view| (view.node.clone(), view.opened.view)).collect()
 }
 
-/// Resets the idle timers of views, all at once. If one has expired, its next read reports that.
+/// Resets the idle timers of views. If one has expired, its next read reports that.
 pub(crate) async fn renew(views: &[(Client, ViewId)]) {
-    let renew = |(node, id): (Client, ViewId)| async move { drop(node.keep_view(id).await) };
-    let calls: JoinSet<_> = views.iter().cloned().map(renew).collect();
-    calls.join_all().await;
+    call_each(views, |node, id| async move { drop(node.keep_view(id).await) }).await;
 }
 
 /// Closes views. It is best effort, since idle views expire anyway.
 pub(crate) async fn close(views: &[GroupView]) {
-    let close = |(node, id): (Client, ViewId)| async move { drop(node.close_view(id).await) };
-    let calls: JoinSet<_> = handles(views).into_iter().map(close).collect();
+    let Some(limit) = views.first().map(|view| view.node.options().timeout) else { return };
+    let close = |node: Client, id| async move { drop(node.close_view(id).await) };
+    // On a node that has stopped, each batch of calls would take the whole timeout.
+    let _ = timeout(limit, call_each(&handles(views), close)).await;
+}
+
+/// Makes a call for each view, up to [`CALLS_MAX`] at once.
+async fn call_each<F: Future<Output = ()> + Send + 'static>(
+    views: &[(Client, ViewId)],
+    call: impl Fn(Client, ViewId) -> F,
+) {
+    let mut calls = JoinSet::new();
+    for (node, id) in views {
+        if calls.len() == CALLS_MAX {
+            calls.join_next().await;
+        }
+        calls.spawn(call(node.clone(), *id));
+    }
     calls.join_all().await;
 }
 

@@ -19,6 +19,9 @@ use crate::runtime::{spawn_on, storage_runtime};
 /// The renewal interval, which is a quarter of a view's idle timeout.
 const RENEW_INTERVAL: Duration = Duration::from_secs(15);
 
+/// The most renewals in flight. Further calls would spend their timeout queued on the connection.
+const RENEWALS_MAX: usize = 128;
+
 /// A guard that renews a job's views until it is dropped.
 #[derive(Debug)]
 pub struct ViewKeepAlive {
@@ -56,15 +59,18 @@ async fn renew_views(mut views: BTreeSet<(String, u64)>) {
         for address in addresses {
             let Ok(client) = client(std::slice::from_ref(&address), false).await else { continue };
             // One by one, the views of thousands of groups would expire before their turn.
-            let mut renewals = JoinSet::new();
-            for &(_, view) in views.iter().filter(|it| it.0 == address) {
-                let client = client.clone();
-                renewals.spawn(async move { (view, client.keep_view(ViewId(view)).await) });
-            }
-            for (view, result) in renewals.join_all().await {
-                // Stop renewing an expired view. The task that reads it will report the error.
-                if matches!(result, Err(Error::NotApplied { reason: Reason::NotFound, .. })) {
-                    views.remove(&(address.clone(), view));
+            let ids: Vec<u64> = views.iter().filter(|it| it.0 == address).map(|it| it.1).collect();
+            for batch in ids.chunks(RENEWALS_MAX) {
+                let mut renewals = JoinSet::new();
+                for &view in batch {
+                    let client = client.clone();
+                    renewals.spawn(async move { (view, client.keep_view(ViewId(view)).await) });
+                }
+                for (view, result) in renewals.join_all().await {
+                    // Stop renewing an expired view. The task that reads it will report the error.
+                    if matches!(result, Err(Error::NotApplied { reason: Reason::NotFound, .. })) {
+                        views.remove(&(address.clone(), view));
+                    }
                 }
             }
         }
