@@ -1,11 +1,11 @@
 //! On-disk compatibility: the current version must open files written by earlier releases, without
 //! losing data.
 //!
-//! `tests/golden/version-1` (commit ea28346), `version-2` (3559ac7), `version-3` (97f334e2) and
-//! `version-4` (611dd214) are data directories of single-node clusters. Each was killed after slot
-//! migrations, with some writes in tables and some only in the log. The last three have a `.backup`
-//! of the same data. `KONTIKI_REWRITE=1` regenerates them with the binaries from
-//! `cargo xtask released`.
+//! `tests/golden/version-1` (commit ea28346), `version-2` (3559ac7), `version-3` (97f334e2),
+//! `version-4` (611dd214) and `version-5` (be10e32a) are data directories of single-node clusters. Each
+//! was killed after slot migrations, with some writes in tables and some only in the log. All but the
+//! first have a `.backup` of the same data. `KONTIKI_REWRITE=1` regenerates them with the binaries
+//! from `cargo xtask released`.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -270,6 +270,55 @@ const VERSION_4: Golden = Golden {
     },
 };
 
+/// Adds flushed keys and scripts, a renamed collection, a consumer's active time and a script's numbers
+/// to the data of version 4.
+const VERSION_5: Golden = Golden {
+    name: "version-5",
+    release: Release::Fifth,
+    write: |client, is_restarted| {
+        (VERSION_4.write)(client, is_restarted);
+        let round = if is_restarted { "2" } else { "1" };
+        client.text(&["SCRIPT", "LOAD", &format!("return {round}")]);
+        for write in [
+            "SCRIPT FLUSH".to_owned(),
+            "COPY large:sorted flushed DB 7".to_owned(),
+            "COPY large:sorted {z}new DB 8".to_owned(),
+            "SELECT 7".to_owned(),
+            format!("MSET {{d}}flushed {round} {{b}}flushed {round}"),
+            "FLUSHDB".to_owned(),
+            format!("SET kept {round}"),
+            "SELECT 8".to_owned(),
+            "RENAME {z}new {z}board".to_owned(),
+            "ZREMRANGEBYRANK {z}board 0 9".to_owned(),
+            format!("XADD jobs {round} field value"),
+            format!("XGROUP CREATE jobs group{round} 0"),
+            format!("XREADGROUP GROUP group{round} me STREAMS jobs >"),
+        ] {
+            line(client, &write);
+        }
+        client.text(&["EVAL", "redis.call('RPUSH', KEYS[1], 19.99) return 0", "1", "prices"]);
+        client.text(&["SELECT", "0"]);
+    },
+    check: |client| {
+        (VERSION_4.check)(client);
+        for (read, expected) in [
+            ("SELECT 7", "OK"),
+            ("KEYS *", "kept"),
+            ("GET kept", "2"),
+            ("SELECT 8", "OK"),
+            ("DBSIZE", "3"),
+            ("ZCARD {z}board", "590"),
+            ("ZRANGE {z}board 0 0", "member11"),
+            ("XPENDING jobs group1", "1\n1-0\n1-0\nme\n1"),
+            ("XPENDING jobs group2", "2\n1-0\n2-0\nme\n2"),
+            ("LRANGE prices 0 -1", "19.99\n19.99"),
+            ("SELECT 0", "OK"),
+        ] {
+            assert_eq!(line(client, read), expected, "{read}");
+        }
+    },
+};
+
 const LIBRARY: &str = "#!lua name=golden\n\
     redis.register_function('read', function(keys) return redis.call('GET', keys[1]) end)";
 
@@ -399,4 +448,9 @@ fn opens_version_3_directory_and_backup() {
 #[test]
 fn opens_version_4_directory_and_backup() {
     check_directory_and_backup(&VERSION_4);
+}
+
+#[test]
+fn opens_version_5_directory_and_backup() {
+    check_directory_and_backup(&VERSION_5);
 }

@@ -2,8 +2,8 @@
 //!
 //! Clients of running nodes see no errors, every write is applied exactly once, and no data is
 //! lost. Commands that the old release does not support are rejected until the last node has been
-//! upgraded. The upgrade from 0.4.0 is first held back by `cluster-version-max`, and includes a
-//! downgrade and backups.
+//! upgraded. An upgrade from 0.4.0 or later is first held back by `cluster-version-max`, and includes
+//! a downgrade and backups.
 //!
 //! `cargo xtask released` builds the releases. Without them, the tests are reported as skipped,
 //! unless `CI` is `true`.
@@ -352,9 +352,9 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
     let (old, new) = (&program, &kontiki());
     // Each restart has a node, its binary and its `cluster-version-max`.
     let mut restarts = vec![(0, new, None), (1, new, None), (2, new, None)];
-    if release == Release::Fourth {
+    if release >= Release::Fourth {
         // Node 0 holds the version back, so node 1 can be downgraded after all were upgraded.
-        restarts[0].2 = Some("4");
+        restarts[0].2 = Some(release.cluster_version().to_string());
         restarts.extend([(1, old, None), (1, new, None), (0, new, None)]);
     }
     let mut rounds = 1;
@@ -387,7 +387,7 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
             });
             assert!(cluster.client(at).run(&["SCAN", "0", "TYPE", "hash"]).is_ok());
         }
-        if release == Release::Fourth {
+        if release >= Release::Fourth {
             check_field_expiry(&cluster);
             if step == 0 && groups > 1 {
                 // Only node 0 is upgraded.
@@ -481,7 +481,25 @@ fn nightly_rolling_upgrade_from_version_4() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn sharded_rolling_upgrade_from_version_4() {
+#[ignore = "nightly"]
+fn nightly_sharded_rolling_upgrade_from_version_4() {
     check_rolling_upgrade(Release::Fourth, 3);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn nightly_rolling_upgrade_from_previous_version() {
+    check_rolling_upgrade(Release::PREVIOUS, 1);
+}
+
+#[test]
+#[ignore = "slow"]
+fn sharded_rolling_upgrade_from_previous_version() {
+    check_rolling_upgrade(Release::PREVIOUS, 3);
+}
+
+/// A new cluster version needs its predecessor among the releases, or no test upgrades from it.
+#[test]
+fn previous_version_is_released() {
+    assert_eq!(Release::PREVIOUS.cluster_version() + 1, ClusterVersion::NEWEST.get());
 }

@@ -15,9 +15,18 @@ pub(crate) enum Release {
     Third,
     /// Commit 611dd214, with cluster version 4.
     Fourth,
+    /// Commit be10e32a, with cluster version 5.
+    Fifth,
 }
 
 impl Release {
+    /// The newest release, whose cluster version is the one before the current one.
+    pub(crate) const PREVIOUS: Self = Self::Fifth;
+
+    pub(crate) fn cluster_version(self) -> u8 {
+        self as u8 + 1
+    }
+
     /// Returns the release's binary, or `None` if it has not been built. That is an error if `CI`
     /// is `true`.
     pub(crate) fn program(self) -> Option<PathBuf> {
@@ -26,6 +35,7 @@ impl Release {
             Self::Second => ("KONTIKI_RELEASED_3559AC7", "kontiki-3559ac7"),
             Self::Third => ("KONTIKI_RELEASED_97F334E2", "kontiki-97f334e2"),
             Self::Fourth => ("KONTIKI_RELEASED_611DD214", "kontiki-611dd214"),
+            Self::Fifth => ("KONTIKI_RELEASED_BE10E32A", "kontiki-be10e32a"),
         };
         let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(name);
         let program = std::env::var_os(variable).map_or_else(built, PathBuf::from);
