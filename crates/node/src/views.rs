@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use kontiki_kv::{Gate, KeyPage, KeyView, Machine, MachineError, StoreError, StoreView};
+use kontiki_kv::{KeyPage, KeyView, Machine, MachineError, StoreError, StoreView};
+use kontiki_replica::ownership::owned_slots_of;
 use kontiki_shard::SlotSet;
 use kontiki_storage::engine::GroupStore;
-use kontiki_types::{GroupId, Instant, SLOTS, Slot};
+use kontiki_types::{GroupId, Instant};
 
 use crate::runtime::clock;
 use crate::runtime::spawn::spawn_task;
@@ -79,10 +80,9 @@ impl<V: StoreView + Sync> DynKeyView for KeyView<V> {
 /// Takes a view of `machine`'s applied state.
 pub(crate) fn take<S: GroupStore>(machine: &Machine<S>) -> Result<PendingView, StoreError> {
     let (view, applied) = (machine.store().view()?, machine.applied());
-    let served: Option<SlotSet> = machine.ownership().map(|steward| {
-        let slots = (0..SLOTS).filter_map(Slot::new);
-        slots.filter(|slot| steward.gate(*slot) == Gate::Open).collect()
-    });
+    // A barrier's renewals wait behind the views of all groups, so this must not visit every slot.
+    let serving = |ownership| owned_slots_of(ownership).map(|it| it.serving()).unwrap_or_default();
+    let served: Option<SlotSet> = machine.ownership().map(serving);
     let only = served.clone();
     let open = move || {
         let mut view = KeyView::open(view, applied)?;
