@@ -145,8 +145,8 @@ impl Import<'_> {
             }
             loader.index_store(source.database).await?;
             let mut servers = self.find_servers(source, is_whole_cluster).await?;
-            if servers.is_disconnected_replica() {
-                notice(format_args!("warning: {source} is a disconnected replica"));
+            if servers.is_unsynchronized_replica() {
+                notice(format_args!("warning: {source} is an unsynchronized replica"));
             }
             let mut origin = "";
             if let Some(shard) = servers.only_shard() {
@@ -170,8 +170,8 @@ impl Import<'_> {
              others\n{WHOLE_CLUSTER_HINT}"
         );
         ensure!(
-            !servers.is_disconnected_replica() || self.allow_partial && !self.overwrite.mirror,
-            "{source} is a disconnected replica, and may lack keys\n{REPLICA_HINT}\nhint: to \
+            !servers.is_unsynchronized_replica() || self.allow_partial && !self.overwrite.mirror,
+            "{source} is an unsynchronized replica, and may lack keys\n{REPLICA_HINT}\nhint: to \
              import what it has, run REPLICAOF NO ONE on it, or pass --allow-partial without \
              --mirror"
         );

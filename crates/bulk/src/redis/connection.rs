@@ -283,9 +283,15 @@ impl Info {
         [self.get("master_host"), self.get("master_port")] == NO_PRIMARY.map(Some)
     }
 
-    /// Returns whether the server is a replica that may lack any number of its primary's keys.
+    /// Returns whether the server is a replica without a link to its primary.
     pub(crate) fn is_disconnected_replica(&self) -> bool {
         self.get("master_link_status") == Some("down") && !self.is_demoted()
+    }
+
+    /// Returns whether the server is a replica that may lack any number of its primary's keys. One
+    /// that has merely outlived its primary has a whole copy.
+    pub(crate) fn is_unsynchronized_replica(&self) -> bool {
+        self.is_disconnected_replica() && self.number("master_link_down_since_seconds").is_err()
     }
 
     pub(crate) fn number(&self, name: &str) -> Result<u64> {

@@ -20,7 +20,7 @@ pub(crate) const REPLICA_HINT: &str =
 /// The servers that a scan covers.
 pub(crate) enum Servers {
     /// One server, and the connection on which it was examined.
-    Single { redis: Box<Connection>, shard: Option<Shard>, is_disconnected_replica: bool },
+    Single { redis: Box<Connection>, shard: Option<Shard>, is_unsynchronized_replica: bool },
     /// All primaries of a Redis Cluster, with their node ids.
     Cluster { primaries: Vec<(String, Source)>, slot_map: SlotMap },
 }
@@ -41,8 +41,8 @@ impl Servers {
             );
             ensure!(!shard.is_migrating, "{source} is migrating a slot\n{RESHARDING_HINT}");
         }
-        let is_disconnected_replica = info.is_disconnected_replica();
-        Ok(Self::Single { redis: Box::new(redis), shard, is_disconnected_replica })
+        let is_unsynchronized_replica = info.is_unsynchronized_replica();
+        Ok(Self::Single { redis: Box::new(redis), shard, is_unsynchronized_replica })
     }
 
     async fn find_primaries(source: &Source, seed: Shard) -> Result<Self> {
@@ -75,8 +75,8 @@ impl Servers {
     }
 
     /// Returns whether the server is a replica that may lack any number of its primary's keys.
-    pub(crate) fn is_disconnected_replica(&self) -> bool {
-        matches!(self, Self::Single { is_disconnected_replica: true, .. })
+    pub(crate) fn is_unsynchronized_replica(&self) -> bool {
+        matches!(self, Self::Single { is_unsynchronized_replica: true, .. })
     }
 
     /// Calls `scan` with a connection to each server.
@@ -88,12 +88,12 @@ impl Servers {
         mut scan: impl AsyncFnMut(&mut Connection) -> Result<()>,
     ) -> Result<()> {
         match self {
-            Self::Single { redis, shard, is_disconnected_replica } => {
+            Self::Single { redis, shard, is_unsynchronized_replica } => {
                 scan(redis).await?;
                 let info = redis.info_if_available("default").await?;
                 ensure!(
-                    *is_disconnected_replica || !info.is_disconnected_replica(),
-                    "{} became a disconnected replica during the scan\n{REPLICA_HINT}",
+                    *is_unsynchronized_replica || !info.is_unsynchronized_replica(),
+                    "{} became an unsynchronized replica during the scan\n{REPLICA_HINT}",
                     redis.address
                 );
                 if let Some(before) = shard {

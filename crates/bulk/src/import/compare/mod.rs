@@ -74,8 +74,8 @@ pub(super) async fn run(
     if let Some(shard) = servers.only_shard() {
         shard.warn(source);
     }
-    if servers.is_disconnected_replica() {
-        notice(format_args!("warning: {source} is a disconnected replica"));
+    if servers.is_unsynchronized_replica() {
+        notice(format_args!("warning: {source} is an unsynchronized replica"));
     }
     let mut old_version = None;
     let scan = async |redis: &mut Connection| {

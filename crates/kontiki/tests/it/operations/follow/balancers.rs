@@ -69,7 +69,7 @@ fn commands_stay_with_the_primary_and_refuse_unrelated_servers() {
     run_all(&mut other, &format!("REPLICAOF {}", broken_link.address.replace(':', " ")));
     let replica = format!("redis://{}", second.address);
     for flags in ["--replace", "--mirror", "--mirror --allow-partial"] {
-        migration.fails(&format!("{replica} {flags}"), "disconnected replica");
+        migration.fails(&format!("{replica} {flags}"), "unsynchronized replica");
     }
     assert_eq!(store.run("MGET a b"), ["*2", "$-1", "$0"]);
     migration.succeeds(&format!("{replica} --replace --allow-partial"), "1 keys imported");
@@ -92,4 +92,23 @@ fn commands_stay_with_the_primary_and_refuse_unrelated_servers() {
     migration.succeeds("--cutover URL --compare --pause 120", "cut over");
     expect_exit(&mut importer, 0, "ended");
     assert_eq!(store.run("GET a"), ["$2"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn replica_that_has_outlived_its_primary_is_imported() {
+    let Some(mut migration) = Migration::small(Reference::Redis7) else { return };
+    let Some(replica) = Redis::start_reference(Reference::Redis7, &[]) else { return };
+    let (link, mut client) =
+        (Proxy::to(&migration.redis.address), WireClient::new(&replica.address));
+    migration.write("MSET a 1 b 1");
+    run_all(&mut client, &format!("REPLICAOF {}", link.address.replace(':', " ")));
+    let mut await_link = |status: &str| {
+        let field = format!("master_link_status:{status}");
+        until(&field, || client.run("INFO replication").concat().contains(&field).then_some(()));
+    };
+    await_link("up");
+    link.cut();
+    await_link("down");
+    migration.succeeds(&format!("redis://{}", replica.address), "2 keys imported");
 }
