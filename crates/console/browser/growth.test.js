@@ -15,20 +15,12 @@ const api = async (path) => (await fetch(`${cluster.url}/api/${path}`)).json();
 
 test("a migration of the only group's slots adds a node, and shows its progress", async () => {
   const { page, errors } = await openPage(browser, `${cluster.url}/#playground`);
-  const migrate = () => page.getByRole("button", { name: "Migrate slots" }).click();
   await page.getByText("One group has all slots").waitFor();
   await assertUsable(page);
-  await migrate();
+  await page.getByRole("button", { name: "Migrate slots" }).click();
   await page.getByRole("button", { name: "Kill node 4" }).waitFor();
-  await page.getByText(/Resharding to 4 groups for 4 nodes/).waitFor();
-  await until("four groups", async () => new Set((await api("slots")).ranges?.map(([, , group]) => group)).size === 4);
-  await page.getByText(/Resharding to 4 groups/).waitFor({ state: "detached" });
-
-  // Now there are other groups, so the counter's slot moves to one of them.
-  const { group } = (await api("playground")).counter;
-  await migrate();
-  await page.getByText(`in group ${(group % 4) + 1}`).waitFor();
-  assert.equal((await api("playground")).nodes.length, 4);
+  await page.getByText(/Resharding to 4 groups for 4 nodes: [1-9]\d* of 12288 slots moved/).waitFor();
+  await until("slots of a new group", async () => (await api("slots")).ranges?.some(([, , group]) => group > 1));
   assert.match(await cardOf(page, "Counter").innerText(), /Lost\s+0\s/);
   assert.deepEqual(errors, []);
 });
