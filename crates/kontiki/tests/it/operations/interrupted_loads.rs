@@ -124,10 +124,9 @@ impl Fixture {
         node.args(["node", "--groups", "2", "--listen", &listen, "--advertise-grpc", &proxy]);
         node.args(settings).arg("--dir").arg(dir.join("data"));
         let _node = Process::start(node, &dir.join("log"));
-        let mut client = WireClient::new(&listen);
-        until("a writable store", || (client.run("FLUSHALL") == ["+OK"]).then_some(()));
-        let source = Vec::new();
+        let (client, source) = (WireClient::new(&listen), Vec::new());
         let mut fixture = Self { client, calls, proxy, source, runtime, _node, dir, _root };
+        fixture.flush();
         fixture.fill();
         fixture.source = fixture.summaries();
         assert_eq!(fixture.source.iter().flatten().count(), SOURCE_KEYS);
@@ -135,6 +134,11 @@ impl Fixture {
             fixture.succeed(line);
         }
         fixture
+    }
+
+    /// Empties the store, once it has started and no tool holds a snapshot barrier.
+    fn flush(&mut self) {
+        until("a flush", || (self.client.run("FLUSHALL") == ["+OK"]).then_some(()));
     }
 
     /// Creates a value of several parts of each type, and some small ones.
@@ -251,7 +255,8 @@ impl Fixture {
     fn check(&mut self, tool: Tool, fault: Option<(Fault, u64)>, seed: u64) -> u64 {
         let (case, mut random) =
             (format!("{tool:?}, {fault:?}, seed {seed}"), SplitMix64::new(seed));
-        self.client.run("FLUSHALL");
+        println!("{case}");
+        self.flush();
         // The plain forms need an empty store.
         if tool.line.contains("--") {
             self.change_keys(&mut random, "old");
@@ -265,7 +270,7 @@ impl Fixture {
             let fault = fault.filter(|(_, at)| is_counted && *at == requests).map(|it| it.0);
             requests += u64::from(is_counted);
             if fault == Some(Fault::Flush) {
-                fixture.client.run("FLUSHALL");
+                fixture.flush();
                 changed.extend(0..KEYS.len());
             }
             if fault.is_some() {
@@ -345,8 +350,8 @@ fn every_key_is_whole_at_every_request() {
         let requests = fixture.check(tool, None, random.number());
         assert!(requests > 20, "{tool:?} has bypassed the proxy");
         assert!(!tool.replaces || fixture.contents() == contents, "{tool:?}");
-        for fault in [Fault::Flush, Fault::LoseReply, Fault::Kill] {
-            for at in 0..requests {
+        for at in 0..requests {
+            for fault in [Fault::Flush, Fault::LoseReply, Fault::Kill] {
                 fixture.check(tool, Some((fault, at)), random.number());
             }
         }
@@ -363,7 +368,7 @@ fn older_store_is_written_in_place_with_a_warning() {
     let mut fixture = Fixture::new(&["--cluster-version-max", "5"]);
     let contents = fixture.contents();
     for tool in [TOOLS[0], TOOLS[4]] {
-        fixture.client.run("FLUSHALL");
+        fixture.flush();
         let output = fixture.succeed(tool.line);
         assert_eq!(output.matches("below cluster version 6").count(), 1, "{output}");
         assert_eq!(fixture.summaries(), fixture.source, "{tool:?}");
@@ -371,7 +376,7 @@ fn older_store_is_written_in_place_with_a_warning() {
     }
 
     // A client's write to a list between its parts is detected.
-    fixture.client.run("FLUSHALL");
+    fixture.flush();
     let (is_done, output) = fixture.drive("restore backup --match list", |fixture, call| {
         fixture.client.run("RPUSHX list client");
         fixture.forward(call, true);
