@@ -44,7 +44,8 @@ pub struct Config {
     /// Maximum number of pending reads, whether queued or in a confirmation round. Default 65,536.
     pub max_waiting_reads: usize,
     /// Disk stall timeout. A leader steps down if its oldest write has no receipt after this time,
-    /// and the other voters commit much faster without it. Default 1 s.
+    /// and the other voters commit much faster without it. After five times as long, it is enough that
+    /// they might. Default 1 s.
     pub write_deadline: Duration,
     /// Maximum bytes of snapshot data per message. Default 1 MiB.
     pub snapshot_chunk_bytes: usize,

@@ -27,14 +27,14 @@ impl ClusterVersion {
     /// Version 5: renewable snapshot barriers.
     pub const FIFTH: Self = Self(5);
 
-    /// Version 6: staged loading of large keys, and exact accounting of flushed keys.
+    /// Version 6: staged loading of large keys, and the name index of slots with several databases.
     pub const SIXTH: Self = Self(6);
 
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self::SIXTH;
 
-    /// The last version that added a client command or changed a command's result. From this
-    /// version on, the request path skips its version checks.
+    /// The last version that added a client command. From this version on, the request path skips
+    /// its version checks. Later versions still change the results of commands.
     pub const ALL_COMMANDS: Self = Self::FOURTH;
 
     /// Returns the version with this number, if this release supports it.
