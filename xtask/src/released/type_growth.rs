@@ -50,10 +50,8 @@ pub(super) fn check(root: &Path, target: &Path, commit: &str) -> Result<bool> {
             .args(["--current-rustdoc"])
             .args([current.join(file.file_name())])
             .run_with_timeout(TIMEOUT)?;
-        let is_complete = matches!(output.status.code(), Some(0 | LINT_FAILURE));
-        ensure!(is_complete, "{}", String::from_utf8_lossy(&output.stderr));
-        let report = String::from_utf8_lossy(&output.stdout);
-        let failures: Vec<&str> = growth_failures(&report).collect();
+        ensure!(matches!(output.code, Some(0 | LINT_FAILURE)), "{}", output.stderr);
+        let failures: Vec<&str> = growth_failures(&output.stdout).collect();
         let verdict = if failures.is_empty() { "compatible" } else { "HAS GROWN" };
         println!("{commit}/{}: {verdict}", file.file_name().to_string_lossy());
         failures.iter().for_each(|failure| println!("{failure}"));
