@@ -153,7 +153,7 @@ impl Playground {
         };
         if self.has_auto_groups && has_one_group {
             return match self.has_grown.load(Ordering::Relaxed) {
-                true => Ok("The store shards itself once all nodes are healthy.".to_owned()),
+                true => Ok("A node was added, and the store is about to shard itself.".to_owned()),
                 false => self.add_node(options).await,
             };
         }
