@@ -14,6 +14,7 @@ mod script_cache;
 use std::cell::Cell;
 
 use bytes::Bytes;
+use kontiki_commands::command::staging::is_staging_key;
 use kontiki_types::{ClusterVersion, Index, LogTime, SLOTS, Slot, split_key};
 
 pub(crate) use self::fields::{Reclaimed, version_after};
@@ -324,8 +325,11 @@ impl<S: Store> Batch<'_, S> {
         let new_size = self.check(new_size).unwrap_or_default();
         let is_live = self.tables.slots.get(slot_incarnation.0).incarnation == slot_incarnation.1;
         if let Some(sizes) = &mut self.tables.slots.sizes {
-            let database = layout::split_data_key(row_key).map_or(0, |(_, key)| split_key(key).0);
-            let total = (slot_incarnation.0, slot_incarnation.1, database);
+            let key = layout::split_data_key(row_key).map_or(&[][..], |(_, key)| key);
+            if is_staging_key(key) {
+                return;
+            }
+            let total = (slot_incarnation.0, slot_incarnation.1, split_key(key).0);
             sizes.remove(row_key, total, old_size, is_live);
             sizes.add(row_key, total, new_size, is_live);
         }

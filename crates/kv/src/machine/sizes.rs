@@ -1,12 +1,14 @@
 //! The size of a group's keys, which counts against `maxmemory`.
 //!
-//! Every replica keeps running totals for each slot and database. Two kinds of stored keys do not
+//! Every replica keeps running totals for each slot and database. Three kinds of stored keys do not
 //! count, so that they cause neither evictions nor `OOM`:
 //! - Flushed keys, whose size their marker records.
 //! - The keys of frozen slots. A migration's target counts them from its activation on, which
 //!   follows the freeze but precedes the source's drop.
+//! - A loader's staged copies. One counts once it has replaced the key's old value.
 
 use bytes::Bytes;
+use kontiki_commands::command::staging::is_staging_key;
 use kontiki_types::{Slot, split_key};
 use kontiki_values::layout::{self, read_data_key};
 use kontiki_values::page_key::PageKey;
@@ -91,6 +93,9 @@ impl<S: Store> Machine<S> {
                 continue;
             }
             last = Some(position.clone());
+            if is_staging_key(&key) {
+                continue;
+            }
             let (size, database) = (sizes::key_size(&key, row)?, split_key(&key).0);
             let slots = &mut self.tables.slots;
             let is_live = slots.get(slot).incarnation == incarnation;

@@ -164,6 +164,29 @@ fn staged_copy_is_invisible_and_is_not_evicted() {
     assert_eq!(events, ["new", "restore"]);
 }
 
+/// Replacing a key in a full store would otherwise evict others, or fail with `OOM`.
+#[test]
+fn staged_copy_does_not_count_towards_maxmemory() {
+    let recount = |group: &mut Group| {
+        for bytes in [0, u64::MAX] {
+            group.machine.set_limit(Limit { bytes, policy: Policy::named("allkeys-lru").unwrap() });
+        }
+        while group.machine.count_expiring().unwrap() {}
+        group.machine.size().unwrap()
+    };
+    for (add, _) in TYPES {
+        let (parts, mut group) = (parts_of(&source(add), 1, true), Group::upgraded());
+        group.run("SET k old");
+        let before = recount(&mut group);
+        let (last, earlier) = parts.split_last().unwrap();
+        earlier.iter().for_each(|part| drop(send(&mut group, part.clone())));
+        assert_eq!((group.machine.size(), recount(&mut group)), (Some(before), before), "{add}");
+        send(&mut group, last.clone());
+        let after = group.machine.size().unwrap();
+        assert!(after > before && after == recount(&mut group), "{add}");
+    }
+}
+
 #[test]
 fn key_that_a_client_creates_meanwhile_wins() {
     let parts = parts_of(&source("RPUSH k N"), 1, false);
