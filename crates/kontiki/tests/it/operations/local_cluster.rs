@@ -54,7 +54,7 @@ fn cluster_and_console_ports_fall_back() {
     assert!(stdout.contains("console: ") && !stdout.contains(&format!(":{}\n", base + 200)));
     assert!(!cluster.up.stderr().contains("note: "), "{}", cluster.up.stderr());
     let info = Client::new(&cluster.nodes[0].resp).text(&["CLUSTER", "INFO"]);
-    assert!(info.contains("cluster_size:3"), "{info}");
+    assert!(info.contains("cluster_known_nodes:3"), "{info}");
 }
 
 #[test]
