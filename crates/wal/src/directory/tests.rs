@@ -81,8 +81,8 @@ fn rejects_unknown_version() {
     let disk = formatted();
     small_file::write(&disk, path(), NAME, &["kontiki-directory 9".into()]).unwrap();
     let message = open(&disk).err().unwrap().to_string();
-    let text = "/data/n1 has directory format version 9; this program reads versions up to 5";
-    assert_eq!(message.lines().next(), Some(text));
+    let text = "/data/n1 has directory format version 9; this program reads versions up to";
+    assert_eq!(message.lines().next(), Some(&*format!("{text} {}", ClusterVersion::NEWEST)));
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn cluster_version_never_decreases() {
     directory.raise_cluster_version(ClusterVersion::FIRST).unwrap();
     drop(directory);
     let disk = disk.crash(Crash::LoseAll);
-    assert_eq!(first_line(&disk), "kontiki-directory 5");
+    assert_eq!(first_line(&disk), format!("kontiki-directory {}", ClusterVersion::NEWEST));
     assert_eq!(open(&disk).unwrap().cluster_version(), ClusterVersion::NEWEST);
 }
 
