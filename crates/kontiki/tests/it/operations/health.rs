@@ -90,7 +90,7 @@ fn status_reveals_a_node_that_has_paused() {
         let latencies = &status["nodes"][2]["latencies"];
         let is_complete = latencies["round_trip_micros"]["2"].is_u64()
             && latencies["sync_micros"].is_u64()
-            && status["cluster_version"] == 5;
+            && status["cluster_version"] == kontiki_types::ClusterVersion::NEWEST.get();
         (is_complete && latencies["pause_micros"].as_u64()? > 1_000_000).then_some(())
     });
     until("the pause in the table", || {
