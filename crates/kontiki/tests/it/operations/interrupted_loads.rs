@@ -363,8 +363,8 @@ fn every_key_is_whole_at_every_request() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn older_store_is_written_in_place_with_a_warning() {
+#[ignore = "nightly"]
+fn nightly_older_store_is_written_in_place_with_a_warning() {
     let mut fixture = Fixture::new(&["--cluster-version-max", "5"]);
     let contents = fixture.contents();
     for tool in [TOOLS[0], TOOLS[4]] {

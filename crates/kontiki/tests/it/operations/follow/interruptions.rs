@@ -206,8 +206,8 @@ fn import_from_a_server() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn import_from_a_cluster() {
+#[ignore = "nightly"]
+fn nightly_import_from_a_cluster() {
     let Some(migration) = Migration::small(Reference::Redis7) else { return };
     let (interceptor, mut store) = (Interceptor::new(), migration.store());
     let Some(mut cluster) = RedisCluster::start(|address| interceptor.listen(address)) else {
@@ -283,8 +283,8 @@ fn move_back(cluster: &mut RedisCluster, home: Option<usize>) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn export_to_a_server() {
+#[ignore = "nightly"]
+fn nightly_export_to_a_server() {
     check_exports(Reference::Redis7, is_full());
 }
 
