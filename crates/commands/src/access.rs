@@ -233,6 +233,13 @@ pub trait AccessMut: Access {
     /// Sets `key`, replacing any previous value, and advances its version.
     fn put_value(&mut self, key: &[u8], value: Value, expires: Option<LogTime>);
 
+    /// Replaces the value of a live key, but keeps its version and invalidates no cached copy. The
+    /// values may differ only in access times. Requires cluster version 6.
+    #[doc(hidden)]
+    fn put_unversioned(&mut self, key: &[u8], value: Value, expires: Option<LogTime>) {
+        self.put_value(key, value, expires);
+    }
+
     /// Takes the record of `key`, so that a command can modify a collection in place.
     ///
     /// The state may keep no copy of the value. The command must therefore not access the state

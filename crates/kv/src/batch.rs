@@ -528,6 +528,14 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         self.put_version(key, value, expires, None);
     }
 
+    fn put_unversioned(&mut self, key: &[u8], value: Value, expires: Option<LogTime>) {
+        let version = self.header(ScanPosition::of(key), key).map(|header| header.version);
+        // Neither blocked clients nor client-side caches are notified.
+        let watched_keys = std::mem::take(self.watched_keys);
+        self.put_version(key, value, expires, version);
+        *self.watched_keys = watched_keys;
+    }
+
     fn put_patched(&mut self, key: &[u8], value: PatchedString, expires: Option<LogTime>) {
         let value = self.meter().patch(self.level(), key, value);
         self.put_value(key, value, expires);

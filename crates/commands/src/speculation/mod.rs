@@ -40,7 +40,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Slot, split_key};
-use kontiki_values::Reply;
+use kontiki_values::{Kind, Reply};
 
 use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes, reply_weight};
 use crate::command::framework::error;
@@ -854,8 +854,12 @@ impl<'a> Speculation<'a> {
         // Writes earlier in this batch are not applied yet, so the key's version does not show
         // them.
         if self.batch.changes.has_changed(key) {
-            // A flush does not modify an absent key, which only the applied state can tell.
-            if self.batch.changes.has_flushed(split_key(key).0) {
+            // A flush does not modify an absent key, nor does refreshing a consumer modify its
+            // stream. Only the applied state can tell.
+            let is_stream = |record: Record| record.value.kind() == Kind::Stream;
+            if self.batch.changes.has_flushed(split_key(key).0)
+                || self.current_record(key).is_some_and(is_stream)
+            {
                 self.failure.set(Some(SpeculationFailure::NotAlone));
             }
             return true;

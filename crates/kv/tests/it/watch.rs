@@ -1,9 +1,11 @@
-//! `WATCH` of an absent key: its version changes exactly when that key is written.
+//! `WATCH`: a key's version changes exactly when that key is written, even if it is absent.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
 use kontiki_kv::command::Write;
 use kontiki_kv::command::txn::watch::WatchAbsent;
+use kontiki_kv::{Fetch, Fetched, Kind, Proposal, Reply};
+use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_values::collection::field_expiry::pages_version;
 
 use crate::support::group::{Group, parsed};
 
@@ -95,4 +97,72 @@ fn least_recently_watched_marker_is_dropped() {
     assert!(aborts(&mut group, "{k}oldest", oldest));
     assert!(!aborts(&mut group, "{k}renewed", renewed));
     assert_eq!(group.rows(), 32_768);
+}
+
+/// Returns a group with a stream `k`, whose consumer `busy` has a pending entry and `idle` has none.
+fn with_consumers(version: ClusterVersion, entries: usize) -> Group {
+    let mut group = Group::new();
+    group.apply(&[Proposal::upgrade(LogTime(0), version)]);
+    for number in 1..=entries {
+        group.run(&format!("XADD k {number} field {}", "v".repeat(100)));
+    }
+    group.run("XGROUP CREATE k g 0");
+    group.run("XREADGROUP GROUP g busy COUNT 1 STREAMS k >");
+    group.run("XREADGROUP GROUP g idle NOACK STREAMS k >");
+    group.tick(5000);
+    group
+}
+
+#[test]
+fn refreshing_a_consumer_is_no_write_from_version_6() {
+    for (request, is_refresh) in [
+        ("XREADGROUP GROUP g idle STREAMS k >", true),
+        ("XREADGROUP GROUP g idle STREAMS k 0", true),
+        ("XCLAIM k g idle 9000 1", true),
+        ("XAUTOCLAIM k g idle 9000 0", true),
+        ("XREADGROUP GROUP g new STREAMS k >", false),
+        ("XREADGROUP GROUP g busy STREAMS k 0", false),
+        ("XCLAIM k g idle 0 1", false),
+        ("XCLAIM k g idle 9000 1 LASTID 9999", false),
+        ("XAUTOCLAIM k g idle 0 0", false),
+    ] {
+        for version in [ClusterVersion::FIFTH, ClusterVersion::NEWEST] {
+            for entries in [2, 300] {
+                let mut group = with_consumers(version, entries);
+                let (watched, before) = (group.version("k"), group.query("XINFO STREAM k FULL"));
+                group.machine.track_changed_keys(true);
+                group.run(request);
+                let is_write = !is_refresh || version == ClusterVersion::FIFTH;
+                let case = format!("{request} at {version:?} with {entries} entries");
+                assert_eq!(!group.machine.take_changed_keys().is_empty(), is_write, "{case}");
+                group.machine = group.reopened();
+                assert_ne!(group.query("XINFO STREAM k FULL"), before, "{case}");
+                assert_eq!(aborts(&mut group, "k", watched), is_write, "{case}");
+            }
+        }
+    }
+}
+
+/// A coordinator must not combine pages from before and after a refresh.
+#[test]
+fn refreshing_a_consumer_invalidates_fetched_pages() {
+    let mut group = with_consumers(ClusterVersion::NEWEST, 300);
+    let has_pages = |group: &Group, version: &mut Option<u64>| {
+        let mut has_pages = false;
+        let inspected = group.machine.inspect(&mut |state, _| {
+            let record = state.get(b"k").unwrap();
+            let (location, trunk) = record.value.trunk().unwrap();
+            let current = pages_version(Kind::Stream, location, &trunk, record.version);
+            let version = *version.get_or_insert(current);
+            let fetch = Fetch::Pages { key: "k".into(), version, first: 1, count: 500 };
+            has_pages = matches!(fetch.execute(state), Fetched::Pages(pages) if !pages.is_empty());
+        });
+        inspected.map(|()| has_pages).unwrap()
+    };
+    let mut before = None;
+    assert!(has_pages(&group, &mut before));
+    assert_eq!(before, Some(group.version("k")));
+    group.run("XREADGROUP GROUP g idle STREAMS k >");
+    assert!(!has_pages(&group, &mut before));
+    assert!(has_pages(&group, &mut None));
 }

@@ -69,7 +69,11 @@ impl FieldExpiry {
 }
 
 /// Returns a number that changes whenever the pages of the collection with this trunk do. That is
-/// the key's version, unless fields can be reclaimed, which preserves the version.
+/// the key's version, but for two writes that preserve it: reclaiming fields and refreshing a consumer.
 pub fn pages_version(kind: Kind, location: PageLocation, trunk: &[u8], key_version: u64) -> u64 {
+    if kind == Kind::Stream {
+        // Only a refresh takes the edition past the version, so older nodes compute the same.
+        return key_version.max(location.edition);
+    }
     FieldExpiry::read(kind, trunk).map_or(key_version, |_| location.edition)
 }

@@ -164,9 +164,11 @@ impl Fetch {
             Self::Keys(keys) => Fetched::Keys(state.log_time(), key_states(state, keys)),
             Self::Pages { key, version, first, count } => {
                 let current = state.get(key).map(|record| {
-                    let trunk = (record.value.kind() == Kind::Hash).then(|| record.value.trunk());
+                    let kind = record.value.kind();
+                    let trunk =
+                        matches!(kind, Kind::Hash | Kind::Stream).then(|| record.value.trunk());
                     trunk.flatten().map_or(record.version, |(location, trunk)| {
-                        pages_version(Kind::Hash, location, &trunk, record.version)
+                        pages_version(kind, location, &trunk, record.version)
                     })
                 });
                 let is_unchanged = current == Some(*version);

@@ -1,10 +1,10 @@
 //! Consumer group management: XGROUP and XACK.
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
-use kontiki_values::Reply;
+use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::codec::tagged;
 use kontiki_values::collection::stream::{Group as Consumers, Id, Stream};
+use kontiki_values::{Reply, Value};
 
 use super::ids::{After, parse_id};
 use crate::command::Parsed;
@@ -245,20 +245,30 @@ pub(super) fn mark_seen(state: &dyn Access, group: &mut Consumers, consumer: &[u
 /// The notification name for a newly created consumer.
 const NEW_CONSUMER: &str = "xgroup-createconsumer";
 
-/// Writes a modified group back to its stream. Emits a notification if `consumer` was created.
-pub(super) fn put_group(
+/// Writes a stream back with a group that a request of `consumer` has modified. Emits a notification
+/// if the consumer was created.
+///
+/// From cluster version 6, a request that has only refreshed its consumer does not count as a write
+/// for `WATCH` and client-side caches. `is_delivery` tells whether it has delivered or claimed entries.
+pub(super) fn write_back_group(
     state: &mut dyn AccessMut,
-    (key, stream): (&Bytes, &mut Stream),
+    (key, mut stream, expires): (&Bytes, Stream, Option<LogTime>),
     group: Consumers,
     consumer: &[u8],
+    is_delivery: bool,
 ) {
-    let has_consumer = |group: &Consumers| group.consumer(consumer).is_some();
-    if has_consumer(&group)
-        && !stream.group(&group.name).is_some_and(|before| has_consumer(&before))
-    {
+    let before = stream.group(&group.name).filter(|before| before.consumer(consumer).is_some());
+    if before.is_none() && group.consumer(consumer).is_some() {
         state.tell(EventClass::Stream, NEW_CONSUMER, key);
     }
+    let progress = |group: &Consumers| (group.last, group.pending().len());
+    let is_refresh = !is_delivery && before.is_some_and(|it| progress(&it) == progress(&group));
     stream.set_group(group);
+    if is_refresh && state.level() >= ClusterVersion::SIXTH {
+        state.put_unversioned(key, Value::of(&stream), expires);
+    } else {
+        write_back(state, key, &stream, expires);
+    }
 }
 
 pub(super) const XACK: Entry = Entry::new("xack", -4, Group::Stream, "5.0.0")

@@ -5,7 +5,7 @@ use kontiki_values::Reply;
 use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::stream::{Group as Consumers, Id, Pending, Stream};
 
-use super::groups::{IfGroup, no_key_or_group, put_group, records_polls};
+use super::groups::{IfGroup, no_key_or_group, records_polls, write_back_group};
 use super::ids::{parse_end, parse_id, parse_start};
 use super::read::entry_reply;
 use crate::budget::ELEMENT_STEPS;
@@ -15,7 +15,7 @@ use crate::command::framework::declare::{ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{get_collection, look_up, write_back};
+use crate::command::framework::typed::{get_collection, look_up};
 use crate::command::numeric::text;
 use crate::{Access, AccessMut, Meter};
 
@@ -276,7 +276,7 @@ fn unrecognized(option: &[u8]) -> Reply {
 
 impl WriteCommand for XClaim {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (mut stream, expires) = get_collection::<Stream>(state, &self.key)?.unwrap_or_default();
+        let (stream, expires) = get_collection::<Stream>(state, &self.key)?.unwrap_or_default();
         let group = stream.group(&self.group);
         let mut group = group.ok_or_else(|| no_key_or_group(&self.key, &self.group, ""))?;
         group.last = group.last.max(self.last);
@@ -308,8 +308,8 @@ impl WriteCommand for XClaim {
             let reply = if self.is_short { Reply::Bulk(id.text()) } else { entry_reply(found) };
             claimed.push(state.meter().element(reply)?);
         }
-        put_group(state, (&self.key, &mut stream), group, &self.consumer);
-        write_back(state, &self.key, &stream, expires);
+        let stored = (&self.key, stream, expires);
+        write_back_group(state, stored, group, &self.consumer, !claimed.is_empty());
         Ok(Reply::Array(claimed))
     }
 }
@@ -368,7 +368,7 @@ fn parse_auto_claim(args: &Args<'_>) -> Result<Parsed, Reply> {
 
 impl WriteCommand for XAutoClaim {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (mut stream, expires) = get_collection::<Stream>(state, &self.key)?.unwrap_or_default();
+        let (stream, expires) = get_collection::<Stream>(state, &self.key)?.unwrap_or_default();
         let group = stream.group(&self.group);
         let mut group = group.ok_or_else(|| no_key_or_group(&self.key, &self.group, ""))?;
         let now = state.clock().millis();
@@ -410,8 +410,8 @@ impl WriteCommand for XAutoClaim {
         }
         state.meter().scan(&self.key, attempts * ELEMENT_STEPS)?;
         let next = rest.next().map_or(Id::ZERO, |pending| pending.id);
-        put_group(state, (&self.key, &mut stream), group, &self.consumer);
-        write_back(state, &self.key, &stream, expires);
+        let stored = (&self.key, stream, expires);
+        write_back_group(state, stored, group, &self.consumer, !claimed.is_empty());
         let (claimed, deleted) = (Reply::Array(claimed), Reply::Array(deleted));
         Ok(Reply::Array(vec![Reply::Bulk(next.text()), claimed, deleted]))
     }

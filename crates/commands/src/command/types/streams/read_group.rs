@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_values::Reply;
 use kontiki_values::collection::stream::{self, Group as Consumers, Id, Pending, Stream};
 
-use super::groups::{mark_seen, no_key_or_group, put_group, records_polls};
+use super::groups::{mark_seen, no_key_or_group, records_polls, write_back_group};
 use super::ids::After;
 use super::read::{entry_reply, limit};
 use super::request::ReadArgs;
@@ -13,7 +13,7 @@ use crate::command::Write;
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::reply::key_name;
-use crate::command::framework::typed::{get_collection, look_up, write_back};
+use crate::command::framework::typed::{get_collection, look_up};
 use crate::{Access, AccessMut, Meter};
 
 /// The age at which an empty poll updates its consumer's seen time, which takes a log entry.
@@ -62,7 +62,7 @@ impl WriteCommand for XReadGroup {
         let now = state.clock().millis();
         let mut results = Vec::new();
         for (key, after) in &self.streams {
-            let Some((mut stream, expires)) = get_collection::<Stream>(state, key)? else {
+            let Some((stream, expires)) = get_collection::<Stream>(state, key)? else {
                 continue;
             };
             let Some(mut group) = stream.group(&self.group) else { continue };
@@ -72,6 +72,7 @@ impl WriteCommand for XReadGroup {
                 continue;
             }
             mark_seen(state, &mut group, &self.consumer);
+            let mut is_delivery = false;
             if !is_empty_poll {
                 let entries = match after {
                     After::Id { id } => {
@@ -79,10 +80,10 @@ impl WriteCommand for XReadGroup {
                     }
                     _ => self.deliver_new(state, &stream, &mut group, now)?,
                 };
+                is_delivery = !entries.is_empty();
                 results.push((Reply::Bulk(key_name(key)), Reply::Array(entries)));
             }
-            put_group(state, (key, &mut stream), group, &self.consumer);
-            write_back(state, key, &stream, expires);
+            write_back_group(state, (key, stream, expires), group, &self.consumer, is_delivery);
         }
         Ok(if results.is_empty() { Reply::NilArray } else { Reply::Keyed(results) })
     }
