@@ -85,19 +85,15 @@ impl<'a> Oracle<'a> {
             keyspace: generator.keyspace.clone(),
             deadline: None,
             expected_expiry: Instant::default(),
-            predates_exact_watch: self
+            initial_version: self
                 .store
                 .simulated()
-                .is_some_and(|it| !it.has_version(ClusterVersion::FOURTH)),
-            predates_version_5: self
-                .store
-                .simulated()
-                .is_some_and(|it| !it.has_version(ClusterVersion::FIFTH)),
+                .map_or(ClusterVersion::NEWEST, |it| it.lowest_version()),
             operations: Vec::new(),
             may_be_sharded: self.store.simulated().is_none_or(|it| it.configuration().is_some()),
             is_ordered_per_slot: self.store.orders_per_slot(),
         };
-        generator.predates_version_4 = history.predates_exact_watch;
+        generator.predates_version_4 = history.initial_version < ClusterVersion::FOURTH;
         let (in_flight, is_faulty) = (Vec::new(), false);
         let mut episode = Episode { oracle: self, generator, history, in_flight, is_faulty };
         episode.run(upgrade).map_err(|violation| episode.explain(violation))?;

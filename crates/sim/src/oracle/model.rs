@@ -162,7 +162,8 @@ impl<'a> Model<'a> {
     fn aborts(&self, state: &mut State, operation: &Operation) -> bool {
         let watches = operation.predecessors.iter().filter_map(|id| state.watches.remove(id));
         let modified = watches.filter(|(_, watch)| *watch == Watch::Modified).count();
-        modified > 0 || self.history.predates_exact_watch && operation.outcome == Outcome::Aborted
+        modified > 0
+            || operation.outcome == Outcome::Aborted && self.history.permits_abort(operation)
     }
 
     fn run(&mut self, state: &mut State, unit: &Unit, database: u8, is_late: bool) -> Outcome {

@@ -19,6 +19,10 @@ const STATES_MAX: usize = 200_000;
 /// The number of states after which the search restarts.
 const STATES_PER_ATTEMPT: usize = 2000;
 
+/// The cluster versions whose stream commands differ, newest first.
+const MODEL_VERSIONS: [ClusterVersion; 3] =
+    [ClusterVersion::NEWEST, ClusterVersion::FIFTH, ClusterVersion::FOURTH];
+
 /// Checks that the history is strictly serializable.
 ///
 /// # Errors
@@ -29,7 +33,7 @@ pub(super) fn check(history: &History) -> Checked {
     by_reply.sort_by_key(|&id| history.operations[id].returned);
     let mut search = Search {
         history,
-        models: [ClusterVersion::NEWEST, ClusterVersion::FOURTH].map(|it| Model::new(history, it)),
+        models: MODEL_VERSIONS.map(|it| Model::new(history, it)),
         is_placed: vec![false; by_reply.len()],
         by_reply,
         order: Vec::new(),
@@ -52,8 +56,8 @@ pub(super) fn check(history: &History) -> Checked {
 
 struct Search<'a> {
     history: &'a History,
-    /// The models of the newest cluster version and of version 4; see [`model_count`].
-    models: [Model<'a>; 2],
+    /// The models of [`MODEL_VERSIONS`].
+    models: [Model<'a>; MODEL_VERSIONS.len()],
     /// The operations in the order of their replies, which is usually close to the serial order.
     by_reply: Vec<usize>,
     is_placed: Vec<bool>,
@@ -214,12 +218,16 @@ impl Search<'_> {
     }
 }
 
-/// Returns the number of models that may execute an operation. Version 5 changes the results of
-/// stream commands, and each group reaches it at a time that clients cannot see.
+/// Returns the number of models that may execute an operation. Each group reaches a version at a time
+/// that clients cannot see.
 fn model_count(history: &History, id: usize) -> usize {
     let Action::Run(unit) = &history.operations[id].action else { return 1 };
     let is_stream_command = |command: &Command| command.name().starts_with('X');
-    1 + usize::from(history.predates_version_5 && unit.commands.iter().any(is_stream_command))
+    if !unit.commands.iter().any(is_stream_command) {
+        return 1;
+    }
+    let oldest = MODEL_VERSIONS.iter().position(|&version| version <= history.initial_version);
+    oldest.map_or(MODEL_VERSIONS.len(), |index| index + 1)
 }
 
 /// Returns whether an operation writes nothing, and is best placed as early as possible. This holds

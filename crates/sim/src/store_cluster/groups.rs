@@ -37,10 +37,14 @@ impl StoreCluster {
 
     /// Returns whether all replicas on running nodes are at least at a cluster version.
     pub(crate) fn has_version(&self, version: ClusterVersion) -> bool {
-        self.config.groups().into_iter().all(|group| {
-            let mut machines = self.nodes.keys().filter_map(|&node| self.machine(group, node));
-            machines.all(|machine| machine.cluster_version() >= version)
-        })
+        self.lowest_version() >= version
+    }
+
+    /// Returns the lowest cluster version of the running replicas.
+    pub(crate) fn lowest_version(&self) -> ClusterVersion {
+        let machines = |group| self.nodes.keys().filter_map(move |&node| self.machine(group, node));
+        let versions = self.config.groups().into_iter().flat_map(machines);
+        versions.map(|machine| machine.cluster_version()).min().unwrap_or(ClusterVersion::NEWEST)
     }
 
     /// Returns the applied index of a running node's replica.
