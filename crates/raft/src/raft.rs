@@ -223,9 +223,9 @@ impl<P: Payload> Raft<P> {
         let had_output = self.changed || self.quiescent || term != self.term();
         self.changed = true;
         if to != self.config.me {
-            // A deposed leader may have chosen a higher id for an addition that never committed.
-            let is_current = is_from_leader(&body) && term >= self.term();
-            self.removed |= is_current && self.is_succeeded_by(to);
+            if is_from_leader(&body) && self.is_succeeded_by(to) {
+                self.on_message_for_successor(from, to, term);
+            }
             return self.on_mismatch(from, to);
         }
         // The maximum term could never be incremented for another election.
@@ -736,6 +736,18 @@ impl<P: Payload> Raft<P> {
     fn is_succeeded_by(&self, other: Member) -> bool {
         let Member { node, incarnation, replica } = self.config.me;
         (other.node, other.incarnation) == (node, incarnation) && other.replica > replica
+    }
+
+    /// Handles a leader's message to a later replica, which proves a removal unless the leader is deposed.
+    fn on_message_for_successor(&mut self, leader: Member, successor: Member, term: Term) {
+        if term >= self.term() {
+            self.removed = true;
+            return;
+        }
+        // Either the sender's addition never committed, or this replica has campaigned since its removal.
+        // The group ignores a removed member, so it learns the higher term in the successor's name.
+        let reply = Message { from: successor, ..self.message(leader, Body::Stale) };
+        self.outbox.push_back(Output::Send(reply));
     }
 
     fn on_mismatch(&mut self, from: Member, to: Member) {

@@ -1,6 +1,6 @@
 //! Membership changes and member identity (paper §6, thesis §4).
 
-use kontiki_raft::{AppendResult, Body, ChangeError, Membership, Message, Role};
+use kontiki_raft::{AppendResult, Body, ChangeError, Membership, Message, Output, Role};
 use kontiki_types::{Incarnation, Index, Member, ReplicaId, Term};
 
 use crate::cluster::{Cluster, isolate, log_id, membership, ms, n};
@@ -346,4 +346,21 @@ fn only_a_current_leader_supersedes_a_replica() {
         cluster.deliver_all();
         assert_eq!(cluster.node(3).tombstone, is_removed);
     }
+}
+
+/// A removed replica may have a higher term than its group. It must still give way to its successor.
+#[test]
+fn leader_learns_the_higher_term_of_a_superseded_replica() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    cluster.elect(1);
+    cluster.crash_node(1);
+    cluster.elect(2);
+    let (to, body) = (Member { replica: ReplicaId(9), ..n(3) }, Body::Commit { commit: Index(0) });
+    let (now, raft) = (cluster.now, cluster.raft(3));
+    raft.receive(now, Message { from: n(1), to, term: Term(1), body });
+    let replies = std::iter::from_fn(|| raft.poll(now)).filter_map(|it| match it {
+        Output::Send(Message { from, to, term, body: Body::Stale }) => Some((from, to, term)),
+        _ => None,
+    });
+    assert_eq!(replies.collect::<Vec<_>>(), [(to, n(1), Term(2))]);
 }
