@@ -69,6 +69,20 @@ enum Watch {
     Modified,
 }
 
+/// The digest of one key's value in one database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RowValue {
+    row: usize,
+    digest: u64,
+}
+
+impl RowValue {
+    pub(super) fn is_accessed_by(self, operation: &Operation) -> bool {
+        self.row / KEYS == usize::from(operation.database)
+            && operation.keys & 1 << (self.row % KEYS) != 0
+    }
+}
+
 /// A state of the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct State {
@@ -93,6 +107,12 @@ impl State {
     /// Returns whether an operation has seen any of `keys` after the deadline.
     pub(super) fn is_past_deadline(&self, keys: KeySet) -> bool {
         self.past_deadline & keys != 0
+    }
+
+    /// Returns the values of the keys that exist.
+    pub(super) fn row_values(&self) -> impl Iterator<Item = RowValue> {
+        let values = self.values.iter().enumerate();
+        values.filter_map(|(row, value)| Some(RowValue { row, digest: value.as_ref()?.digest }))
     }
 
     fn notify_watchers(&mut self, row: usize) {

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
 
 use kontiki_types::{ClusterVersion, Instant};
 
 use super::history::{Action, History, Operation, Outcome};
-use super::model::{Model, State};
+use super::model::{Model, RowValue, State};
 use super::program::{Command, Container};
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
@@ -18,6 +19,8 @@ const STATES_MAX: usize = 200_000;
 
 /// The number of states after which the search restarts.
 const STATES_PER_ATTEMPT: usize = 2000;
+
+const ATTEMPTS: u64 = (STATES_MAX / STATES_PER_ATTEMPT) as u64;
 
 /// The cluster versions whose stream commands differ, newest first.
 const MODEL_VERSIONS: [ClusterVersion; 3] =
@@ -42,12 +45,13 @@ pub(super) fn check(history: &History) -> Checked {
         states_left: 0,
         longest: None,
         discrepancies_left: usize::MAX,
+        tabu: BTreeSet::new(),
     };
-    if search.run() {
+    if search.run(0..ATTEMPTS) {
         return Ok(());
     }
     let is_exhausted = search.states_left == 0;
-    if is_exhausted && search.deepen() {
+    if is_exhausted && (search.avoid_dead_ends() || search.deepen()) {
         return Ok(());
     }
     let property = if is_exhausted { "The check is conclusive" } else { "Strict serializability" };
@@ -71,6 +75,8 @@ struct Search<'a> {
     longest: Option<DeadEnd>,
     /// The number of further unlikely choices that the order may have; see [`Search::deepen`].
     discrepancies_left: usize,
+    /// The values that no state may have; see [`Search::avoid_dead_ends`].
+    tabu: BTreeSet<RowValue>,
 }
 
 /// A valid order that cannot be extended.
@@ -78,13 +84,15 @@ struct DeadEnd {
     order: Vec<usize>,
     /// The operations that could come next, with their outcomes in the model.
     mismatches: Vec<(usize, Outcome)>,
+    /// The values of those operations' keys.
+    suspects: Vec<RowValue>,
 }
 
 impl Search<'_> {
     /// Searches with randomized restarts, which keep the refuted states. A wrong early choice may show
     /// only in the final reads, and backtracking would revise it last.
-    fn run(&mut self) -> bool {
-        for attempt in 0..(STATES_MAX / STATES_PER_ATTEMPT) as u64 {
+    fn run(&mut self, attempts: Range<u64>) -> bool {
+        for attempt in attempts {
             let mut random = Random::new(attempt);
             for (rank, &id) in (0..).zip(&self.by_reply) {
                 self.ranks[id] = rank + random.between(0, attempt % 16);
@@ -100,13 +108,34 @@ impl Search<'_> {
         false
     }
 
+    /// Searches again, and bans the values at which each attempt gets stuck (tabu search). A wrong value
+    /// that only a late read reveals is then revised at once, and not after all orders of the rest.
+    fn avoid_dead_ends(&mut self) -> bool {
+        let longest = self.longest.take();
+        for attempt in 0..ATTEMPTS {
+            self.visited.clear();
+            if self.run(attempt..attempt + 1) {
+                return true;
+            }
+            let suspects = self.longest.take().map(|it| it.suspects).unwrap_or_default();
+            // A banned value may be right at another time.
+            if self.states_left > 0 || suspects.is_empty() {
+                self.tabu.clear();
+            } else {
+                self.tabu.extend(suspects);
+            }
+        }
+        (self.longest, self.tabu) = (longest, BTreeSet::new());
+        false
+    }
+
     /// Searches again with a rising limit on unlikely choices (limited discrepancy search): that an
     /// unknown outcome took effect, or that keys expired early. Both fit almost anywhere, so a
     /// depth-first search tries all their combinations before it revises an earlier choice.
     fn deepen(&mut self) -> bool {
         for count in 0..self.history.operations.len() {
             (self.discrepancies_left, self.visited) = (count, BTreeSet::new());
-            if self.run() {
+            if self.run(0..ATTEMPTS) {
                 return true;
             }
             if self.states_left == 0 {
@@ -118,6 +147,9 @@ impl Search<'_> {
 
     /// Returns whether the current order, which leads to `state`, can be completed.
     fn extend(&mut self, state: &State) -> bool {
+        if !self.tabu.is_empty() && state.row_values().any(|value| self.tabu.contains(&value)) {
+            return false;
+        }
         let operations = &self.history.operations;
         let first_pending = self.by_reply.iter().find(|&&id| !self.is_placed[id]);
         // An operation can come next only if it was invoked before every pending one returned.
@@ -201,7 +233,11 @@ impl Search<'_> {
             }
         }
         if self.longest.as_ref().is_none_or(|longest| longest.order.len() < self.order.len()) {
-            self.longest = Some(DeadEnd { order: self.order.clone(), mismatches });
+            let is_read = |value: &RowValue| {
+                mismatches.iter().any(|(id, _)| value.is_accessed_by(&operations[*id]))
+            };
+            let suspects = state.row_values().filter(is_read).collect();
+            self.longest = Some(DeadEnd { order: self.order.clone(), mismatches, suspects });
         }
         false
     }
