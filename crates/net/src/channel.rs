@@ -2,6 +2,8 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -15,6 +17,7 @@ use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Request, Status};
 
 use crate::auth::TOKEN;
+use crate::liveness::WatchedConnector;
 use crate::resolver::Resolver;
 use crate::security::{Secret, SecurityError, Tls};
 
@@ -129,6 +132,26 @@ pub fn connect_lazy_with_window(
 ) -> Result<Authenticated, SecurityError> {
     let endpoint = endpoint(address, tls)?.initial_stream_window_size(window_bytes);
     let channel = endpoint.connect_with_connector_lazy(connector(connect_timeout));
+    Ok(InterceptedService::new(channel, Token::new(token)))
+}
+
+/// Like [`connect_lazy_with_window`], for a link that may be congested: a connection fails only if it
+/// receives nothing at all. Adds the received bytes to `received`.
+///
+/// # Errors
+/// Fails if the TLS configuration or the address is invalid.
+#[doc(hidden)]
+pub fn connect_lazy_watched(
+    address: &str,
+    (token, tls): (Option<&Secret>, Option<&Tls>),
+    connect_timeout: Duration,
+    window_bytes: u32,
+    received: Arc<AtomicU64>,
+) -> Result<Authenticated, SecurityError> {
+    const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
+    let endpoint = endpoint(address, tls)?.initial_stream_window_size(window_bytes);
+    let connector = WatchedConnector { inner: connector(connect_timeout), received };
+    let channel = endpoint.keep_alive_timeout(NEVER).connect_with_connector_lazy(connector);
     Ok(InterceptedService::new(channel, Token::new(token)))
 }
 

@@ -24,6 +24,7 @@ mod import_epoch;
 mod incoming;
 mod key_form;
 mod live_security;
+mod liveness;
 mod node_addresses;
 mod peer;
 mod resolver;
@@ -35,7 +36,8 @@ pub mod unary;
 
 pub use certificate::{CertificateFault, CertificateReport};
 pub use channel::{
-    Authenticated, ConnectError, Token, connect, connect_lazy, connect_lazy_with_window,
+    Authenticated, ConnectError, Token, connect, connect_lazy, connect_lazy_watched,
+    connect_lazy_with_window,
 };
 pub use failure::{Failure, FailureCode, Outcome, never_sent};
 pub use import_epoch::{import_epoch_of, with_import_epoch};
