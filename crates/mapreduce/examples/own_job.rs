@@ -35,5 +35,6 @@ fn reduce(word: &[u8], lines: &mut Values<'_>, out: &mut Output<'_>) -> Result<(
 }
 
 fn main() -> ExitCode {
+    kontiki_mapreduce::driver::cancel_on_signals();
     kontiki_mapreduce::driver::main(map, reduce)
 }

@@ -15,8 +15,6 @@ use crate::rpc::proto::coordinator_client::CoordinatorClient;
 use crate::rpc::proto::{
     JobId, JobStatus, MapOutputsRequest, StatusRequest, SubmitRequest, WaitRequest,
 };
-use crate::runtime::{blocking_io, run_blocking};
-use crate::storage::store;
 use crate::worker::{MapOutputs, PeerConnections};
 
 /// The delay between attempts to reach the coordinator.
@@ -35,7 +33,8 @@ type Coordinator = CoordinatorClient<Authenticated>;
 
 /// The [`JobStatus`] state of a job that succeeded. State 0 means that the job is still running.
 pub const JOB_DONE: u32 = 1;
-const JOB_FAILED: u32 = 2;
+pub(crate) const JOB_FAILED: u32 = 2;
+pub(crate) const JOB_CANCELLED: u32 = 3;
 
 /// Options for submitting a job.
 #[derive(Clone, Debug)]
@@ -138,6 +137,18 @@ impl Client {
         Self { on_wait: Some(report), ..self }
     }
 
+    pub(crate) fn url(&self) -> &str {
+        &self.url
+    }
+
+    pub(crate) fn security(&self) -> &Security {
+        &self.security
+    }
+
+    pub(crate) fn unreachable(&self, reason: &str) -> ClientError {
+        ClientError::Unreachable { url: self.url.clone(), why: reason.to_owned() }
+    }
+
     /// Repeats `call` while the coordinator is unreachable, for at most `limit`.
     async fn retry<T>(
         &self,
@@ -217,69 +228,6 @@ impl Client {
         Ok(status)
     }
 
-    /// Submits a job and waits for it to end, tolerating coordinator restarts. Then removes the
-    /// reduce tasks' temporary files and, unless the job succeeded, its output. A job whose parts
-    /// do not all appear in this machine's output directory counts as failed.
-    ///
-    /// # Errors
-    /// See [`ClientError`]. A failed or cancelled job is not an error: check the returned state.
-    pub async fn run(
-        &self,
-        description: &Description,
-        options: &SubmitOptions,
-    ) -> Result<JobStatus, ClientError> {
-        let _views = store::keep_views_alive(&description.maps, true);
-        let fenced = description.clone();
-        let fenced = run_blocking(move || fenced.into_prepared()).await;
-        let description = &Arc::new(fenced.map_err(std::io::Error::other)??);
-        let job = self.submit(description, options).await?;
-        let result = loop {
-            match self.poll(job, options.patience).await {
-                Ok(status) if status.state == 0 => {}
-                result => break result,
-            }
-        };
-        if description.profile.has_job_commit
-            && matches!(result, Err(ClientError::Unreachable { .. }))
-        {
-            // The job completes by itself once the coordinator is back.
-            return result;
-        }
-        let result = match result {
-            // The parts of a wave are named after its items.
-            Ok(status)
-                if status.state == JOB_DONE && description.profile.item_retries.is_none() =>
-            {
-                let checked = Arc::clone(description);
-                Ok(match blocking_io(move || checked.check_parts()).await {
-                    Ok(()) => status,
-                    Err(error) => {
-                        JobStatus { state: JOB_FAILED, error: error.to_string(), ..status }
-                    }
-                })
-            }
-            other => other,
-        };
-        let is_done = result.as_ref().is_ok_and(|status| status.state == JOB_DONE);
-        let (work, outputs) = (description.work(), description.outputs());
-        let destination = description.destination();
-        let cleanup = run_blocking(move || {
-            if let Some(work) = work {
-                // Best effort: leftovers are unused, and their name marks them as temporary.
-                let _ = std::fs::remove_dir_all(work);
-            }
-            if let Ok(destination) = destination {
-                // There are no more writers, so leftover fence keys are harmless.
-                let _ = destination.end(outputs);
-                if !is_done {
-                    destination.remove_outputs(outputs);
-                }
-            }
-        });
-        let _ = cleanup.await;
-        result
-    }
-
     /// Cancels a job.
     ///
     /// # Errors
@@ -341,7 +289,7 @@ impl Client {
             let reason = self.transient_cause(status)?;
             remaining -= 1;
             if remaining == 0 {
-                return Err(ClientError::Unreachable { url: self.url.clone(), why: reason });
+                return Err(self.unreachable(&reason));
             }
         }
     }

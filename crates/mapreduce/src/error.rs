@@ -26,6 +26,23 @@ impl From<&str> for UserError {
     }
 }
 
+/// The error of a job whose fence is gone.
+#[derive(Debug, thiserror::Error)]
+#[error("the output was removed while the job ran, or another job has taken it over")]
+pub(crate) struct FenceLost;
+
+impl FenceLost {
+    pub(crate) fn is(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|inner| inner.is::<Self>())
+    }
+}
+
+impl From<FenceLost> for io::Error {
+    fn from(error: FenceLost) -> Self {
+        Self::other(error)
+    }
+}
+
 /// The location of a record in the input.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordLocation {

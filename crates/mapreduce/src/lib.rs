@@ -1,7 +1,7 @@
 //! The MapReduce engine: the user API, task execution, and the coordinator and worker services.
 //!
 //! - [`api`]: the mapper, combiner, reducer and partitioner traits.
-//! - [`driver`]: a complete `main` for a program with a custom job.
+//! - [`driver`]: a job's ownership of its output, and a complete `main` for a program with a custom job.
 //! - [`apps`], [`streaming`], [`table`]: built-in jobs, Hadoop Streaming and table queries.
 //! - [`job`]: job descriptions, and the registry of a program's custom jobs.
 //! - [`input`], [`output`]: input splits and line readers; output destinations.

@@ -12,14 +12,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{self, Duration};
 
 use kontiki_schedule::{
     Assignment, AttemptId, AttemptRef, Cause, Config, Counts, Failure, Heartbeat, JobId, JobLimits,
-    JobSpec, NoJournal, Outcome, Output, Phase, Registration, Report, Scheduler, Verdict, Work,
-    WorkerEpoch, WorkerId, persist,
+    JobSpec, MapDigest, NoJournal, Outcome, Output, Phase, Registration, Report, Scheduler,
+    Verdict, Work, WorkerEpoch, WorkerId, persist,
 };
 use kontiki_types::{CollectBTree, Instant};
 
@@ -95,7 +95,7 @@ pub enum JobError {
 }
 
 /// The default number of failures of one task that fails the job.
-const FAILURES_MAX: u32 = 4;
+pub(crate) const FAILURES_MAX: u32 = 4;
 
 /// The limit on machine-level failures, such as a full disk, per task.
 const LOSSES_MAX: u32 = 4;
@@ -137,6 +137,7 @@ struct JobMonitor<'a> {
     files: &'a InputFiles,
     cancelled: Arc<AtomicBool>,
     counts_input: bool,
+    digest: OnceLock<MapDigest>,
 }
 
 impl Monitor for JobMonitor<'_> {
@@ -148,6 +149,10 @@ impl Monitor for JobMonitor<'_> {
 
     fn input_files(&self) -> Option<&InputFiles> {
         Some(self.files)
+    }
+
+    fn digested(&self, digest: MapDigest) {
+        let _ = self.digest.set(digest);
     }
 
     fn is_cancelled(&self) -> bool {
@@ -185,6 +190,20 @@ pub fn run_with_attempts(
     attempts: u32,
     progress: &Progress,
 ) -> Result<Summary, JobError> {
+    let destination = Destination::parse(job.output).map_err(|error| {
+        JobError::Failed(format!("the output {}: {error}", job.output.display()))
+    })?;
+    run_into(job, destination, names, attempts, progress)
+}
+
+/// Like [`run_with_attempts`], but writes to the job's output through `destination`.
+pub(crate) fn run_into(
+    job: &LocalJob<'_>,
+    destination: Destination,
+    names: Names,
+    attempts: u32,
+    progress: &Progress,
+) -> Result<Summary, JobError> {
     let config = Config {
         // Threads neither fail independently nor straggle, so disable leases and backups.
         lease: Duration::from_secs(1 << 32),
@@ -201,10 +220,8 @@ pub fn run_with_attempts(
         scheduler.submit(spec, Instant(0)).map_err(|error| JobError::Failed(error.to_string()))?;
     let mut limits = JobLimits::default();
     limits.has_identical_workers = true;
+    limits.has_irrevocable_commits = matches!(destination, Destination::Keys(_));
     scheduler.set_limits(id, limits);
-    let destination = Destination::parse(job.output).map_err(|error| {
-        JobError::Failed(format!("the output {}: {error}", job.output.display()))
-    })?;
     let runner = Runner {
         job,
         names,
@@ -357,7 +374,8 @@ impl Runner<'_> {
     }
 
     fn monitor(&self, stop: Arc<AtomicBool>, counts_input: bool) -> JobMonitor<'_> {
-        JobMonitor { progress: self.progress, files: &self.files, cancelled: stop, counts_input }
+        let (progress, files) = (self.progress, &self.files);
+        JobMonitor { progress, files, cancelled: stop, counts_input, digest: OnceLock::new() }
     }
 
     fn run_map(&self, worker: WorkerId, assignment: &Assignment, stop: Arc<AtomicBool>) {
@@ -378,7 +396,9 @@ impl Runner<'_> {
             Ok(output) => {
                 let file = output.file.clone();
                 self.lock().outputs.insert(id.attempt, output);
-                match self.report(worker, id, Report::MapDone(Default::default())) {
+                let mut counters = kontiki_schedule::Counters::new();
+                monitor.digest.get().inspect(|digest| digest.add_to(&mut counters));
+                match self.report(worker, id, Report::MapDone(counters)) {
                     Verdict::Accepted => {
                         let previous = self.lock().accepted.insert(id.task.number, id.attempt);
                         // Do not count a re-executed map task twice.
@@ -422,11 +442,11 @@ impl Runner<'_> {
         match result {
             Ok(output) => {
                 let file = output.file.clone();
-                if self.commit_output(worker, id, &file, None, |state| {
-                    state.reduce_outputs.insert(id.task.number, output);
-                }) {
-                    self.progress.reduces_done.fetch_add(1, Relaxed);
-                }
+                self.commit_output(worker, id, &file, None, |state| {
+                    // A task commits again if a map's output has changed.
+                    let is_new = state.reduce_outputs.insert(id.task.number, output).is_none();
+                    self.progress.reduces_done.fetch_add(u64::from(is_new), Relaxed);
+                });
             }
             Err(TaskError::Shuffle(error)) => {
                 let map = error.map();

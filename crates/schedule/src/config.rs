@@ -14,13 +14,13 @@ pub struct Config {
     /// The interval of [`Scheduler::tick`](crate::Scheduler::tick). Default 200 ms.
     pub tick: Duration,
     /// The straggler threshold, as a percentage of the phase's median duration. An attempt that
-    /// runs this long gets a backup. 0 disables backups. Default 300, since a job's tasks vary
+    /// runs this long gets a backup. 0 disables all backups. Default 300, since a job's tasks vary
     /// naturally.
     pub backup_percent: u32,
     /// The minimum age at which an attempt gets a backup. Default 300 ms.
     pub backup_age_min: Duration,
-    /// The maximum fraction of a phase's tasks that get a backup, in thousandths and rounded up.
-    /// Default 100.
+    /// The maximum fraction of a phase's tasks that get a backup as stragglers, in thousandths and
+    /// rounded up. Default 100.
     pub backups_permille: u32,
     /// The number of consecutive failures on one worker after which a job avoids it, as long as
     /// another worker is usable. Default 3.
@@ -30,7 +30,7 @@ pub struct Config {
     pub losses_max: u32,
     /// How long an attempt may make no progress before it counts as failed. Default: no limit.
     pub stall: Option<Duration>,
-    /// The number of ended jobs to retain. Default 100.
+    /// The number of jobs to retain after their end. The one that ended first is evicted. Default 100.
     pub ended_jobs_kept: usize,
 }
 
@@ -80,6 +80,12 @@ pub struct JobLimits {
     /// Whether a worker must mark the output as complete before the job ends. See
     /// [`Scheduler::awaits_job_commit`](crate::Scheduler::awaits_job_commit).
     pub has_job_commit: bool,
+    /// Whether a later commit cannot replace a task's output, as with keys in a store. The reduce phase
+    /// then cannot restart after its first grant.
+    pub has_irrevocable_commits: bool,
+    /// An id of the output, if no two live jobs may share it. See
+    /// [`Scheduler::writer_of`](crate::Scheduler::writer_of).
+    pub exclusive_output: Option<u64>,
 }
 
 /// The crashes after which an item is set aside.

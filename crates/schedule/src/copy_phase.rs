@@ -21,6 +21,9 @@ const FAILURES_MIN: u32 = 3;
 /// that it reaches nobody.
 const WORKERS_TRIED_MAX: usize = 8;
 
+/// The number of calls in a row that may break off within their first output before they count as failed.
+const INTERRUPTIONS_MAX: u32 = 10;
+
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The most unreadable outputs in one report.
@@ -76,6 +79,8 @@ struct Holder {
     /// The start of the call in progress.
     called_at: Option<Instant>,
     outage: Option<Outage>,
+    /// The number of interrupted calls since the last one that delivered an output.
+    interruptions: u32,
 }
 
 /// A series of failed calls.
@@ -185,10 +190,18 @@ impl CopyPhase {
             (outage.failed_at, outage.failures, outage.error) = (now, outage.failures + 1, error);
             return;
         }
-        holder.outage = None;
+        (holder.outage, holder.interruptions) = (None, 0);
         for outage in self.holders.values_mut().filter_map(|it| it.outage.as_mut()) {
             outage.is_confirmed |= worker != self.me;
         }
+    }
+
+    /// Ends a call that has received data, but no whole output. Its worker is alive, so this counts as a
+    /// failure only if it keeps happening.
+    pub fn end_interrupted_call(&mut self, worker: WorkerId, error: String, now: Instant) {
+        let count = self.holders.get(&worker).map_or(0, |it| it.interruptions) + 1;
+        self.end_call(worker, if count > INTERRUPTIONS_MAX { Err(error) } else { Ok(()) }, now);
+        self.holders.entry(worker).or_default().interruptions = count;
     }
 
     /// Returns whether a needed worker fails, and the fault could be this reducer's own.

@@ -7,8 +7,11 @@ pub const COUNTERS_MAX: usize = 1000;
 /// The byte length to which group and counter names are truncated.
 pub const NAME_BYTES_MAX: usize = 256;
 
+/// The group of the framework's own counters.
+pub(crate) const BUILT_IN: &str = "kontiki";
+
 /// The group and name of the counter that marks a task's output as the report of a failed item.
-pub(crate) const FAILED_ITEMS: (&str, &str) = ("kontiki", "items_failed");
+pub(crate) const FAILED_ITEMS: (&str, &str) = (BUILT_IN, "items_failed");
 
 /// Counter values, ordered by group and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

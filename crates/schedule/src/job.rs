@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use kontiki_types::Instant;
 
 use crate::health::WorkerHealth;
+use crate::restarts::Restarts;
 use crate::task::Tasks;
 use crate::worker::truncate;
 use crate::{
-    AttemptId, Counters, JobId, JobLimits, JobSpec, Outcome, Phase, Task, TaskId, WorkerId,
+    AttemptId, AttemptRef, Counters, JobId, JobLimits, JobSpec, MapDigest, Outcome, Phase, Task,
+    TaskId, WorkerId,
 };
 
 /// The number of most recent errors retained per job.
@@ -26,7 +28,10 @@ pub(crate) struct Job {
     /// The map tasks in the order in which their outputs were accepted, each with the journal batch
     /// that records the acceptance.
     pub(crate) outputs: Vec<(u32, u64)>,
-    pub(crate) counters: Counters,
+    pub(crate) map_counters: Counters,
+    /// The counters of the reduce tasks, which a restart discards.
+    pub(crate) reduce_counters: Counters,
+    pub(crate) restarts: Restarts,
     /// The records of the registered workers that have run one of its tasks.
     pub(crate) health: BTreeMap<WorkerId, WorkerHealth>,
     /// The scheduler's count of attempts at this job's latest assignment.
@@ -68,7 +73,9 @@ impl Job {
             maps,
             reduces,
             outputs: Vec::new(),
-            counters: Counters::new(),
+            map_counters: Counters::new(),
+            reduce_counters: Counters::new(),
+            restarts: Restarts::default(),
             health: BTreeMap::new(),
             last_served: 0,
             active_at: now,
@@ -130,11 +137,48 @@ impl Job {
         self.errors.push_back(error);
     }
 
-    /// Adds an attempt's counters to the job's, unless the task was already counted.
+    /// Returns the attempt that holds the task's grant, perhaps from before a coordinator restart.
+    pub(crate) fn grant(&self, task: TaskId) -> Option<AttemptId> {
+        let old = || self.old_grants.get(&task).map(|(holder, _)| *holder);
+        self.task(task)?.granted.or_else(old)
+    }
+
+    /// Returns whether a reduce attempt may have read map output that has changed since.
+    pub(crate) fn is_stale(&self, id: AttemptRef) -> bool {
+        id.task.phase == Phase::Reduce && id.attempt < self.restarts.valid_from
+    }
+
+    /// Records the digest among an attempt's counters. Adds the others to the job's, unless the task
+    /// was already counted.
     pub(crate) fn add_counters(&mut self, task: TaskId, counters: &Counters) {
-        if self.tasks_mut(task.phase).count_once(task.number) {
-            self.counters.merge(counters);
+        if let Some((state, digest)) = self.task_mut(task).zip(MapDigest::of(counters)) {
+            state.digest = digest;
         }
+        if !self.tasks_mut(task.phase).count_once(task.number) {
+            return;
+        }
+        let sums = match task.phase {
+            Phase::Map => &mut self.map_counters,
+            Phase::Reduce => &mut self.reduce_counters,
+        };
+        for (group, name, amount) in counters.iter() {
+            if !MapDigest::is_counter(group, name) {
+                sums.add(group, name, amount);
+            }
+        }
+    }
+
+    /// Returns the counters of both phases.
+    pub(crate) fn counters(&self) -> Counters {
+        let mut counters = self.map_counters.clone();
+        counters.merge(&self.reduce_counters);
+        counters
+    }
+
+    /// Discards the results of the finished reduce tasks.
+    pub(crate) fn reset_reduces(&mut self) {
+        self.reduces.reset();
+        self.reduce_counters = Counters::new();
     }
 
     /// Ends the job and frees the state that only a live job needs.

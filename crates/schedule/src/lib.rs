@@ -26,7 +26,9 @@
 //! - A task that writes job output (a reduce, or a map in a map-only job) writes it under a
 //!   temporary name and then requests permission to commit. One attempt gets the *grant*, moves its
 //!   output into place, and reports it as *committed*.
-//! - A straggler gets a speculative *backup* attempt, and the first attempt to finish wins.
+//! - A straggler or a task without progress gets a speculative *backup* attempt, and the first attempt
+//!   to finish wins.
+//! - If a map's second output differs from its first, the reduce phase restarts.
 //! - Jobs share the slots fairly. A failed task is retried on another worker, and a worker that keeps
 //!   failing is avoided. [`JobLimits`] adds backoff, and contains tasks that kill their workers.
 //!
@@ -35,9 +37,10 @@
 //!   be dead or its worker's lease has expired.
 //! - Everything acknowledged to a worker or client is durable: submissions, accepted outputs,
 //!   grants, commits and job outcomes.
-//! - A task's counters are counted exactly once, however many of its attempts are accepted.
+//! - A task's counters are counted exactly once, however many of its attempts are accepted: a map's
+//!   from its first accepted attempt, and a reduce's from its last.
 //! - An attempt that reports complete output is accepted even if it was considered lost, unless
-//!   another attempt was accepted first.
+//!   another attempt was accepted first, or its input has changed.
 //! - Memory use is proportional to the tasks, workers and running attempts, never to maps ×
 //!   reduces.
 //!
@@ -51,6 +54,9 @@ mod compat;
 mod config;
 mod copy_phase;
 mod counters;
+mod digest;
+#[doc(hidden)]
+pub mod driver;
 mod durations;
 mod health;
 mod ids;
@@ -59,6 +65,7 @@ mod outcome;
 mod output;
 mod persist;
 mod record;
+mod restarts;
 mod retry;
 mod scheduler;
 mod task;
@@ -67,6 +74,7 @@ mod worker;
 pub use config::{Config, JobLimits, JobSpec, SLOTS_MAX, TASKS_MAX};
 pub use copy_phase::{CopyPhase, CopyReport, CopyStage, UnreachableWorker};
 pub use counters::{COUNTERS_MAX, Counters, NAME_BYTES_MAX};
+pub use digest::MapDigest;
 pub use ids::{
     AttemptId, AttemptRef, JobId, ParseJobIdError, Phase, TaskId, WorkerEpoch, WorkerId,
 };

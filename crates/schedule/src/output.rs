@@ -61,7 +61,8 @@ pub struct Assignment {
     pub skip: Vec<u64>,
     /// For a reduce task, the position up to which the worker must read
     /// [`Scheduler::map_outputs`](crate::Scheduler::map_outputs) to have an output for every map
-    /// task. For an item, the number of attempts left, including this one. Otherwise 0.
+    /// task, or 0 if it must not use what it has read for other attempts. For an item, the number of
+    /// attempts left, including this one. Otherwise 0.
     pub outputs: u64,
 }
 

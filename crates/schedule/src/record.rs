@@ -55,7 +55,8 @@ pub enum Record {
         /// The job's outcome.
         outcome: Outcome,
     },
-    /// A job's accumulated counters, in a checkpoint.
+    /// A job's accumulated counters, in a checkpoint. With reserved names, they are the digest of a lost
+    /// map instead, or record a restart of the reduce phase.
     Counted {
         /// The job.
         job: JobId,

@@ -14,7 +14,7 @@ use kontiki_types::{CollectBTree, Instant};
 use crate::bisect::{Bisect, Step};
 use crate::durations::Durations;
 use crate::retry::{FAILED_WORKERS_MAX, Retry};
-use crate::{AttemptId, WorkerId};
+use crate::{AttemptId, MapDigest, WorkerId};
 
 /// The number of crashes after which a task runs alone. One crash is usually a coincidence.
 const CRASHES_BEFORE_ISOLATION: u8 = 2;
@@ -24,6 +24,8 @@ const CRASHES_BEFORE_ISOLATION: u8 = 2;
 pub(crate) struct Task {
     /// The accepted attempt, and the worker that ran it.
     pub(crate) accepted: Option<(AttemptId, WorkerId)>,
+    /// The digest of a map's latest accepted output, even if that is lost.
+    pub(crate) digest: MapDigest,
     /// The attempt that holds the commit grant.
     pub(crate) granted: Option<AttemptId>,
     /// The running attempts.
@@ -38,6 +40,8 @@ pub(crate) struct Task {
     pub(crate) crashes: u8,
     /// Whether the task is an item that has killed too many workers to run again.
     pub(crate) is_abandoned: bool,
+    /// Whether the task has run out of disk space on every worker.
+    pub(crate) lacks_space: bool,
     /// The number of failed fetches of the accepted output.
     pub(crate) fetch_failures: u8,
     /// The number of its outputs that a live worker could not deliver.
@@ -48,7 +52,7 @@ pub(crate) struct Task {
 
 impl Task {
     pub(crate) fn is_isolated(&self) -> bool {
-        self.crashes >= CRASHES_BEFORE_ISOLATION && !self.is_abandoned
+        (self.crashes >= CRASHES_BEFORE_ISOLATION || self.lacks_space) && !self.is_abandoned
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -211,6 +215,11 @@ impl Tasks {
         workers.push(worker);
     }
 
+    /// Clears [`Tasks::failed_workers`], so that the task tries each worker again.
+    pub(crate) fn clear_failed_workers(&mut self, number: u32) {
+        self.retries.entry(number).or_default().failed_on.clear();
+    }
+
     /// Advances the task's search by the result of its current probe.
     pub(crate) fn record_probe(&mut self, number: u32, failed: bool) -> Option<Step> {
         if let Some(retry) = self.retries.get_mut(&number) {
@@ -251,7 +260,7 @@ impl Tasks {
         if task.accepted.replace((attempt, worker)).is_none() {
             self.done += 1;
         }
-        (task.fetch_failures, task.crashes) = (0, 0);
+        (task.fetch_failures, task.crashes, task.lacks_space) = (0, 0, false);
         let running = std::mem::take(&mut task.running);
         self.dequeue(number);
         self.retries.remove(&number);
@@ -269,6 +278,16 @@ impl Tasks {
                 self.enqueue(number);
             }
         }
+    }
+
+    /// Discards the results and counters of all finished tasks.
+    pub(crate) fn reset(&mut self) {
+        for number in 0..self.count() {
+            self.counts.lost += u64::from(self.get(number).is_some_and(Task::is_done));
+            self.lose(number);
+        }
+        self.list.iter_mut().for_each(|task| task.counted = false);
+        self.counted = 0;
     }
 
     /// Marks the task as counted. Returns false if it already was.

@@ -115,6 +115,21 @@ pub struct Failure {
     pub cause: Cause,
 }
 
+/// The start of the error of an attempt whose disk is full.
+const NO_SPACE: &str = "out of disk space: ";
+
+impl Failure {
+    /// Creates the failure of an attempt whose disk is full.
+    #[doc(hidden)]
+    pub fn no_space(details: &str) -> Self {
+        Self { error: format!("{NO_SPACE}{details}"), cause: Cause::Worker }
+    }
+
+    pub(crate) fn is_no_space(&self) -> bool {
+        self.cause == Cause::Worker && self.error.starts_with(NO_SPACE)
+    }
+}
+
 /// The cause of a failed attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {

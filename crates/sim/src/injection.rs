@@ -42,6 +42,8 @@ pub fn run_of(bug: InjectedBug) -> fn(u64) -> Checked {
         InjectedBug::ToldBeforeDurable
         | InjectedBug::GrantForgotten
         | InjectedBug::WorkerLeaseIgnored => mapreduce_cluster::moments,
+        InjectedBug::DigestIgnored => mapreduce_cluster::random,
+        InjectedBug::ForgottenJobDeleted => mapreduce_cluster::short_jobs,
         InjectedBug::AnyErrorIsDamage => files::one_is_refused,
         InjectedBug::LevelIgnored => |seed| Upgrade { shards: 0 }.run(seed),
         InjectedBug::PairReordered => chains::keeps_its_order,

@@ -80,6 +80,7 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<()> {
         bail!("--takeover must be between 0.5 and 3600 seconds");
     }
     let takeover = Duration::from_secs_f64(args.takeover);
+    let backup_after = parse_timeout(args.schedule.backup_after).context("--backup-after")?;
     runtime()?.block_on(async {
         let mut coordinator = match &args.journal {
             None => Coordinator::start(config)?,
@@ -94,6 +95,7 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<()> {
                 }
             }
         };
+        coordinator.set_backup_after(backup_after).await;
         let http = coordinator.http_address().map(|http| format!("  http {http}"));
         println!("listening  grpc {}{}", coordinator.address(), http.unwrap_or_default());
         tokio::select! {

@@ -1,20 +1,18 @@
 //! Jobs that run without their driver, and `kontiki mr wait`.
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
-use kontiki_mapreduce::client::{ClientError, JOB_DONE};
+use kontiki_mapreduce::client::JOB_DONE;
+use kontiki_mapreduce::driver::remote::describe_failure;
+use kontiki_mapreduce::driver::takeover::remove_job_files;
 use kontiki_mapreduce::output::descriptor::check_complete;
-use kontiki_schedule::JobId;
 use serde_json::Value;
 
 use super::access::AccessArgs;
 use super::cluster::{runtime, select_job};
-use super::remote::{
-    ProgressLine, RECONNECT_TIMEOUT, connect, failure, print_summary, summary_json,
-};
+use super::remote::{ProgressLine, RECONNECT_TIMEOUT, connect, print_summary, summary_json};
 
 #[derive(Args, Debug)]
 #[command(
@@ -47,9 +45,9 @@ pub(super) fn wait(args: &WaitArgs) -> Result<()> {
             match client.poll(job, RECONNECT_TIMEOUT).await? {
                 status if status.state == 0 => progress.update(&status),
                 status if status.state == JOB_DONE => {
-                    return Ok((status, client.job_status(job).await?));
+                    return anyhow::Ok((status, client.job_status(job).await?));
                 }
-                status => return Err(failure(&status)),
+                status => bail!("{}", describe_failure(&status)),
             }
         }
     })?;
@@ -66,24 +64,11 @@ pub(super) fn wait(args: &WaitArgs) -> Result<()> {
             output.display()
         );
     }
+    remove_job_files(output);
     let seconds = details["seconds"].as_f64().unwrap_or_default();
     print_summary(&status, output, seconds, args.quiet);
     if args.json {
         println!("{}", summary_json(&status, seconds));
     }
     Ok(())
-}
-
-/// Fails if a detached job may still be writing to its output.
-pub(super) fn check_ended(access: &AccessArgs, url: &str, job: u64) -> Result<()> {
-    runtime()?.block_on(async {
-        match connect(url, &access.client()?)?.wait(job, Duration::ZERO).await {
-            Ok(status) if status.state == 0 => bail!(
-                "job {} still writes to it\nhint: use `kontiki mr wait` or `kontiki mr cancel`",
-                JobId(job)
-            ),
-            Ok(_) | Err(ClientError::NoJob) => Ok(()),
-            Err(error) => bail!("job {} may still write to it: {error}\nhint: choose another output, or empty this one", JobId(job)),
-        }
-    })
 }

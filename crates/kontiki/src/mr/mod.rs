@@ -9,9 +9,7 @@ mod each;
 mod export;
 mod front_end;
 mod hadoop;
-mod interrupt;
 mod options;
-mod output_lock;
 mod plan;
 mod progress;
 mod remote;
@@ -32,7 +30,7 @@ use crate::config::{Size, parse_size};
 use crate::memory;
 use access::{AccessArgs, ServerArgs, StoreArgs};
 pub(crate) use hadoop::{AlreadyReported, arguments};
-pub(crate) use interrupt::Interrupted;
+pub(crate) use kontiki_mapreduce::driver::interrupt::Interrupted;
 
 #[derive(Args, Debug)]
 pub(crate) struct MrArgs {
@@ -333,7 +331,10 @@ struct ScheduleArgs {
     /// Consider a worker dead after this many seconds without a heartbeat.
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS")]
     lease: f64,
-    /// Disable speculative backup attempts for stragglers.
+    /// Start a backup attempt for a task that has made no progress for this many seconds.
+    #[arg(long, default_value_t = 10.0, value_name = "SECONDS")]
+    backup_after: f64,
+    /// Disable speculative backup attempts.
     #[arg(long)]
     no_backups: bool,
 }

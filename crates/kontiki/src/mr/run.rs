@@ -1,37 +1,37 @@
 //! `kontiki mr run`: job validation and planning, and local execution.
 
-use std::fs;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::apps::sample;
+use kontiki_mapreduce::driver::interrupt::{GRACE_PERIOD, Interrupt};
+use kontiki_mapreduce::driver::ownership::OwnedOutput;
+use kontiki_mapreduce::driver::takeover::check_output;
+use kontiki_mapreduce::driver::threads::{self, ThreadOptions};
 use kontiki_mapreduce::input::{
-    InputFile, MapTask, enable_legacy_text, first_without_utf8, inspect_objects, plan, plan_lines,
+    InputFile, MapTask, PinnedObjects, enable_legacy_text, first_without_utf8, inspect_objects,
+    plan, plan_lines,
 };
-use kontiki_mapreduce::job::completion::remove_work_dir;
+use kontiki_mapreduce::job::description::Description;
 use kontiki_mapreduce::job::registry::Jobs;
 use kontiki_mapreduce::job::spec::{Application, REDUCES};
-use kontiki_mapreduce::local::{self, LocalJob, Progress, Summary};
-use kontiki_mapreduce::output::destination::Destination;
-use kontiki_mapreduce::output::{descriptor, upstream};
+use kontiki_mapreduce::local::Progress;
+use kontiki_mapreduce::output::upstream;
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::store::{self, is_store};
-use kontiki_mapreduce::streaming::each::ITEMS_FILE;
 use kontiki_mapreduce::streaming::{
     Commands, Fields, LOGS, ORDER, Order, RAW_LINES, ROWS, ShippedFile, TIME_LIMIT, check_command,
 };
 use kontiki_mapreduce::table::{RowFormat, align_to_rows};
-use kontiki_mapreduce::task::{MEMORY_BYTES_MIN, Program, create_dir_synced};
+use kontiki_mapreduce::task::{MEMORY_BYTES_MIN, Program};
+use kontiki_schedule::driver::Ending;
 
 use super::front_end::JobStats;
-use super::interrupt::{GRACE_PERIOD, Interrupt};
-use super::output_lock::{self, OutputLock};
-use super::plan::{Plan, work_dir};
+use super::plan::{Plan, work_dir, worker_count};
 use super::progress::with_progress;
 use super::report::{RunTotals, format_summary, print_counters, summary_json};
 use super::{App, RunArgs, cat, options, tables};
@@ -88,32 +88,16 @@ pub(super) fn run_command(mut args: RunArgs) -> Result<()> {
 
 pub(super) fn run(args: &RunArgs) -> Result<()> {
     let start = Instant::now();
-    let mut plan = prepare(args)?;
-    let program = Jobs::new().program(&plan.application)?;
-    let is_dir = !is_url(args.output.as_os_str().as_bytes());
-    let created = is_dir && create_output_dir(&args.output)?;
-    if is_dir && plan.lock.is_none() {
-        plan.lock = OutputLock::acquire(&args.output)?;
+    let _pinned = PinnedObjects::begin();
+    let plan = prepare(args)?;
+    let program = Jobs::new().program(&plan.description.application)?;
+    if args.sequential {
+        run_sequential(args, plan, &*program)
+    } else if args.processes || args.coordinator.is_some() {
+        super::remote::run(args, plan, start)
+    } else {
+        run_local(args, plan, &*program, start)
     }
-    let result = plan.mark_unfinished().and_then(|()| {
-        if args.sequential {
-            run_sequential(args, &plan, &*program, created)
-        } else if args.processes || args.coordinator.is_some() {
-            super::remote::run(args, &mut plan, start)
-        } else {
-            run_local(args, &plan, &program, start)
-        }
-    });
-    if result.is_err() && !plan.is_detached {
-        plan.discard_description();
-    }
-    // Release the lock first, since its file is in the output directory.
-    drop(plan);
-    if result.is_err() && created {
-        // Remove the directory that this run created, unless it has gained contents.
-        let _ = fs::remove_dir(&args.output);
-    }
-    result
 }
 
 /// Validates the arguments, inputs and output, and plans the tasks. No task runs before this
@@ -157,7 +141,7 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         bail!("grep and sort output lines, not key/value pairs: use a directory as the output");
     }
     // The arguments are valid. Next, check the output and list the inputs.
-    let lock = check_output(args)?;
+    check_output(&args.output, &args.access.client()?)?;
     let inputs: Vec<&[u8]> = args.input.iter().map(|input| input.as_bytes()).collect();
     let mut files = upstream::list(&inputs)?;
     let (warnings, mut inherited) =
@@ -199,19 +183,14 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         None => build_application(args, &files, &mut tasks, reduces)?,
     };
     let views = store::keep_views_alive(&tasks, true);
-    let (names, output) = (args.output_names.into(), args.output.clone());
-    Ok(Plan {
-        files,
-        tasks,
-        reduces,
-        application,
-        inherited,
-        lock,
-        names,
-        output,
-        views,
-        is_detached: false,
-    })
+    let description = Description::new(application, tasks, reduces, &args.output);
+    let description = match description.with_names(args.output_names.into()) {
+        description if args.coordinator.is_some() => description.with_job_commit(inherited),
+        description => description.with_inherited(inherited),
+    };
+    // A plan may have millions of files.
+    let files = if args.sequential { files } else { Vec::new() };
+    Ok(Plan { files, description, views })
 }
 
 /// Validates a streaming job's commands, and returns its number of reduce tasks.
@@ -323,125 +302,43 @@ fn build_application(
     })
 }
 
-/// Checks that the output is empty, after removing any leftovers of a killed run. If that run's
-/// remote job went on to succeed, its output is a result, and is kept.
-fn check_output(args: &RunArgs) -> Result<Option<OutputLock>> {
-    let output = args.output.as_path();
-    let context = || format!("the output {}", output.display());
-    let destination = Destination::parse(output).with_context(context)?;
-    let is_dir = matches!(destination, Destination::Folder(_));
-    if output.join(ITEMS_FILE).exists() {
-        bail!("the output {} belongs to `mr each`\nhint: choose another one", output.display());
-    }
-    let mut lock = if is_dir { OutputLock::acquire_stale(output)? } else { None };
-    let job = lock.as_ref().and_then(OutputLock::job);
-    if let Some((url, job)) =
-        job.as_ref().filter(|_| lock.as_ref().is_some_and(OutputLock::is_detached))
-        && let Err(error) = super::detached::check_ended(&args.access, url, *job)
-    {
-        lock.into_iter().for_each(OutputLock::detach);
-        return Err(error.context(context()));
-    }
-    if let Some((url, job)) = job
-        && super::remote::cancel_abandoned(&args.access, output, &url, job)?
-    {
-        remove_work_dir(&output.join("_work"))?;
-        descriptor::finish_abandoned(output).with_context(context)?;
-        lock = None;
-    }
-    if let Some(lock) = &lock {
-        lock.clear()?;
-    }
-    let is_empty = match &lock {
-        Some(lock) => lock.is_only_entry().with_context(context)?,
-        None => destination.is_empty().with_context(context)?,
-    };
-    if !is_empty {
-        bail!(
-            "the output {} is not empty\nhint: choose another one, or empty it",
-            output.display()
-        );
-    }
-    Ok(lock)
-}
-
-/// Creates the output directory durably. Returns `false` if it already existed.
-fn create_output_dir(output: &Path) -> Result<bool> {
-    if output.is_dir() {
-        return Ok(false);
-    }
-    let result = create_dir_synced(output);
-    result.with_context(|| format!("cannot create the output directory {}", output.display()))?;
-    Ok(true)
-}
-
-fn run_sequential(args: &RunArgs, plan: &Plan, program: &dyn Program, created: bool) -> Result<()> {
+fn run_sequential(args: &RunArgs, plan: Plan, program: &dyn Program) -> Result<()> {
     if is_url(args.output.as_os_str().as_bytes()) {
         bail!("--sequential can only write to a directory, not to {}", args.output.display());
     }
-    let output = args.output.clone();
+    let output = Arc::new(OwnedOutput::claim(plan.description, &args.output)?);
+    let shared = Arc::clone(&output);
     // A sequential job cannot be cancelled, so clean up and exit the process instead.
-    let _interrupt = Interrupt::listen(Duration::ZERO, move || {
-        let _ = output_lock::clear(&output);
-        output_lock::release(&output);
-        if created {
-            let _ = fs::remove_dir(&output);
-        }
-    })?;
-    let temporary = args.output.join("_sequential");
-    let result = if plan.reduces == 0 {
-        program.sequential_maps(&plan.files, &temporary)
-    } else {
-        program.sequential(&plan.files, &temporary)
-    };
-    let committed = result.map_err(anyhow::Error::from).and_then(|()| {
-        fs::File::open(&temporary)?.sync_all()?;
-        fs::rename(&temporary, args.output.join(plan.names.file_name(0)))?;
-        fs::File::open(&args.output)?.sync_all().context("cannot commit the output")
+    let interrupt = Interrupt::listen(Duration::ZERO, move || drop(shared.settle(Ending::Failed)))?;
+    let result = threads::run_sequentially(&output, |file| {
+        let result = match output.description().reduces {
+            0 => program.sequential_maps(&plan.files, file),
+            _ => program.sequential(&plan.files, file),
+        };
+        result.map_err(io::Error::other)
     });
-    if committed.is_err() {
-        // Remove the partial file. If that fails, its name still marks it as temporary.
-        let _ = fs::remove_file(&temporary);
-    }
-    committed?;
-    plan.mark_complete()
+    result.map_err(|error| interrupt.caught().map_or(error.into(), anyhow::Error::from))
 }
 
-fn run_local(
-    args: &RunArgs,
-    plan: &Plan,
-    program: &Arc<dyn Program>,
-    start: Instant,
-) -> Result<()> {
-    let work = work_dir(args);
-    let created_work_dir = !work.is_dir();
-    // Intermediate data may be in the shared temporary directory, so only the owner gets access.
-    let result = work.parent().map_or(Ok(()), fs::create_dir_all);
-    result
-        .and_then(|()| fs::DirBuilder::new().recursive(true).mode(0o700).create(&work))
-        .with_context(|| format!("cannot create {}", work.display()))?;
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
-    let job = LocalJob {
-        program: &**program,
-        maps: &plan.tasks,
-        reduces: plan.reduces,
-        workers: args.workers.unwrap_or(cores),
+fn run_local(args: &RunArgs, plan: Plan, program: &dyn Program, start: Instant) -> Result<()> {
+    let options = ThreadOptions {
+        workers: worker_count(args),
         memory_bytes: args.memory,
+        attempts: args.attempts,
         skip_bad_records: args.skip_bad_records,
-        output: &args.output,
-        work: &work,
     };
-    let total: u64 = plan.tasks.iter().map(MapTask::bytes).sum();
+    let (all_maps, all_reduces) = (plan.description.maps.len(), plan.description.reduces);
+    let total: u64 = plan.description.maps.iter().map(MapTask::bytes).sum();
     let progress = Arc::new(Progress::default());
     let cancelled = Arc::clone(&progress);
     let interrupt =
         Interrupt::listen(GRACE_PERIOD, move || cancelled.cancelled.store(true, Relaxed))?;
+    let output = OwnedOutput::claim(plan.description, &args.output)?;
     let status = || {
         // Retried map tasks count their input again, so cap the percentage.
         let percent = (progress.input_bytes.load(Relaxed) * 100 / total.max(1)).min(100);
         let (maps, reduces) =
             (progress.maps_done.load(Relaxed), progress.reduces_done.load(Relaxed));
-        let (all_maps, all_reduces) = (plan.tasks.len(), plan.reduces);
         // Map tasks fill the first half of the bar, and reduce tasks the second.
         let done = (percent + reduces * 100 / u64::from(all_reduces.max(1))) / 2;
         (
@@ -452,27 +349,14 @@ fn run_local(
         )
     };
     let outcome = with_progress(args.quiet, &status, || {
-        local::run_with_attempts(&job, plan.names, args.attempts, &progress)
+        threads::run(&output, program, options, &work_dir(args, &output), &progress)
     });
-    let outcome = outcome.map_err(anyhow::Error::from).and_then(|summary| {
-        save_skipped_records(&summary, &Destination::parse(&args.output)?)?;
-        plan.mark_complete()?;
-        Ok(summary)
-    });
-    if !args.keep_work {
-        clean_work_dir(&work, created_work_dir);
-    }
-    let summary = match outcome {
-        Ok(summary) => summary,
-        Err(error) => {
-            Destination::parse(&args.output)?.remove_named(plan.output_count(), plan.names);
-            return Err(interrupt.caught().map_or(error, anyhow::Error::from));
-        }
-    };
+    let summary =
+        outcome.map_err(|error| interrupt.caught().map_or(error.into(), anyhow::Error::from))?;
     if let Some(job) = &args.front_end {
         job.report_stats(JobStats::Local(&summary));
     }
-    let (maps, reduces) = (plan.tasks.len(), plan.reduces);
+    let (maps, reduces) = (all_maps, all_reduces);
     let totals = RunTotals { maps, reduces, seconds: start.elapsed().as_secs_f64() };
     if !args.quiet {
         eprintln!("{}", format_summary(&summary, totals));
@@ -483,38 +367,4 @@ fn run_local(
         println!("{}", summary_json(&summary, totals));
     }
     Ok(())
-}
-
-/// Adds the files of skipped records to the output.
-fn save_skipped_records(summary: &Summary, destination: &Destination) -> Result<()> {
-    for file in &summary.skipped {
-        if let Some(name) = file.file_name() {
-            let added = destination.add(file, &name.to_string_lossy());
-            added.with_context(|| format!("cannot keep {}", file.display()))?;
-        }
-    }
-    Ok(())
-}
-
-/// Removes this job's files from the work directory, and the directory itself if this run created
-/// it.
-fn clean_work_dir(work: &PathBuf, created: bool) {
-    if created {
-        // Best effort: leftovers do not affect the output.
-        let _ = local::clear(work);
-        return;
-    }
-    let entries = fs::read_dir(work).into_iter().flatten().flatten();
-    for entry in entries {
-        let name = entry.file_name();
-        let name = name.to_string_lossy();
-        if name.starts_with("work-") {
-            let _ = fs::remove_dir_all(entry.path());
-        } else if ["map-", "reduce-", "combine-", "skipped-"]
-            .iter()
-            .any(|prefix| name.starts_with(prefix))
-        {
-            let _ = fs::remove_file(entry.path());
-        }
-    }
 }

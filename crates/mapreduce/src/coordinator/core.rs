@@ -37,6 +37,8 @@ pub(super) struct Core {
     verdicts: BTreeMap<(WorkerId, AttemptRef), Vec<oneshot::Sender<Verdict>>>,
     submits: BTreeMap<JobId, Vec<oneshot::Sender<JobId>>>,
     waits: BTreeMap<JobId, Vec<oneshot::Sender<()>>>,
+    /// The callers that wait for all decisions so far to be durable.
+    flushes: Vec<oneshot::Sender<()>>,
     stopped: bool,
     pub(super) timeline: Timeline,
     /// The profiles of the jobs that the scheduler retains.
@@ -68,6 +70,13 @@ impl CoreHandle {
         receiver.await.map_err(|_| CallError::Stopped)
     }
 
+    /// Returns once the decisions of all earlier calls are durable.
+    pub(super) async fn flush(&self) -> Result<(), CallError> {
+        let (sender, flushed) = oneshot::channel();
+        self.send(move |core, _| core.flushes.push(sender))?;
+        flushed.await.map_err(|_| CallError::Stopped)
+    }
+
     /// Queues `call` on the scheduler thread without waiting.
     pub(super) fn send(
         &self,
@@ -97,6 +106,7 @@ pub(super) fn start(
         verdicts: BTreeMap::new(),
         submits: BTreeMap::new(),
         waits: BTreeMap::new(),
+        flushes: Vec::new(),
         stopped: false,
         timeline: Timeline::default(),
         profiles: BTreeMap::new(),
@@ -188,6 +198,9 @@ impl Core {
                     }
                 }
             }
+        }
+        for waiter in self.flushes.drain(..) {
+            let _ = waiter.send(());
         }
         self.timeline.record_losses(|attempt| self.scheduler.is_running(attempt), at);
         Ok(())

@@ -149,6 +149,12 @@ impl Coordinator {
         self.http
     }
 
+    /// Sets the time without progress after which a task gets a backup attempt. The default is 10 s.
+    pub async fn set_backup_after(&self, time: Duration) {
+        // A stopped coordinator schedules nothing.
+        let _ = self.core.call(move |core, _| core.scheduler.set_backup_after(time)).await;
+    }
+
     /// Shuts down gracefully and releases the journal, so that a standby can take over immediately.
     ///
     /// # Cancel safety

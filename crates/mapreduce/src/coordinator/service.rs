@@ -74,6 +74,14 @@ impl Service {
         self.core.get().ok_or_else(standby_error)
     }
 
+    /// Replies with a job's status. A driver deletes the output of a failed job, so an end must be durable.
+    async fn status_reply(&self, status: JobStatus) -> RpcResult<JobStatus> {
+        if status.state != 0 {
+            self.core()?.flush().await.map_err(call_failed)?;
+        }
+        Ok(Response::new(status))
+    }
+
     fn heartbeat_reply(&self, reply: &kontiki_schedule::HeartbeatReply) -> Heard {
         let cancel = reply.cancel.iter().map(attempt_to_proto).collect();
         Heard { cancel, lease_milliseconds: self.lease.as_millis() as u64 }
@@ -96,13 +104,20 @@ impl Coordinator for Service {
         let profile = Profile::from_payload(&request.payload);
         let (sender, submitted) = oneshot::channel();
         let result = self.core()?.call(move |core, now| {
-            let job = core.scheduler.submit(spec, now)?;
+            let output = profile.limits().exclusive_output;
+            if let Some(writer) = output.and_then(|it| core.scheduler.writer_of(it, spec.token)) {
+                return Err(format!(
+                    "job {writer} still writes to {}\nhint: use `kontiki mr wait` or `kontiki mr cancel`",
+                    profile.output
+                ));
+            }
+            let job = core.scheduler.submit(spec, now).map_err(|error| error.to_string())?;
             core.adopt(job, profile);
             core.await_submitted(job, sender);
-            Ok::<_, kontiki_schedule::SubmitError>(job)
+            Ok(job)
         });
         let result = result.await.map_err(call_failed)?;
-        result.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        result.map_err(Status::invalid_argument)?;
         let job = submitted.await.map_err(|_| call_failed(CallError::Stopped))?;
         Ok(Response::new(proto::JobId { job: job.0 }))
     }
@@ -126,14 +141,14 @@ impl Coordinator for Service {
         });
         let status = initial.await.map_err(call_failed)?.ok_or_else(job_not_found)?;
         if status.state != 0 {
-            return Ok(Response::new(status));
+            return self.status_reply(status).await;
         }
         let wait_limit = Duration::from_millis(u64::from(request.milliseconds)).min(WAIT_MAX);
         // The status shows whether the job ended or the wait timed out.
         let _ = timeout(wait_limit, ended).await;
         let status =
             self.core()?.call(job_status).await.map_err(call_failed)?.ok_or_else(job_not_found)?;
-        Ok(Response::new(status))
+        self.status_reply(status).await
     }
 
     async fn cancel(&self, request: Request<proto::JobId>) -> RpcResult<JobStatus> {
@@ -143,7 +158,7 @@ impl Coordinator for Service {
             core.scheduler.job(job, now)
         });
         let status = status.await.map_err(call_failed)?.ok_or_else(job_not_found)?;
-        Ok(Response::new(status_to_proto(&status)))
+        self.status_reply(status_to_proto(&status)).await
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> RpcResult<StatusReply> {
@@ -181,8 +196,10 @@ impl Coordinator for Service {
         };
         let reply = self.core()?.call(move |core, now| core.scheduler.register(registration, now));
         let reply = reply.await.map_err(call_failed)?;
-        // A delayed registration from an earlier worker epoch, whose process is gone.
-        let reply = reply.map_err(|_| Status::aborted("a newer worker epoch is registered"))?;
+        // A delayed registration from a process that is gone, or one from a clone of a running machine.
+        let reply = reply.map_err(|_| {
+            Status::aborted("a newer worker epoch is registered\nhint: start with an empty --dir")
+        })?;
         Ok(Response::new(self.heartbeat_reply(&reply)))
     }
 

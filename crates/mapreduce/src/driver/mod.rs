@@ -1,7 +1,8 @@
-//! A complete `main` for a program with a custom job.
+//! The driver, which claims a job's output, runs the job, and completes or removes the output. The command
+//! line, [`Client::run`] and [`run`] all use it, and its decisions are in `kontiki-schedule`.
 //!
-//! The program runs its job on threads, on worker processes or on a coordinator, and is its own
-//! worker:
+//! [`run`] is a complete `main` for a program with a custom job. The program runs its job on threads, on
+//! worker processes or on a coordinator, and is its own worker:
 //!
 //! ```console
 //! $ my_job OUTPUT INPUT...
@@ -14,46 +15,70 @@
 
 mod arguments;
 mod functions;
+#[doc(hidden)]
+pub mod interrupt;
+#[doc(hidden)]
+pub mod ownership;
 mod records;
+#[doc(hidden)]
+pub mod remote;
+#[doc(hidden)]
+pub mod supervision;
+#[doc(hidden)]
+pub mod takeover;
+#[doc(hidden)]
+pub mod threads;
 mod version;
 
 use std::error::Error;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode};
+use std::path::Path;
+use std::process::{Command, ExitCode};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, thread};
 
 use clap::Parser;
-use kontiki_schedule::Config;
 use tokio::runtime::Runtime;
 
 use crate::api::{Emit, Job, Output, Record, Values};
-use crate::client::{Client, ClientError, JOB_DONE, SubmitOptions};
-use crate::coordinator::{Coordinator, CoordinatorConfig};
-use crate::input::{SPLIT_BYTES, plan};
+use crate::client::{Client, SubmitOptions};
+use crate::input::{PinnedObjects, SPLIT_BYTES, plan};
 use crate::job::description::Description;
 use crate::job::registry::Jobs;
 use crate::job::spec::Application;
-use crate::local::{self, LocalJob, Progress};
-use crate::output::descriptor::{self, Content};
-use crate::output::destination::Destination;
+use crate::local::{FAILURES_MAX, Progress};
 use crate::output::upstream;
-use crate::rpc::access::Security;
 use crate::rpc::address::default_listen_address;
-use crate::task::{MEMORY_BYTES, create_dir_synced};
+use crate::storage::store::keep_views_alive;
+use crate::task::MEMORY_BYTES;
 use crate::worker::{Worker, WorkerConfig};
 use arguments::{Arguments, WorkerArguments, WorkerCommand};
 use functions::Functions;
 pub use functions::{MapFunction, ReduceFunction};
+use interrupt::{GRACE_PERIOD, Interrupt, Interrupted};
+use ownership::OwnedOutput;
 pub use records::JobResult;
 use records::RecordFunctions;
+use remote::{Finish, RemoteJob};
+use threads::{ThreadOptions, WorkDir};
 
 type Fallible<T = ()> = Result<T, Box<dyn Error>>;
 
 /// How long a spawned worker outlives its driver.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
+
+static CANCELS_ON_SIGNALS: AtomicBool = AtomicBool::new(false);
+
+/// Makes a later [`run`] cancel its job and remove the output on Ctrl-C, `SIGTERM` and a hangup. The exit
+/// status is then 128 plus the signal's number. The handlers stay for the life of the process.
+///
+/// Without this, a signal ends the program as usual, and the next run removes its leftovers.
+pub fn cancel_on_signals() {
+    CANCELS_ON_SIGNALS.store(true, Relaxed);
+}
 
 /// Runs the command line of a program whose job is `map` and `reduce`.
 ///
@@ -91,12 +116,15 @@ pub fn main_with_job<J: Job + Clone + 'static>(job: J) -> ExitCode {
     });
     let Err(error) = result else { return ExitCode::SUCCESS };
     eprintln!("error: {}", records::error_chain(&*error));
-    ExitCode::FAILURE
+    error.downcast_ref().map_or(ExitCode::FAILURE, |it: &Interrupted| it.exit_code().into())
 }
 
 #[inline]
 fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
     let output = arguments.output.as_deref().ok_or("the output is missing")?;
+    let security = arguments.access.security()?;
+    takeover::check_output(output, &security)?;
+    let _pinned = PinnedObjects::begin();
     let inputs: Vec<&[u8]> = arguments.input.iter().map(|input| input.as_bytes()).collect();
     let mut files = upstream::list(&inputs)?;
     let (warnings, inherited) = upstream::check(&inputs, output, &mut files, |file| &file.name)?;
@@ -104,65 +132,49 @@ fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
         eprintln!("warning: {warning}");
     }
     let maps = plan(&files, SPLIT_BYTES);
-    let destination = Destination::parse(output)?;
-    if !destination.is_empty()? {
-        return Err(format!("the output {} is not empty", output.display()).into());
-    }
-    if let Destination::Folder(dir) = &destination {
-        create_dir_synced(dir)?;
-    }
     let application = Application::Own { name: name.to_owned(), parameters: Vec::new() };
-    let mut description = Description::new(application, maps, arguments.reduces, output);
-    if arguments.coordinator.is_some() {
-        description = description.with_job_commit(inherited.clone());
-    }
-    descriptor::begin(output, Content::Lines, &inherited)?;
-    execute(arguments, &description, jobs).inspect_err(|error| {
-        // The job may still be running, and its parts must not appear without the descriptor.
-        if !matches!(error.downcast_ref(), Some(ClientError::Unreachable { .. })) {
-            descriptor::discard(output);
-        }
-    })?;
-    Ok(descriptor::finish(output, Content::Lines, &inherited)?)
-}
-
-/// Runs a job on a coordinator, on worker processes or on threads.
-#[inline]
-fn execute(arguments: &Arguments, description: &Description, jobs: &Jobs) -> Fallible {
-    if let Some(url) = &arguments.coordinator {
-        return Runtime::new()?.block_on(submit(url, &arguments.access.security()?, description));
-    }
-    let temporary = || env::temp_dir().join(format!("kontiki-mr-{}", std::process::id()));
-    let work = description.work().unwrap_or_else(temporary);
-    fs::DirBuilder::new().mode(0o700).create(&work)?;
-    let result = match arguments.processes {
-        Some(count) => {
-            let version = arguments.job_version.as_deref();
-            Runtime::new()?.block_on(run_in_processes(count, description, version, &work))
-        }
-        None => run_in_threads(description, jobs, &work),
+    let description = Description::new(application, maps, arguments.reduces, output);
+    let description = match arguments.coordinator {
+        Some(_) => description.with_job_commit(inherited),
+        None => description.with_inherited(inherited),
     };
-    local::clear(&work)?;
-    if result.is_err() {
-        description.destination()?.remove_outputs(description.outputs());
+    let progress = Arc::new(Progress::default());
+    let shared = Arc::clone(&progress);
+    let listen = || Interrupt::listen(GRACE_PERIOD, move || shared.cancelled.store(true, Relaxed));
+    let interrupt = CANCELS_ON_SIGNALS.load(Relaxed).then(listen).transpose()?;
+    let result = match arguments.coordinator.is_some() || arguments.processes.is_some() {
+        true => run_on_workers(arguments, description, output, interrupt.as_ref()),
+        false => run_on_threads(description, output, jobs, &progress),
+    };
+    match (result, interrupt.and_then(|interrupt| interrupt.caught())) {
+        (Err(error), Some(interrupted)) => {
+            if matches!(error.downcast_ref(), Some(remote::RunError::Unknown { .. })) {
+                eprintln!("warning: {error}");
+            }
+            Err(interrupted.into())
+        }
+        (result, _) => result,
     }
-    result
 }
 
 #[inline]
-fn run_in_threads(description: &Description, jobs: &Jobs, work: &Path) -> Fallible {
-    let job = LocalJob {
-        program: &*jobs.program(&description.application)?,
-        maps: &description.maps,
-        reduces: description.reduces,
+fn run_on_threads(
+    description: Description,
+    output: &Path,
+    jobs: &Jobs,
+    progress: &Progress,
+) -> Fallible {
+    let program = jobs.program(&description.application)?;
+    let _views = keep_views_alive(&description.maps, true);
+    let options = ThreadOptions {
         workers: thread::available_parallelism().map_or(1, |cores| cores.get() as u32),
         memory_bytes: MEMORY_BYTES,
+        attempts: FAILURES_MAX,
         skip_bad_records: false,
-        output: description.output(),
-        work,
     };
-    let _views = crate::storage::store::keep_views_alive(&description.maps, true);
-    let summary = local::run(&job, &Progress::default())?;
+    let output = OwnedOutput::claim(description, output)?;
+    let work = WorkDir::new(output.work_dir(), false);
+    let summary = threads::run(&output, &*program, options, &work, progress)?;
     summary.counters.iter().for_each(|(group, name, sum)| print_counter(group, name, sum));
     Ok(())
 }
@@ -173,56 +185,54 @@ fn print_counter(group: &str, name: &str, sum: i64) {
     }
 }
 
-async fn submit(url: &str, security: &Security, description: &Description) -> Fallible {
-    let client = Client::with_security(url, security)?.on_delay(|url| {
-        eprintln!("warning: the coordinator at {url} is not answering; still trying");
-    });
-    let client = client.on_wait(|reason| eprintln!("warning: {reason}"));
-    let options = SubmitOptions { name: version::program_name(), ..SubmitOptions::default() };
-    let status = client.run(description, &options).await?;
-    if status.state != JOB_DONE {
-        return Err(format!("the job did not finish: {}", status.error).into());
+/// Runs a job on a coordinator or on worker processes.
+fn run_on_workers(
+    arguments: &Arguments,
+    description: Description,
+    output: &Path,
+    interrupt: Option<&Interrupt>,
+) -> Fallible {
+    let runtime = Runtime::new()?;
+    let connect = |url| -> Fallible<Client> {
+        let _context = runtime.enter();
+        let client = Client::with_security(url, &arguments.access.security()?)?.on_delay(|url| {
+            eprintln!("warning: the coordinator at {url} is not answering; still trying");
+        });
+        Ok(client.on_wait(|reason| eprintln!("warning: {reason}")))
+    };
+    let client = arguments.coordinator.as_deref().map(connect).transpose()?;
+    let job = RemoteJob {
+        views: keep_views_alive(&description.maps, true),
+        output: Arc::new(OwnedOutput::claim(description.into_sampled()?, output)?),
+        options: SubmitOptions { name: version::program_name(), ..SubmitOptions::default() },
+    };
+    let cancel = async {
+        match interrupt {
+            Some(interrupt) => interrupt.arrived().await,
+            None => std::future::pending().await,
+        }
+    };
+    let finish = match &client {
+        Some(client) => runtime.block_on(job.run(client, false, cancel, |_| {}))?,
+        None => {
+            let work = WorkDir::new(job.output.work_dir(), false);
+            let workers = (arguments.processes.unwrap_or(1), &work);
+            let command = |url: &str, dir: &Path| worker_command(arguments, url, dir);
+            runtime.block_on(job.run_in_processes(workers, command, cancel, |_| {}))?
+        }
+    };
+    if let Finish::Complete(Some(status)) = finish {
+        status.counters.iter().for_each(|it| print_counter(&it.group, &it.name, it.sum));
     }
-    status
-        .counters
-        .iter()
-        .for_each(|counter| print_counter(&counter.group, &counter.name, counter.sum));
     Ok(())
 }
 
-/// A worker process, which is killed on drop.
-struct WorkerProcess(Child);
-
-impl Drop for WorkerProcess {
-    fn drop(&mut self) {
-        // It may already have exited.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
-async fn run_in_processes(
-    count: u32,
-    description: &Description,
-    version: Option<&str>,
-    work: &Path,
-) -> Fallible {
-    let coordinator = Coordinator::start(CoordinatorConfig {
-        directory: None,
-        listen: ([127, 0, 0, 1], 0).into(),
-        http: None,
-        schedule: Config::default(),
-        security: Security::default(),
-    })?;
-    let url = format!("http://{}", coordinator.address());
-    let spawn = |number| {
-        let dir: PathBuf = work.join(format!("worker-{number}"));
-        let mut command = Command::new(env::current_exe()?);
-        command.args(["worker", "--give-up", &ORPHAN_TIMEOUT.as_secs().to_string(), &url]).arg(dir);
-        command.args(version.map(|version| format!("--job-version={version}")));
-        command.spawn().map(WorkerProcess)
-    };
-    let _workers = (1..=count).map(spawn).collect::<Result<Vec<_>, _>>()?;
-    submit(&url, &Security::default(), description).await
+/// Returns the command that runs this program as a worker.
+fn worker_command(arguments: &Arguments, url: &str, dir: &Path) -> std::io::Result<Command> {
+    let mut command = Command::new(env::current_exe()?);
+    command.args(["worker", "--give-up", &ORPHAN_TIMEOUT.as_secs().to_string(), url]).arg(dir);
+    command.args(arguments.job_version.as_ref().map(|version| format!("--job-version={version}")));
+    Ok(command)
 }
 
 #[inline]

@@ -4,7 +4,8 @@
 //! machine, so the job description carries:
 //! - the base directory for relative names;
 //! - a *sample* of each file, which is a checksum of a few pieces of it. Copies on different
-//!   machines have the same sample, although their timestamps and inode numbers differ.
+//!   machines have the same sample, although their timestamps and inode numbers differ. The sample of an
+//!   object is a checksum of its ETag.
 //!
 //! Within one process, a file must also keep its inode number and modification time, and an object
 //! its ETag. A file that changed during the job would produce results that match none of its
@@ -22,11 +23,11 @@ use std::sync::{Mutex, PoisonError};
 use kontiki_types::CollectBTree;
 use serde::{Deserialize, Serialize};
 
-use super::path_of;
 use super::source::{InputSource, RangeReader, Version};
+use super::{path_of, versions};
 use crate::input_plan::{MapTask, Part};
 use crate::runtime::parallel::try_map;
-use crate::storage::objects::{CHUNK_BYTES, is_remote, is_url};
+use crate::storage::objects::{CHUNK_BYTES, is_remote, is_url, replaced};
 
 /// The number of pieces in a sample, spread evenly over the file.
 const PIECES: u64 = 8;
@@ -55,23 +56,31 @@ impl InputIdentity {
         Self { base_dir: dir.into_vec(), samples: BTreeMap::new() }
     }
 
-    /// Returns a copy with samples of all files. Objects need none, because all machines read the
-    /// same ones. Blocking.
+    /// Returns a copy with samples of all files. An object needs one only if the planner has read it, or
+    /// several tasks will. Blocking.
     ///
     /// # Errors
     /// Fails if a file can no longer be read.
     pub(crate) fn with_samples(&self, maps: &[MapTask]) -> io::Result<Self> {
         let parts = maps.iter().flat_map(|map| &map.parts);
+        let is_sampled = |part: &&Part| {
+            !is_remote(&part.name)
+                || part.bytes() < part.file_bytes
+                || versions::pinned(&part.name).is_some()
+        };
         let mut files: Vec<&Part> =
-            parts.filter(|part| part.keys.is_none() && !is_remote(&part.name)).collect();
+            parts.filter(|part| part.keys.is_none()).filter(is_sampled).collect();
         files.dedup_by_key(|part| part.file);
         let read = |part: &&Part| {
+            if let Some(version) = versions::pinned(&part.name) {
+                return Ok(version);
+            }
             let (source, bytes) = InputSource::open(&self.resolve(&part.name))?;
             sample(&source, bytes.min(part.file_bytes))
         };
         let mut identity = self.without_samples();
         for (part, sample) in files.iter().zip(try_map(&files, read)) {
-            identity.samples.insert(part.file, (crc32c::crc32c(&part.name), sample?));
+            identity.samples.insert(part.file, (name_checksum(&part.name), sample?));
         }
         Ok(identity)
     }
@@ -106,8 +115,17 @@ pub(crate) fn logical_current_dir() -> io::Result<PathBuf> {
     Ok(same.unwrap_or(real))
 }
 
+/// Returns the checksum of a file's name. It is inverted for an object, so that workers before 0.6.0 ignore
+/// the sample.
+fn name_checksum(name: &[u8]) -> u32 {
+    if is_remote(name) { !crc32c::crc32c(name) } else { crc32c::crc32c(name) }
+}
+
 /// Computes the sampled checksum of a file's first `bytes` bytes.
 fn sample(source: &InputSource, bytes: u64) -> io::Result<u32> {
+    if let InputSource::Object(reader) = source {
+        return Ok(reader.version());
+    }
     let mut checksum = 0;
     let mut buf = vec![0; PIECE_BYTES as usize];
     for piece in 0..PIECES {
@@ -178,7 +196,7 @@ impl InputFiles {
         let mut path = self.identity.resolve(sibling);
         path.truncate(memchr::memrchr(b'/', &path).map_or(0, |slash| slash + 1));
         path.extend_from_slice(name.as_bytes());
-        let (source, bytes) = match InputSource::open(&path) {
+        let (source, bytes) = match InputSource::open_unpinned(&path, CHUNK_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened?,
         };
@@ -219,10 +237,11 @@ impl InputFiles {
         }
         let expected =
             self.samples.lock().unwrap_or_else(PoisonError::into_inner).get(&part.file).copied();
-        let expected = expected.filter(|(name, _)| *name == crc32c::crc32c(&part.name));
+        let expected = expected.filter(|(name, _)| *name == name_checksum(&part.name));
         // If the file cannot be verified, return its actual length. The reader rejects a mismatch.
         let is_verified = match expected.filter(|_| bytes >= part.file_bytes) {
             Some((_, expected)) if sample(&source, part.file_bytes)? == expected => true,
+            Some(_) if !source.is_file() => return Err(replaced()),
             Some(_) if has_grown => {
                 return Err(io::Error::other("the file changed during the job"));
             }

@@ -18,6 +18,7 @@ mod listing;
 mod reader;
 mod source;
 mod split;
+mod versions;
 
 use std::ffi::OsStr;
 use std::io::Read;
@@ -34,6 +35,7 @@ pub use listing::{enable_legacy_text, first_without_utf8, inspect_objects, list,
 pub use reader::BatchReader;
 pub(crate) use source::InputSource;
 pub use split::{SPLIT_BYTES, plan, plan_lines};
+pub use versions::PinnedObjects;
 
 #[doc(hidden)]
 pub use crate::compat::renamed::input::*;

@@ -6,13 +6,13 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::path_of;
+use super::{path_of, versions};
 use crate::storage::objects::{CHUNK_BYTES, ObjectReader, ObjectUrl, is_url};
 
 /// An open input file or object, which supports positional reads.
 pub(crate) enum InputSource {
     File(File),
-    Object { reader: ObjectReader, etag: Option<String> },
+    Object(ObjectReader),
 }
 
 /// The metadata that changes when a file is modified or replaced.
@@ -20,7 +20,8 @@ pub(crate) enum InputSource {
 pub(super) enum Version {
     /// The inode number, and the modification time in seconds and nanoseconds.
     File(u64, i64, i64),
-    Object(Option<String>),
+    /// The checksum of the ETag.
+    Object(u32),
 }
 
 impl Version {
@@ -38,6 +39,15 @@ impl InputSource {
 
     /// Opens `name` for random reads of about `bytes` each, and returns it with its length.
     pub(crate) fn open_with_chunk_size(name: &[u8], bytes: u64) -> io::Result<(Self, u64)> {
+        let opened = Self::open_unpinned(name, bytes)?;
+        if let Self::Object(reader) = &opened.0 {
+            versions::pin(name, reader.version())?;
+        }
+        Ok(opened)
+    }
+
+    /// Like [`InputSource::open_with_chunk_size`], for a file that is no input and may change.
+    pub(super) fn open_unpinned(name: &[u8], bytes: u64) -> io::Result<(Self, u64)> {
         if !is_url(name) {
             return Self::open_file(path_of(name));
         }
@@ -45,8 +55,9 @@ impl InputSource {
         if let Some(path) = location.file() {
             return Self::open_file(path);
         }
-        let (length, tag) = location.stat()?.ok_or(io::ErrorKind::NotFound)?;
-        Ok((Self::Object { reader: ObjectReader::new(location, length, bytes), etag: tag }, length))
+        let reader = ObjectReader::open(&location, bytes)?;
+        let length = reader.bytes();
+        Ok((Self::Object(reader), length))
     }
 
     fn open_file(path: &Path) -> io::Result<(Self, u64)> {
@@ -65,7 +76,7 @@ impl InputSource {
                 let metadata = file.metadata()?;
                 Version::File(metadata.ino(), metadata.mtime(), metadata.mtime_nsec())
             }
-            Self::Object { etag: tag, .. } => Version::Object(tag.clone()),
+            Self::Object(reader) => Version::Object(reader.version()),
         })
     }
 
@@ -73,7 +84,7 @@ impl InputSource {
     pub(crate) fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         match self {
             Self::File(file) => file.read_at(buf, offset),
-            Self::Object { reader, .. } => reader.read_at(buf, offset),
+            Self::Object(reader) => reader.read_at(buf, offset),
         }
     }
 

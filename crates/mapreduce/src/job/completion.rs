@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use super::spec::Application;
-use crate::output::descriptor::{self, Content, Inherited, LOCK_FILE};
+use crate::output::descriptor::{self, Content, Inherited};
 use crate::output::destination::Destination;
 use crate::output::names::{Names, SUCCESS_FILE};
 use crate::table::collect_bad_rows;
@@ -63,15 +63,6 @@ pub(super) fn await_parts(dir: &Path, names: impl Iterator<Item = String>) -> io
         }
     }
     Ok(())
-}
-
-/// Durably removes the driver's lock file, with which a complete output would count as leftovers.
-pub(crate) fn release_lock(destination: &Destination) -> io::Result<()> {
-    let Destination::Folder(dir) = destination else { return Ok(()) };
-    match fs::remove_file(dir.join(LOCK_FILE)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| destination.sync()),
-    }
 }
 
 /// Removes a directory that other processes may still be writing to. It is renamed first, so that

@@ -14,6 +14,7 @@ use crate::job::spec::Application;
 use crate::job::{completion, payload};
 use crate::output::descriptor::Inherited;
 use crate::output::destination::Destination;
+use crate::output::fence::DirectoryFence;
 use crate::output::names::Names;
 use crate::storage::objects::is_url;
 use crate::storage::store::Fence;
@@ -36,6 +37,9 @@ pub struct Description {
     /// The fence that rejects writes from stale attempts, if the output goes to a Kontiki store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fence: Option<Fence>,
+    /// The token of the fence, if the output is a directory that a driver has claimed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fence_token: Option<u64>,
     /// The base directory and checksums with which workers locate and verify the input files.
     #[serde(default, rename = "originals")]
     identity: InputIdentity,
@@ -73,6 +77,7 @@ impl Description {
             reduces,
             output,
             fence: None,
+            fence_token: None,
             identity,
             has_output_dir,
             names: Names::default(),
@@ -91,7 +96,18 @@ impl Description {
     #[must_use]
     pub fn with_job_commit(mut self, inherited: Inherited) -> Self {
         self.profile.has_job_commit = true;
+        self.with_inherited(inherited)
+    }
+
+    /// Sets the properties that the output's descriptor records.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_inherited(self, inherited: Inherited) -> Self {
         Self { inherited, ..self }
+    }
+
+    pub(crate) fn inherited(&self) -> &Inherited {
+        &self.inherited
     }
 
     /// Checks that this machine sees all parts of a job that has succeeded. Blocking.
@@ -117,8 +133,9 @@ impl Description {
         }
     }
 
-    pub(crate) fn complete(&self) -> std::io::Result<()> {
-        completion::complete(self.output(), &self.application, self.names, &self.inherited)
+    /// Marks the output as complete, through the path `output`.
+    pub(crate) fn complete_at(&self, output: &Path) -> std::io::Result<()> {
+        completion::complete(output, &self.application, self.names, &self.inherited)
     }
 
     /// Returns key ranges that cover all views of the job.
@@ -142,7 +159,26 @@ impl Description {
     /// # Errors
     /// Fails if the URL does not name a supported store.
     pub fn destination(&self) -> std::io::Result<Destination> {
-        Destination::parse_fenced(self.output(), self.fence.clone())
+        self.destination_at(self.output())
+    }
+
+    /// Like [`Description::destination`], through the path `output`.
+    pub(crate) fn destination_at(&self, output: &Path) -> std::io::Result<Destination> {
+        Destination::parse_fenced(output, self.fence.clone())
+    }
+
+    pub(crate) fn directory_fence(&self) -> Option<DirectoryFence> {
+        self.fence_token.map(|token| DirectoryFence::new(self.output(), token))
+    }
+
+    /// Returns the path through which tasks write to the output.
+    pub(crate) fn fenced_output(&self) -> PathBuf {
+        self.directory_fence().map_or_else(|| self.output().to_owned(), |fence| fence.output())
+    }
+
+    /// Returns the destination to which tasks write.
+    pub(crate) fn fenced_destination(&self) -> std::io::Result<Destination> {
+        self.destination_at(&self.fenced_output())
     }
 
     /// Returns a copy that is ready for submission: it has a fence, if the output needs one, and
@@ -159,8 +195,26 @@ impl Description {
     /// # Errors
     /// Same as [`Description::prepare`].
     pub fn into_prepared(self) -> std::io::Result<Self> {
-        let identity = self.identity.with_samples(&self.maps)?;
-        Ok(Self { fence: self.destination()?.begin()?, identity, ..self })
+        self.into_sampled()?.into_fenced(None)
+    }
+
+    /// Adds the sampled checksums of the input files. Blocking.
+    ///
+    /// # Errors
+    /// Fails if an input file cannot be read.
+    #[doc(hidden)]
+    pub fn into_sampled(self) -> std::io::Result<Self> {
+        Ok(Self { identity: self.identity.with_samples(&self.maps)?, ..self })
+    }
+
+    /// Creates the fence of a Kontiki store or, given a token, of a directory. Blocking.
+    pub(crate) fn into_fenced(mut self, fence_token: Option<u64>) -> std::io::Result<Self> {
+        self.fence_token = fence_token;
+        if let Some(fence) = self.directory_fence() {
+            fence.create(self.output())?;
+            self.has_output_dir = true;
+        }
+        Ok(Self { fence: self.destination()?.begin()?, ..self })
     }
 
     /// Describes the job that runs the command of `job` for each of `items`.
@@ -193,7 +247,7 @@ impl Description {
     }
 
     /// Creates `dir`, a directory for uncommitted output under [`Description::work`]. Fails if
-    /// the driver's output directory is not visible on this machine.
+    /// the driver's output directory is not visible on this machine, or is no longer the job's.
     pub(crate) fn create_work_dir(&self, dir: &Path) -> std::io::Result<()> {
         if self.has_output_dir && dir.starts_with(self.output()) && !self.output().is_dir() {
             // Another machine may have just created it, and a network file system may have cached
@@ -208,6 +262,9 @@ impl Description {
                     return Err(std::io::Error::new(std::io::ErrorKind::NotFound, message));
                 }
             }
+        }
+        if let Some(fence) = self.directory_fence().filter(|fence| dir.starts_with(fence.dir())) {
+            fence.check()?;
         }
         std::fs::create_dir_all(dir)
     }
@@ -225,7 +282,8 @@ impl Description {
     /// rename commits a file. Returns `None` if the output goes to a store, in which case workers
     /// stage it locally.
     pub fn work(&self) -> Option<PathBuf> {
-        (!is_url(&self.output)).then(|| self.output().join("_work"))
+        let fenced = self.directory_fence().map(|fence| fence.dir().to_owned());
+        fenced.or_else(|| (!is_url(&self.output)).then(|| self.output().join("_work")))
     }
 
     /// Serializes the description.

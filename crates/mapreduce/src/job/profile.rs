@@ -1,6 +1,7 @@
 //! The part of a job description that the coordinator reads: facts for the status page, and
 //! scheduling limits.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kontiki_schedule::JobLimits;
@@ -8,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::input::MapTask;
 use crate::job::spec::Application;
+use crate::storage::objects::is_url;
+use crate::storage::store::is_store;
 
 /// The number of input files that a profile names.
 const NAMES_MAX: usize = 3;
@@ -72,7 +75,21 @@ impl Profile {
         limits.pool = self.pool;
         (limits.has_copy_phase, limits.has_job_commit) = (true, self.has_job_commit);
         (limits.has_no_backups, limits.running_max) = (self.has_no_backups, self.running_max);
+        limits.has_irrevocable_commits = is_store(self.output.as_bytes());
+        limits.exclusive_output = self.object_prefix();
         limits
+    }
+
+    /// Returns a hash of the output's URL, if it is in an object store, which has no fence.
+    fn object_prefix(&self) -> Option<u64> {
+        let url = self.output.as_bytes();
+        let (scheme, rest) =
+            self.output.split_once("://").filter(|_| is_url(url) && !is_store(url))?;
+        let scheme = if ["s3a", "s3n"].contains(&scheme) { "s3" } else { scheme };
+        let (host, key) = rest.split_once('/').unwrap_or((rest, ""));
+        let host = if (scheme, host) == ("file", "localhost") { "" } else { host };
+        let prefix = (scheme, host, key.trim_matches('/'));
+        Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(prefix))
     }
 
     /// Formats the start time in RFC 3339, if it is known.

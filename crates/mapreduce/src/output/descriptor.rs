@@ -137,6 +137,12 @@ pub fn finish_abandoned(output: &Path) -> io::Result<()> {
     found.map_or(Ok(()), |descriptor| finish(output, descriptor.content, &descriptor.inherited))
 }
 
+/// Returns whether `output` has the descriptor of a finished job.
+pub(crate) fn is_finished(output: &Path) -> bool {
+    let found = Descriptor::beside(&InputFiles::default(), output.join("").as_os_str().as_bytes());
+    matches!(found, Ok(Some(descriptor)) if !descriptor.is_unfinished)
+}
+
 /// Removes the descriptor of a failed job, unless some of its parts remain. Best effort.
 pub fn discard(output: &Path) {
     if let Ok(destination) = Destination::parse(output)

@@ -79,6 +79,14 @@ impl Destination {
         }
     }
 
+    /// Returns the destination for a job in which no two attempts of a task overlap.
+    pub(crate) fn for_sole_writer(self) -> Self {
+        match self {
+            Self::Keys(keys) => Self::Keys(keys.for_sole_writer()),
+            other => other,
+        }
+    }
+
     /// Creates the job's fence if the destination is a Kontiki store.
     pub(crate) fn begin(&self) -> io::Result<Option<Fence>> {
         match self {

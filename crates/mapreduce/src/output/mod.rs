@@ -2,6 +2,9 @@
 
 pub mod descriptor;
 pub mod destination;
+pub(crate) mod fence;
+#[doc(hidden)]
+pub mod lock;
 pub mod names;
 pub mod results;
 pub mod upstream;

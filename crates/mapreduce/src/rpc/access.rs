@@ -7,12 +7,17 @@
 //!
 //! A worker presents the same credentials to the coordinator and to other workers.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use kontiki_net::connect_lazy_with_window;
+use kontiki_net::connect_lazy_watched;
 pub use kontiki_net::{Authenticated, Secret, Security, Tls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The connect timeout between workers, whose own traffic fills the network's queues.
+const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The flow control window of a call, which a reducer with a slow disk holds in memory.
 const WINDOW_BYTES: u32 = 1 << 20;
@@ -27,6 +32,25 @@ pub(crate) fn connect(
     token: Option<&Secret>,
     tls: Option<&Tls>,
 ) -> Result<Authenticated, String> {
+    open(url, (token, tls), CONNECT_TIMEOUT, Arc::default())
+}
+
+/// Like [`connect`], to another worker. Adds the received bytes to `received`.
+pub(crate) fn connect_peer(
+    address: &str,
+    security: &Security,
+    received: Arc<AtomicU64>,
+) -> Result<Authenticated, String> {
+    let credentials = (security.secret.as_ref(), security.tls.as_ref());
+    open(address, credentials, PEER_CONNECT_TIMEOUT, received)
+}
+
+fn open(
+    url: &str,
+    (token, tls): (Option<&Secret>, Option<&Tls>),
+    connect_timeout: Duration,
+    received: Arc<AtomicU64>,
+) -> Result<Authenticated, String> {
     let address = match url.split_once("://") {
         Some(("https", _)) if tls.is_none() => {
             return Err(format!("{url} requires a CA certificate (--tls-authority)"));
@@ -35,7 +59,7 @@ pub(crate) fn connect(
         Some(_) => return Err(format!("{url} is not a valid address")),
         None => url,
     };
-    connect_lazy_with_window(address, token, tls, CONNECT_TIMEOUT, WINDOW_BYTES)
+    connect_lazy_watched(address, (token, tls), connect_timeout, WINDOW_BYTES, received)
         .map_err(|error| format!("{url} cannot be used: {error}"))
 }
 

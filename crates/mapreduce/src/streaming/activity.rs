@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
+use crate::task::Monitor;
+
 /// The time of a command's last read or write.
 pub(super) struct ActivityTimer {
     start: Instant,
@@ -49,11 +51,16 @@ impl ActivityTimer {
 pub(super) struct TimedReader<'a, T> {
     pub(super) inner: T,
     pub(super) timer: &'a ActivityTimer,
+    /// The monitor for which the output counts as progress, if any.
+    pub(super) monitor: Option<&'a dyn Monitor>,
 }
 
 impl<T: Read> Read for TimedReader<'_, T> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        self.inner.read(buf).inspect(|_| self.timer.record_activity())
+        let count = self.inner.read(buf)?;
+        self.timer.record_activity();
+        self.monitor.inspect(|monitor| monitor.advanced(0));
+        Ok(count)
     }
 }
 

@@ -234,15 +234,21 @@ impl CommandRunner {
         let pipes = [fstat(&stdout), fstat(&stderr)].map(|pipe| pipe.map_or(0, |pipe| pipe.st_ino));
         let (done_sender, done_receiver) = mpsc::channel::<()>();
         let timer = &ActivityTimer::new(idle_limit);
-        let mut stdout = TimedReader { inner: stdout, timer };
+        let mut stdout = TimedReader { inner: stdout, timer, monitor: Some(monitor) };
         // Serve stdin, stdout and stderr on separate threads, so that no full pipe blocks the
         // command.
         let (feed_result, consume_result, summary, kill_reason) = thread::scope(|scope| {
             let stdin_thread = scope.spawn(move || feed(Stdin { inner: stdin, timer }));
             let stderr_thread = scope.spawn(move || {
-                StderrSummary::read(TimedReader { inner: stderr, timer }, log, |status| {
-                    monitor.said(status)
-                })
+                // A command may log errors while it hangs, so only its status counts as progress.
+                StderrSummary::read(
+                    TimedReader { inner: stderr, timer, monitor: None },
+                    log,
+                    |status| {
+                        monitor.advanced(0);
+                        monitor.said(status)
+                    },
+                )
             });
             let watch_thread =
                 scope.spawn(move || group.watch(monitor, &done_receiver, timer, pipes));

@@ -532,7 +532,7 @@ impl Program for Streaming {
             let result = finish_map(writer, spilled, counters, stats, task, attempt, monitor)?;
             return Ok(MapOutput { skipped, ..result });
         };
-        let (writer, spilled, _) = buffer.finish().into_parts()?;
+        let (writer, mut spilled, _) = buffer.finish().into_parts()?;
         // Finish the mapper's output as a temporary shuffle file, then sort the combiner's output
         // into the final one.
         let file = writer.path().with_extension("uncombined");
@@ -550,7 +550,8 @@ impl Program for Streaming {
         let _ = fs::remove_file(&file);
         let (buffer, command_counters) = combined?;
         counters.add_all(&command_counters);
-        let (writer, _, _) = buffer.finish().into_parts()?;
+        let (writer, combined, _) = buffer.finish().into_parts()?;
+        spilled.digest.pairs = combined.digest.pairs;
         let result = finish_map(writer, spilled, counters, stats, task, attempt, monitor)?;
         Ok(MapOutput { skipped, ..result })
     }

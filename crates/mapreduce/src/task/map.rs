@@ -342,6 +342,7 @@ pub(crate) fn finish_map(
         let merged = merge_runs(&file, task, attempt, monitor);
         totals = merged.inspect_err(|_| remove(&file))?;
     }
+    monitor.digested(spill_stats.digest);
     stats.emitted = spill_stats.emitted;
     stats.emitted_bytes = spill_stats.emitted_bytes;
     stats.spills = spill_stats.buffer_fills;

@@ -92,4 +92,6 @@ impl Attempt {
 }
 
 #[cfg(test)]
+mod digest_tests;
+#[cfg(test)]
 mod tests;

@@ -2,11 +2,14 @@
 
 use std::path::Path;
 
+use kontiki_schedule::MapDigest;
+
 use crate::input::InputFiles;
 
 /// An observer of a running attempt, which may be shared with other threads.
 pub trait Monitor: Send + Sync {
-    /// Reports progress, in input bytes for a map attempt and in records for a reduce attempt.
+    /// Reports progress, in input bytes for a map attempt and in records for a reduce attempt. Other
+    /// activity, such as a command's output, is reported as 0.
     fn advanced(&self, amount: u64);
 
     /// Reports the amount of work that remains, in the unit of [`Monitor::advanced`].
@@ -38,6 +41,10 @@ pub trait Monitor: Send + Sync {
 
     /// Reports the tail of a command's stderr after the command has exited.
     fn wrote(&self, _stderr: &str) {}
+
+    /// Reports the digest of a map attempt's shuffle file.
+    #[doc(hidden)]
+    fn digested(&self, _digest: MapDigest) {}
 
     /// Returns whether the attempt should stop. Polled every few milliseconds of work.
     fn is_cancelled(&self) -> bool;

@@ -1,5 +1,6 @@
 //! The lifecycle of an attempt on a worker, from assignment to verdict.
 
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,16 +8,17 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kontiki_schedule::{
-    Assignment, AttemptRef, Cause, Counters, Failure, Phase, Report, Verdict, Work,
+    Assignment, AttemptRef, Cause, Counters, Failure, MapDigest, Phase, Report, Verdict, Work,
 };
+use kontiki_types::Instant;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::copy::copy_partition;
+use super::copy::{copy_partition, name_partition_size};
 use super::job_commit;
 use super::state::AttemptMonitor;
 use super::{Shared, WorkerJob};
-use crate::error::TaskError;
+use crate::error::{FenceLost, TaskError};
 use crate::input::InputFiles;
 use crate::rpc::proto::{VERDICT_COMMIT_JOB, verdict_from_proto};
 use crate::runtime::clock::now;
@@ -59,7 +61,12 @@ async fn run_attempt(
         (Phase::Map, Work::Probe(records)) => {
             run_probe(shared, &job, assignment, records.clone(), monitor).await
         }
-        (Phase::Reduce, _) => run_reduce(shared, &job, assignment, monitor).await,
+        (Phase::Reduce, _) => match run_reduce(shared, &job, assignment, monitor).await {
+            Err(error) if is_disk_full(&error) => {
+                Err(name_partition_size(shared, id, job.maps, error).await)
+            }
+            result => result,
+        },
     }
 }
 
@@ -119,6 +126,10 @@ impl Monitor for InputMonitor<'_> {
 
     fn wrote(&self, stderr: &str) {
         self.inner.wrote(stderr);
+    }
+
+    fn digested(&self, digest: MapDigest) {
+        self.inner.digested(digest);
     }
 
     fn is_cancelled(&self) -> bool {
@@ -225,13 +236,15 @@ async fn run_map(
         // Publish skipped records before the report, so that the job cannot end without them.
         if let Some(file) = output.skipped.as_ref().filter(|_| !thread_monitor.is_cancelled()) {
             let name = format!("skipped-{}", id.task.number);
-            let added = thread_job.description.destination().and_then(|to| to.add(file, &name));
+            let added =
+                thread_job.description.fenced_destination().and_then(|to| to.add(file, &name));
             added.map_err(|source| TaskError::files("publish", file, source))?;
         }
         Ok(output)
     });
     let output = output.await?;
-    let counters = merge_counters(&output.counters, &map_counters(&output.figures));
+    let digest = monitor.digest.get().copied();
+    let counters = merge_counters(&output.counters, &map_counters(&output.figures), digest);
     Ok((output, counters))
 }
 
@@ -250,15 +263,16 @@ async fn run_reduce(
     monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
     let id = assignment.attempt;
+    let dir = staging_directory(shared, job, &id);
+    let (thread_job, thread_dir) = (Arc::clone(job), dir.clone());
+    let created = blocking_io(move || thread_job.description.create_work_dir(&thread_dir));
+    created.await.map_err(|source| TaskError::files("create", &dir, source))?;
     let (partition, calls) = copy_partition(shared, assignment, job.maps, monitor).await?;
     let task = ReduceTask { number: id.task.number, maps: job.maps };
-    let dir = staging_directory(shared, job, &id);
     let attempt = attempt_context(shared, job, assignment, &dir);
     let (worker, scratch_dir) = (shared.name(), shared.dir.job_dir(id.job));
     let (thread_monitor, thread_job) = (Arc::clone(monitor), Arc::clone(job));
     let output = run_on_thread(id, move || {
-        let failed = |source| TaskError::files("create", &dir, source);
-        thread_job.description.create_work_dir(&dir).map_err(failed)?;
         let monitor = InputMonitor {
             inner: &thread_monitor,
             files: &thread_job.files,
@@ -269,7 +283,7 @@ async fn run_reduce(
         thread_job.program.reduce(task, &partition, &attempt, &monitor)
     });
     let output = output.await?;
-    let counters = merge_counters(&output.counters, &reduce_counters(&output.figures, calls));
+    let counters = merge_counters(&output.counters, &reduce_counters(&output.figures, calls), None);
     commit_output(shared, job, id, (&output.file, None), counters, monitor).await
 }
 
@@ -306,24 +320,18 @@ async fn commit_with_grant(
     let failed = |source| TaskError::Files { action: "commit", path: output.to_path_buf(), source };
     let (thread_job, file) = (Arc::clone(job), output.to_path_buf());
     let prepared = blocking_io(move || {
-        thread_job.description.destination()?.prepare(&file, id.task.number, name)
+        thread_job.description.fenced_destination()?.prepare(&file, id.task.number, name)
     });
     let mut prepared = prepared.await.map_err(failed)?;
     loop {
-        let registration = shared.registrations.load(SeqCst);
-        match report_until_verdict(shared, id, &Report::Ready, monitor).await {
-            Some(Verdict::Granted) => {}
-            _ => return Err(TaskError::Cancelled),
-        }
-        let lease_until = shared.tracker.lease_until();
-        // The worker may have been paused while the verdict was in flight. If it has re-registered
-        // since, the grant may belong to an expired lease, so request it again.
-        if shared.registrations.load(SeqCst) != registration {
-            continue;
-        }
-        let result = blocking_io(move || {
+        let lease_until = request_grant(shared, id, monitor).await.ok_or(TaskError::Cancelled)?;
+        let fence = job.description.directory_fence();
+        let result = blocking_io(move || match fence {
+            // The task was repeated because its worker died during the job commit.
+            Some(fence) if fence.is_sealed() => Ok(None),
             // The grant is only valid during the lease, so check as late as possible.
-            if now() < lease_until { prepared.commit() } else { Ok(Some(prepared)) }
+            _ if now() < lease_until => prepared.commit(),
+            _ => Ok(Some(prepared)),
         });
         match result.await.map_err(failed)? {
             None => break,
@@ -331,10 +339,57 @@ async fn commit_with_grant(
         }
         sleep(RETRY_DELAY).await;
     }
-    // Ignore the verdict. If it is `Superseded`, a later attempt was granted and will replace this
-    // output.
-    report_until_verdict(shared, id, &Report::Committed(counters), monitor).await;
+    report_commit(shared, job, id, &Report::Committed(counters), monitor).await;
     Ok(())
+}
+
+/// Waits for the commit grant. Returns the time until which it is valid, or `None` if it is refused.
+async fn request_grant(
+    shared: &Arc<Shared>,
+    id: AttemptRef,
+    monitor: &Arc<AttemptMonitor>,
+) -> Option<Instant> {
+    loop {
+        let registration = shared.registrations.load(SeqCst);
+        let verdict = report_until_verdict(shared, id, &Report::Ready, monitor).await;
+        verdict.filter(|verdict| *verdict == Verdict::Granted)?;
+        let lease_until = shared.tracker.lease_until();
+        // The worker may have been paused while the verdict was in flight. If it has re-registered
+        // since, the grant may belong to an expired lease, so request it again.
+        if shared.registrations.load(SeqCst) == registration {
+            return Some(lease_until);
+        }
+    }
+}
+
+/// Reports a commit, and runs the job commit if that falls to this attempt. The verdict does not matter: if
+/// it is `Superseded`, a later attempt will replace this output.
+async fn report_commit(
+    shared: &Arc<Shared>,
+    job: &Arc<WorkerJob>,
+    id: AttemptRef,
+    report: &Report,
+    monitor: &Arc<AttemptMonitor>,
+) {
+    let mut has_committed_job = false;
+    loop {
+        match report_until_reply(shared, id, report, monitor).await {
+            Some(VERDICT_COMMIT_JOB) => {}
+            reply => {
+                if has_committed_job {
+                    let is_done = reply.and_then(verdict_from_proto) == Some(Verdict::Accepted);
+                    job_commit::remove_fence(Arc::clone(job), is_done).await;
+                }
+                return;
+            }
+        }
+        let Some(lease_until) = request_grant(shared, id, monitor).await else { return };
+        match job_commit::run(shared, job, (id, lease_until), monitor).await {
+            Some(()) => has_committed_job = true,
+            None if monitor.is_cancelled() || shared.is_stopping() => return,
+            None => sleep(RETRY_DELAY).await,
+        }
+    }
 }
 
 /// Retries a report until it gets a verdict. Returns `None` if the attempt is cancelled or the
@@ -345,23 +400,22 @@ async fn report_until_verdict(
     report: &Report,
     monitor: &Arc<AttemptMonitor>,
 ) -> Option<Verdict> {
-    let mut has_committed_job = false;
+    report_until_reply(shared, id, report, monitor).await.and_then(verdict_from_proto)
+}
+
+/// Like [`report_until_verdict`], but returns the verdict's number, which may ask for the job commit.
+async fn report_until_reply(
+    shared: &Arc<Shared>,
+    id: AttemptRef,
+    report: &Report,
+    monitor: &Arc<AttemptMonitor>,
+) -> Option<u32> {
     loop {
         let number = shared.report(id, report).await;
         match number.and_then(verdict_from_proto) {
             Some(Verdict::Unknown) => shared.register().await,
-            Some(verdict) => {
-                if has_committed_job && verdict == Verdict::Accepted {
-                    job_commit::remove_fence(shared, id).await;
-                }
-                return Some(verdict);
-            }
-            None if number == Some(VERDICT_COMMIT_JOB)
-                && job_commit::run(shared, id, monitor).await.is_some() =>
-            {
-                has_committed_job = true
-            }
-            None => sleep(RETRY_DELAY).await,
+            None if number != Some(VERDICT_COMMIT_JOB) => sleep(RETRY_DELAY).await,
+            _ => return number,
         }
         if monitor.is_cancelled() || shared.is_stopping() {
             return None;
@@ -382,8 +436,20 @@ async fn run_on_thread<T: Send + 'static>(
     receiver.await.map_err(|_| TaskError::user("the task thread panicked"))?
 }
 
+fn is_disk_full(error: &TaskError) -> bool {
+    let TaskError::Files { source, .. } = error else { return false };
+    matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+}
+
 fn to_failure(error: &TaskError) -> Failure {
     let cause = match error {
+        _ if is_disk_full(error) => return Failure::no_space(&error_chain(error)),
+        // No other worker will do better, unless this one does not share the output.
+        TaskError::Files { source, .. } if FenceLost::is(source) => {
+            let error =
+                format!("{source}\nhint: the output directory must be shared by all machines");
+            return Failure { error, cause: Cause::User { suspects: None } };
+        }
         // A reducer reads only its own copy, which was intact when it arrived.
         TaskError::Shuffle(_) | TaskError::Files { .. } | TaskError::Unfit(_) => Cause::Worker,
         TaskError::User { suspects, .. } => Cause::User { suspects: suspects.clone() },
@@ -404,8 +470,14 @@ fn error_chain(error: &TaskError) -> String {
     text
 }
 
-fn merge_counters(user: &task::Counters, stats: &[(&str, u64)]) -> Counters {
+fn merge_counters(
+    user: &task::Counters,
+    stats: &[(&str, u64)],
+    digest: Option<MapDigest>,
+) -> Counters {
+    // The user's come last, since there may be too many.
     let mut counters = Counters::new();
+    digest.inspect(|digest| digest.add_to(&mut counters));
     for (name, value) in stats {
         counters.add(COUNTER_GROUP, name, i64::try_from(*value).unwrap_or(i64::MAX));
     }

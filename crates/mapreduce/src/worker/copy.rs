@@ -1,8 +1,11 @@
 //! The driver of a reducer's [`CopyPhase`]: its calls to other workers and to the coordinator.
 
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kontiki_schedule::{
@@ -14,19 +17,31 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Shared;
+use super::fetch::MapOutputs;
 use super::state::AttemptMonitor;
 use super::transfer::{ChunkReader, ChunkWriter};
 use crate::error::TaskError;
 use crate::rpc::failover::root_cause;
 use crate::rpc::proto::partitions_client::PartitionsClient;
-use crate::rpc::proto::{CopyChunk, CopyRequest, MESSAGE_BYTES_MAX, copy_report_to_proto};
+use crate::rpc::proto::{
+    CopyChunk, CopyRequest, MESSAGE_BYTES_MAX, MapOutputsRequest, copy_report_to_proto,
+};
 use crate::runtime::clock::now;
 use crate::runtime::{block_on, blocking_io, spawn_thread};
-use crate::shuffle::{Segment, Spool, SpooledPartition};
+use crate::shuffle::{Fetch, Segment, Spool, SpooledPartition};
 use crate::task::Monitor;
 
-/// The longest wait for a chunk. Keepalives detect a dead worker sooner, so this is for a hung disk.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
+/// The longest time without data. A connection detects a dead worker sooner, so this is for a hung disk.
+const DATA_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The number of received bytes that pings and headers cannot account for within that time.
+const DATA_BYTES_MIN: u64 = 1024;
+
+/// The interval at which a call checks for data while it waits for a whole chunk.
+const DATA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest time spent on measuring a partition for an error message.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The part of an attempt's memory that holds copies. It is small, since a waiting reducer keeps
 /// them while a map uses its slot.
@@ -77,6 +92,33 @@ pub(super) async fn copy_partition(
     Err(TaskError::Cancelled)
 }
 
+/// Adds the size of a reduce attempt's partition to the error of a full disk.
+pub(super) async fn name_partition_size(
+    shared: &Shared,
+    id: AttemptRef,
+    maps: u32,
+    error: TaskError,
+) -> TaskError {
+    let TaskError::Files { action, path, source } = error else { return error };
+    let request = MapOutputsRequest { job: id.job.0, since: 0 };
+    let list = shared.call(shared.coordinators.current().map_outputs(request)).await;
+    let outputs = MapOutputs::new(shared.peers.clone(), id.job.0, list.unwrap_or_default());
+    let measured = blocking_io(move || {
+        let deadline = now() + MEASURE_TIMEOUT;
+        let buckets = (0..maps).take_while(|_| now() < deadline);
+        let buckets = buckets.filter_map(|map| outputs.bucket(map, id.task.number).ok());
+        Ok(buckets.fold((0, 0), |(count, bytes), it| (count + 1, bytes + it.stored_bytes())))
+    });
+    let (count, bytes) = measured.await.unwrap_or_default();
+    let message = format!(
+        "{source}\nits partition has {}{:.1} MiB ({bytes} bytes), and needs up to three times that\n\
+         hint: use more --reduces, or give a worker a larger --dir",
+        if count < maps { "at least " } else { "" },
+        bytes as f64 / f64::from(1 << 20),
+    );
+    TaskError::Files { action, path, source: io::Error::new(source.kind(), message) }
+}
+
 /// The state of one attempt's copy phase.
 struct Copier<'a> {
     shared: &'a Shared,
@@ -97,7 +139,11 @@ impl<'a> Copier<'a> {
         monitor: &'a AttemptMonitor,
     ) -> Result<Self, TaskError> {
         let id = assignment.attempt;
-        let known = shared.fetch_locations(id.job, assignment.outputs, monitor).await?;
+        let known = match assignment.outputs {
+            // The first report fetches the whole list.
+            0 => Arc::default(),
+            position => shared.fetch_locations(id.job, position, monitor).await?,
+        };
         let mut phase = CopyPhase::new(shared.tracker.worker, maps, now());
         known.outputs().for_each(|output| phase.add_output(output));
         let (position, addresses) = (known.next, known.addresses.clone());
@@ -105,7 +151,11 @@ impl<'a> Copier<'a> {
     }
 
     /// Sends a report once. Returns whether the attempt may start to reduce.
-    async fn report(&mut self, report: CopyReport) -> bool {
+    async fn report(&mut self, mut report: CopyReport) -> bool {
+        if self.position == 0 && report.stage == CopyStage::Waiting {
+            // Nothing is known to be lost yet.
+            report.stage = CopyStage::Copying;
+        }
         let (shared, missing) = (self.shared, self.phase.missing());
         let is_waiting = report.stage == CopyStage::Waiting;
         self.monitor.set_waiting(is_waiting);
@@ -149,7 +199,12 @@ impl<'a> Copier<'a> {
                 Ok(_) => {}
             }
         }
-        self.phase.end_call(call.worker, call.result, now());
+        match call.result {
+            Err(error) if call.has_data => {
+                self.phase.end_interrupted_call(call.worker, error, now())
+            }
+            result => self.phase.end_call(call.worker, result, now()),
+        }
     }
 }
 
@@ -167,9 +222,11 @@ struct EndedCall {
     worker: WorkerId,
     buckets: Vec<(MapOutput, Result<Segment, String>)>,
     result: Result<(), String>,
+    /// Whether the worker has sent any data meanwhile.
+    has_data: bool,
 }
 
-type Chunks = Box<dyn Iterator<Item = Result<CopyChunk, Status>>>;
+type Chunks<'a> = Box<dyn Iterator<Item = Result<CopyChunk, Status>> + 'a>;
 
 impl Call {
     /// Runs the call on its own thread. On the blocking pool, the calls of many slots could leave
@@ -195,8 +252,10 @@ impl Call {
             attempts,
         };
         let mut writer = ChunkWriter::new(&request, &self.spool);
+        let meter = OnceCell::new();
+        let mut has_chunk = false;
         let chunks = self
-            .open(request.clone())
+            .open(request.clone(), &meter)
             .unwrap_or_else(|status| Box::new(std::iter::once(Err(status))));
         let mut error = (!outputs.is_empty()).then(|| "the stream ended early".to_owned());
         for chunk in chunks.take_while(|_| !self.sender.is_closed()) {
@@ -205,25 +264,77 @@ impl Call {
             };
             chunk.pieces.iter().try_for_each(|piece| writer.write(piece))?;
             self.monitor.advanced(1);
+            has_chunk = true;
         }
         let result = error.filter(|_| writer.buckets.is_empty()).map_or(Ok(()), Err);
-        Ok(EndedCall { worker, buckets: outputs.into_iter().zip(writer.buckets).collect(), result })
+        let has_data = has_chunk || meter.get().is_some_and(DataMeter::has_data);
+        let buckets = outputs.into_iter().zip(writer.buckets).collect();
+        Ok(EndedCall { worker, buckets, result, has_data })
     }
 
-    fn open(&self, request: CopyRequest) -> Result<Chunks, Status> {
+    /// Starts the stream. Sets `meter`, unless the outputs are this worker's own.
+    fn open<'a>(
+        &'a self,
+        request: CopyRequest,
+        meter: &'a OnceCell<DataMeter>,
+    ) -> Result<Chunks<'a>, Status> {
         if request.worker == self.shared.tracker.worker.0 {
             return Ok(Box::new(
                 ChunkReader::new(self.shared.dir.job_dir(self.reduce.job), request).map(Ok),
             ));
         }
-        let client = PartitionsClient::new(self.shared.peers.channel(&self.address)?);
-        let mut stream =
-            wait(client.max_decoding_message_size(MESSAGE_BYTES_MAX).copy(request))?.into_inner();
-        Ok(Box::new(std::iter::from_fn(move || wait(stream.message()).transpose())))
+        let peer = self.shared.peers.peer(&self.address)?;
+        let meter = meter.get_or_init(|| DataMeter::new(peer.received));
+        let mut client =
+            PartitionsClient::new(peer.channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let mut stream = self.wait(meter, client.copy(request))?.into_inner();
+        meter.start();
+        Ok(Box::new(std::iter::from_fn(move || self.wait(meter, stream.message()).transpose())))
+    }
+
+    /// Waits for a reply for as long as the worker sends data, for this call or another.
+    fn wait<T>(
+        &self,
+        meter: &DataMeter,
+        reply: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        block_on(&Handle::current(), async {
+            let (mut reply, mut last) = (std::pin::pin!(reply), (now(), meter.bytes()));
+            while now().since(last.0) < DATA_TIMEOUT && !self.sender.is_closed() {
+                if let Ok(reply) = timeout(DATA_CHECK_INTERVAL, &mut reply).await {
+                    return reply;
+                }
+                if meter.bytes() >= last.1 + DATA_BYTES_MIN {
+                    last = (now(), meter.bytes());
+                    self.monitor.advanced(0);
+                }
+            }
+            Err(Status::deadline_exceeded("request timed out"))
+        })
     }
 }
 
-fn wait<T>(reply: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let reply = block_on(&Handle::current(), timeout(CHUNK_TIMEOUT, reply));
-    reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")))
+/// A call's view of the bytes that its connection receives.
+struct DataMeter {
+    received: Arc<AtomicU64>,
+    /// The count when the worker accepted the call. A handshake before that is no data.
+    baseline: Cell<Option<u64>>,
+}
+
+impl DataMeter {
+    fn new(received: Arc<AtomicU64>) -> Self {
+        Self { received, baseline: Cell::new(None) }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.received.load(Relaxed)
+    }
+
+    fn start(&self) {
+        self.baseline.set(Some(self.bytes()));
+    }
+
+    fn has_data(&self) -> bool {
+        self.baseline.get().is_some_and(|baseline| self.bytes() >= baseline + DATA_BYTES_MIN)
+    }
 }

@@ -1,16 +1,21 @@
 //! A worker's directory, which holds its identity and its map outputs.
 //!
 //! ```text
-//! worker          hexadecimal id, a space, the worker epoch (number of starts), a newline
+//! worker          hexadecimal id, a space, the worker epoch (higher at each start), a newline
+//! host            the kernel's boot id, and the device and inode of `lock`, at the last start
 //! lock            held while a worker runs
 //! jobs/JOB/       map-X-ATTEMPT           a shuffle file
 //!                 map-X-ATTEMPT.counters  the attempt's counters as JSON, written afterwards
 //! ```
 //! An output without a counters file is incomplete.
+//!
+//! A worker keeps its id only if `host` still matches. The lock then proves that the previous process is
+//! dead. Otherwise the directory may be a copy, as from a machine image, whose original is in use.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use kontiki_schedule::{AttemptId, AttemptRef, Counters, JobId, TaskId, WorkerEpoch, WorkerId};
@@ -18,6 +23,9 @@ use kontiki_wal::disk::{Disk, RealDisk, RealLock, replace_file};
 use kontiki_wal::random_u64;
 
 use crate::runtime::spawn_blocking;
+
+/// The largest random step of the epoch, which tells apart even clones of a running machine.
+const EPOCH_STEP_MAX: u64 = 1 << 20;
 
 pub(super) struct WorkerDirectory {
     path: PathBuf,
@@ -27,21 +35,28 @@ pub(super) struct WorkerDirectory {
 }
 
 impl WorkerDirectory {
-    /// Opens or creates the directory, and increments the worker epoch. Returns `None` if another
+    /// Opens or creates the directory, and raises the worker epoch. Returns `None` if another
     /// worker has it locked.
     pub(super) fn open(path: &Path) -> io::Result<Option<Self>> {
         RealDisk.create_dir(&path.join("jobs"))?;
         let Some(lock) = RealDisk.lock(&path.join("lock"))? else { return Ok(None) };
+        let (boot, file) = (kontiki_platform::clock::boot_id(), fs::metadata(path.join("lock"))?);
+        let host = boot.map(|boot| format!("{} {} {}\n", boot.trim(), file.dev(), file.ino()));
+        let is_restart = host.is_some() && fs::read_to_string(path.join("host")).ok() == host;
         let (worker, epoch) = match fs::read_to_string(path.join("worker")) {
+            Ok(_) if !is_restart => (random_u64()?, 0),
             Ok(text) => parse_identity(&text).ok_or_else(|| {
                 io::Error::new(io::ErrorKind::InvalidData, "the file `worker` is corrupt")
             })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => (random_u64()?, 0),
             Err(error) => return Err(error),
         };
-        let epoch = epoch + 1;
+        let epoch = epoch + 1 + if epoch == 0 { 0 } else { random_u64()? % EPOCH_STEP_MAX };
         let text = format!("{worker:016x} {epoch}\n");
         replace_file(&RealDisk, path, "worker", text.as_bytes())?;
+        if !is_restart {
+            replace_file(&RealDisk, path, "host", host.unwrap_or_default().as_bytes())?;
+        }
         let path = path.to_path_buf();
         Ok(Some(Self { path, worker: WorkerId(worker), epoch: WorkerEpoch(epoch), _lock: lock }))
     }
@@ -161,8 +176,19 @@ mod tests {
         let (worker, epoch) = (first.worker, first.epoch);
         drop(first);
         let second = WorkerDirectory::open(root.path()).expect("opened").expect("not locked");
-        assert_eq!((second.worker, second.epoch), (worker, WorkerEpoch(epoch.0 + 1)));
+        assert!(second.worker == worker && second.epoch > epoch);
         assert_eq!(second.recover_outputs().expect("read"), BTreeMap::from([(id(1), counters)]));
         assert!(!second.output_path(&id(2)).exists());
+    }
+
+    #[test]
+    fn copy_gets_its_own_id() {
+        let [original, copy] = [(); 2].map(|()| tempfile::tempdir().expect("temp dir"));
+        let first = WorkerDirectory::open(original.path()).expect("opened").expect("not locked");
+        for name in ["worker", "host", "lock"] {
+            fs::copy(original.path().join(name), copy.path().join(name)).expect("copied");
+        }
+        let second = WorkerDirectory::open(copy.path()).expect("opened").expect("not locked");
+        assert_ne!(first.worker, second.worker);
     }
 }

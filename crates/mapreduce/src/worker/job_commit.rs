@@ -4,35 +4,45 @@
 use std::sync::Arc;
 
 use kontiki_schedule::AttemptRef;
+use kontiki_types::Instant;
 
-use super::Shared;
 use super::state::AttemptMonitor;
-use crate::job::completion::{release_lock, remove_work_dir};
+use super::{Shared, WorkerJob};
+use crate::job::completion::remove_work_dir;
 use crate::output::destination::Destination;
+use crate::output::lock;
 use crate::rpc::proto::{JobCommitReport, attempt_to_proto};
 use crate::runtime::blocking_io;
 use crate::runtime::clock::now;
 use crate::task::Monitor;
 
-/// Marks the output as complete, and reports the result. Returns `None` if it must be repeated.
+/// Seals the output and marks it as complete, and reports the result. The attempt's grant is valid until
+/// `lease_until`. Returns `None` if it must be repeated.
 pub(super) async fn run(
     shared: &Arc<Shared>,
-    id: AttemptRef,
+    job: &Arc<WorkerJob>,
+    (id, lease_until): (AttemptRef, Instant),
     monitor: &Arc<AttemptMonitor>,
 ) -> Option<()> {
-    let job = shared.job(id.job).await.ok()?;
-    let (worker, monitor) = (Arc::clone(shared), Arc::clone(monitor));
+    let (job, monitor) = (Arc::clone(job), Arc::clone(monitor));
     let result = blocking_io(move || {
         let description = &job.description;
         description.await_parts(job.maps)?;
-        // After a cancellation or a long pause, the directory may belong to another job.
-        if monitor.is_cancelled() || now() >= worker.tracker.lease_until() {
+        // Without the grant, the reduce phase may have restarted, and may be replacing the parts.
+        if monitor.is_cancelled() || now() >= lease_until {
             return Ok(false);
         }
-        // Best effort: leftovers are unused, and their name marks them as temporary.
-        let _ = description.work().map(|work| remove_work_dir(&work));
-        description.complete()?;
-        release_lock(&description.destination()?).map(|()| true)
+        match description.directory_fence() {
+            Some(fence) => fence.seal()?,
+            // Best effort: leftovers are unused, and their name marks them as temporary.
+            None => drop(description.work().map(|work| remove_work_dir(&work))),
+        }
+        description.complete_at(&description.fenced_output())?;
+        let destination = description.fenced_destination()?;
+        if let Destination::Folder(dir) = &destination {
+            lock::release(dir)?;
+        }
+        destination.sync().map(|()| true)
     });
     let error = match result.await {
         Ok(true) => None,
@@ -47,15 +57,18 @@ pub(super) async fn run(
     shared.call(shared.coordinators.current().report_job_commit(report)).await.ok().map(drop)
 }
 
-/// Removes the fence of an output in a Kontiki store. A repeated task needs it, so the job must
-/// have ended.
-pub(super) async fn remove_fence(shared: &Shared, id: AttemptRef) {
-    let Ok(job) = shared.job(id.job).await else { return };
-    let result = blocking_io(move || match job.description.destination()? {
-        keys @ Destination::Keys(_) => keys.end(job.description.outputs_of(job.maps)),
+/// Removes the fence of a complete output. A repeated task needs it, so the job must have ended. A Kontiki
+/// store does not show whether it is complete, so there the job must be known to be `is_done`.
+pub(super) async fn remove_fence(job: Arc<WorkerJob>, is_done: bool) {
+    let result = blocking_io(move || match job.description.directory_fence() {
+        Some(fence) if fence.is_sealed() && !lock::is_incomplete(&fence.output()) => fence.remove(),
+        None if is_done => match job.description.destination()? {
+            keys @ Destination::Keys(_) => keys.end(job.description.outputs_of(job.maps)),
+            _ => Ok(()),
+        },
         _ => Ok(()),
     });
     if let Err(error) = result.await {
-        tracing::warn!(%error, job = %id.job, "cannot remove the job's fence keys");
+        tracing::warn!(%error, "cannot remove the fence of a job's output");
     }
 }

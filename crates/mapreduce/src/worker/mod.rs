@@ -7,6 +7,7 @@ mod copy;
 mod directory;
 mod fetch;
 mod job_commit;
+mod peers;
 mod shuffle_service;
 mod state;
 mod transfer;
@@ -33,11 +34,10 @@ use crate::input::{InputFiles, MapTask};
 use crate::job::description::Description;
 use crate::job::payload;
 use crate::job::registry::Jobs;
-use crate::rpc::access::{Authenticated, Security, connect};
+use crate::rpc::access::Security;
 use crate::rpc::address::advertised_address;
 use crate::rpc::failover::Coordinators;
 use crate::rpc::proto::partitions_server::PartitionsServer;
-use crate::rpc::proto::shuffle_client::ShuffleClient;
 use crate::rpc::proto::shuffle_server::ShuffleServer;
 use crate::rpc::proto::{
     self, Heard, MESSAGE_BYTES_MAX, MapOutputsRequest, PullRequest, RegisterRequest, ReportRequest,
@@ -51,6 +51,7 @@ use crate::task::{MEMORY_BYTES_MIN, Program};
 use directory::WorkerDirectory;
 pub use fetch::MapOutputs;
 use fetch::OutputLocations;
+pub(crate) use peers::PeerConnections;
 use state::{AttemptMonitor, AttemptTracker};
 
 /// The delay between attempts to reach the coordinator.
@@ -61,6 +62,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a stopping worker waits for its attempts to exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The shuffle service's wait for the reply to a ping, which queues behind the map output that it sends.
+const PING_TIMEOUT: Duration = Duration::from_secs(600);
 /// The interval between checks for ended jobs whose files can be removed.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -161,37 +164,6 @@ struct WorkerJob {
 
 fn undecodable(error: serde_json::Error) -> TaskError {
     TaskError::user(format!("cannot decode the job description: {error}"))
-}
-
-/// A pool of connections to other workers.
-pub(crate) struct PeerConnections {
-    channels: Mutex<BTreeMap<String, Authenticated>>,
-    security: Security,
-}
-
-impl PeerConnections {
-    pub(crate) fn new(security: Security) -> Self {
-        Self { channels: Mutex::default(), security }
-    }
-
-    fn client(&self, address: &str) -> Result<ShuffleClient<Authenticated>, Status> {
-        Ok(ShuffleClient::new(self.channel(address)?).max_decoding_message_size(MESSAGE_BYTES_MAX))
-    }
-
-    fn channel(&self, address: &str) -> Result<Authenticated, Status> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        let channel = match channels.get(address) {
-            Some(channel) => channel.clone(),
-            None => {
-                let Security { secret, tls, .. } = &self.security;
-                let channel = connect(address, secret.as_ref(), tls.as_ref())
-                    .map_err(Status::invalid_argument)?;
-                channels.insert(address.to_owned(), channel.clone());
-                channel
-            }
-        };
-        Ok(channel)
-    }
 }
 
 /// A worker that is ready to run.
@@ -326,8 +298,8 @@ impl Shared {
         let server = spawn(async move {
             let forever = std::future::pending();
             let routes = Routes::new(service).add_service(partitions);
-            let result =
-                serve_routes(listener, routes, &security, &Limits::default(), forever).await;
+            let limits = Limits { keepalive_timeout: PING_TIMEOUT, ..Limits::default() };
+            let result = serve_routes(listener, routes, &security, &limits, forever).await;
             if let Err(error) = result {
                 tracing::error!(%error, "gRPC server failed");
             }
@@ -444,7 +416,11 @@ impl Shared {
                 if reply.is_err_and(|status| status.code() == Code::NotFound) {
                     self.tracker.drop_job(job);
                     self.dir.remove_job(job);
-                    self.jobs.lock().unwrap_or_else(PoisonError::into_inner).remove(&job);
+                    let ended =
+                        self.jobs.lock().unwrap_or_else(PoisonError::into_inner).remove(&job);
+                    if let Some(ended) = ended.as_deref().and_then(OnceCell::get) {
+                        job_commit::remove_fence(Arc::clone(ended), false).await;
+                    }
                     self.locations.lock().unwrap_or_else(PoisonError::into_inner).remove(&job);
                 }
             }

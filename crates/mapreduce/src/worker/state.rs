@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use kontiki_schedule::{
-    AttemptRef, Counters, Heartbeat, HeldOutput, JobId, Running, STATUS_BYTES_MAX, WorkerEpoch,
-    WorkerId, truncate,
+    AttemptRef, Counters, Heartbeat, HeldOutput, JobId, MapDigest, Running, STATUS_BYTES_MAX,
+    WorkerEpoch, WorkerId, truncate,
 };
 use kontiki_types::{CollectBTree, Instant};
 
@@ -18,6 +18,9 @@ use crate::task::Monitor;
 #[derive(Debug, Default)]
 pub(super) struct AttemptMonitor {
     progress: AtomicU64,
+    /// The number of reports of progress, including those that have no amount.
+    activity: AtomicU64,
+    pub(super) digest: OnceLock<MapDigest>,
     cancelled: AtomicBool,
     /// Whether a reducer waits for map output, and offers its slot meanwhile.
     waiting: AtomicBool,
@@ -58,6 +61,11 @@ impl Monitor for AttemptMonitor {
 
     fn advanced(&self, amount: u64) {
         self.progress.fetch_add(amount, Relaxed);
+        self.activity.fetch_add(1, Relaxed);
+    }
+
+    fn digested(&self, digest: MapDigest) {
+        let _ = self.digest.set(digest);
     }
 
     fn said(&self, status: &str) {
@@ -121,7 +129,7 @@ impl AttemptTracker {
             let progress = monitor.progress.load(Relaxed);
             Running {
                 attempt: *attempt,
-                progress,
+                progress: monitor.activity.load(Relaxed),
                 permille: monitor.permille(progress),
                 is_probe: monitor.is_probe,
                 status: monitor.status.lock().unwrap_or_else(PoisonError::into_inner).clone(),

@@ -8,6 +8,7 @@ mod fuzz;
 mod live;
 mod objects;
 mod own_job;
+mod ownership;
 mod splits;
 mod tables;
 mod words;

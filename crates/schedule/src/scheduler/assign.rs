@@ -1,13 +1,14 @@
-//! Task assignment: waiting tasks first, then backup attempts for stragglers.
+//! Task assignment: waiting tasks first, then backup attempts for stragglers and stalled tasks.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use kontiki_types::Instant;
 
 use super::placement::{Claim, Penalty};
 use crate::job::Job;
 use crate::task::{backups_allowed, straggler_age};
-use crate::worker::Pull;
+use crate::worker::{Attempt, Pull};
 use crate::{
     Assignment, AttemptId, AttemptRef, JobId, JobLimits, Output, Phase, Scheduler, TaskId, Work,
     WorkerId,
@@ -19,6 +20,12 @@ impl Scheduler {
         if let Some(job) = self.jobs.get_mut(&job) {
             job.limits = limits;
         }
+    }
+
+    /// Sets the time without progress after which an attempt gets a backup. Progress arrives with
+    /// heartbeats, so at least a fifth of a lease applies.
+    pub fn set_backup_after(&mut self, time: Duration) {
+        self.backup_after = time;
     }
 
     /// Answers the pending pulls for which there is work.
@@ -114,9 +121,11 @@ impl Scheduler {
             // Hold back reduces while workers are absent after a restart, since their outputs may
             // be lost.
             Phase::Reduce => {
+                // In a non-deterministic job, each lost map would restart the reducers.
+                let may_overlap = is_shuffling && !job.restarts.is_nondeterministic();
                 job.spec.reduces > 0
                     && self.absent.is_empty()
-                    && (is_shuffling || job.maps.all_done())
+                    && (may_overlap || job.maps.all_done())
             }
         }
     }
@@ -129,7 +138,7 @@ impl Scheduler {
         })
     }
 
-    /// Picks the oldest straggler that can get a backup attempt on this worker.
+    /// Picks the oldest slow or stalled task that can get a backup attempt on this worker.
     fn pick_straggler(
         &self,
         job: &Job,
@@ -147,17 +156,17 @@ impl Scheduler {
             .filter(|_| tasks.counts.backups < allowed);
         let mut worst = None;
         for attempt in self.attempts.values() {
+            let is_candidate = attempt.id.job == job.id && attempt.id.task.phase == phase;
+            if !is_candidate || attempt.is_probe || attempt.ready {
+                continue;
+            }
             let age = now.since(attempt.active_since);
             let is_slow =
                 !attempt.is_waiting() && threshold.is_some_and(|threshold| age >= threshold);
-            let is_candidate = attempt.id.job == job.id && attempt.id.task.phase == phase;
-            if !is_candidate
-                || attempt.is_probe
-                || attempt.ready
-                || attempt.worker == worker
-                || !(is_slow || self.is_presumed_dead(job, attempt.worker, now))
-                || Penalty::of(job, attempt.id.task, worker, now) != Penalty::default()
-            {
+            let is_straggler = (is_slow || self.is_presumed_dead(job, attempt.worker, now))
+                && attempt.worker != worker
+                && Penalty::of(job, attempt.id.task, worker, now) == Penalty::default();
+            if !is_straggler && !self.may_relieve(job, attempt, worker, now) {
                 continue;
             }
             let may_back_up = tasks
@@ -170,12 +179,28 @@ impl Scheduler {
         worst.map(|(_, task)| task)
     }
 
+    /// Returns whether an attempt makes no progress, and `worker` is the place for its backup. It may hang
+    /// forever, so some worker qualifies: at worst one on which the task has failed, or its own.
+    fn may_relieve(&self, job: &Job, attempt: &Attempt, worker: WorkerId, now: Instant) -> bool {
+        // Backups may fail merely because the first attempt runs, so they become rarer.
+        let failures = job.task(attempt.id.task).map_or(0, |task| task.failures);
+        let stall = self.backup_after.max(self.config.lease / 5);
+        let stall = stall.saturating_mul(2_u32.saturating_pow(failures.into()));
+        let rank =
+            |id: WorkerId| (id == attempt.worker, Penalty::of(job, attempt.id.task, id, now));
+        !attempt.is_waiting()
+            && now.since(attempt.progressed_at) >= stall
+            && self.workers.keys().all(|other| rank(*other) >= rank(worker))
+    }
+
     /// Builds the assignment for an attempt from its task's current state.
     fn assignment(&self, attempt: AttemptRef) -> Option<Assignment> {
         let AttemptRef { job, task, .. } = attempt;
         let job = self.jobs.get(&job)?;
         let state = job.task(task)?;
         let outputs = match (task.phase, job.limits.item_retries) {
+            // A worker's cached list may name an output that has changed, and whose successor is lost.
+            (Phase::Reduce, _) if job.restarts.is_nondeterministic() => 0,
             (Phase::Reduce, _) => self.position(job.outputs.len()),
             (Phase::Map, Some(retries)) => {
                 u64::from(retries.saturating_sub(state.failures.into())) + 1

@@ -3,6 +3,7 @@
 use kontiki_types::Instant;
 
 use crate::counters::FAILED_ITEMS;
+use crate::retry::FAILED_WORKERS_MAX;
 use crate::{AttemptRef, Counters, Outcome, Scheduler, TaskError, WorkerId};
 
 /// The number of unproven workers on which a probe must fail before its failure counts.
@@ -31,6 +32,29 @@ impl Scheduler {
             let limit = self.config.worker_failures_max;
             job.health.entry(worker).or_default().record_failure(id.task, limit, now);
         }
+    }
+
+    /// Counts a failure for lack of disk space. A task that has failed on every worker tries each again,
+    /// last and alone, since other tasks may have taken the space. After that, its job fails.
+    pub(super) fn count_full_disk(&mut self, id: AttemptRef, error: &str, now: Instant) {
+        let Some(job) = self.jobs.get_mut(&id.job) else { return };
+        let tried = job.tasks(id.task.phase).failed_workers(id.task.number);
+        let is_untried =
+            |worker| !tried.contains(worker) && !job.excludes(*worker, id.task.phase, now);
+        if tried.len() < FAILED_WORKERS_MAX && self.workers.keys().any(is_untried) {
+            return;
+        }
+        let tasks = job.tasks_mut(id.task.phase);
+        // The failure of a backup proves nothing while the first attempt runs.
+        let task = tasks.get_mut(id.task.number).filter(|task| task.running.is_empty());
+        let Some(task) = task else { return };
+        if std::mem::replace(&mut task.lacks_space, true) {
+            let error = format!("{} fits on no worker's disk, last error:\n{error}", id.task);
+            return self.end_job(id.job, Outcome::Failed(error), now);
+        }
+        tasks.clear_failed_workers(id.task.number);
+        // Workers need a moment to remove the files of ended jobs.
+        tasks.delay(id.task.number, now + self.config.lease / 2);
     }
 
     /// Records the attempt that completes a task: a success, or the report of a failed item.
@@ -80,7 +104,7 @@ impl Scheduler {
         };
         !job.limits.has_identical_workers
             && !has_succeeded(&worker)
-            && failed.len() < crate::retry::FAILED_WORKERS_MAX
+            && failed.len() < FAILED_WORKERS_MAX
             && self.workers.keys().any(can_confirm)
     }
 

@@ -3,6 +3,7 @@
 mod assign;
 mod blame;
 mod expiry;
+mod nondeterminism;
 mod placement;
 mod recovery;
 mod reports;
@@ -10,6 +11,7 @@ mod shuffle;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{CollectBTree, Instant, SplitMix64};
@@ -38,6 +40,10 @@ pub struct Scheduler {
     pub(crate) jobs: BTreeMap<JobId, Job>,
     /// The jobs that have not ended.
     pub(crate) live: BTreeSet<JobId>,
+    /// The other retained jobs, in the order of their ends.
+    pub(crate) ended: VecDeque<JobId>,
+    /// The time without progress after which an attempt gets a backup.
+    pub(crate) backup_after: Duration,
     pub(crate) workers: BTreeMap<WorkerId, Worker>,
     /// The workers with a pending pull, in FIFO order.
     pub(crate) pull_queue: VecDeque<WorkerId>,
@@ -120,6 +126,9 @@ impl std::fmt::Display for SubmitError {
 impl std::error::Error for SubmitError {}
 
 impl Scheduler {
+    /// The default of [`Scheduler::set_backup_after`].
+    pub const BACKUP_AFTER: Duration = Duration::from_secs(10);
+
     /// Creates a scheduler with no history. `seed` is arbitrary, but should differ for each start.
     pub fn new(config: Config, seed: u64, now: Instant) -> Self {
         let mut scheduler = Self::empty(config, seed, now);
@@ -135,6 +144,8 @@ impl Scheduler {
             jobs_submitted: 0,
             jobs: BTreeMap::new(),
             live: BTreeSet::new(),
+            ended: VecDeque::new(),
+            backup_after: Self::BACKUP_AFTER,
             workers: BTreeMap::new(),
             pull_queue: VecDeque::new(),
             attempts: BTreeMap::new(),
@@ -233,6 +244,14 @@ impl Scheduler {
     /// Returns whether the job has not ended, so that its map outputs must be kept.
     pub fn is_live(&self, job: JobId) -> bool {
         self.live.contains(&job)
+    }
+
+    /// Returns the live job with this [`exclusive_output`](crate::JobLimits::exclusive_output), unless
+    /// it was submitted with `token`. A submission for that output must be refused.
+    pub fn writer_of(&self, output: u64, token: u64) -> Option<JobId> {
+        let is_retry = token != 0 && self.jobs.values().any(|job| job.spec.token == token);
+        let writer = self.live_jobs().find(|job| job.limits.exclusive_output == Some(output));
+        writer.filter(|_| !is_retry).map(|job| job.id)
     }
 
     /// Returns the address at which a worker serves its map outputs.
@@ -458,7 +477,9 @@ impl Scheduler {
             // If this is the accepted attempt, its verdict may still be in flight.
             return accepted == attempt_ref.attempt;
         }
-        if running.is_probe || job.failed_attempts.contains(&attempt_ref.attempt) {
+        let is_useless =
+            job.is_stale(attempt_ref) && job.grant(attempt_ref.task) != Some(attempt_ref.attempt);
+        if running.is_probe || is_useless || job.failed_attempts.contains(&attempt_ref.attempt) {
             return false;
         }
         self.start_attempt(attempt_ref, worker, now, None, false);

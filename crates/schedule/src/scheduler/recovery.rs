@@ -11,8 +11,10 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{CollectBTree, Instant};
 
 use crate::job::Job;
+use crate::restarts::Restarts;
 use crate::{
-    AttemptRef, Config, Counters, JobId, Output, Phase, Record, Scheduler, TaskId, WorkerId,
+    AttemptRef, Config, Counters, JobId, MapDigest, Output, Phase, Record, Scheduler, Task, TaskId,
+    WorkerId,
 };
 
 /// An inconsistent journal, which is corrupt or was written by another program.
@@ -84,24 +86,34 @@ impl Scheduler {
                 // The holder may still commit for up to one lease, so keep the grant that long.
                 let until = now + self.config.lease;
                 let job = self.job_of_attempt(attempt)?;
+                job.restarts.has_granted = true;
                 job.old_grants.insert(attempt.task, (attempt.attempt, until));
             }
             Record::Committed { attempt, counters } => {
                 let job = self.replay_done(attempt, WorkerId::default(), &counters)?;
+                job.restarts.has_granted = true;
                 job.old_grants.remove(&attempt.task);
             }
             Record::Ended { job, outcome } => {
                 self.live.remove(&job);
                 let state = self.jobs.get_mut(&job).ok_or(RecoverError::UnknownJob(job))?;
                 state.end(outcome, now);
-                self.evict_ended_jobs();
+                self.retain_ended(job);
             }
             Record::Counted { job, counters, lost } => {
                 let state = self.jobs.get_mut(&job).ok_or(RecoverError::UnknownJob(job))?;
-                state.counters.merge(&counters);
+                let mut digest = Counters::new();
+                if let Some(restarts) = Restarts::of(&counters) {
+                    state.restarts = restarts;
+                    state.reset_reduces();
+                } else if MapDigest::of(&counters).is_some() {
+                    digest = counters;
+                } else {
+                    state.map_counters.merge(&counters);
+                }
                 for task in lost {
                     state.task(task).ok_or(RecoverError::UnknownTask(job, task))?;
-                    state.add_counters(task, &Counters::new());
+                    state.add_counters(task, &digest);
                 }
             }
         }
@@ -161,7 +173,7 @@ impl Scheduler {
     /// durable.
     pub fn checkpoint(&self) -> Vec<Record> {
         let mut records = vec![Record::Started { epoch: self.epoch }];
-        for job in self.jobs.values() {
+        for job in self.ended.iter().chain(&self.live).filter_map(|id| self.jobs.get(id)) {
             checkpoint(job, &mut records);
         }
         records
@@ -171,18 +183,32 @@ impl Scheduler {
 fn checkpoint(job: &Job, records: &mut Vec<Record>) {
     let id = job.id;
     records.push(Record::Submitted { job: id, spec: job.spec.clone() });
-    let lost = |phase| {
-        let tasks = job.tasks(phase).iter();
-        let tasks = tasks.filter(|(_, task)| task.counted && !task.is_done());
-        tasks.map(move |(number, _)| TaskId { phase, number })
+    let counted = |counters, lost| Record::Counted { job: id, counters, lost };
+    let digest_of = |task: &Task| {
+        let mut counters = Counters::new();
+        task.digest.known().filter(|_| job.is_live()).inspect(|it| it.add_to(&mut counters));
+        counters
     };
-    let lost = lost(Phase::Map).chain(lost(Phase::Reduce)).collect();
-    records.push(Record::Counted { job: id, counters: job.counters.clone(), lost });
+    records.push(counted(job.map_counters.clone(), Vec::new()));
+    for (number, task) in job.maps.iter().filter(|(_, task)| task.counted && !task.is_done()) {
+        records.push(counted(digest_of(task), vec![TaskId::map(number)]));
+    }
+    // A commit implies a grant.
+    let has_unrecorded_grant =
+        job.restarts.has_granted && job.spec.reduces > 0 && job.reduces.done() == 0;
+    if job.is_live() && (job.restarts.is_nondeterministic() || has_unrecorded_grant) {
+        records.push(counted(job.restarts.to_counters(), Vec::new()));
+    }
+    // The first commit carries the counters of all.
+    let mut reduce_counters = job.reduce_counters.clone();
     for phase in [Phase::Map, Phase::Reduce] {
         for (number, task) in job.tasks(phase).iter() {
             let attempt_ref =
                 |attempt| AttemptRef { job: id, task: TaskId { phase, number }, attempt };
-            let counters = Counters::new();
+            let counters = match phase {
+                Phase::Reduce if task.is_done() => std::mem::take(&mut reduce_counters),
+                _ => digest_of(task),
+            };
             match (task.accepted, task.granted) {
                 (Some((attempt, _)), _) if job.commits(phase) => {
                     records.push(Record::Committed { attempt: attempt_ref(attempt), counters });

@@ -31,6 +31,7 @@ impl Scheduler {
             return self.send_verdict(worker, attempt_ref, Verdict::Superseded);
         };
         let commits = job.is_some_and(|job| job.commits(attempt_ref.task.phase));
+        let is_stale = job.is_some_and(|job| job.is_stale(attempt_ref));
         let accepted = task.accepted.map(|(accepted, _)| accepted);
         let verdict = match (report, accepted) {
             (Report::Failed(failure), _) => {
@@ -41,14 +42,18 @@ impl Scheduler {
                 self.handle_probe_passed(worker, attempt_ref, now);
                 Some(Verdict::Accepted)
             }
+            (report, _) if is_stale => {
+                self.handle_stale_report(attempt_ref, &report);
+                Some(Verdict::Superseded)
+            }
             // The task is already done. Repeat the verdict for the accepted attempt, whose reply
             // may have been lost, and supersede all others.
             (Report::Ready, Some(first)) if first == attempt_ref.attempt => Some(Verdict::Granted),
             (_, Some(first)) if first == attempt_ref.attempt => Some(Verdict::Accepted),
             (_, Some(_)) => Some(Verdict::Superseded),
             (Report::MapDone(counters), None) if !commits => {
-                self.accept(worker, attempt_ref, &counters, now);
-                Some(Verdict::Accepted)
+                let is_accepted = self.accept(worker, attempt_ref, &counters, now);
+                Some(if is_accepted { Verdict::Accepted } else { Verdict::Superseded })
             }
             (Report::Ready, None) if commits => self.request_grant(worker, attempt_ref, now),
             (Report::Committed(_), None) if self.awaits_job_commit(attempt_ref) => None,
@@ -66,20 +71,21 @@ impl Scheduler {
     /// Returns whether the attempt's [`Report::Committed`] would end a job that has yet to be marked
     /// as complete. The report gets no verdict until [`Scheduler::record_job_commit`]. If the worker
     /// dies first, the duty passes to the task's next attempt.
+    ///
+    /// The worker must request its grant again, and seal the output while that is valid. Only a grant
+    /// keeps the reduce phase from restarting.
     pub fn awaits_job_commit(&self, attempt: AttemptRef) -> bool {
         let Some(job) = self.jobs.get(&attempt.job).filter(|job| job.is_live()) else {
             return false;
         };
         let tasks = job.tasks(attempt.task.phase);
-        let old_grant = job.old_grants.get(&attempt.task).map(|(granted, _)| *granted);
         job.limits.has_job_commit
             && job.committed_by != Some(attempt.attempt)
             && job.commits(attempt.task.phase)
             && tasks.done() + 1 == tasks.count()
-            && job.task(attempt.task).is_some_and(|task| {
-                !task.is_done()
-                    && task.granted.or(old_grant).is_none_or(|granted| granted == attempt.attempt)
-            })
+            && !job.is_stale(attempt)
+            && job.task(attempt.task).is_some_and(|task| !task.is_done())
+            && job.grant(attempt.task).is_none_or(|holder| holder == attempt.attempt)
     }
 
     /// Records the result of a job commit. An error is only reported, since all parts are written.
@@ -97,14 +103,18 @@ impl Scheduler {
         }
     }
 
-    /// Accepts a map attempt's output, which `worker` holds.
+    /// Accepts a map attempt's output, which `worker` holds. Returns false if it is of no use.
     fn accept(
         &mut self,
         worker: WorkerId,
         attempt_ref: AttemptRef,
         counters: &Counters,
         now: Instant,
-    ) {
+    ) -> bool {
+        if !self.reconcile_output(worker, attempt_ref, counters, now) {
+            self.end_attempt(attempt_ref.attempt);
+            return false;
+        }
         let counters = counters.clone();
         self.durability.record(Record::Accepted {
             attempt: attempt_ref,
@@ -116,6 +126,7 @@ impl Scheduler {
         if let Some(job) = self.jobs.get_mut(&attempt_ref.job) {
             job.outputs.push((attempt_ref.task.number, batch));
         }
+        true
     }
 
     /// Handles a map output that a registering worker holds. Returns whether the worker should keep
@@ -133,15 +144,12 @@ impl Scheduler {
         if job.commits(attempt_ref.task.phase) {
             return false;
         }
-        match job.task(attempt_ref.task) {
-            Some(task) => match task.accepted {
-                Some((attempt, holder)) => attempt == attempt_ref.attempt && holder == worker,
-                None => {
-                    self.accept(worker, attempt_ref, counters, now);
-                    true
-                }
-            },
-            None => false,
+        let Some(task) = job.task(attempt_ref.task) else { return false };
+        match task.accepted {
+            Some((attempt, _)) if attempt != attempt_ref.attempt => false,
+            Some((_, holder)) if self.workers.contains_key(&holder) => holder == worker,
+            // After a reboot, a worker offers its outputs under a new id.
+            _ => self.accept(worker, attempt_ref, counters, now),
         }
     }
 
@@ -172,6 +180,7 @@ impl Scheduler {
             return None;
         }
         job.old_grants.remove(&attempt_ref.task);
+        job.restarts.has_granted = true;
         let task = job.task_mut(attempt_ref.task)?;
         match task.granted {
             Some(granted) if granted != attempt_ref.attempt => None,
@@ -217,9 +226,7 @@ impl Scheduler {
         now: Instant,
     ) -> Verdict {
         let Some(job) = self.jobs.get_mut(&attempt_ref.job) else { return Verdict::Superseded };
-        let granted = job.task(attempt_ref.task).and_then(|task| task.granted);
-        let old = job.old_grants.get(&attempt_ref.task).map(|(attempt, _)| *attempt);
-        if granted.or(old).is_some_and(|granted| granted != attempt_ref.attempt) {
+        if job.grant(attempt_ref.task).is_some_and(|holder| holder != attempt_ref.attempt) {
             return Verdict::Superseded;
         }
         job.old_grants.remove(&attempt_ref.task);
@@ -309,6 +316,9 @@ impl Scheduler {
             Cause::Worker => {
                 self.count_worker_failure(attempt_ref, worker, now);
                 self.end_attempt(attempt_ref.attempt);
+                if failure.is_no_space() {
+                    self.count_full_disk(attempt_ref, &error, now);
+                }
                 self.count_loss(attempt_ref.job, attempt_ref.task, &error, now);
             }
             Cause::User { suspects } => {
@@ -352,7 +362,8 @@ impl Scheduler {
         let Some(state) = tasks.get_mut(task.number) else { return };
         state.failures = state.failures.saturating_add(1);
         let failures = state.failures;
-        let exhausted = u32::from(failures) >= max;
+        // A backup may fail merely because the first attempt is still running.
+        let exhausted = u32::from(failures) >= max && state.running.is_empty();
         let search = suspects.and_then(Bisect::new);
         let has_search = tasks.searches.contains_key(&task.number);
         match search {
@@ -500,17 +511,16 @@ impl Scheduler {
             job.end(outcome.clone(), now);
         }
         self.durability.release_when_durable(Output::Ended { job: id, outcome });
-        self.evict_ended_jobs();
+        self.retain_ended(id);
         self.changed = true;
     }
 
-    pub(crate) fn evict_ended_jobs(&mut self) {
-        let failure = self.jobs.len().saturating_sub(self.live.len());
-        let excess = failure.saturating_sub(self.config.ended_jobs_kept);
-        let old: Vec<_> =
-            self.jobs.keys().filter(|id| !self.live.contains(id)).take(excess).copied().collect();
-        for id in old {
-            self.jobs.remove(&id);
+    /// Adds a job to the retained ones, and evicts those that ended longest ago.
+    pub(crate) fn retain_ended(&mut self, id: JobId) {
+        self.ended.push_back(id);
+        let excess = self.ended.len().saturating_sub(self.config.ended_jobs_kept);
+        for evicted in self.ended.drain(..excess) {
+            self.jobs.remove(&evicted);
         }
     }
 }

@@ -219,7 +219,7 @@ impl Scheduler {
             age: until.since(job.submitted_at),
             maps: phase_status(job, Phase::Map),
             reduces: phase_status(job, Phase::Reduce),
-            counters: job.counters.clone(),
+            counters: job.counters(),
             errors: job.errors.iter().cloned().collect(),
             running,
         }

@@ -2,6 +2,9 @@
 
 mod faulty;
 mod harness;
+mod nondeterminism;
+mod ownership;
+mod progress;
 mod rules;
 mod scale;
 mod shuffle;

@@ -780,7 +780,7 @@ fn checkpoint_matches_journal() {
     // reconnect.
     let without_lost: Vec<_> =
         from_journal.iter().filter(|record| !from_short.contains(record)).collect();
-    assert_eq!(without_lost.len(), 3, "{without_lost:?} against {from_short:?}");
+    assert_eq!(without_lost.len(), 2, "{without_lost:?} against {from_short:?}");
     let status = Scheduler::recover(harness.config.clone(), 9, short, harness.now).expect("valid");
     let status = status.job(job, harness.now).expect("present");
     assert_eq!(status.counters, counters(4));

@@ -1,5 +1,7 @@
 //! The faults and the shape of the job in a MapReduce scenario.
 
+use super::toy::Determinism;
+
 /// The enabled faults.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Faults {
@@ -29,6 +31,16 @@ pub(super) struct Faults {
     /// The share of the workers that other workers cannot call, and of those that can call none, in
     /// thousandths.
     pub(super) firewalled: u64,
+    /// Whether some tasks hang on the first worker.
+    pub(super) hangs: bool,
+    /// How a map's output differs between its runs.
+    pub(super) determinism: Determinism,
+    /// Not a fault: whether the output is in a store, where a commit does not replace an earlier one.
+    pub(super) store: bool,
+    /// Whether users stop drivers, remove the output, and start other jobs on it.
+    pub(super) overlap: bool,
+    /// Not a fault: whether many short jobs run beside a long one, whose driver is sometimes suspended.
+    pub(super) short_jobs: bool,
 }
 
 impl Default for Faults {
@@ -48,6 +60,11 @@ impl Default for Faults {
             churn: false,
             scratch: false,
             firewalled: 0,
+            hangs: false,
+            determinism: Determinism::Exact,
+            store: false,
+            overlap: false,
+            short_jobs: false,
             maps_only: false,
         }
     }

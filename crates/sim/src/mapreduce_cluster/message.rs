@@ -1,5 +1,6 @@
 //! Messages between the coordinator and the workers.
 
+use kontiki_schedule::driver::Call;
 use kontiki_schedule::{
     Assignment, AttemptRef, CopyReport, Heartbeat, HeartbeatReply, MapOutput, Registration, Report,
     Verdict, WorkerEpoch, WorkerId,
@@ -11,7 +12,8 @@ use super::toy::Counts;
 /// A request to the coordinator.
 #[derive(Clone, Debug)]
 pub(super) enum Request {
-    Submit,
+    /// The call of a run's driver.
+    Call(usize, Call),
     Register(Registration, Instant),
     Heartbeat(Heartbeat, Instant),
     Pull(Heartbeat, u32, Instant),

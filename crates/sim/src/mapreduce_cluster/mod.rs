@@ -1,11 +1,13 @@
 //! Simulation of a MapReduce coordinator and its workers.
 //!
-//! The production scheduler runs a counting job with a known result. Messages are dropped, delayed
+//! The production scheduler and driver run counting jobs with a known result. Messages are dropped, delayed
 //! and duplicated. Workers crash, pause, straggle and suffer disk corruption, and the coordinator
 //! crashes. The checks are:
 //!
 //! - Each reduce's output equals that of a sequential run, is committed by an attempt that holds
 //!   the grant, and does not change after the job is reported done.
+//! - With random keys, each record is in exactly one output.
+//! - A driver deletes only its own output, after its job has failed, and never a complete one.
 //! - The counters reflect exactly one run of each task.
 //! - The scheduler's internal invariants hold after every step.
 //! - The job finishes once the faults stop.
@@ -14,6 +16,7 @@
 //! - A *poison* task, which kills every worker, is set aside or fails its job after a few crashes.
 
 mod copier;
+mod directory;
 mod faults;
 mod message;
 mod toy;
@@ -26,6 +29,7 @@ use std::time::Duration;
 use crate::invariants::Violation;
 use crate::labs::Lab;
 use faults::Faults;
+use toy::Determinism;
 use worker::SLOTS;
 use world::{LARGE_WORKERS, World};
 
@@ -83,6 +87,22 @@ pub const SCENARIOS: &[Lab] = &[
         "1,000 maps on 50 workers, with churn, lost scratch space and firewalls",
         large,
     ),
+    scenario("mr-hung", "tasks hang on one worker, and their backups finish the job", |seed| {
+        let faults = Faults { hangs: true, network: seed & 1 == 0, ..Faults::default() };
+        World::new(seed, faults).run().map(drop)
+    }),
+    scenario("mr-random", "all faults, on maps whose output differs when they run again", random),
+    scenario(
+        "mr-overlap",
+        "users stop drivers, remove the output and start other jobs on it",
+        |seed| {
+            let (network, coordinator) = (seed & 1 == 0, seed & 2 == 0);
+            let faults =
+                Faults { overlap: true, network, coordinator, workers: true, ..Faults::default() };
+            World::new(seed, faults).run().map(drop)
+        },
+    ),
+    scenario("mr-short-jobs", "many short jobs end while a long one runs", short_jobs),
     scenario("mr-all", "all faults", |seed| World::new(seed, Faults::all()).run().map(drop)),
 ];
 
@@ -110,6 +130,20 @@ pub fn moments(seed: u64) -> Result<(), Violation> {
     let faults =
         Faults { coordinator: true, workers: true, critical_points: true, ..Faults::default() };
     World::new(seed, faults).run().map(drop)
+}
+
+/// Runs `mr-random`. The seed's low bits choose what differs, and whether the output is in a store.
+pub(crate) fn random(seed: u64) -> Result<(), Violation> {
+    let determinism = if seed & 3 == 3 { Determinism::Timestamps } else { Determinism::RandomKeys };
+    World::new(seed, Faults { determinism, store: seed & 12 == 12, ..Faults::all() })
+        .run()
+        .map(drop)
+}
+
+pub(crate) fn short_jobs(seed: u64) -> Result<(), Violation> {
+    let faults = Faults { short_jobs: true, coordinator: seed & 1 == 0, ..Faults::default() };
+    let stats = World::new(seed, faults).run()?;
+    demand("The long job keeps its output", stats.is_complete, || format!("{stats:?}"))
 }
 
 fn straggler(seed: u64) -> Result<(), Violation> {

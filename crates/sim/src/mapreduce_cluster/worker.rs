@@ -12,7 +12,7 @@ use kontiki_types::Instant;
 
 use super::copier::Copier;
 use super::message::{Fetch, Request, Response};
-use super::toy::{Counts, Toy};
+use super::toy::{Counts, Toy, Toys};
 use crate::random::Random;
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -47,8 +47,18 @@ pub(super) struct Disk {
     pub(super) outputs: BTreeMap<AttemptRef, (Vec<Counts>, Counters, bool)>,
 }
 
+/// The work for which an attempt needs its grant.
+#[derive(Clone, Debug)]
+enum Commit {
+    Part(TaskOutput),
+    /// The job commit, after which it repeats this report.
+    Job(Report),
+}
+
 #[derive(Debug)]
 enum AttemptState {
+    /// User code makes no progress.
+    Hung,
     Map {
         until: Instant,
         retries_left: Option<u32>,
@@ -60,14 +70,14 @@ enum AttemptState {
     },
     /// The output is waiting for a commit grant.
     Ready {
-        output: TaskOutput,
+        output: Commit,
         next_request: Instant,
         /// The registration under which the grant was last requested.
         registration: u64,
     },
     /// The grant was received, and the output is being committed.
     Committing {
-        output: TaskOutput,
+        output: Commit,
         until: Instant,
         registration: u64,
     },
@@ -88,6 +98,8 @@ pub(super) struct Worker {
     pub(super) paused_until: Instant,
     /// Whether user code fails occasionally.
     pub(super) user_fails: bool,
+    /// Whether user code hangs occasionally.
+    pub(super) may_hang: bool,
     /// Whether user code always fails, and does so at once.
     pub(super) is_broken: bool,
     /// Whether other workers' calls to it are dropped.
@@ -122,6 +134,7 @@ impl Worker {
             is_up: false,
             paused_until: Instant(0),
             user_fails: false,
+            may_hang: false,
             is_broken: false,
             is_unreachable: false,
             reaches_nobody: false,
@@ -173,7 +186,7 @@ impl Worker {
 
     /// Sends the registrations, heartbeats and pulls that are due, and advances the running
     /// attempts.
-    pub(super) fn step(&mut self, now: Instant, toy: &Toy, lease: Duration) -> Vec<WorkerAction> {
+    pub(super) fn step(&mut self, now: Instant, toys: &Toys, lease: Duration) -> Vec<WorkerAction> {
         let mut actions = Vec::new();
         if !self.registered {
             if now >= self.next_register {
@@ -206,7 +219,7 @@ impl Worker {
             }
         }
         for attempt in self.running.keys().copied().collect::<Vec<_>>() {
-            self.step_attempt(attempt, now, toy, lease, &mut actions);
+            self.step_attempt(attempt, now, &toys[&attempt.job], lease, &mut actions);
         }
         actions
     }
@@ -221,8 +234,14 @@ impl Worker {
     ) {
         let (id, epoch) = (self.id, self.epoch);
         let Some((state, progress)) = self.running.get_mut(&attempt) else { return };
-        *progress += 1;
+        *progress += u64::from(!matches!(state, AttemptState::Hung));
+        let salt = attempt.attempt.0;
         match state {
+            AttemptState::Map { until, .. } | AttemptState::Reduce { until, .. }
+                if self.may_hang && now >= *until && self.random.chance(500) =>
+            {
+                *state = AttemptState::Hung;
+            }
             AttemptState::Map { retries_left, .. } if self.is_broken => {
                 actions.push(WorkerAction::Botched);
                 *state = user_failure(*retries_left, now);
@@ -241,14 +260,15 @@ impl Worker {
                     *state = user_failure(*retries_left, now);
                     return;
                 } else if toy.reduces == 0 {
-                    let output = Some(toy.map(attempt.task.number).pop().unwrap_or_default());
+                    let output = Commit::Part(toy.map(attempt.task.number, salt).pop());
                     actions.push(WorkerAction::Mapped(attempt));
                     *state = AttemptState::Ready { output, next_request: now, registration: 0 };
                     return;
                 } else {
                     let mut counters = Counters::new();
                     counters.add("toy", "records", toy.records(attempt.task.number));
-                    let output = toy.map(attempt.task.number);
+                    let output = toy.map(attempt.task.number, salt);
+                    toy.digest(&output, salt).add_to(&mut counters);
                     self.disk.outputs.insert(attempt, (output, counters.clone(), false));
                     actions.push(WorkerAction::Mapped(attempt));
                     Report::MapDone(counters)
@@ -278,7 +298,7 @@ impl Worker {
                 }
             }
             AttemptState::Reduce { until, output } if now >= *until => {
-                let output = Some(std::mem::take(output));
+                let output = Commit::Part(Some(std::mem::take(output)));
                 *state = AttemptState::Ready { output, next_request: now, registration: 0 };
             }
             AttemptState::Ready { next_request: ask, registration: asked_in, .. }
@@ -294,27 +314,32 @@ impl Worker {
             }
             AttemptState::Committing { output, until, registration: asked_in } if now >= *until => {
                 let is_same_registration = *asked_in == self.registrations;
-                let output = std::mem::take(output);
                 let valid_until = self.lease_start + lease;
                 // Check the grant just before the rename. It expires with the lease, and a new
                 // registration does not revive it.
-                if now < valid_until && is_same_registration {
-                    let mut counters = Counters::new();
-                    match &output {
-                        Some(counts) => counters.add("toy", "keys", counts.len() as i64),
-                        None => counters.add("kontiki", "items_failed", 1),
-                    };
-                    if toy.reduces == 0 && output.is_some() {
-                        counters.add("toy", "records", toy.records(attempt.task.number));
+                let report = match output.clone() {
+                    output if now >= valid_until || !is_same_registration => {
+                        *state = AttemptState::Ready { output, next_request: now, registration: 0 };
+                        return;
                     }
-                    *state = AttemptState::Ended {
-                        report: Report::Committed(counters),
-                        next_request: now,
-                    };
-                    actions.push(WorkerAction::Rename(attempt, output, valid_until));
-                } else {
-                    *state = AttemptState::Ready { output, next_request: now, registration: 0 };
-                }
+                    Commit::Job(report) => {
+                        actions.push(WorkerAction::CommitJob(attempt));
+                        report
+                    }
+                    Commit::Part(output) => {
+                        let mut counters = Counters::new();
+                        match &output {
+                            Some(counts) => counters.add("toy", "keys", counts.len() as i64),
+                            None => counters.add("kontiki", "items_failed", 1),
+                        };
+                        if toy.reduces == 0 && output.is_some() {
+                            counters.add("toy", "records", toy.records(attempt.task.number));
+                        }
+                        actions.push(WorkerAction::Rename(attempt, output, valid_until));
+                        Report::Committed(counters)
+                    }
+                };
+                *state = AttemptState::Ended { report, next_request: now };
             }
             AttemptState::Ended { report, next_request: ask } if now >= *ask => {
                 *ask = now + RETRY;
@@ -329,12 +354,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn on_response(
-        &mut self,
-        answer: Response,
-        toy: &Toy,
-        now: Instant,
-    ) -> Option<WorkerAction> {
+    pub(super) fn on_response(&mut self, answer: Response, toys: &Toys, now: Instant) {
         match answer {
             Response::Registered(ack, sent_at) => {
                 self.registered = true;
@@ -357,20 +377,33 @@ impl Worker {
                 if self.pull.is_some_and(|(latest, _)| latest == pull) {
                     self.pull = None;
                     for assignment in assignments {
-                        self.start_attempt(&assignment, toy, now);
+                        self.start_attempt(&assignment, &toys[&assignment.attempt.job], now);
                     }
                 }
             }
             Response::Verdict(attempt, verdict) => self.on_verdict(attempt, verdict, now),
-            Response::Copy(attempt, reply) => self.copier(attempt)?.on_reply(reply),
+            Response::Copy(attempt, reply) => {
+                if let Some(copier) = self.copier(attempt) {
+                    copier.on_reply(reply);
+                }
+            }
             Response::CommitJob(attempt) => {
-                return self
-                    .running
-                    .contains_key(&attempt)
-                    .then_some(WorkerAction::CommitJob(attempt));
+                if let Some((state, _)) = self.running.get_mut(&attempt)
+                    && let AttemptState::Ended { report: report @ Report::Committed(_), .. } = state
+                {
+                    let output = Commit::Job(report.clone());
+                    *state = AttemptState::Ready { output, next_request: now, registration: 0 };
+                }
             }
         }
-        None
+    }
+
+    /// Fails an attempt whose commit was rejected.
+    pub(super) fn fail(&mut self, attempt: AttemptRef, error: &str, now: Instant) {
+        if let Some((state, _)) = self.running.get_mut(&attempt) {
+            let report = failed(error, Cause::User { suspects: None });
+            *state = AttemptState::Ended { report, next_request: now };
+        }
     }
 
     fn cancel(&mut self, ack: &HeartbeatReply) {
@@ -410,7 +443,7 @@ impl Worker {
             }
             (Verdict::Granted, state @ AttemptState::Ready { .. }) => {
                 if let AttemptState::Ready { output, registration: asked_in, .. } = state {
-                    let (output, asked_in) = (std::mem::take(output), *asked_in);
+                    let (output, asked_in) = (output.clone(), *asked_in);
                     let time = self.random.time(Duration::ZERO, Duration::from_secs(2));
                     *state = AttemptState::Committing {
                         output,
@@ -473,7 +506,11 @@ impl Worker {
 /// Returns the state after user code has failed. An item without retries commits a report.
 fn user_failure(retries_left: Option<u32>, now: Instant) -> AttemptState {
     if retries_left == Some(0) {
-        return AttemptState::Ready { output: None, next_request: now, registration: 0 };
+        return AttemptState::Ready {
+            output: Commit::Part(None),
+            next_request: now,
+            registration: 0,
+        };
     }
     let report = failed("user code failed", Cause::User { suspects: None });
     AttemptState::Ended { report, next_request: now }

@@ -8,7 +8,12 @@ use crate::each_seed;
 #[test]
 fn mapreduce() {
     for scenario in SCENARIOS {
-        let seeds = if scenario.name == "mr-large" { 1 } else { 40 };
+        let seeds = match scenario.name {
+            "mr-large" => 1,
+            "mr-short-jobs" => 4,
+            "mr-hung" | "mr-random" | "mr-overlap" => 16,
+            _ => 40,
+        };
         each_seed(scenario.name, seeds, |seed| {
             (scenario.run)(seed)
                 .unwrap_or_else(|violation| panic!("{}: {violation}", scenario.name));

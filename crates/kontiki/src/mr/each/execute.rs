@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use kontiki_mapreduce::driver::interrupt::{GRACE_PERIOD, Interrupt};
 use kontiki_mapreduce::local::Progress;
 use kontiki_mapreduce::streaming::each::{EachJob, Manifest, reserve_slots};
 use tokio::sync::Notify;
 
 use super::{EachArgs, waves};
-use crate::mr::interrupt::{GRACE_PERIOD, Interrupt};
 use crate::mr::progress::with_progress;
 
 /// Runs the items that have no output. Failed items are not an error.

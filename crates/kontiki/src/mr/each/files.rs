@@ -11,12 +11,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_mapreduce::input::{expand, list_names, path_of};
 use kontiki_mapreduce::output::descriptor::{Inherited, explain_empty};
+use kontiki_mapreduce::output::names::SUCCESS_FILE as SUCCESS;
 use kontiki_mapreduce::output::upstream;
 use kontiki_mapreduce::storage::objects::{ObjectUrl, is_url};
 use kontiki_mapreduce::storage::store::is_store;
 use kontiki_mapreduce::streaming::each::ITEMS_FILE;
-
-use crate::mr::output_lock::SUCCESS;
 
 /// A lister of input files.
 pub(super) struct FileLister {

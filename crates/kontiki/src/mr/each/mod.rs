@@ -15,21 +15,23 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Args, value_parser};
+use kontiki_mapreduce::driver::takeover::end_abandoned;
 use kontiki_mapreduce::input::path_of;
 use kontiki_mapreduce::job::completion::remove_work_dir;
+use kontiki_mapreduce::output::descriptor::INCOMPLETE_FILE as INCOMPLETE;
 use kontiki_mapreduce::output::descriptor::{self, Content};
+use kontiki_mapreduce::output::lock::OutputLock;
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::streaming::each::{
     EachJob, FAILED_DIR, ITEMS_FILE, Manifest, ResumeOptions, Template, collect_written_files,
 };
 use kontiki_mapreduce::streaming::{ShippedFile, check_command};
 use kontiki_mapreduce::task::create_dir_synced;
+use kontiki_schedule::JobId;
 
 use super::access::AccessArgs;
 use super::cluster::parse_timeout;
 use super::data::ignore_broken_pipe;
-use super::output_lock::{INCOMPLETE, OutputLock};
-use super::remote::cancel_abandoned;
 use super::run::parse_variable;
 
 #[derive(Args, Debug)]
@@ -249,9 +251,10 @@ fn take_over(args: &EachArgs, output: &Path) -> Result<Option<OutputLock>> {
     abandoned.extend(lock.as_ref().and_then(OutputLock::job));
     // Without its lease file and its temporary files, the old job can neither start nor commit an item.
     remove_work_dir(&output.join("_work")).with_context(context)?;
+    let security = args.access.client()?;
     let uncancelled = abandoned
         .iter()
-        .find(|(url, job)| cancel_abandoned(&args.access, output, url, *job).is_err());
+        .find(|(url, job)| end_abandoned(url, JobId(*job), false, &security).is_err());
     if let Some((url, _)) = uncancelled {
         eprintln!(
             "warning: cannot cancel the job of a killed run at {url}: its last items may still run"

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Result, bail};
 use kontiki_mapreduce::client::{Client, JOB_DONE, SubmitOptions};
+use kontiki_mapreduce::driver::supervision::supervise;
 use kontiki_mapreduce::job::description::Description;
 use kontiki_mapreduce::local::Progress;
 use kontiki_mapreduce::rpc::proto::JobStatus;
@@ -21,7 +22,7 @@ use tokio::task::{JoinSet, LocalSet};
 
 use super::EachArgs;
 use crate::mr::cluster::runtime;
-use crate::mr::remote::{RECONNECT_TIMEOUT, builtin_counter, connect, supervise};
+use crate::mr::remote::{RECONNECT_TIMEOUT, builtin_counter, connect};
 
 /// The limits on a wave's items and on unfinished waves, which bound the memory of the driver, the
 /// coordinator and the workers.
@@ -144,10 +145,9 @@ impl Pipeline {
             patience: RECONNECT_TIMEOUT,
             ..SubmitOptions::default()
         };
-        let cancel = &wave.cancel_requested;
-        let status =
-            supervise(&self.client, &description, &options, cancel, on_submitted, &mut on_status)
-                .await?;
+        let (job, cancel) = ((&description, &options), wave.cancel_requested.notified());
+        let supervised = supervise(&self.client, job, false, cancel, on_submitted, &mut on_status);
+        let status = supervised.await.status?;
         on_status(&status);
         wave.has_ended.set(true);
         // Best effort: it is harmless to cancel a job that has ended.

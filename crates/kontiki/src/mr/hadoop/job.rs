@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, FromArgMatches};
 use kontiki_mapreduce::input::{InputFile, path_of};
+use kontiki_mapreduce::output::lock::is_incomplete;
 use kontiki_mapreduce::streaming::{
     AGGREGATE, Commands, Fields, HADOOP, LINE_OFFSETS, ORDER, Partitioning, ShippedFile,
     TIME_LIMIT, check_command,
@@ -20,7 +21,6 @@ use super::report::print_stderr;
 use super::{AlreadyReported, report};
 use crate::mr::cat::list_outputs;
 use crate::mr::front_end::{FrontEndJob, JobStats};
-use crate::mr::output_lock::is_incomplete;
 use crate::mr::{OutputNames, RunArgs};
 
 /// A Hadoop Streaming job.

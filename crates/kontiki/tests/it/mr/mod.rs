@@ -13,9 +13,11 @@ mod labs;
 mod machines;
 mod observability;
 mod own_job;
+mod ownership;
 #[cfg(feature = "s3")]
 mod s3;
 mod shuffle;
+mod slow_workers;
 mod slowdown;
 mod store;
 mod streaming;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use super::support::cluster::MrCluster;
 use super::{kontiki, sorted};
 use crate::support::s3_server::{self, BUCKET, KEY_ID, S3Server};
 
@@ -220,4 +221,58 @@ fn tolerates_throttling_lost_responses_and_odd_keys() {
     hosted.env("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true").env("http_proxy", server.url());
     succeed(hosted);
     assert_eq!(merged_output(&server, "hosted/"), expected);
+}
+
+/// Replaces the input by one of the same length, before each of the job's requests for it in turn.
+#[test]
+#[ignore = "slow"]
+fn replaced_object_gives_one_version_or_an_error() {
+    let server = S3Server::start();
+    let input = format!("s3://{BUCKET}/in.csv");
+    // The columns change places, so the plan for one version is wrong for the other.
+    let old = format!("size,cost\n{}", "1,5\n".repeat(1000));
+    let new = format!("cost,size\n{}", "7,2\n".repeat(1000));
+    let job =
+        ["sum", "--of", "cost", "--split-size", "2100", "--attempts", "1", "--output-file", "-"];
+    for mode in [&[][..], &["--processes"]] {
+        let mut failures = 0;
+        for requests in 0.. {
+            server.put("in.csv", old.clone());
+            server.replace_after(requests, "in.csv", new.clone());
+            let finished =
+                run(&server.url(), &[&job[..], &["--input", &input], mode].concat()).output();
+            let finished = finished.expect("run kontiki");
+            let is_replaced = server.objects("in.csv")["in.csv"] == new.as_bytes();
+            match &finished.stdout[..] {
+                b"sum_cost\n5000\n" if !is_replaced => break,
+                b"sum_cost\n5000\n" | b"sum_cost\n7000\n" => {}
+                _ => {
+                    let error = stderr(&finished);
+                    let names_cause = error.contains("was replaced") || error.contains("changed");
+                    assert!(!finished.status.success() && names_cause, "{requests}: {finished:?}");
+                    failures += 1;
+                }
+            }
+        }
+        assert!(failures > 3, "{failures}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn coordinator_refuses_the_prefix_of_a_live_job() {
+    let (server, cluster) = (S3Server::start(), MrCluster::start(0, Duration::from_secs(10)));
+    server.put("in", "word\n");
+    let submit = |output: &str| {
+        let mut command = Command::new(kontiki());
+        s3_server::configure(&mut command, &server.url());
+        command.args(["mr", "run", "wc", "--detach", "--coordinator", &cluster.url()]);
+        command.args(["--input", &format!("s3://{BUCKET}/in"), "--output", output]);
+        command.output().expect("run kontiki")
+    };
+    assert!(submit(&format!("s3://{BUCKET}/out")).status.success());
+    let refused = submit(&format!("s3a://{BUCKET}/out/"));
+    assert!(stderr(&refused).contains("still writes to"), "{}", stderr(&refused));
+    assert_eq!(server.objects("out/").len(), 1, "the first job's descriptor remains");
+    assert!(submit(&format!("s3://{BUCKET}/other")).status.success());
 }

@@ -67,6 +67,33 @@ fn running_reducers_outlive_a_worker() {
     assert_eq!(report["reduces"]["lost"], 1, "{report}");
 }
 
+/// Each worker has map output, and one reducer is done, when a worker leaves.
+#[test]
+#[ignore = "slow"]
+fn random_keys_lose_and_double_no_row() {
+    let (dir, mut cluster) = (input(), MrCluster::start(2, Duration::from_secs(10)));
+    dir.write("starts", "");
+    dir.write("map", "BEGIN { srand(ENVIRON[\"seed\"]) } { print int(rand() * 1000) \"\\t\" $0 }");
+    let mapper = format!("sleep 0.1; seed=$$ awk -f {}", dir.path("map").display());
+    let reducer = format!(
+        "echo >>{}; [ $mapreduce_task_partition = 0 ] || {}; cut -f2",
+        dir.path("starts").display(),
+        gate(&dir)
+    );
+    let job = format!("--mapper '{mapper}' --reducer '{reducer}' --reduces 4 --split-size 2500");
+    let wait = detach(&dir, &cluster.url(), &job);
+    until("three reducers", TIMEOUT, || (dir.read("starts").len() == 3).then_some(()));
+    cluster.workers[0].signal("TERM");
+    cluster.workers[0].wait(TIMEOUT);
+    dir.write("go", "");
+    let report = await_copy(&dir, &wait);
+    let mut counters = report["counters"].as_array().expect("counters").iter();
+    let lines = counters.find(|it| it["name"] == "reduce_output_records").map(|it| &it["sum"]);
+    assert!(lines == Some(&3000.into()) && report["maps"]["reruns"] != 0, "{report}");
+    let (status, _) = dir.succeed(&format!("mr status --coordinator {}", cluster.url()));
+    assert!(status.contains("its output has changed"), "{status}");
+}
+
 #[test]
 #[ignore = "slow"]
 fn reducers_are_not_charged_for_faulty_workers() {
@@ -116,7 +143,18 @@ fn large_plan_completes_without_a_driver_and_with_few_calls() {
 #[test]
 #[ignore = "nightly"]
 fn nightly_resumes_the_journal_and_declines_the_workers_of_an_older_release() {
-    let Some(release) = Release::Fourth.program() else { return };
+    check_upgrade(Release::Fourth, false);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn nightly_resumes_the_journal_and_keeps_the_workers_of_version_5() {
+    check_upgrade(Release::Fifth, true);
+}
+
+/// Replaces the coordinator while a job of an earlier release is in its reduce phase.
+fn check_upgrade(release: Release, keeps_workers: bool) {
+    let Some(release) = release.program() else { return };
     let (dir, address) = (input(), free_address().expect("a port"));
     let coordinator = format!("mr coordinator --dir journal --listen {address}");
     let worker = format!("mr worker --dir scratch --coordinator {address}");
@@ -131,10 +169,17 @@ fn nightly_resumes_the_journal_and_declines_the_workers_of_an_older_release() {
     until("a reducer", TIMEOUT, || dir.path("reducing").exists().then_some(()));
     old_coordinator.kill();
     let _coordinator = start(kontiki().as_ref(), &dir, "coordinator", &coordinator);
-    assert!(!old_worker.wait(TIMEOUT).success());
-    assert!(old_worker.stderr().contains("run the same release"), "{}", old_worker.stderr());
+    if !keeps_workers {
+        assert!(!old_worker.wait(TIMEOUT).success());
+        assert!(old_worker.stderr().contains("run the same release"), "{}", old_worker.stderr());
+    }
     dir.write("go", "");
-    let _worker = start(kontiki().as_ref(), &dir, "worker", &worker);
+    let _worker = (!keeps_workers).then(|| start(kontiki().as_ref(), &dir, "worker", &worker));
     assert!(driver.wait(TIMEOUT).success(), "{}", driver.stderr());
     assert!(merged_output(&dir.path("out")) == dir.read("in").as_bytes());
+
+    // A new driver reads that output.
+    dir.succeed(&format!("mr run sort --input out --output sorted --coordinator {address}"));
+    assert_eq!(dir.succeed("mr cat sorted").0, dir.read("in"));
+    assert_no_partial_output(&dir.path("sorted"));
 }

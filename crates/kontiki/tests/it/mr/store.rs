@@ -12,7 +12,9 @@ use kontiki_testkit::process::Process;
 use kontiki_testkit::shape::Shape;
 use kontiki_types::Slot;
 
+use super::ownership::{gated_job, start_gated};
 use super::support::cluster::{MrCluster, TIMEOUT, map_stat};
+use super::support::directory::Directory;
 use super::{figure, kontiki, merged_output, sorted, until};
 
 /// A store on loopback.
@@ -382,6 +384,32 @@ fn fences_output_of_stale_attempt() {
 #[ignore = "slow"]
 fn fences_output_of_stale_attempt_when_sharded() {
     check_fencing(3);
+}
+
+/// A user empties the prefix of a running job, and another job completes there.
+#[test]
+#[ignore = "slow"]
+fn earlier_job_neither_overwrites_nor_deletes_later_keys() {
+    let root = tempfile::tempdir().expect("a directory");
+    let store = Store::start(root.path());
+    for (prefix, mode) in [("threads/", ""), ("processes/", "--processes --workers 1")] {
+        let dir = Directory::with_files(&[("in", "a 1\nb 2\n"), ("new-go", "")]);
+        let output = format!("--output {}", store.url(0, prefix));
+        let mut old = start_gated(&dir, "old", &format!("{output} {mode}"));
+        let new = format!("{} {output}", gated_job(&dir, "new"));
+        dir.fail(&new, &["is not empty"]);
+        let job_key = String::from_utf8(store.read(root.path(), prefix)).expect("text");
+        let key = format!("{prefix}{}", job_key.trim()).into();
+        store.client.batch([Op::Delete { key }]).expect("deleted");
+        dir.succeed(&new);
+        dir.write("old-go", "");
+        assert!(
+            !old.wait(TIMEOUT).success() && old.stderr().contains("was removed"),
+            "{}",
+            old.stderr()
+        );
+        assert_eq!(store.read(root.path(), prefix), b"newa\t1\nnewb\t2\n");
+    }
 }
 
 /// A job that fails, or is invalid from the start, leaves no keys.

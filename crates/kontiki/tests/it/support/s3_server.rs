@@ -44,6 +44,8 @@ struct BucketContents {
     /// The keys in an archive storage class. They are listed as a year older than the others.
     archived: BTreeSet<String>,
     denies_deletions: bool,
+    /// A key and its next content, with the number of requests for it that still see the current one.
+    replacement: Option<(String, Vec<u8>, u64)>,
 }
 
 #[derive(Default)]
@@ -96,6 +98,12 @@ impl S3Server {
 
     pub(crate) fn put(&self, key: &str, bytes: impl Into<Vec<u8>>) {
         self.shared.contents.lock().expect("a lock").objects.insert(key.to_owned(), bytes.into());
+    }
+
+    /// Replaces an object once it has had this many further requests.
+    pub(crate) fn replace_after(&self, requests: u64, key: &str, bytes: impl Into<Vec<u8>>) {
+        let replacement = (key.to_owned(), bytes.into(), requests);
+        self.shared.contents.lock().expect("a lock").replacement = Some(replacement);
     }
 
     /// Returns the objects whose keys start with `prefix`.
@@ -260,6 +268,12 @@ impl Shared {
             return Response::error("400 Bad Request", "InvalidRequest");
         }
         let mut contents = self.contents.lock().expect("a lock");
+        if let Some((key, bytes, left)) = contents.replacement.take_if(|it| it.0 == request.key) {
+            match left.checked_sub(1) {
+                Some(left) => contents.replacement = Some((key, bytes, left)),
+                None => drop(contents.objects.insert(key, bytes)),
+            }
+        }
         let upload = request.query.get("uploadId").cloned().unwrap_or_default();
         match (request.method.as_str(), request.key.is_empty()) {
             ("GET", true) => list(&contents, &request.query),
@@ -338,9 +352,16 @@ impl Shared {
 }
 
 fn object(request: &Request, bytes: &[u8]) -> Response {
+    // Hashing all of a large object for each range would be slow.
+    let tail =
+        bytes.iter().rev().take(64).fold(0_u64, |sum, it| sum.wrapping_mul(31) ^ u64::from(*it));
+    let etag = format!("\"{}-{tail:x}\"", bytes.len());
+    if request.headers.get("if-match").is_some_and(|expected| *expected != etag) {
+        return Response::error("412 Precondition Failed", "PreconditionFailed");
+    }
     let respond = |status, body: &[u8]| {
         Response::new(status, body)
-            .with("etag", format!("\"{}\"", bytes.len()))
+            .with("etag", &etag)
             .with("last-modified", "Mon, 01 Jan 2024 00:00:00 GMT")
     };
     if request.method == "HEAD" {

@@ -17,6 +17,7 @@ mod stream;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
+use std::ops::Range;
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
@@ -25,7 +26,7 @@ use bytes::Bytes;
 use kontiki_types::CollectBTree;
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt};
 use tokio_stream::StreamExt;
 
 use crate::runtime::parallel::{THREADS, try_map};
@@ -366,18 +367,67 @@ impl Upload {
     }
 }
 
-/// A random-access object reader, which caches the last fetched chunk.
+/// Returns the error for an object that is no longer the version that was opened.
+pub(crate) fn replaced() -> io::Error {
+    io::Error::other("the object was replaced while it was being read")
+}
+
+/// Returns an ETag without its quotes, and without the mark that a compressing proxy adds.
+fn bare_etag(etag: &str) -> &str {
+    etag.trim_start_matches("W/").trim_matches('"')
+}
+
+/// A random-access reader of one version of an object, which caches the last fetched chunk.
 pub(crate) struct ObjectReader {
     location: ObjectUrl,
     bytes: u64,
+    etag: Option<String>,
     chunk_bytes: u64,
     chunk: Mutex<(u64, Bytes)>,
 }
 
 impl ObjectReader {
-    /// Creates a reader for an object of length `bytes`, which fetches `chunk_bytes` at a time.
-    pub(crate) fn new(location: ObjectUrl, bytes: u64, chunk_bytes: u64) -> Self {
-        Self { location, bytes, chunk_bytes: chunk_bytes.max(1), chunk: Mutex::default() }
+    /// Opens the current version of an object, of which it fetches `chunk_bytes` at a time.
+    pub(crate) fn open(location: &ObjectUrl, chunk_bytes: u64) -> io::Result<Self> {
+        let missing = || io::Error::new(io::ErrorKind::NotFound, "no such object");
+        let (bytes, etag) = location.stat()?.ok_or_else(missing)?;
+        let (location, chunk_bytes) = (location.clone(), chunk_bytes.max(1));
+        Ok(Self { location, bytes, etag, chunk_bytes, chunk: Mutex::default() })
+    }
+
+    /// Returns the object's length.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns a checksum of the object's ETag.
+    pub(crate) fn version(&self) -> u32 {
+        crc32c::crc32c(self.etag.as_deref().map(bare_etag).unwrap_or_default().as_bytes())
+    }
+
+    /// Fetches a range on the condition that the object is unchanged.
+    fn fetch(&self, range: Range<u64>) -> io::Result<Bytes> {
+        let Backend::Store { store, path, .. } = &self.location.0 else {
+            return Err(io::Error::other("a local file cannot be read as an object"));
+        };
+        // A weak ETag never matches.
+        let if_match = self.etag.clone().filter(|etag| !etag.starts_with("W/"));
+        let options = GetOptions { if_match, range: Some(range.into()), ..GetOptions::default() };
+        let fetch = async {
+            let reply = match store.get_opts(path, options).await {
+                Err(object_store::Error::Precondition { .. }) => return Ok(None),
+                reply => reply?,
+            };
+            // Some services ignore the condition.
+            let etags = self.etag.as_deref().zip(reply.meta.e_tag.as_deref());
+            if reply.meta.size != self.bytes
+                || etags.is_some_and(|(opened, found)| bare_etag(opened) != bare_etag(found))
+            {
+                return Ok(None);
+            }
+            reply.bytes().await.map(Some)
+        };
+        block_on(fetch)?.ok_or_else(replaced)
     }
 
     /// Reads at `offset`. Returns 0 at EOF.
@@ -390,9 +440,6 @@ impl ObjectReader {
             |(start, bytes): &(u64, Bytes)| (*start..*start + bytes.len() as u64).contains(&offset);
         if !is_cached(&chunk) {
             let end = self.bytes.min(offset.saturating_add(self.chunk_bytes));
-            let Backend::Store { store, path, .. } = &self.location.0 else {
-                return Err(io::Error::other("a local file cannot be read as an object"));
-            };
             // One connection is slow, so a chunk beyond the usual size is fetched over several.
             let step = if self.chunk_bytes > CHUNK_BYTES {
                 self.chunk_bytes / THREADS as u64
@@ -400,8 +447,7 @@ impl ObjectReader {
                 CHUNK_BYTES
             };
             let starts: Vec<u64> = (offset..end).step_by(step as usize).collect();
-            let fetch =
-                |start: &u64| block_on(store.get_range(path, *start..end.min(start + step)));
+            let fetch = |start: &u64| self.fetch(*start..end.min(start + step));
             *chunk = Default::default();
             let pieces: Vec<Bytes> = try_map(&starts, fetch).collect::<io::Result<_>>()?;
             *chunk = (

@@ -35,10 +35,7 @@ impl ObjectUrl {
     /// # Errors
     /// Fails if the object does not exist.
     pub fn open(&self) -> io::Result<impl Read + use<>> {
-        let missing = || io::Error::new(io::ErrorKind::NotFound, "no such object");
-        let reader =
-            ObjectReader::new(self.clone(), self.length()?.ok_or_else(missing)?, CHUNK_BYTES);
-        Ok(SequentialReader { reader, offset: 0 })
+        Ok(SequentialReader { reader: ObjectReader::open(self, CHUNK_BYTES)?, offset: 0 })
     }
 
     /// Reads the first and the last `bytes` bytes of an object in an object store.
@@ -46,12 +43,14 @@ impl ObjectUrl {
     /// # Errors
     /// Fails if the object does not exist.
     pub fn read_ends(&self, bytes: u64) -> io::Result<[Vec<u8>; 2]> {
-        let length = self.length()?.ok_or(io::ErrorKind::NotFound)?;
-        let read = |offset| {
-            let (reader, mut end) = (ObjectReader::new(self.clone(), length, bytes), Vec::new());
-            SequentialReader { reader, offset }.take(bytes).read_to_end(&mut end).map(|_| end)
+        let mut object = SequentialReader { reader: ObjectReader::open(self, bytes)?, offset: 0 };
+        let last = object.reader.bytes().saturating_sub(bytes);
+        let mut read = |offset| {
+            let mut end = Vec::new();
+            object.offset = offset;
+            (&mut object).take(bytes).read_to_end(&mut end).map(|_| end)
         };
-        Ok([read(0)?, read(length.saturating_sub(bytes))?])
+        Ok([read(0)?, read(last)?])
     }
 }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::mark::CommitMark;
 use super::to_io_error;
+use crate::error::FenceLost;
 
 /// The number of keys deleted per request.
 const DELETE_BATCH_KEYS: usize = 2048;
@@ -33,6 +34,12 @@ impl Fence {
         let version = created.map_err(|error| to_io_error(&error))?.0;
         let is_per_slot = client.is_sharded() && !has_hash_tag(prefix);
         Ok(Self { key, version: if is_per_slot { 0 } else { version } })
+    }
+
+    /// Fails with [`FenceLost`] if the job key is gone.
+    pub(super) async fn check(&self, client: &Client) -> io::Result<()> {
+        let key = client.get(self.key()).await.map_err(|error| to_io_error(&error))?;
+        key.map(drop).ok_or(FenceLost.into())
     }
 
     /// Deletes the fence and the marks of `outputs` outputs. All later writes are rejected.

@@ -1,8 +1,9 @@
 //! Job output to a Kontiki store. Each output line becomes a key under the prefix, with a value.
 //!
 //! Invariants
-//! - A distributed job has a *fence*: a job key that is created before submission and deleted at
-//!   the end. Every write is conditional on its version, so no write succeeds after the job ends.
+//! - A job has a *fence*: a job key that is created before submission and deleted at the end. Every
+//!   write is conditional on its version, so no write succeeds after the job ends. A local job has no
+//!   competing attempts, and only checks the key before each write.
 //! - Each output also has a *mark*, the task's fence key. Every write is conditional on the mark's
 //!   version and updates it. An attempt reads the mark *before* requesting the grant. If another
 //!   attempt is granted and writes after that, the version changes and the first attempt's writes
@@ -33,6 +34,7 @@ use super::fence::Fence;
 use super::mark::DONE;
 use super::sharded::{self, ShardedWriter};
 use super::{StoreUrl, WriteOutcome, block_on, client, is_transient, lines, to_io_error};
+use crate::error::FenceLost;
 
 /// The target size of one write, which is far below the entry size limit.
 const WRITE_BYTES: usize = 512 << 10;
@@ -45,6 +47,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct KeysOutput {
     url: StoreUrl,
     fence: Option<Fence>,
+    is_sole_writer: bool,
 }
 
 /// An output that is prepared but not yet written.
@@ -67,7 +70,23 @@ impl KeysOutput {
             let message = "an output needs a prefix: kontiki://HOST:PORT/PREFIX";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        Ok(Self { url, fence })
+        Ok(Self { url, fence, is_sole_writer: false })
+    }
+
+    /// Returns the output for a job in which no two attempts of a task overlap, so that it needs no marks.
+    pub(crate) fn for_sole_writer(self) -> Self {
+        Self { is_sole_writer: true, ..self }
+    }
+
+    /// Returns the fence on which writes are conditional.
+    fn write_fence(&self) -> Option<&Fence> {
+        self.fence.as_ref().filter(|_| !self.is_sole_writer)
+    }
+
+    /// Fails with [`FenceLost`] if the job key is gone.
+    pub(crate) fn check_fence(&self) -> io::Result<()> {
+        let Some(fence) = &self.fence else { return Ok(()) };
+        block_on(async { fence.check(&self.client().await?).await })
     }
 
     async fn client(&self) -> io::Result<Client> {
@@ -78,13 +97,13 @@ impl KeysOutput {
         Bytes::from([&self.url.prefix, name].concat())
     }
 
-    /// Returns whether no key has the prefix. Scans the whole keyspace unless the prefix has a hash
-    /// tag.
+    /// Returns whether no key but the job key has the prefix. Scans the whole keyspace unless the prefix
+    /// has a hash tag.
     pub(crate) fn is_empty(&self) -> io::Result<bool> {
         block_on(async {
-            let mut is_empty = true;
+            let (mut is_empty, job_key) = (true, self.fence.as_ref().map(Fence::key));
             self.for_each_page(async |_, page| {
-                is_empty = page.is_empty();
+                is_empty = page.iter().all(|key| Some(key) == job_key.as_ref());
                 Ok(is_empty)
             })
             .await?;
@@ -148,10 +167,15 @@ impl KeysOutput {
 
     /// Stores the content of an auxiliary file under the key `name`.
     pub(crate) fn add(&self, file: &Path, name: &str) -> io::Result<()> {
-        let bytes = std::fs::read(file)?;
+        let (key, value) = (self.key(name.as_bytes()), std::fs::read(file)?.into());
         block_on(async {
-            let set = self.client().await?.set(self.key(name.as_bytes()), bytes).await;
-            set.map(drop).map_err(|error| to_io_error(&error))
+            let client = self.client().await?;
+            let ops = vec![Op::Set { key, value }];
+            let Some(fence) = self.write_fence().filter(|fence| !fence.is_per_slot()) else {
+                return self.write_with_retries(&client, ops).await.map(drop);
+            };
+            let result = client.transaction([fence.compare()], ops).await;
+            result.map_err(|error| to_io_error(&error))?.map(drop).ok_or(FenceLost.into())
         })
     }
 
@@ -165,9 +189,10 @@ impl KeysOutput {
             is_done: false,
             sharded: None,
         };
-        if let Some(fence) = &self.fence {
+        if let Some(fence) = self.write_fence() {
             block_on(async {
                 let client = self.client().await?;
+                fence.check(&client).await?;
                 let mark = client
                     .get(fence.mark_key(number))
                     .await
@@ -186,6 +211,27 @@ impl KeysOutput {
             })?;
         }
         Ok(prepared)
+    }
+
+    /// Writes a batch unconditionally, after a check of the job key. It is idempotent, and so is retried.
+    async fn write_with_retries(&self, client: &Client, ops: Vec<Op>) -> io::Result<WriteOutcome> {
+        let start = Instant::now();
+        loop {
+            let write = async {
+                if let Some(fence) = &self.fence
+                    && client.get(fence.key()).await?.is_none()
+                {
+                    return Ok(false);
+                }
+                client.batch(ops.clone()).await.map(|_| true)
+            };
+            match write.await {
+                Ok(true) => return Ok(WriteOutcome::Written),
+                Ok(false) => return Err(FenceLost.into()),
+                Err(error) if is_transient(&error) && start.elapsed() < RETRY_TIMEOUT => {}
+                Err(error) => return Err(to_io_error(&error)),
+            }
+        }
     }
 
     /// Returns the slots of all keys in an output file.
@@ -262,8 +308,8 @@ impl PreparedKeys {
         mut ops: Vec<Op>,
         is_last: bool,
     ) -> io::Result<WriteOutcome> {
-        let Some(fence) = &self.output.fence else {
-            return write_with_retries(client, ops).await;
+        let Some(fence) = self.output.write_fence() else {
+            return self.output.write_with_retries(client, ops).await;
         };
         if let Some(writer) = &mut self.sharded {
             return match writer.write(client, ops).await? {
@@ -286,19 +332,6 @@ impl PreparedKeys {
             // The outcome is unknown. The caller finds out by reading the mark again.
             Err(error) if is_transient(&error) => Ok(WriteOutcome::Superseded),
             Err(error) => Err(to_io_error(&error)),
-        }
-    }
-}
-
-/// Writes an unfenced batch, with retries. This is safe because there is no other writer and the
-/// write is idempotent.
-async fn write_with_retries(client: &Client, ops: Vec<Op>) -> io::Result<WriteOutcome> {
-    let start = Instant::now();
-    loop {
-        match client.batch(ops.clone()).await {
-            Ok(_) => return Ok(WriteOutcome::Written),
-            Err(error) if is_transient(&error) && start.elapsed() < RETRY_TIMEOUT => {}
-            Err(error) => return Err(to_io_error(&error)),
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use super::order::{self, PREFETCH_ENTRIES, SortEntry};
 use super::prefix::window_prefix;
-use super::spill::Spiller;
+use super::spill::{Spiller, hash_pair};
 use crate::api::{Accumulator, Combiner, Emit, Partition};
 
 /// A hash table slot. Keys of up to eight bytes are identified by prefix and length alone.
@@ -248,16 +248,20 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
             }
         }
         sort_slots(&mut self.slots, arena);
-        self.spiller.spill(|writer| {
+        let mut digest = self.spiller.stats.digest.pairs;
+        let is_written = self.spiller.spill(|writer| {
             for batch in self.slots.chunks(PREFETCH_ENTRIES) {
                 order::prefetch(batch, arena);
                 for slot in batch {
                     let (key, value) = entry(arena, slot);
+                    digest = digest.wrapping_add(hash_pair(slot.hash, key, value).1);
                     writer.push(slot.hash, key, value)?;
                 }
             }
             Ok(self.slots.len() as u64)
-        })
+        });
+        self.spiller.stats.digest.pairs = digest;
+        is_written
     }
 
     /// Spills the remaining pairs and returns the spiller.
@@ -308,6 +312,8 @@ impl<C: Combiner, P: Partition> Emit for CombineBuffer<C, P> {
         }
         let prefix = window_prefix(window, length);
         let hash = hash(prefix, key);
+        let digest = &mut self.spiller.stats.digest;
+        digest.keys = digest.keys.wrapping_add(hash.into());
         let mask = self.slots.len() - 1;
         let mut index = hash as usize & mask;
         while let Some(slot) = self.slots.get(index).copied() {
@@ -329,6 +335,8 @@ impl<C: Combiner, P: Partition> Emit for CombineBuffer<C, P> {
         let (stats, others) = (&mut self.spiller.stats, pairs.saturating_sub(1));
         stats.emitted += others;
         stats.emitted_bytes += others * (key.len() + value.len()) as u64;
+        let hash = u64::from(hash(window_prefix(key, key.len()), key));
+        stats.digest.keys = stats.digest.keys.wrapping_add(hash.wrapping_mul(others));
         self.emit(key, value);
     }
 

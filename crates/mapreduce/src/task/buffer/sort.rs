@@ -4,7 +4,7 @@
 
 use super::order::{self, PREFETCH_ENTRIES, SortEntry};
 use super::prefix::sort_prefix;
-use super::spill::Spiller;
+use super::spill::{Spiller, hash_pair};
 use crate::api::{Emit, Partition};
 use crate::shuffle::{ShuffleWriter, decode_lengths, put_varint};
 
@@ -135,6 +135,9 @@ impl<P: Partition> Emit for SortBuffer<P> {
         if !self.spiller.check_bucket(bucket) {
             return;
         }
+        let (digest, hashes) = (&mut self.spiller.stats.digest, hash_pair(bucket, key, value));
+        digest.keys = digest.keys.wrapping_add(hashes.0);
+        digest.pairs = digest.pairs.wrapping_add(hashes.1);
         let needed = bytes + 10 + ENTRY_BYTES;
         let used = self.arena.len() + self.entries.len() * ENTRY_BYTES;
         if used + needed > self.limit && !self.entries.is_empty() {

@@ -3,6 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
+use kontiki_schedule::MapDigest;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use crate::api::counters::Counters;
 use crate::error::TaskError;
 use crate::shuffle::{FileIdentity, ShuffleWriter};
@@ -18,6 +21,15 @@ pub(crate) struct SpillStats {
     pub written: u64,
     /// Number of times that the buffer filled up.
     pub buffer_fills: u64,
+    /// The sums of the hashes of the emitted keys, and of the pairs in the runs.
+    pub digest: MapDigest,
+}
+
+/// Returns the hash of a key in its bucket, and that of the whole pair.
+#[inline]
+pub(super) fn hash_pair(bucket: u32, key: &[u8], value: &[u8]) -> (u64, u64) {
+    let key = xxh3_64_with_seed(key, bucket.into());
+    (key, xxh3_64_with_seed(value, key))
 }
 
 /// A writer of sorted runs. `Emit` is infallible, so the first error is kept until `take_error`.

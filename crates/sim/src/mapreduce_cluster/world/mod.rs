@@ -1,30 +1,37 @@
-//! The MapReduce simulation's event loop, fault injection and checks.
+//! The MapReduce simulation's event loop and fault injection.
+
+mod drivers;
+mod outputs;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use kontiki_schedule::driver::{Call, Reply};
 use kontiki_schedule::{
-    AttemptRef, Config, JobId, JobLimits, JobSpec, Journal, Outcome, Output, Phase, Record, Report,
-    Scheduler, TaskId, Verdict, WorkerEpoch, WorkerId, WriteBatch, persist,
+    AttemptRef, Config, JobId, JobLimits, Journal, Output, Phase, Record, Report, Scheduler,
+    TaskId, Verdict, WorkerId, WriteBatch, persist,
 };
 use kontiki_types::{CollectBTree, Instant, NodeId};
 
 use super::JOB_TIMEOUT;
+use super::directory::Directory;
 use super::faults::Faults;
 use super::message::{CopyReply, Fetch, Request, Response};
-use super::toy::Toy;
+use super::toy::{Determinism, Toy, Toys};
 use super::trace::Trace;
-use super::worker::{TaskOutput, Worker, WorkerAction};
+use super::worker::{Worker, WorkerAction};
 use crate::invariants::{Checked, Violation};
 use crate::network::{Kind, Network, Quality};
 use crate::random::Random;
 use crate::schedule::Schedule;
+use drivers::Run;
 
 /// Statistics of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RunStats {
     pub(super) maps: u32,
     pub(super) reduces: u32,
+    pub(super) is_complete: bool,
     /// The number of map attempts that ran to completion.
     pub(super) mapped: u32,
     /// The number of attempts assigned for maps that were already accepted.
@@ -52,16 +59,6 @@ pub(super) struct ShuffleStats {
     pub(super) affected_workers: u32,
 }
 
-/// A task's output at its final location.
-struct CommittedOutput {
-    by: AttemptRef,
-    worker: WorkerId,
-    epoch: WorkerEpoch,
-    /// The time until which the worker considered its grant valid.
-    valid_until: Instant,
-    counts: TaskOutput,
-}
-
 enum Event {
     Request(Request),
     Response(WorkerId, Response),
@@ -75,7 +72,11 @@ enum Event {
     Churn,
     WorkerUp(WorkerId),
     CoordinatorUp,
-    Submit,
+    /// A driver's next call.
+    Drive(usize),
+    Reply(usize, Call, Reply),
+    /// A user's next run.
+    NextRun,
 }
 
 #[derive(Default)]
@@ -102,8 +103,14 @@ pub(super) struct World {
     faults: Faults,
     faults_until: Instant,
     config: Config,
-    toy: Toy,
-    token: u64,
+    /// The first run's job, until it starts.
+    first_toy: Option<Toy>,
+    runs: Vec<Run>,
+    /// The number of runs that have yet to start.
+    runs_left: u32,
+    run_of_job: BTreeMap<JobId, usize>,
+    toys: Toys,
+    directories: BTreeMap<usize, Directory>,
     scheduler: Option<Scheduler>,
     starts: u32,
     journal: Disk,
@@ -111,12 +118,6 @@ pub(super) struct World {
     disk_free_at: Instant,
     last_sync_start: Instant,
     workers: BTreeMap<WorkerId, Worker>,
-    /// The job's output directory.
-    committed: BTreeMap<u32, CommittedOutput>,
-    /// The outputs whose commit was acknowledged to their workers.
-    acknowledged: BTreeSet<u32>,
-    job: Option<JobId>,
-    done: bool,
     mapped: u32,
     /// The maps whose acceptance was sent to their workers.
     accepted: BTreeSet<u32>,
@@ -128,7 +129,6 @@ pub(super) struct World {
     /// The workers that have lost their map outputs while running.
     wiped: BTreeSet<WorkerId>,
     reduce_attempts: BTreeSet<AttemptRef>,
-    is_marked_complete: bool,
     trace: Trace,
 }
 
@@ -137,10 +137,9 @@ pub(super) const LARGE_WORKERS: u32 = 50;
 
 const STEP: Duration = Duration::from_millis(20);
 const COORDINATOR: NodeId = NodeId(1000);
-/// The name of the output correctness property.
-const OUTPUT: &str = "The output is that of a sequential run";
 
-const JOB_COMMIT: &str = "The output is marked as complete between its last part and the job's end";
+/// The number of ended jobs that a coordinator retains, if there are many.
+const ENDED_JOBS_KEPT: usize = 12;
 
 fn node(worker: WorkerId) -> NodeId {
     NodeId(worker.0)
@@ -151,10 +150,15 @@ impl World {
         let mut random = Random::new(seed);
         let (maps, reduces) = match faults.straggler || faults.poison || faults.broken_workers > 0 {
             _ if faults.large => (1000, 150),
+            _ if faults.short_jobs => (40, 2),
+            _ if faults.determinism != Determinism::Exact => {
+                (random.between(2, 12), random.between(5, 16))
+            }
             true => (random.between(10, 30), random.between(1, 6)),
             false => (random.between(0, 12), random.between(1, 6)),
         };
         let mut toy = Toy::new(maps as u32, reduces as u32, &mut random);
+        toy.determinism = faults.determinism;
         if faults.maps_only || faults.item_retries.is_some() {
             toy.reduces = 0;
         }
@@ -162,6 +166,9 @@ impl World {
         if !faults.failures && !faults.straggler {
             // These scenarios count task executions, so disable backup tasks.
             config.backup_percent = 0;
+        }
+        if faults.short_jobs {
+            config.ended_jobs_kept = ENDED_JOBS_KEPT;
         }
         if faults.critical_points {
             // Start backup tasks aggressively, so that attempts race for the grant.
@@ -179,7 +186,8 @@ impl World {
             .map(|number| (WorkerId(number), Worker::new(WorkerId(number), random.fork())))
             .collect_btree();
         for worker in workers.values_mut() {
-            worker.user_fails = faults.failures;
+            (worker.user_fails, worker.may_hang) =
+                (faults.failures, faults.hangs && worker.id.0 == 1);
             if faults.firewalled > 0 {
                 worker.is_unreachable = random.chance(faults.firewalled);
                 worker.reaches_nobody = random.chance(faults.firewalled);
@@ -198,8 +206,12 @@ impl World {
             faults,
             faults_until: Instant(0) + Duration::from_secs(random.between(5, 60)),
             config,
-            toy,
-            token: random.number() | 1,
+            first_toy: Some(toy),
+            runs: Vec::new(),
+            runs_left: 60 * u32::from(faults.short_jobs) + 10 * u32::from(faults.overlap),
+            run_of_job: BTreeMap::new(),
+            toys: Toys::new(),
+            directories: BTreeMap::new(),
             scheduler: None,
             starts: 0,
             journal: Disk::default(),
@@ -207,10 +219,6 @@ impl World {
             disk_free_at: Instant(0),
             last_sync_start: Instant(0),
             workers,
-            committed: BTreeMap::new(),
-            acknowledged: BTreeSet::new(),
-            job: None,
-            done: false,
             mapped: 0,
             accepted: BTreeSet::new(),
             reruns: 0,
@@ -220,15 +228,15 @@ impl World {
             shuffle: ShuffleStats::default(),
             wiped: BTreeSet::new(),
             reduce_attempts: BTreeSet::new(),
-            is_marked_complete: false,
             trace: Trace::new(),
             random,
         }
     }
 
     pub(super) fn run(mut self) -> Result<RunStats, Violation> {
-        let (maps, reduces) = (self.toy.maps(), self.toy.reduces);
-        self.trace.add(self.now, format_args!("the job has {maps} maps and {reduces} reduces"));
+        if let Some(toy) = self.first_toy.take() {
+            self.start_run(toy, 0, false)?;
+        }
         if self.faults.churn {
             self.events.add(self.now + Duration::from_secs(1), Event::Churn);
         }
@@ -236,10 +244,10 @@ impl World {
         for id in self.workers.keys().copied().collect::<Vec<_>>() {
             self.events.add(self.now, Event::WorkerUp(id));
         }
-        self.events.add(self.now, Event::Submit);
+        self.events.add(self.now + Duration::from_secs(1), Event::NextRun);
         self.events.add(self.now + Duration::from_millis(100), Event::Fault);
         let end = self.faults_until + JOB_TIMEOUT;
-        while !self.done {
+        while !self.is_done() {
             let Some((at, event)) = self.events.pop(end) else {
                 let message =
                     format!("the job is still running {JOB_TIMEOUT:?} after the last fault");
@@ -257,8 +265,14 @@ impl World {
         self.stats()
     }
 
+    fn is_done(&self) -> bool {
+        self.runs_left == 0 && self.runs.iter().all(Run::has_ended)
+    }
+
+    /// Returns the statistics of the first run.
     fn stats(&self) -> Result<RunStats, Violation> {
-        let status = match (&self.scheduler, self.job) {
+        let (run, directory) = (&self.runs[0], &self.directories[&0]);
+        let status = match (&self.scheduler, run.job) {
             (Some(scheduler), Some(job)) => scheduler.job(job, self.now),
             _ => None,
         };
@@ -273,25 +287,23 @@ impl World {
         }
         Ok(RunStats {
             shuffle,
-            maps: self.toy.maps(),
-            reduces: self.toy.reduces,
+            maps: run.toy.maps(),
+            reduces: run.toy.reduces,
+            is_complete: directory.sealed_by == Some(0),
             mapped: self.mapped,
             reruns: self.reruns,
             backups,
             starts: self.starts,
             botched: self.botched,
             killed: self.killed,
-            set_aside: self.set_aside(),
+            set_aside: directory.set_aside(),
         })
-    }
-
-    fn set_aside(&self) -> u32 {
-        self.committed.values().filter(|output| output.counts.is_none()).count() as u32
     }
 
     fn limits(&self) -> JobLimits {
         let mut limits = JobLimits::distributed(self.faults.item_retries);
         (limits.has_copy_phase, limits.has_job_commit) = (true, self.faults.item_retries.is_none());
+        limits.has_irrevocable_commits = self.faults.store;
         limits
     }
 
@@ -301,7 +313,7 @@ impl World {
         let is_traced = self.trace.is_enabled() && matches!(event, Event::Tick | Event::Request(_));
         match event {
             Event::Request(request) => self.on_request(request),
-            Event::Response(to, answer) => self.on_response(to, answer)?,
+            Event::Response(to, answer) => self.on_response(to, answer),
             Event::Fetch(from, to, fetch) => self.on_fetch(from, to, fetch)?,
             Event::Step(id) => self.step(id)?,
             Event::Tick => {
@@ -335,14 +347,17 @@ impl World {
                 }
             }
             Event::CoordinatorUp => self.coordinator_up()?,
-            Event::Submit => {
-                if !self.done && self.job.is_none() {
-                    self.send_request(NodeId(0), Request::Submit);
-                    self.events.add(self.now + Duration::from_secs(1), Event::Submit);
-                }
+            Event::Drive(run) => self.drive(run),
+            Event::Reply(run, call, reply) => self.on_reply(run, call, reply)?,
+            Event::NextRun if self.runs_left > 0 => {
+                self.runs_left -= 1;
+                let pause_max = Duration::from_secs(if self.faults.overlap { 8 } else { 3 });
+                self.events.add(self.now + self.random.time(STEP, pause_max), Event::NextRun);
+                if self.faults.overlap { self.meddle() } else { self.start_short_run() }?;
             }
+            Event::NextRun => {}
         }
-        let traced = self.scheduler.as_ref().zip(self.job).filter(|_| is_traced);
+        let traced = self.scheduler.as_ref().zip(self.runs[0].job).filter(|_| is_traced);
         if let Some(status) = traced.and_then(|(scheduler, job)| scheduler.job(job, self.now)) {
             self.trace.add_status(self.now, status);
         }
@@ -362,15 +377,19 @@ impl World {
         for status in scheduler.jobs(self.now).collect::<Vec<_>>() {
             scheduler.set_limits(status.job, self.limits());
         }
-        if let Some(job) = self.job {
+        // A restart of the reduce phase revokes commits.
+        let is_checked =
+            |run: &&Run| run.outcome.is_none() && run.toy.determinism == Determinism::Exact;
+        for run in self.runs.iter().filter(is_checked) {
+            let Some(job) = run.job else { continue };
             let commits = |job: kontiki_schedule::JobStatus| {
-                if self.toy.reduces == 0 { job.maps.done } else { job.reduces.done }
+                if run.toy.reduces == 0 { job.maps.done } else { job.reduces.done }
             };
             let done = scheduler.job(job, self.now).map(|job| commits(job) as usize);
-            if done.is_none_or(|done| done < self.acknowledged.len()) {
+            if done.is_none_or(|done| done < run.acknowledged.len()) {
                 let message = format!(
                     "{} commits were acknowledged, but {done:?} were recovered",
-                    self.acknowledged.len()
+                    run.acknowledged.len()
                 );
                 return Err(Violation::new("Acknowledged commits are durable", message));
             }
@@ -382,8 +401,13 @@ impl World {
     }
 
     fn coordinator_down(&mut self) {
-        self.scheduler = None;
+        let scheduler = self.scheduler.take();
         self.trace.add(self.now, format_args!("the coordinator crashes"));
+        if let Some(scheduler) = scheduler.filter(|_| self.random.chance(300)) {
+            // It has just compacted its journal.
+            (self.journal.0, self.writing) = Default::default();
+            let Ok(()) = self.journal.append(&scheduler.checkpoint());
+        }
         // A prefix of the in-flight batches may have reached the disk.
         let arrived = self.random.between(0, self.writing.len() as u64) as usize;
         for batch in self.writing.drain(..).take(arrived) {
@@ -412,13 +436,7 @@ impl World {
                     }
                     self.events.add(self.disk_free_at, Event::Synced(self.starts));
                 }
-                Output::Submitted { job } => {
-                    if self.job.is_some_and(|current| current != job) {
-                        let message = format!("{job:?} after {:?}", self.job);
-                        return Err(Violation::new("Job submission is idempotent", message));
-                    }
-                    self.job = Some(job);
-                }
+                Output::Submitted { job } => self.on_submitted(job)?,
                 Output::Assign { worker, pull, assignments } => {
                     let done = assignments.iter().map(|assignment| assignment.attempt.task).filter(
                         |task| task.phase == Phase::Map && self.accepted.contains(&task.number),
@@ -433,11 +451,12 @@ impl World {
                     if verdict == Verdict::Accepted && attempt.task.phase == Phase::Map {
                         self.accepted.insert(attempt.task.number);
                     }
-                    let placed = self.committed.get(&attempt.task.number);
+                    let run = &mut self.runs[self.run_of_job[&attempt.job]];
+                    let placed = self.directories[&run.directory].parts.get(&attempt.task.number);
                     if verdict == Verdict::Accepted
                         && placed.is_some_and(|committed| committed.by == attempt)
                     {
-                        self.acknowledged.insert(attempt.task.number);
+                        run.acknowledged.insert(attempt.task.number);
                     }
                     self.send_response(worker, Response::Verdict(attempt, verdict));
                     self.fault_after_verdict(worker, verdict);
@@ -468,53 +487,6 @@ impl World {
         }
     }
 
-    fn on_job_ended(&mut self, job: JobId, outcome: Outcome) -> Checked {
-        if let Some(poison) = self.poison.filter(|_| self.faults.item_retries.is_none()) {
-            self.done = true;
-            let blame = format!("{poison} was lost with its worker");
-            return match outcome {
-                Outcome::Failed(message) if message.starts_with(&blame) => Ok(()),
-                _ => Err(Violation::new("A poison task fails its job", format!("{outcome:?}"))),
-            };
-        }
-        if outcome != Outcome::Done {
-            return Err(Violation::new("Faults do not fail a job", format!("{outcome:?}")));
-        }
-        self.done = true;
-        if self.limits().has_job_commit && self.toy.outputs() > 0 && !self.is_marked_complete {
-            return Err(Violation::new(JOB_COMMIT, "the job is done without the mark".to_owned()));
-        }
-        let is_set_aside =
-            |output: &u32| self.committed.get(output).is_some_and(|placed| placed.counts.is_none());
-        let (set_aside, outputs): (Vec<_>, Vec<_>) =
-            (0..self.toy.outputs()).partition(is_set_aside);
-        for &output in &outputs {
-            let expected = self.toy.expected(output);
-            let found = self.committed.get(&output).and_then(|placed| placed.counts.as_ref());
-            if found != Some(&expected) {
-                return Err(Violation::new(
-                    OUTPUT,
-                    format!("output {output} has {found:?} and not {expected:?}"),
-                ));
-            }
-        }
-        let Some(status) = self.scheduler.as_ref().and_then(|current| current.job(job, self.now))
-        else {
-            return Ok(());
-        };
-        let keys: usize = outputs.iter().map(|output| self.toy.expected(*output).len()).sum();
-        let unread: i64 = set_aside.iter().map(|item| self.toy.records(*item)).sum();
-        let expected = (self.toy.total_records() - unread, keys as i64, self.set_aside());
-        let counter = |name| status.counters.get("toy", name);
-        let found = (counter("records"), counter("keys"), status.failed_items());
-        if found != expected {
-            let message =
-                format!("records, keys and failed items are {found:?} and not {expected:?}");
-            return Err(Violation::new("Each task is counted once", message));
-        }
-        Ok(())
-    }
-
     fn send_request(&mut self, from: NodeId, request: Request) {
         for at in self.network.send(self.now, from, COORDINATOR, Kind::Request, 100) {
             self.events.add(at, Event::Request(request.clone()));
@@ -528,24 +500,10 @@ impl World {
     }
 
     fn on_request(&mut self, request: Request) {
-        let (now, limits) = (self.now, self.limits());
+        let now = self.now;
         let Some(scheduler) = &mut self.scheduler else { return };
         let (worker, answer) = match request {
-            // A retry can only move to a worker that has registered.
-            Request::Submit
-                if self.faults.broken_workers > 0
-                    && scheduler.workers(now).count() < self.workers.len() =>
-            {
-                return;
-            }
-            Request::Submit => {
-                let mut spec = JobSpec::new("toy", self.toy.maps(), self.toy.reduces);
-                (spec.token, spec.failures_max) = (self.token, 20);
-                if let Ok(job) = scheduler.submit(spec, now) {
-                    scheduler.set_limits(job, limits);
-                }
-                return;
-            }
+            Request::Call(run, call) => return self.on_call(run, call),
             Request::Register(registration, sent_at) => {
                 let worker = registration.sign.worker;
                 // A stale registration gets no response.
@@ -585,17 +543,14 @@ impl World {
         self.send_response(worker, answer);
     }
 
-    fn on_response(&mut self, to: WorkerId, answer: Response) -> Checked {
+    fn on_response(&mut self, to: WorkerId, answer: Response) {
         let now = self.now;
-        let Some(worker) = self.workers.get_mut(&to).filter(|worker| worker.is_up) else {
-            return Ok(());
-        };
+        let Some(worker) = self.workers.get_mut(&to).filter(|worker| worker.is_up) else { return };
         if worker.paused_until > now {
             self.events.add(worker.paused_until, Event::Response(to, answer));
-            return Ok(());
+            return;
         }
-        let actions = worker.on_response(answer, &self.toy, now).into_iter().collect();
-        self.perform(to, actions)
+        worker.on_response(answer, &self.toys, now);
     }
 
     fn on_fetch(&mut self, from: WorkerId, to: WorkerId, fetch: Fetch) -> Checked {
@@ -620,7 +575,7 @@ impl World {
             self.events.add(worker.paused_until, Event::Step(id));
             return Ok(());
         }
-        let actions = worker.step(now, &self.toy, self.config.lease);
+        let actions = worker.step(now, &self.toys, self.config.lease);
         self.events.add(now + STEP, Event::Step(id));
         self.perform(id, actions)
     }
@@ -630,13 +585,7 @@ impl World {
             match action {
                 WorkerAction::Send(request) => self.send_request(node(by), request),
                 WorkerAction::CommitJob(attempt) => {
-                    if self.committed.len() < self.toy.outputs() as usize {
-                        return Err(Violation::new(
-                            JOB_COMMIT,
-                            format!("{attempt:?} is not the last"),
-                        ));
-                    }
-                    self.is_marked_complete = true;
+                    self.commit_job(attempt)?;
                     self.trace.add_attempt(self.now, by, attempt, "marks the output as complete");
                     self.send_request(node(by), Request::JobCommitted(by, attempt));
                 }
@@ -676,40 +625,13 @@ impl World {
         Ok(())
     }
 
-    fn rename(
-        &mut self,
-        worker: WorkerId,
-        by: AttemptRef,
-        counts: TaskOutput,
-        valid_until: Instant,
-    ) -> Checked {
-        // A failed job has no output to protect.
-        let has_failed = self.poison.is_some() && self.faults.item_retries.is_none();
-        if self.done && !has_failed {
-            let message = format!("{by:?} replaced an output");
-            return Err(Violation::new("Output is final when a job is done", message));
-        }
-        let output = by.task.number;
-        if let Some(earlier) = self.committed.get(&output).filter(|earlier| earlier.by != by) {
-            let holder = self.workers.get(&earlier.worker);
-            let is_alive =
-                holder.is_some_and(|holder| holder.is_up && holder.epoch == earlier.epoch);
-            if is_alive && self.now < earlier.valid_until {
-                let message = format!("{by:?} while {:?} had the grant", earlier.by);
-                return Err(Violation::new("One attempt at a time is granted", message));
-            }
-        }
-        let epoch = self.workers.get(&worker).map_or(WorkerEpoch(0), |worker| worker.epoch);
-        self.committed.insert(output, CommittedOutput { by, worker, epoch, valid_until, counts });
-        Ok(())
-    }
-
     /// Replaces a worker by a new one. The old one crashes, or leaves as after SIGTERM.
     fn replace_worker(&mut self) {
+        let is_done = self.is_done();
         let running: Vec<_> = self
             .workers
             .values()
-            .filter(|it| it.is_up && !self.done)
+            .filter(|it| it.is_up && !is_done)
             .map(|it| (it.id, it.epoch))
             .collect();
         let Some(&(old, epoch)) = self.random.pick(&running) else { return };

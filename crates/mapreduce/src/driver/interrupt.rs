@@ -4,26 +4,26 @@
 //! signal, the process exits immediately. The next run with the same output directory removes any
 //! leftovers.
 
-use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering::SeqCst};
 use std::time::Duration;
+use std::{fmt, io};
 
-use anyhow::{Context, Result};
 use kontiki_platform::process::ignores_signal;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
+
+use crate::runtime::spawn_thread;
 
 /// Time that a job gets to clean up.
-pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(10);
+pub const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The error of a job that was interrupted by this signal.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Interrupted(i32);
+pub struct Interrupted(i32);
 
 impl Interrupted {
     /// Returns the exit code by shell convention: 130 for Ctrl-C, 143 for SIGTERM.
-    pub(crate) fn exit_code(self) -> u8 {
+    pub fn exit_code(self) -> u8 {
         u8::try_from(128 + self.0).unwrap_or(1)
     }
 }
@@ -39,40 +39,42 @@ impl fmt::Display for Interrupted {
 impl std::error::Error for Interrupted {}
 
 /// A signal listener, active until the process exits.
-pub(super) struct Interrupt(Arc<AtomicI32>);
+#[derive(Debug)]
+pub struct Interrupt(watch::Receiver<i32>);
 
 impl Interrupt {
     /// Calls `on_signal` on a dedicated thread at the first signal. Exits the process after
     /// `grace`, or at a second signal.
-    pub(super) fn listen(
-        grace: Duration,
-        on_signal: impl FnOnce() + Send + 'static,
-    ) -> Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.context("cannot listen for signals")?;
+    ///
+    /// # Errors
+    /// Fails if the handlers cannot be installed.
+    pub fn listen(grace: Duration, on_signal: impl FnOnce() + Send + 'static) -> io::Result<Self> {
+        let failed = |error| io::Error::other(format!("cannot listen for signals: {error}"));
+        let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let mut signals = {
             let _guard = runtime.enter();
-            Signals::open().context("cannot listen for signals")?
+            Signals::open().map_err(failed)?
         };
-        let caught = Arc::new(AtomicI32::new(0));
-        let shared = Arc::clone(&caught);
+        let (sender, caught) = watch::channel(0);
         let listener = move || {
-            runtime.block_on(async {
-                let first = signals.next().await;
-                shared.store(first, SeqCst);
-                on_signal();
-                let _ = tokio::time::timeout(grace, signals.next()).await;
-                std::process::exit(Interrupted(first).exit_code().into())
-            })
+            let first = runtime.block_on(signals.next());
+            sender.send_replace(first);
+            on_signal();
+            let _ = runtime.block_on(async { tokio::time::timeout(grace, signals.next()).await });
+            std::process::exit(Interrupted(first).exit_code().into())
         };
-        let thread = std::thread::Builder::new().name("signals".into()).spawn(listener);
-        thread.context("cannot listen for signals")?;
+        spawn_thread("signals".into(), listener).map_err(failed)?;
         Ok(Self(caught))
     }
 
     /// Returns the interruption error, if a signal has arrived.
-    pub(super) fn caught(&self) -> Option<Interrupted> {
-        Some(self.0.load(SeqCst)).filter(|signal| *signal != 0).map(Interrupted)
+    pub fn caught(&self) -> Option<Interrupted> {
+        Some(*self.0.borrow()).filter(|signal| *signal != 0).map(Interrupted)
+    }
+
+    /// Completes once a signal has arrived.
+    pub async fn arrived(&self) {
+        let _ = self.0.clone().wait_for(|signal| *signal != 0).await;
     }
 }
 
