@@ -150,10 +150,10 @@ impl Client {
     }
 
     /// Repeats `call` while the coordinator is unreachable, for at most `limit`.
-    async fn retry<T>(
+    async fn retry<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         limit: Duration,
-        call: impl AsyncFn() -> Result<T, ClientError>,
+        call: impl Fn() -> F,
     ) -> Result<T, ClientError> {
         let start = std::time::Instant::now();
         let mut retries = std::pin::pin!(async {
@@ -194,8 +194,11 @@ impl Client {
             token: random_u64()? | 1,
             payload: payload.into(),
         };
-        let submit = async |mut coordinator: Coordinator| coordinator.submit(request.clone()).await;
-        Ok(self.retry(options.patience, async || self.call(CALL_TIMEOUT, &submit).await).await?.job)
+        let submit = |mut coordinator: Coordinator| {
+            let request = request.clone();
+            async move { coordinator.submit(request).await }
+        };
+        Ok(self.retry(options.patience, || self.call(CALL_TIMEOUT, &submit)).await?.job)
     }
 
     /// Waits up to `time`, capped at 5 s, for the job to end, and returns its current status.
@@ -205,7 +208,7 @@ impl Client {
     pub async fn wait(&self, job: u64, time: Duration) -> Result<JobStatus, ClientError> {
         let milliseconds = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         let request = WaitRequest { job, milliseconds };
-        self.call(WAIT_TIMEOUT, async |mut coordinator: Coordinator| {
+        self.call(WAIT_TIMEOUT, |mut coordinator: Coordinator| async move {
             coordinator.wait(request).await
         })
         .await
@@ -217,7 +220,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn poll(&self, job: u64, limit: Duration) -> Result<JobStatus, ClientError> {
-        let status = self.retry(limit, async || self.wait(job, POLL_TIME).await).await?;
+        let status = self.retry(limit, || self.wait(job, POLL_TIME)).await?;
         if status.state == 0 && !status.error.is_empty() {
             let mut reported = self.wait_reason.lock().unwrap_or_else(PoisonError::into_inner);
             if *reported != status.error {
@@ -233,7 +236,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn cancel(&self, job: u64) -> Result<JobStatus, ClientError> {
-        self.call(CALL_TIMEOUT, async |mut coordinator: Coordinator| {
+        self.call(CALL_TIMEOUT, |mut coordinator: Coordinator| async move {
             coordinator.cancel(JobId { job }).await
         })
         .await
@@ -252,8 +255,9 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn job_status(&self, job: u64) -> Result<String, ClientError> {
-        let status =
-            async |mut coordinator: Coordinator| coordinator.status(StatusRequest { job }).await;
+        let status = |mut coordinator: Coordinator| async move {
+            coordinator.status(StatusRequest { job }).await
+        };
         Ok(self.call(CALL_TIMEOUT, status).await?.json)
     }
 
@@ -264,16 +268,17 @@ impl Client {
     /// See [`ClientError`].
     pub async fn map_outputs(&self, job: u64) -> Result<MapOutputs, ClientError> {
         let request = MapOutputsRequest { job, since: 0 };
-        let outputs = async |mut coordinator: Coordinator| coordinator.map_outputs(request).await;
+        let outputs =
+            |mut coordinator: Coordinator| async move { coordinator.map_outputs(request).await };
         let reply = self.call(CALL_TIMEOUT, outputs).await?;
         Ok(MapOutputs::new(PeerConnections::new(self.security.clone()), job, reply))
     }
 
     /// Tries each coordinator at most once, with the given timeout, until one responds.
-    async fn call<T>(
+    async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         call_timeout: Duration,
-        call: impl AsyncFn(Coordinator) -> Result<Response<T>, Status>,
+        call: impl Fn(Coordinator) -> F,
     ) -> Result<T, ClientError> {
         let mut remaining = self.coordinators.count();
         loop {
