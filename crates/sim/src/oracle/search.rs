@@ -47,11 +47,17 @@ pub(super) fn check(history: &History) -> Checked {
         discrepancies_left: usize::MAX,
         tabu: BTreeSet::new(),
     };
-    if search.run(0..ATTEMPTS) {
-        return Ok(());
+    let mut is_exhausted = true;
+    for attempts in [0..ATTEMPTS / 10, ATTEMPTS / 10..ATTEMPTS] {
+        if is_exhausted && search.run(attempts.clone()) {
+            return Ok(());
+        }
+        is_exhausted &= search.states_left == 0;
+        if is_exhausted && search.avoid_dead_ends(&attempts) {
+            return Ok(());
+        }
     }
-    let is_exhausted = search.states_left == 0;
-    if is_exhausted && (search.avoid_dead_ends() || search.deepen()) {
+    if is_exhausted && search.deepen() {
         return Ok(());
     }
     let property = if is_exhausted { "The check is conclusive" } else { "Strict serializability" };
@@ -108,24 +114,20 @@ impl Search<'_> {
         false
     }
 
-    /// Searches again, and bans the values at which each attempt gets stuck (tabu search). A wrong value
+    /// Searches again without the values at which the longest order is stuck (tabu search). A wrong value
     /// that only a late read reveals is then revised at once, and not after all orders of the rest.
-    fn avoid_dead_ends(&mut self) -> bool {
-        let longest = self.longest.take();
-        for attempt in 0..ATTEMPTS {
-            self.visited.clear();
-            if self.run(attempt..attempt + 1) {
+    fn avoid_dead_ends(&mut self, attempts: &Range<u64>) -> bool {
+        // A banned value may be right at another time, so states that are refuted here may be viable.
+        let visited = self.visited.clone();
+        let mut depth = 0;
+        while let Some(longest) = self.longest.as_ref().filter(|it| it.order.len() > depth) {
+            depth = longest.order.len();
+            self.tabu.extend(&longest.suspects);
+            if self.run(attempts.clone()) {
                 return true;
             }
-            let suspects = self.longest.take().map(|it| it.suspects).unwrap_or_default();
-            // A banned value may be right at another time.
-            if self.states_left > 0 || suspects.is_empty() {
-                self.tabu.clear();
-            } else {
-                self.tabu.extend(suspects);
-            }
         }
-        (self.longest, self.tabu) = (longest, BTreeSet::new());
+        (self.visited, self.tabu) = (visited, BTreeSet::new());
         false
     }
 
