@@ -148,7 +148,7 @@ impl Scheduler {
     ) -> Option<TaskId> {
         let tasks = job.tasks(phase);
         let allowed = backups_allowed(tasks.count(), self.config.backups_permille);
-        if job.limits.has_no_backups || tasks.waiting() > 0 || self.config.backup_percent == 0 {
+        if job.limits.has_no_backups || self.config.backup_percent == 0 {
             return None;
         }
         let (percent, min_age) = (self.config.backup_percent, self.config.backup_age_min);
@@ -164,6 +164,7 @@ impl Scheduler {
             let is_slow =
                 !attempt.is_waiting() && threshold.is_some_and(|threshold| age >= threshold);
             let is_straggler = (is_slow || self.is_presumed_dead(job, attempt.worker, now))
+                && tasks.waiting() == 0
                 && attempt.worker != worker
                 && Penalty::of(job, attempt.id.task, worker, now) == Penalty::default();
             if !is_straggler && !self.may_relieve(job, attempt, worker, now) {
@@ -180,7 +181,8 @@ impl Scheduler {
     }
 
     /// Returns whether an attempt makes no progress, and `worker` is the place for its backup. It may hang
-    /// forever, so some worker qualifies: at worst one on which the task has failed, or its own.
+    /// forever, so some worker qualifies: at worst one on which the task has failed, or its own. Waiting
+    /// tasks are no obstacle, since they may be waiting for its slot.
     fn may_relieve(&self, job: &Job, attempt: &Attempt, worker: WorkerId, now: Instant) -> bool {
         // Backups may fail merely because the first attempt runs, so they become rarer.
         let failures = job.task(attempt.id.task).map_or(0, |task| task.failures);
