@@ -73,7 +73,7 @@ fn running_reducers_outlive_a_worker() {
 fn random_keys_lose_and_double_no_row() {
     let (dir, mut cluster) = (input(), MrCluster::start(2, Duration::from_secs(10)));
     dir.write("starts", "");
-    dir.write("map", "BEGIN { srand(ENVIRON[\"seed\"]) } { print int(rand() * 1000) \"\\t\" $0 }");
+    dir.write("map", r#"{ print ($0 * ENVIRON["seed"]) % 997 "\t" $0 }"#);
     let mapper = format!("sleep 0.1; seed=$$ awk -f {}", dir.path("map").display());
     let reducer = format!(
         "echo >>{}; [ $mapreduce_task_partition = 0 ] || {}; cut -f2",

@@ -84,7 +84,7 @@ impl World {
         let parts = &self.directories[&run.directory].parts;
         let (mut found, mut expected) = (Counts::new(), Counts::new());
         for output in 0..run.toy.outputs() {
-            let part = parts.get(&output).filter(|part| Some(part.by.job) == run.job);
+            let part = parts.get(&output).filter(|part| self.run_of_job[&part.by.job] == number);
             let Some(part) = part else {
                 return Err(Violation::new(OUTPUT, format!("run {number} lacks output {output}")));
             };
