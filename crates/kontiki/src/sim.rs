@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use kontiki_platform::clock::thread_cpu_time;
+use kontiki_sim::injection::{SEEDS_MAX, Scenario};
 use kontiki_sim::labs::{FIGURES, LABS, Lab, for_course_test};
 use kontiki_sim::observe::Observation;
 use kontiki_sim::raft_cluster::speed;
@@ -25,14 +26,25 @@ use kontiki_terminal::check_outputs;
 use kontiki_terminal::progress::ProgressLine;
 use kontiki_types::injection::{HandoverBug, InjectedBug, PLANTABLE};
 
-/// The default scenario.
-const SWARM: &str = "swarm";
-/// The swarm with a sharded store.
-const SHARDS: &str = "shards";
-/// The swarm with a steady load on all data types.
-const TYPES: &str = "types";
-/// The sharded swarm with cross-group transactions.
-const TRANSACTIONS: &str = "transactions";
+/// Returns the swarm scenarios with their descriptions. The first is the default.
+fn swarms() -> [(SwarmConfig, &'static str); 4] {
+    let plain = SwarmConfig::default;
+    [
+        (plain(), "all kinds of faults at once, on whole nodes"),
+        (
+            SwarmConfig { has_types: true, ..plain() },
+            "the same with a steady load on all data types in every seed",
+        ),
+        (
+            SwarmConfig { is_sharded: true, ..plain() },
+            "the swarm with several groups, and continuous slot migration",
+        ),
+        (
+            SwarmConfig { is_sharded: true, has_ledgers: true, ..plain() },
+            "the same with transactions over these groups in every seed",
+        ),
+    ]
+}
 
 #[derive(Args, Debug)]
 #[command(
@@ -43,7 +55,8 @@ const TRANSACTIONS: &str = "transactions";
                   lab-raft-figure8-unreliable"
 )]
 pub(crate) struct SimArgs {
-    /// Number of seeds to run [default: 100 for the swarm, 1 for other scenarios].
+    /// Number of seeds to run [default: 100 for the swarm, 1 for other scenarios, 10000 with
+    /// --inject].
     #[arg(long)]
     seeds: Option<u64>,
     /// The first seed.
@@ -71,7 +84,7 @@ pub(crate) struct SimArgs {
     /// and then with a proposal every 100 ms.
     #[arg(long, conflicts_with_all = ["scenario", "all", "seed", "calm"])]
     cores: bool,
-    /// Write the client history to this file, as JSON lines. Requires --seed.
+    /// Write the client history of a swarm to this file, as JSON lines. Requires --seed.
     #[arg(long, value_name = "FILE", requires = "seed")]
     history: Option<PathBuf>,
     /// Write a web page to this file, which replays the run in the console's Raft view. Requires
@@ -81,16 +94,17 @@ pub(crate) struct SimArgs {
     /// Write an HTML timeline to this file if the swarm finds a linearizability violation.
     #[arg(long, value_name = "FILE")]
     timeline: Option<PathBuf>,
-    /// Inject this bug into the nodes, to check that it is detected. An unknown name lists
-    /// the bugs. Requires a build with the feature `plants`.
-    #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = parse_bug, conflicts_with_all = ["all", "scenario"])]
+    /// Inject this bug into the nodes, to check that it is detected. The default scenario is then
+    /// one that detects it. An unknown name lists the bugs. Requires a build with the feature
+    /// `plants`.
+    #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = parse_bug, conflicts_with = "all")]
     injected: Option<Bug>,
     /// Print the messages and state changes of the run, except heartbeats and gossip.
     /// Requires --seed.
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Inject only the faults with these numbers. Requires --seed.
-    #[arg(long, value_delimiter = ',', value_name = "NUMBERS", requires = "seed")]
+    /// Inject only the faults with these numbers, or none if no number follows. Requires --seed.
+    #[arg(long, num_args = 0..=1, value_delimiter = ',', value_name = "NUMBERS", requires = "seed")]
     faults: Option<Vec<usize>>,
     /// Maximum numbers of connection clients, and of clients with their own sessions. Requires
     /// --seed.
@@ -102,12 +116,9 @@ pub(crate) struct SimArgs {
 }
 
 impl SimArgs {
-    fn protocol_bug(&self) -> Option<InjectedBug> {
-        if let Some(Bug::Protocol(bug)) = self.injected { Some(bug) } else { None }
-    }
-
     /// Returns the first seed, and the number of seeds.
     fn seed_range(&self, default_count: u64) -> Result<(u64, u64)> {
+        let default_count = if self.injected.is_some() { SEEDS_MAX } else { default_count };
         let range = (self.from, self.seeds.unwrap_or(default_count));
         let (first, count) = self.seed.map_or(range, |seed| (seed, 1));
         ensure!(count > 0, "--seeds must be at least 1");
@@ -121,6 +132,15 @@ impl SimArgs {
 enum Bug {
     Protocol(InjectedBug),
     Handover(HandoverBug),
+}
+
+impl Bug {
+    fn scenario(self) -> Scenario {
+        match self {
+            Self::Protocol(bug) => Scenario::of(bug),
+            Self::Handover(_) => Scenario::of_handovers(),
+        }
+    }
 }
 
 impl fmt::Display for Bug {
@@ -181,10 +201,9 @@ fn parse_pair(text: &str) -> Result<(usize, usize), String> {
 
 pub(crate) fn run(args: &SimArgs) -> Result<()> {
     if args.list {
-        println!("{SWARM:<48} all kinds of faults at once, on whole nodes");
-        println!("{TYPES:<48} the same with a steady load on all data types in every seed");
-        println!("{SHARDS:<48} the swarm with several groups, and continuous slot migration");
-        println!("{TRANSACTIONS:<48} the same with transactions over these groups in every seed");
+        for (config, about) in swarms() {
+            println!("{:<48} {about}", config.scenario_name());
+        }
         for lab in scenarios() {
             println!("{:<48} {}", lab.name, lab.about);
         }
@@ -203,37 +222,53 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
 fn run_scenarios(args: &SimArgs) -> Result<u64> {
     if args.all {
         let labs = scenarios().map(|lab| run_lab(lab, args)).sum::<Result<u64>>()?;
-        return Ok(labs + run_swarm(args, true)? + run_swarm(args, false)?);
+        let sharded = SwarmConfig { is_sharded: true, ..SwarmConfig::default() };
+        return Ok(labs + run_swarm(args, sharded)? + run_swarm(args, SwarmConfig::default())?);
     }
-    args.injected.map(inject_bug).transpose()?;
-    let scenario = match args.injected {
-        Some(Bug::Protocol(bug)) if bug.affects_serializability() => {
-            return run_lab(&Lab { name: "oracle", about: "", run: oracle::run_for(bug) }, args);
+    let labs = match select(args)? {
+        Selection::Swarm(config) => {
+            args.injected.map(inject_bug).transpose()?;
+            return run_swarm(args, config);
         }
-        Some(Bug::Handover(_)) => Some("oracle-shards"),
-        _ => args.scenario.as_deref(),
+        Selection::Labs(labs) => labs,
     };
-    match scenario {
-        None | Some(SWARM) => run_swarm(args, args.protocol_bug().is_some_and(needs_groups)),
-        Some(TYPES) => run_swarm(args, false),
-        Some(SHARDS | TRANSACTIONS) => run_swarm(args, true),
-        Some(name) => match scenarios().find(|lab| lab.name == name) {
-            Some(lab) => run_lab(lab, args),
-            None => {
-                let labs = for_course_test(name);
-                ensure!(
-                    !labs.is_empty(),
-                    "there is no scenario {name}\nhint: kontiki sim --list shows them"
-                );
-                ensure!(
-                    labs.len() == 1 || args.html.is_none(),
-                    "--html replays one scenario, but {name} matches {}",
-                    labs.iter().map(|lab| lab.name).collect::<Vec<_>>().join(", ")
-                );
-                labs.into_iter().map(|lab| run_lab(lab, args)).sum()
-            }
-        },
+    let names = labs.iter().map(|lab| lab.name).collect::<Vec<_>>().join(", ");
+    ensure!(
+        labs.len() == 1 || args.html.is_none(),
+        "--html replays one scenario, but {} matches {names}",
+        args.scenario.as_deref().unwrap_or_default()
+    );
+    ensure!(
+        args.history.is_none(),
+        "--history cannot record {names}: only the swarms keep one history for a whole run\nhint: \
+         they are {}; --trace prints the messages of other scenarios",
+        swarms().map(|(config, _)| config.scenario_name()).join(", ")
+    );
+    args.injected.map(inject_bug).transpose()?;
+    labs.iter().map(|lab| run_lab(lab, args)).sum()
+}
+
+/// The scenarios that a command line names.
+enum Selection {
+    Swarm(SwarmConfig),
+    Labs(Vec<Lab>),
+}
+
+fn select(args: &SimArgs) -> Result<Selection> {
+    let name = args.scenario.as_deref();
+    // A bug's own scenario may be a variant of the listed one with that name, or not be listed.
+    let own = args.injected.map(Bug::scenario);
+    if let Some(own) = own.filter(|own| name.is_none_or(|name| name == own.lab.name)) {
+        return Ok(own.swarm.map_or(Selection::Labs(vec![own.lab]), Selection::Swarm));
     }
+    let Some(name) = name else { return Ok(Selection::Swarm(SwarmConfig::default())) };
+    if let Some((config, _)) = swarms().into_iter().find(|swarm| swarm.0.scenario_name() == name) {
+        return Ok(Selection::Swarm(config));
+    }
+    let listed = scenarios().find(|lab| lab.name == name);
+    let labs = listed.map_or_else(|| for_course_test(name), |lab| vec![lab]);
+    ensure!(!labs.is_empty(), "there is no scenario {name}\nhint: kontiki sim --list shows them");
+    Ok(Selection::Labs(labs.into_iter().copied().collect()))
 }
 
 /// Returns all scenarios except the swarms.
@@ -260,7 +295,7 @@ fn run_cores(seed: u64) -> Result<()> {
 }
 
 fn run_lab(lab: &Lab, args: &SimArgs) -> Result<u64> {
-    let (first, count) = args.seed_range(if args.injected.is_some() { 1000 } else { 1 })?;
+    let (first, count) = args.seed_range(1)?;
     for seed in first..first + count {
         println!("{}: seed {seed}", lab.name);
         let start = Instant::now();
@@ -279,9 +314,7 @@ fn run_lab(lab: &Lab, args: &SimArgs) -> Result<u64> {
         }
         if let Some(violation) = violation {
             println!("violation: {violation}");
-            let scenario = format!("--scenario {}", lab.name);
-            let choice = args.injected.map_or(scenario, |bug| format!("--inject {bug}"));
-            println!("replay: kontiki sim {choice} --seed {seed}");
+            println!("replay: {}", command(lab.name, seed, args));
             bail!("{} failed with seed {seed}", lab.name);
         }
         eprintln!("{}: seed {seed} took {:.2?}", lab.name, start.elapsed());
@@ -293,52 +326,31 @@ fn print_trace(lines: &[String]) {
     lines.iter().for_each(|line| println!("{line}"));
 }
 
-/// Returns the scenario name for a swarm configuration.
-fn scenario_name(config: &SwarmConfig) -> &'static str {
-    match (config.is_sharded, config.has_ledgers) {
-        (true, true) => TRANSACTIONS,
-        (true, false) => SHARDS,
-        (false, _) if config.has_types => TYPES,
-        (false, _) => SWARM,
-    }
-}
-
-/// Returns whether an injected bug only manifests in a sharded store.
-fn needs_groups(plant: InjectedBug) -> bool {
-    plant.affects_migration() || plant.affects_transactions()
-}
-
-fn config(args: &SimArgs, is_sharded: bool) -> SwarmConfig {
+/// Applies the command line's overrides to a swarm scenario.
+fn configure(scenario: SwarmConfig, args: &SimArgs) -> SwarmConfig {
     SwarmConfig {
-        is_sharded,
         nodes: args.nodes,
         is_calm: args.calm,
         only_faults: args.faults.clone(),
         clients: args.clients,
         faults_until: args.faults_until.map(Duration::from_secs),
         keep_trace: args.trace,
-        is_legacy: args.protocol_bug().is_some_and(|plant| plant.affects_legacy_transactions()),
-        has_types: args.scenario.as_deref() == Some(TYPES)
-            || args
-                .protocol_bug()
-                .is_some_and(|plant| plant.affects_data_types() || plant.affects_paging()),
-        has_ledgers: args.scenario.as_deref() == Some(TRANSACTIONS)
-            || args.protocol_bug().is_some_and(InjectedBug::affects_transactions),
+        ..scenario
     }
 }
 
-fn run_swarm(args: &SimArgs, is_sharded: bool) -> Result<u64> {
-    let config = config(args, is_sharded);
+fn run_swarm(args: &SimArgs, scenario: SwarmConfig) -> Result<u64> {
+    let config = configure(scenario, args);
     if let Some(seed) = args.seed {
         return guarded(seed, |seed| run_one_seed(seed, &config, args))?.map(|()| 1);
     }
     let (first, count) = args.seed_range(100)?;
-    println!("{}: seeds {first} to {}", scenario_name(&config), first + count - 1);
+    println!("{}: seeds {first} to {}", config.scenario_name(), first + count - 1);
     let (start, cpu) = (Instant::now(), AtomicU64::new(0));
     let mut summary = Summary::default();
     let failed = run_seeds_in_order(first, count, &config, &cpu, |report| summary.add(report))?;
     if let Some(report) = failed {
-        println!("{}: seed {}", scenario_name(&config), report.seed);
+        println!("{}: seed {}", config.scenario_name(), report.seed);
         report_violation(&report, &config, args)?;
     }
     ensure!(summary.seeds == count, "only {} of {count} seeds have run", summary.seeds);
@@ -413,7 +425,7 @@ fn run_seeds_in_order(
 }
 
 fn run_one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
-    println!("{}: seed {seed}", scenario_name(config));
+    println!("{}: seed {seed}", config.scenario_name());
     let start = thread_cpu_time();
     let report = match &args.html {
         None => swarm::run(seed, config),
@@ -449,8 +461,27 @@ fn run_one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
     summary.shortcomings(config).pop().map_or(Ok(()), |problem| Err(anyhow!(problem)))
 }
 
-fn calm_flag(config: &SwarmConfig) -> &'static str {
-    if config.is_calm { " --calm" } else { "" }
+/// Returns the command that runs one seed of a scenario again.
+fn command(scenario: &str, seed: u64, args: &SimArgs) -> String {
+    let injected = args.injected.map_or(String::new(), |bug| format!(" --inject {bug}"));
+    format!("kontiki sim --scenario {scenario} --seed {seed}{injected}")
+}
+
+/// Returns the command that runs one seed of a swarm again, with the overrides in `config`.
+fn swarm_command(config: &SwarmConfig, seed: u64, args: &SimArgs) -> String {
+    let faults = |faults: &Vec<usize>| {
+        let numbers: Vec<_> = faults.iter().map(usize::to_string).collect();
+        format!("--faults {}", numbers.join(",")).trim_end().to_owned()
+    };
+    let words = [
+        Some(command(config.scenario_name(), seed, args)),
+        config.is_calm.then(|| "--calm".to_owned()),
+        config.nodes.map(|nodes| format!("--nodes {nodes}")),
+        config.only_faults.as_ref().map(faults),
+        config.clients.map(|(connections, sessions)| format!("--clients {connections},{sessions}")),
+        config.faults_until.map(|until| format!("--faults-until {}", until.as_secs())),
+    ];
+    words.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }
 
 /// Prints a seed's violation, the minimal faults that trigger it, and a replay command.
@@ -458,7 +489,6 @@ fn report_violation(report: &Report, config: &SwarmConfig, args: &SimArgs) -> Re
     let seed = report.seed;
     let Some(violation) = &report.violation else { return Ok(()) };
     println!("violation: {violation}");
-    let injected = args.injected.map_or(String::new(), |bug| format!(" --inject {bug}"));
     let is_shrunk = config.only_faults.is_some();
     let shrunk = if is_shrunk { None } else { swarm::shrink(report, config) };
     if let Some(path) = &args.timeline {
@@ -466,40 +496,16 @@ fn report_violation(report: &Report, config: &SwarmConfig, args: &SimArgs) -> Re
         write_timeline(shrunk.as_ref().map_or(report, |shrunk| &shrunk.report), path)?;
     }
     if let Some(shrunk) = shrunk {
-        let mut command = format!(
-            "kontiki sim --scenario {} --seed {seed}{}{injected}",
-            scenario_name(config),
-            calm_flag(config)
-        );
-        if let Some(nodes) = shrunk.config.nodes {
-            command.push_str(&format!(" --nodes {nodes}"));
-        }
-        if let Some(faults) = &shrunk.config.only_faults {
-            let numbers: Vec<_> = faults.iter().map(usize::to_string).collect();
-            command.push_str(&format!(" --faults={}", numbers.join(",")));
-            for (number, at, kind) in &report.plan {
-                if faults.contains(number) {
-                    println!("needs fault {number} at {:.3} s: {}", at.as_secs_f64(), kind.name());
-                }
-            }
-        }
-        if let Some((connections, sessions)) = shrunk.config.clients {
-            command.push_str(&format!(" --clients {connections},{sessions}"));
-        }
-        if let Some(until) = shrunk.config.faults_until {
-            command.push_str(&format!(" --faults-until {}", until.as_secs()));
+        let needed = shrunk.config.only_faults.as_deref().unwrap_or_default();
+        for (number, at, kind) in report.plan.iter().filter(|fault| needed.contains(&fault.0)) {
+            println!("needs fault {number} at {:.3} s: {}", at.as_secs_f64(), kind.name());
         }
         if let Some(violation) = &shrunk.report.violation {
             println!("shrunk in {} runs to: {violation}", shrunk.runs);
         }
-        println!("shrunk: {command}");
+        println!("shrunk: {}", swarm_command(&shrunk.config, seed, args));
     }
-    let nodes = config.nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
-    println!(
-        "replay: kontiki sim --scenario {} --seed {seed}{}{nodes}{injected}",
-        scenario_name(config),
-        calm_flag(config)
-    );
+    println!("replay: {}", swarm_command(config, seed, args));
     bail!("seed {seed} violates a property")
 }
 
@@ -513,4 +519,56 @@ fn write_timeline(report: &Report, path: &Path) -> Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))?;
     println!("timeline: {}", path.display());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: SimArgs,
+    }
+
+    fn parse(command: &str) -> SimArgs {
+        let words = command.split(' ').skip(1);
+        Line::try_parse_from(words).unwrap_or_else(|error| panic!("{command}: {error}")).args
+    }
+
+    #[test]
+    fn printed_commands_select_the_run_that_printed_them() {
+        let protocol = InjectedBug::ALL.iter().map(|bug| bug.name());
+        let bugs = protocol.chain(HandoverBug::ALL.iter().map(|bug| bug.name()));
+        let names = swarms().map(|(config, _)| config.scenario_name());
+        let mut choices: Vec<_> = names.iter().map(|name| format!("--scenario {name}")).collect();
+        for bug in bugs {
+            choices.push(format!("--inject {bug}"));
+            choices.extend(names.iter().map(|name| format!("--inject {bug} --scenario {name}")));
+        }
+        let overrides = ["", " --calm --nodes 5", " --faults", " --faults=1,4 --faults-until 3"];
+        let describe = |args: &SimArgs| match select(args).unwrap() {
+            Selection::Swarm(scenario) => {
+                let config = configure(scenario, args);
+                (format!("{config:?}"), swarm_command(&config, 7, args))
+            }
+            Selection::Labs(labs) => (format!("{labs:?}"), command(labs[0].name, 7, args)),
+        };
+        for choice in choices {
+            for overrides in overrides {
+                let line = format!("kontiki sim {choice} --seed 7{overrides} --clients 2,1");
+                let (run, printed) = describe(&parse(&line));
+                assert_eq!(describe(&parse(&printed)).0, run, "{line} prints {printed}");
+            }
+        }
+    }
+
+    #[test]
+    fn refuses_a_history_that_it_would_not_write() {
+        let args = parse("kontiki sim --scenario oracle --seed 1 --history history.jsonl");
+        let error = run_scenarios(&args).unwrap_err().to_string();
+        assert!(error.starts_with("--history cannot record oracle"), "{error}");
+    }
 }

@@ -17,6 +17,7 @@ use std::thread;
 pub use kontiki_types::injection::{HandoverBug, InjectedBug};
 
 use crate::invariants::{Checked, Violation};
+use crate::labs::Lab;
 use crate::mapreduce_cluster;
 use crate::oracle;
 use crate::scenarios::{BlockedClients, Upgrade};
@@ -35,51 +36,77 @@ pub struct Found {
     pub passes_without: bool,
 }
 
-/// Returns the scenario that should detect a bug. The default is the swarm. Migration bugs need the
-/// sharded swarm, MapReduce bugs need `mr-moments`, and the state engine bug needs real files.
-pub fn run_of(bug: InjectedBug) -> fn(u64) -> Checked {
-    match bug {
-        InjectedBug::ToldBeforeDurable
-        | InjectedBug::GrantForgotten
-        | InjectedBug::WorkerLeaseIgnored => mapreduce_cluster::moments,
-        InjectedBug::DigestIgnored => mapreduce_cluster::random,
-        InjectedBug::ForgottenJobDeleted => mapreduce_cluster::short_jobs,
-        InjectedBug::AnyErrorIsDamage => files::one_is_refused,
-        InjectedBug::LevelIgnored => |seed| Upgrade { shards: 0 }.run(seed),
-        InjectedBug::PairReordered => chains::keeps_its_order,
-        bug if bug.affects_migration() => swarm::shards,
-        InjectedBug::LastServedFirst
-        | InjectedBug::WaitersLeftBehind
-        | InjectedBug::WaitersOfOldLeader
-        | InjectedBug::ChangeMissed
-        | InjectedBug::CalledForEver => |seed| BlockedClients.run(seed),
-        // These bugs need pages to change during a slot migration.
-        InjectedBug::PageUncounted | InjectedBug::PageUntracked => |seed| {
-            let config =
-                SwarmConfig { has_types: true, is_sharded: true, ..SwarmConfig::default() };
-            swarm::run(seed, &config).violation.map_or(Ok(()), Err)
-        },
-        bug if bug.affects_serializability() => oracle::run_for(bug),
-        bug if bug.affects_legacy_transactions() => |seed| {
-            let config = SwarmConfig {
-                has_ledgers: true,
-                is_sharded: true,
-                is_legacy: true,
-                ..SwarmConfig::default()
-            };
-            swarm::run(seed, &config).violation.map_or(Ok(()), Err)
-        },
-        bug if bug.affects_transactions() => |seed| {
-            let config =
-                SwarmConfig { has_ledgers: true, is_sharded: true, ..SwarmConfig::default() };
-            swarm::run(seed, &config).violation.map_or(Ok(()), Err)
-        },
-        bug if bug.affects_data_types() || bug.affects_paging() => |seed| {
-            let config = SwarmConfig { has_types: true, ..SwarmConfig::default() };
-            swarm::run(seed, &config).violation.map_or(Ok(()), Err)
-        },
-        _ => |seed| swarm::run(seed, &SwarmConfig::default()).violation.map_or(Ok(()), Err),
+/// The number of seeds within which a search must detect a bug. The rarest bugs show in about one
+/// seed of a thousand.
+#[doc(hidden)]
+pub const SEEDS_MAX: u64 = 10_000;
+
+/// The scenario that detects an injected bug, in the mutation tests and in `kontiki sim --inject`.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    /// The name, and the run of one seed.
+    pub lab: Lab,
+    /// The configuration, if the scenario is a swarm, whose failing seeds can be shrunk.
+    pub swarm: Option<SwarmConfig>,
+}
+
+/// Builds the [`Scenario`] of a swarm with the named switches on. [`Lab::run`] cannot capture a
+/// configuration, so each needs a function of its own.
+macro_rules! swarm_with {
+    ($($switch:ident),*) => {{
+        fn config() -> SwarmConfig {
+            SwarmConfig { $($switch: true,)* ..SwarmConfig::default() }
+        }
+        let run = |seed| swarm::run(seed, &config()).violation.map_or(Ok(()), Err);
+        Scenario { swarm: Some(config()), ..Scenario::named(config().scenario_name(), run) }
+    }};
+}
+
+impl Scenario {
+    fn named(name: &'static str, run: fn(u64) -> Checked) -> Self {
+        Self { lab: Lab { name, about: "", run }, swarm: None }
     }
+
+    /// Returns the scenario for a bug in a protocol.
+    pub fn of(bug: InjectedBug) -> Self {
+        use InjectedBug::*;
+        match bug {
+            ToldBeforeDurable | GrantForgotten | WorkerLeaseIgnored => {
+                Self::named("mr-moments", mapreduce_cluster::moments)
+            }
+            DigestIgnored => Self::named("mr-random", mapreduce_cluster::random),
+            ForgottenJobDeleted => Self::named("mr-short-jobs", mapreduce_cluster::short_jobs),
+            AnyErrorIsDamage => Self::named("unreadable-file", files::one_is_refused),
+            LevelIgnored => Self::named("upgrade", |seed| Upgrade { shards: 0 }.run(seed)),
+            PairReordered => Self::named("request-chains", chains::keeps_its_order),
+            _ if bug.affects_migration() => swarm_with!(is_sharded),
+            LastServedFirst | WaitersLeftBehind | WaitersOfOldLeader | ChangeMissed
+            | CalledForEver => Self::named("blocked-clients", |seed| BlockedClients.run(seed)),
+            // These bugs need pages to change during a slot migration.
+            PageUncounted | PageUntracked => swarm_with!(has_types, is_sharded),
+            _ if bug.affects_serializability() => Self::named("oracle", oracle::run_for(bug)),
+            _ if bug.affects_legacy_transactions() => {
+                swarm_with!(has_ledgers, is_sharded, is_legacy)
+            }
+            _ if bug.affects_transactions() => swarm_with!(has_ledgers, is_sharded),
+            _ if bug.affects_data_types() || bug.affects_paging() => swarm_with!(has_types),
+            _ => swarm_with!(),
+        }
+    }
+
+    /// Returns the scenario for all bugs in a hand-over between threads.
+    pub fn of_handovers() -> Self {
+        Self::named("oracle-shards", |seed| {
+            oracle::run(seed, &oracle::OracleConfig::all(3)).map(drop)
+        })
+    }
+}
+
+/// Returns the run that should detect a bug. The default is the swarm. Migration bugs need the
+/// sharded swarm, MapReduce bugs need a MapReduce cluster, and the state engine bug needs real files.
+pub fn run_of(bug: InjectedBug) -> fn(u64) -> Checked {
+    Scenario::of(bug).lab.run
 }
 
 /// Serializes searches, because the injected bug is process-wide state.
@@ -98,8 +125,7 @@ pub fn search(
 
 /// Like [`search`], for a bug in a hand-over between threads. It runs the oracle on three groups.
 pub fn search_handover(bug: HandoverBug, from: u64, bound: u64) -> Option<Found> {
-    let run = |seed| oracle::run(seed, &oracle::OracleConfig::all(3)).map(drop);
-    search_with(|| HandoverBug::inject(Some(bug)), from, bound, run)
+    search_with(|| HandoverBug::inject(Some(bug)), from, bound, Scenario::of_handovers().lab.run)
 }
 
 fn search_with(

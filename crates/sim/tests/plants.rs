@@ -6,12 +6,11 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use kontiki_sim::injection::{HandoverBug, InjectedBug, run_of, search, search_handover};
+use kontiki_sim::injection::{
+    HandoverBug, InjectedBug, SEEDS_MAX, run_of, search, search_handover,
+};
 use kontiki_sim::invariants::Checked;
 use kontiki_sim::oracle;
-
-/// The limit of a search. The rarest bugs show in about one seed of a thousand.
-const SEEDS_MAX: u64 = 10_000;
 
 /// A partition of the bugs, with one test for each part. A search uses all cores until it confirms
 /// its seed on one, and concurrent test processes fill that gap.

@@ -79,6 +79,19 @@ pub struct SwarmConfig {
     pub keep_trace: bool,
 }
 
+impl SwarmConfig {
+    /// Returns the name under which `kontiki sim` runs this swarm.
+    #[doc(hidden)]
+    pub fn scenario_name(&self) -> &'static str {
+        match self {
+            Self { is_sharded: true, has_ledgers: true, .. } => "transactions",
+            Self { is_sharded: true, .. } => "shards",
+            Self { has_types: true, .. } => "types",
+            _ => "swarm",
+        }
+    }
+}
+
 /// The results of one run.
 #[derive(Clone, Debug)]
 pub struct Report {

@@ -4,4 +4,5 @@ mod chaos;
 mod coverage;
 mod fresh_seeds;
 mod oracle;
+mod printed_commands;
 mod seeds;
