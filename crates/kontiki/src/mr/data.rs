@@ -2,9 +2,9 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write, stdout};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use kontiki_mapreduce::client::Client;
 use kontiki_mapreduce::shuffle::{Fetch, LocalFetch, RunReader, parse_bucket_name};
 use kontiki_mapreduce::text::generate::{records, text, text_of_lines};
@@ -68,8 +68,11 @@ pub(super) fn dump(args: &DumpArgs) -> Result<()> {
         return print_partition(&outputs, map, reduce);
     }
     let work = args.work.as_ref().ok_or_else(|| anyhow!("--work or --coordinator is missing"))?;
+    let Some(file) = find_map_file(work, map)? else {
+        bail!("there is no output of map {map} in {}", work.display());
+    };
     let mut paths = vec![PathBuf::new(); map as usize];
-    paths.push(find_map_file(work, map)?);
+    paths.push(file);
     print_partition(&LocalFetch::new(paths), map, reduce)
 }
 
@@ -80,7 +83,15 @@ async fn fetch_map_outputs(args: &DumpArgs, url: &str) -> Result<MapOutputs> {
 }
 
 fn print_partition(fetch: &dyn Fetch, map: u32, reduce: u32) -> Result<()> {
+    let buckets = fetch.bucket(map, 0)?.file.buckets;
+    ensure!(
+        reduce < buckets,
+        "there is no reduce {reduce}: the job has {buckets}, numbered from 0"
+    );
     let bucket = fetch.bucket(map, reduce)?;
+    if bucket.runs.is_empty() {
+        eprintln!("map {map} has emitted nothing for reduce {reduce}");
+    }
     let mut out = BufWriter::new(stdout().lock());
     for run in &bucket.runs {
         let mut reader = RunReader::new(fetch, &bucket.file, reduce, *run, 1 << 20);
@@ -100,17 +111,21 @@ fn print_partition(fetch: &dyn Fetch, map: u32, reduce: u32) -> Result<()> {
     ignore_broken_pipe(out.flush()).context("cannot write to stdout")
 }
 
-/// Finds a map task's shuffle file in a work directory.
-fn find_map_file(work: &PathBuf, map: u32) -> Result<PathBuf> {
+/// Finds a map task's shuffle file in a work directory, or in that of a worker under it.
+fn find_map_file(work: &Path, map: u32) -> Result<Option<PathBuf>> {
     let prefix = format!("map-{map}-");
     let entries = fs::read_dir(work).with_context(|| format!("cannot read {}", work.display()))?;
+    let mut directories = Vec::new();
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        if name.starts_with(&prefix) && !name.contains('.') {
-            return Ok(entry.path());
+        if entry.file_type()?.is_dir() {
+            directories.push(entry.path());
+        } else if name.starts_with(&prefix) && !name.contains('.') {
+            return Ok(Some(entry.path()));
         }
     }
-    bail!("there is no output of map {map} in {}", work.display())
+    directories.sort();
+    directories.iter().find_map(|dir| find_map_file(dir, map).transpose()).transpose()
 }
