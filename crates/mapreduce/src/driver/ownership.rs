@@ -13,7 +13,7 @@ use crate::job::completion::{content_of, remove_work_dir};
 use crate::job::description::Description;
 use crate::job::spec::Application;
 use crate::output::descriptor::{self, LOCK_FILE};
-use crate::output::destination::Destination;
+use crate::output::destination::{Destination, resolve_file_url};
 use crate::output::fence::DirectoryFence;
 use crate::output::lock::{self, OutputLock};
 use crate::output::names::{DESCRIPTOR_FILE, is_part};
@@ -42,6 +42,8 @@ impl OwnedOutput {
     /// Fails if the output cannot be written, or another job has claimed it since
     /// [`check_output`](super::takeover::check_output).
     pub fn claim(description: Description, name: &Path) -> io::Result<Self> {
+        let name = &resolve_file_url(name);
+        let description = description.with_file_url_resolved();
         let is_dir = matches!(description.destination()?, Destination::Folder(_));
         let is_created = is_dir && !name.is_dir();
         if is_created {
@@ -68,10 +70,11 @@ impl OwnedOutput {
 
     /// Claims an output whose content and descriptor are the caller's concern. A directory that is
     /// missing here may exist for the workers, and that of `mr each` has a lock of its own.
-    pub(super) fn adopt(description: Description, security: &Security) -> io::Result<Self> {
-        let output = description.output().to_owned();
+    pub(super) fn adopt(mut description: Description, security: &Security) -> io::Result<Self> {
+        let output = resolve_file_url(description.output());
         let is_dir = output.is_dir() && description.profile.item_retries.is_none();
         if is_dir {
+            description = description.with_file_url_resolved();
             recover(&output, security)?;
         }
         Self::fence(description, &output, is_dir)
@@ -218,13 +221,16 @@ impl OwnedOutput {
                 Ok(true)
             }
             Cleanup::Delete => {
-                destination.end(description.outputs())?;
+                // The prefix stays this job's until its keys are deleted.
+                if let Destination::Keys(keys) = &destination {
+                    keys.revoke(description.outputs())?;
+                }
                 // The items of a wave are results of their own.
                 if description.profile.item_retries.is_none() && !descriptor::is_finished(&output) {
                     destination.remove_named(description.outputs(), description.names());
                     self.discard_description(&output, &destination);
                 }
-                Ok(false)
+                destination.end(description.outputs()).map(|()| false)
             }
             Cleanup::Withdraw => {
                 destination.end(description.outputs())?;

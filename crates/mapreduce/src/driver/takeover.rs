@@ -11,7 +11,7 @@ use super::supervision::reply_of;
 use crate::client::{Client, ClientError};
 use crate::job::completion::remove_work_dir;
 use crate::output::descriptor;
-use crate::output::destination::Destination;
+use crate::output::destination::{Destination, resolve_file_url};
 use crate::output::fence::DirectoryFence;
 use crate::output::lock::OutputLock;
 use crate::output::names::{DESCRIPTOR_FILE, Names, STAGED_FILE, SUCCESS_FILE};
@@ -25,6 +25,7 @@ use crate::table::{BAD_ROWS_FILE, SCHEMA_FILE};
 /// # Errors
 /// Fails if it has a result, or another job may be writing to it.
 pub fn check_output(output: &Path, security: &Security) -> io::Result<()> {
+    let output = &resolve_file_url(output);
     let destination = Destination::parse(output).map_err(|error| in_output(output, &error))?;
     if output.join(ITEMS_FILE).exists() {
         let output = output.display();
@@ -103,7 +104,8 @@ pub fn end_abandoned(
             "job {job} still writes to it\nhint: use `kontiki mr wait` or `kontiki mr cancel`"
         ),
         (_, Err(error)) => format!(
-            "job {job} may still write to it: {error}\nhint: choose another output, or empty this one"
+            "job {job} may still write to it: {error}\nhint: make its coordinator reachable, with \
+             --password-file if it has a password, or choose another output"
         ),
     };
     Err(io::Error::other(message))

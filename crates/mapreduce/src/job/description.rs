@@ -13,7 +13,7 @@ use crate::job::profile::Profile;
 use crate::job::spec::Application;
 use crate::job::{completion, payload};
 use crate::output::descriptor::Inherited;
-use crate::output::destination::Destination;
+use crate::output::destination::{Destination, resolve_file_url};
 use crate::output::fence::DirectoryFence;
 use crate::output::names::Names;
 use crate::storage::objects::is_url;
@@ -104,6 +104,13 @@ impl Description {
     #[must_use]
     pub fn with_inherited(self, inherited: Inherited) -> Self {
         Self { inherited, ..self }
+    }
+
+    /// Replaces a `file://` output by its directory.
+    pub(crate) fn with_file_url_resolved(mut self) -> Self {
+        self.output = resolve_file_url(self.output()).into_os_string().into_vec();
+        self.profile.output = String::from_utf8_lossy(&self.output).into_owned();
+        self
     }
 
     pub(crate) fn inherited(&self) -> &Inherited {

@@ -225,6 +225,14 @@ impl Destination {
     }
 }
 
+/// Returns the directory that a `file://` output names, and any other output unchanged. Drivers treat
+/// both spellings of a directory alike, or one would bypass the other's lock and fence.
+pub(crate) fn resolve_file_url(output: &Path) -> PathBuf {
+    let bytes = output.as_os_str().as_bytes();
+    let url = bytes.starts_with(b"file://").then(|| ObjectUrl::parse(bytes).ok()).flatten();
+    url.as_ref().and_then(ObjectUrl::file).unwrap_or(output).to_owned()
+}
+
 /// Copies a file and syncs the copy, but not its directory entry.
 fn copy_synced(file: &Path, to: &Path) -> io::Result<()> {
     fs::copy(file, to)?;

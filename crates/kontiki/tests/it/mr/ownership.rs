@@ -56,6 +56,20 @@ fn earlier_job_neither_overwrites_nor_deletes_a_later_output() {
 
 #[test]
 #[ignore = "slow"]
+fn file_url_has_the_lock_of_its_directory() {
+    for (first, second) in [("file://$PWD/out", "out"), ("out", "file://$PWD/out")] {
+        let dir = Directory::with_files(&[("in", "1\n")]);
+        let mut old = start_gated(&dir, "old", &format!("--output {first}"));
+        dir.fail(&format!("mr run wc --input in --output {second}"), &["another"]);
+        dir.write("old-go", "");
+        assert!(old.wait(TIMEOUT).success(), "{}", old.stderr());
+        assert_eq!(dir.succeed("mr cat out").0, "old1\n");
+        assert_no_partial_output(&dir.path("out"));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn long_job_keeps_its_output_however_many_others_end() {
     let dir = Directory::with_files(&[("in", "1\n2\n3\n")]);
     let cluster = MrCluster::start_with(1, 4, LEASE);

@@ -398,9 +398,15 @@ fn earlier_job_neither_overwrites_nor_deletes_later_keys() {
         let mut old = start_gated(&dir, "old", &format!("{output} {mode}"));
         let new = format!("{} {output}", gated_job(&dir, "new"));
         dir.fail(&new, &["is not empty"]);
-        let job_key = String::from_utf8(store.read(root.path(), prefix)).expect("text");
-        let key = format!("{prefix}{}", job_key.trim()).into();
-        store.client.batch([Op::Delete { key }]).expect("deleted");
+        // The old job would delete these keys when it fails.
+        let nested = format!("{new}nested/");
+        dir.fail(&nested, &["belongs to an unfinished job"]);
+        let rows = String::from_utf8(store.read(root.path(), prefix)).expect("text");
+        assert_eq!(rows.lines().count(), 2, "not only the job key and the owner key: {rows}");
+        for name in rows.lines().filter_map(|row| row.split('\t').next()) {
+            let key = format!("{prefix}{name}").into();
+            store.client.batch([Op::Delete { key }]).expect("deleted");
+        }
         dir.succeed(&new);
         dir.write("old-go", "");
         assert!(
@@ -409,6 +415,7 @@ fn earlier_job_neither_overwrites_nor_deletes_later_keys() {
             old.stderr()
         );
         assert_eq!(store.read(root.path(), prefix), b"newa\t1\nnewb\t2\n");
+        dir.succeed(&nested);
     }
 }
 

@@ -16,6 +16,7 @@ mod input;
 mod lines;
 mod mark;
 mod output;
+mod owner;
 mod sharded;
 mod views;
 

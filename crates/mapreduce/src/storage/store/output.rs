@@ -33,7 +33,7 @@ use kontiki_wal::random_u64;
 use super::fence::Fence;
 use super::mark::DONE;
 use super::sharded::{self, ShardedWriter};
-use super::{StoreUrl, WriteOutcome, block_on, client, is_transient, lines, to_io_error};
+use super::{StoreUrl, WriteOutcome, block_on, client, is_transient, lines, owner, to_io_error};
 use crate::error::FenceLost;
 
 /// The target size of one write, which is far below the entry size limit.
@@ -97,13 +97,14 @@ impl KeysOutput {
         Bytes::from([&self.url.prefix, name].concat())
     }
 
-    /// Returns whether no key but the job key has the prefix. Scans the whole keyspace unless the prefix
+    /// Returns whether no key but the job key and the owner key has the prefix. Scans the whole keyspace unless the prefix
     /// has a hash tag.
     pub(crate) fn is_empty(&self) -> io::Result<bool> {
         block_on(async {
-            let (mut is_empty, job_key) = (true, self.fence.as_ref().map(Fence::key));
+            let mut is_empty = true;
+            let own = self.fence.as_ref().map(|fence| [fence.key(), owner::key(&self.url.prefix)]);
             self.for_each_page(async |_, page| {
-                is_empty = page.iter().all(|key| Some(key) == job_key.as_ref());
+                is_empty = page.iter().all(|key| own.as_ref().is_some_and(|own| own.contains(key)));
                 Ok(is_empty)
             })
             .await?;
@@ -145,16 +146,34 @@ impl KeysOutput {
     /// Creates the job's fence. The job must be the first to use the prefix.
     pub(crate) fn begin(&self) -> io::Result<Fence> {
         let key = self.key(format!("_mr-{:016x}", random_u64()?).as_bytes()).to_vec();
-        block_on(async { Fence::create(&self.client().await?, key, &self.url.prefix).await })
+        let fence =
+            block_on(async { Fence::create(&self.client().await?, key, &self.url.prefix).await })?;
+        let claim =
+            async { owner::claim(&self.client().await?, &self.url.prefix, &fence.key()).await };
+        if let Err(error) = block_on(claim) {
+            let _ = Self { fence: Some(fence), ..self.clone() }.end(0);
+            return Err(error);
+        }
+        Ok(fence)
+    }
+
+    /// Revokes the fence, and gives up the prefix.
+    pub(crate) fn end(&self, outputs: u32) -> io::Result<()> {
+        let Some(fence) = &self.fence else { return Ok(()) };
+        self.revoke(outputs)?;
+        block_on(async {
+            owner::release(&self.client().await?, &self.url.prefix, &fence.key()).await
+        })
     }
 
     /// Deletes the fence and the marks of `outputs` outputs. All later writes are rejected.
-    pub(crate) fn end(&self, outputs: u32) -> io::Result<()> {
+    pub(crate) fn revoke(&self, outputs: u32) -> io::Result<()> {
         let Some(fence) = &self.fence else { return Ok(()) };
         block_on(async { fence.remove(&self.client().await?, outputs).await })
     }
 
-    /// Deletes all keys under the prefix, which was empty before the job.
+    /// Deletes all keys under the prefix, which was empty before the job. They come from snapshots, so
+    /// a job that starts once the owner key is gone loses none.
     pub(crate) fn remove_all(&self) -> io::Result<()> {
         block_on(self.for_each_page(async |client, keys| {
             for chunk in keys.chunks(WRITE_KEYS) {
