@@ -133,6 +133,9 @@ impl Core {
     /// lagging, or the leader should serve it.
     pub(super) fn submit(&mut self, group: GroupId, routed: Routed) {
         if self.replicas.serves(group) {
+            if self.repeats_local_write(group, &routed) {
+                return self.fail(routed.caller, Failure::Superseded);
+            }
             return match self.prefers_leader(group, &routed) {
                 true => self.forward(group, routed),
                 false => {
@@ -153,6 +156,19 @@ impl Core {
                 routed.with_renewed_deadline(self.nodes.me().incarnation, timestamp),
             );
         }
+    }
+
+    /// Returns whether a peer has forwarded a write that a caller on this node is waiting for. That
+    /// may be the caller's own earlier attempt, which the peer has passed back. It must not supersede
+    /// the caller, since nobody awaits its answer. A peer that does will resend it.
+    fn repeats_local_write(&self, group: GroupId, routed: &Routed) -> bool {
+        let is_peer = |caller: Caller| {
+            caller.is_internal()
+                && matches!(self.internal.get(caller.ticket), Some(InternalCaller::Peer(..)))
+        };
+        let Ask::Write(write) = &routed.request else { return false };
+        let waiting = || self.replicas.get(group)?.caller_of((write.client, write.seq));
+        is_peer(routed.caller) && waiting().is_some_and(|caller| !is_peer(caller))
     }
 
     /// Returns whether a read should go to the group's leader, even though the local replica could

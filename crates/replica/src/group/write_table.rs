@@ -32,6 +32,10 @@ impl<V> WriteTable<V> {
         self.writes.insert(id, write)
     }
 
+    pub(super) fn get(&self, id: &Id) -> Option<&V> {
+        self.writes.get(id)
+    }
+
     pub(super) fn get_mut(&mut self, id: &Id) -> Option<&mut V> {
         self.writes.get_mut(id)
     }

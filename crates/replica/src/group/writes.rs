@@ -206,6 +206,11 @@ enum Dispatch {
 }
 
 impl Group {
+    /// Returns the caller that waits for a write.
+    pub(crate) fn caller_of(&self, id: Id) -> Option<Caller> {
+        self.writes.pending.get(&id).map(|pending| pending.caller)
+    }
+
     /// Accepts a write and dispatches it to the leader.
     pub(super) fn write(&mut self, id: Id, mut pending: Pending, node: &mut Node<'_>) {
         if self.writes.len() >= self.config.waiting_max {

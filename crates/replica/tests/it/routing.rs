@@ -60,6 +60,23 @@ fn any_node_serves_any_slot() {
 }
 
 #[test]
+fn forwarded_duplicate_does_not_take_the_reply_of_a_local_write() {
+    let mut world = World::new(6, GROUPS);
+    world.wait_for_leaders(&[0, 1, 2]);
+    world.run(1000);
+    let (leader, key) = (world.leader(1).expect("a leader"), keys(false).next().unwrap());
+    let write = set(client(leader), 1, &key, "value", &world);
+    world.stall_apply(leader);
+    let tickets = [leader, 6]
+        .map(|node| (node, world.request(node, slot_target(&key), Ask::Write(write.clone()))));
+    world.run(50);
+    world.resume_apply();
+    for (node, ticket) in tickets {
+        assert_eq!(reply(world.answer(node, ticket)), Reply::Ok, "node {node}");
+    }
+}
+
+#[test]
 fn slow_reads_are_prefetched() {
     let mut world = World::new(3, &[(1, &[1, 2, 3])]);
     world.wait_for_leaders(&[1]);
