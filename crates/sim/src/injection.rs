@@ -1,5 +1,5 @@
 //! Mutation testing of the simulator: injects a bug into the code under test, then runs seeds until
-//! a checker detects it.
+//! a checker detects it. Without the feature `plants`, nothing is injected.
 //!
 //! [`kontiki_types::injection`] describes the bugs. A search uses the same runs and faults as
 //! `kontiki sim`, and no checker knows which bug is enabled. One bug is in the real state engine,

@@ -26,7 +26,6 @@
 #[doc(hidden)]
 mod compat;
 pub mod history;
-#[cfg(feature = "plants")]
 pub mod injection;
 pub mod invariants;
 pub mod labs;
