@@ -9,6 +9,8 @@ use super::support::directory::Directory;
 use super::{assert_no_partial_output, until};
 
 const LEASE: Duration = Duration::from_secs(10);
+/// Two gated reducers and, on a slow machine, their backups must leave slots for the other jobs.
+const SLOTS: u32 = 6;
 
 /// Returns a job that prefixes its input with `name`. Its reducers create `NAME-begun`, and wait for `NAME-go`.
 pub(super) fn gated_job(dir: &Directory, name: &str) -> String {
@@ -30,7 +32,7 @@ pub(super) fn start_gated(dir: &Directory, name: &str, arguments: &str) -> Proce
 #[test]
 #[ignore = "slow"]
 fn earlier_job_neither_overwrites_nor_deletes_a_later_output() {
-    let cluster = MrCluster::start_with(1, 4, LEASE);
+    let cluster = MrCluster::start_with(1, SLOTS, LEASE);
     let remote = format!("--coordinator {}", cluster.url());
     for mode in
         [&format!("{remote} --detach"), &remote, "--processes --workers 1", "", "--sequential"]
@@ -72,7 +74,7 @@ fn file_url_has_the_lock_of_its_directory() {
 #[ignore = "slow"]
 fn long_job_keeps_its_output_however_many_others_end() {
     let dir = Directory::with_files(&[("in", "1\n2\n3\n")]);
-    let cluster = MrCluster::start_with(1, 4, LEASE);
+    let cluster = MrCluster::start_with(1, SLOTS, LEASE);
     let remote = format!("--coordinator {}", cluster.url());
     let short_jobs = |name: &str| {
         let run = format!("mr run wc --reduces 1 --input in --quiet --output {name}-$n {remote}");
