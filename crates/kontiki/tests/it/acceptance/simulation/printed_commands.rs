@@ -29,8 +29,7 @@ fn replays_a_bug_that_the_swarm_does_not_run() {
 }
 
 #[test]
-#[ignore = "nightly"]
-fn nightly_replays_the_exercise_of_the_tour() {
+fn replays_the_exercise_of_the_tour() {
     let found = violation_of("kontiki sim --inject ack-before-sync");
     let replayed = violation_of(line_after("replay: ", &found));
     assert_eq!(line_after("violation: ", &replayed), line_after("violation: ", &found));
