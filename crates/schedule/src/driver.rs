@@ -36,7 +36,7 @@ pub enum Reply {
     Unavailable,
 }
 
-/// What a driver knows of its job when it stops.
+/// A job's outcome, as known to its driver when that stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// The job has succeeded.
@@ -56,11 +56,11 @@ pub enum Ending {
 /// The state of an output, as its job's fence shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutputState {
-    /// It is the job's, and parts may be missing.
+    /// The job owns the output, and parts may be missing.
     Open,
-    /// It is the job's, and all parts are final.
+    /// The job owns the output, and all parts are final.
     Sealed,
-    /// The fence is gone, so it may be another job's.
+    /// The fence is gone, so another job may own the output.
     Foreign,
 }
 

@@ -15,12 +15,12 @@ use crate::rpc::proto::JobStatus;
 /// The timeout of each call after cancellation was requested.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What became of a job.
+/// The result of supervising a job.
 #[derive(Debug)]
 pub struct Supervised {
     /// The job, unless its submission was not acknowledged.
     pub job: Option<JobId>,
-    /// What is known of its end.
+    /// The job's outcome, as far as the driver knows it.
     pub ending: Ending,
     /// The result of the last call, or the error of `on_submitted`.
     pub status: Result<JobStatus, ClientError>,

@@ -21,7 +21,7 @@ const PREFIX: &str = "_work.";
 const FENCE_DIR: &str = "fence";
 const SEAL_FILE: &str = "sealed";
 
-/// One job's directory within its output.
+/// A job's private subdirectory of the output, which fences its writes.
 #[derive(Clone, Debug)]
 pub(crate) struct DirectoryFence {
     dir: PathBuf,
