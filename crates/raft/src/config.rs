@@ -45,7 +45,8 @@ pub struct Config {
     pub max_waiting_reads: usize,
     /// Disk stall timeout. A leader steps down if its oldest write has no receipt after this time,
     /// and the other voters commit much faster without it. After five times as long, it is enough that
-    /// they might. Default 1 s.
+    /// they might. It also steps down if replication makes no progress for five times as long, and the
+    /// voters that it cannot reach might complete a healthy quorum. Default 1 s.
     pub write_deadline: Duration,
     /// Maximum bytes of snapshot data per message. Default 1 MiB.
     pub snapshot_chunk_bytes: usize,

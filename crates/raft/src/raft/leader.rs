@@ -61,6 +61,9 @@ pub(crate) struct Leader {
     overtaken: Option<(Index, Instant)>,
     /// The time at which a leader that stays despite its stalled disk reconsiders.
     disk_check_at: Instant,
+    /// While entries are uncommitted: the commit index, and the time at which replication counts as
+    /// stalled unless that index advances or a lagging voter makes progress.
+    pub(crate) commit_watch: Option<(Index, Instant)>,
 }
 
 impl Leader {
@@ -85,6 +88,7 @@ impl Leader {
             awake_since: Instant(0),
             overtaken: None,
             disk_check_at: now,
+            commit_watch: None,
         }
     }
 
@@ -170,6 +174,11 @@ impl Leader {
         best
     }
 
+    /// Returns the lowest index that can commit after `commit` (§5.4.2).
+    pub(crate) fn next_commit(&self, commit: Index) -> Index {
+        commit.next().max(self.term_start)
+    }
+
     /// Returns the latest round acknowledged by a quorum.
     pub(crate) fn quorum_round(&self) -> u64 {
         self.quorum_value(self.round, 0, |peer| peer.acked_round)
@@ -244,10 +253,12 @@ impl<P: Payload> Raft<P> {
     }
 
     pub(crate) fn tick_leader(&mut self, now: Instant) {
-        // Step down if the disk has stalled. Heartbeats would otherwise prevent the election of a
-        // healthy leader.
+        // Step down if the disk or replication has stalled. Heartbeats would otherwise prevent the
+        // election of a healthy leader.
         let is_stalled = self.disk_is_stalled(now);
-        if is_stalled && (self.has_faster_quorum(now) || self.may_block_quorum(now)) {
+        let blocks_on_disk =
+            is_stalled && (self.has_faster_quorum(now) || self.may_block_quorum(now));
+        if blocks_on_disk || self.may_miss_healthy_quorum(now) {
             self.transfer_immediately(now);
             return self.become_follower(now, self.term(), None);
         }
@@ -261,6 +272,9 @@ impl<P: Payload> Raft<P> {
         let Some(lead) = &mut self.lead else { return };
         if is_stalled {
             lead.disk_check_at = now + interval;
+        }
+        if let Some((_, check_at)) = lead.commit_watch.as_mut().filter(|it| now >= it.1) {
+            *check_at = now + interval;
         }
         let is_due = now >= lead.heartbeat_at;
         if !is_due && now < lead.maintenance_at {
@@ -299,8 +313,12 @@ impl<P: Payload> Raft<P> {
         let transfer = lead.transfer.as_ref().map(|transfer| transfer.until);
         let needs_maintenance = |peer: &Progress| peer.departing.is_some() || peer.is_in_snapshot();
         let maintenance = lead.peers.iter().any(needs_maintenance).then_some(lead.maintenance_at);
-        let others =
-            [disk, transfer, maintenance].into_iter().flatten().min().unwrap_or(Instant::MAX);
+        let commit = lead.commit_watch.map(|(_, check_at)| check_at);
+        let others = [disk, commit, transfer, maintenance]
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or(Instant::MAX);
         lead.heartbeat_at.min(others).min(lead.reads.hedge_at())
     }
 
@@ -388,6 +406,34 @@ impl<P: Payload> Raft<P> {
             && lead.quorum_value(false, false, |peer| !is_no_better(peer))
     }
 
+    /// Returns whether replication has stalled at the followers, and the other voters might commit under
+    /// another leader. A follower with a hung disk answers heartbeats, so check-quorum passes even if the
+    /// leader is cut off from a healthy quorum. A voter counts unless it responds and fails to sync what
+    /// it is sent. [`Self::may_block_quorum`] covers a stall of the local disk.
+    fn may_miss_healthy_quorum(&self, now: Instant) -> bool {
+        let Some(lead) = &self.lead else { return false };
+        let needed = lead.next_commit(self.commit);
+        let may_be_healthy = |peer: &Progress| {
+            peer.matched >= needed
+                || peer.reading
+                || now.since(peer.acked_at) > self.check_quorum_timeout()
+        };
+        lead.commit_watch.is_some_and(|(commit, check_at)| commit == self.commit && now >= check_at)
+            && self.durability.durable() >= needed
+            && lead.quorum_value(false, false, may_be_healthy)
+    }
+
+    /// Starts the timer for stalled replication, restarts it after a commit, or stops it.
+    fn watch_commit(&mut self, now: Instant) {
+        let Some(lead) = &mut self.lead else { return };
+        if self.commit == self.log.last().index {
+            lead.commit_watch = None;
+        } else if lead.commit_watch.is_none_or(|(commit, _)| commit != self.commit) {
+            let timeout = self.config.write_deadline.saturating_mul(HUNG_DEADLINES);
+            lead.commit_watch = Some((self.commit, now + timeout));
+        }
+    }
+
     /// Generates the leader's outputs during a drain.
     pub(crate) fn flush_leader(&mut self, now: Instant) {
         let durable = self.durability.durable();
@@ -398,6 +444,7 @@ impl<P: Payload> Raft<P> {
             lead.overtaken = Some((self.commit, now));
         }
         self.leave_joint(now);
+        self.watch_commit(now);
         self.record_activity(now);
         self.flush_reads(now);
         self.flush_appends(now);

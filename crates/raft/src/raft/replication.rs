@@ -254,6 +254,10 @@ impl<P: Payload> Raft<P> {
         if resume {
             peer.replicate();
         }
+        // Replication has not stalled while a voter catches up.
+        if has_advanced && (peer.voter || peer.outgoing) && index < lead.next_commit(self.commit) {
+            lead.commit_watch = None;
+        }
         // Another copy of a committed entry cannot advance the commit index.
         if has_advanced && index > self.commit {
             self.advance_commit();

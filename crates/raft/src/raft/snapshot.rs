@@ -188,6 +188,10 @@ impl<P: Payload> Raft<P> {
                 } else {
                     transfer.phase = Phase::Sent(next);
                 }
+                // Replication has not stalled while a voter catches up.
+                if peer.voter || peer.outgoing {
+                    lead.commit_watch = None;
+                }
             }
         }
         self.lead = Some(lead);

@@ -339,6 +339,11 @@ fn only_a_current_leader_supersedes_a_replica() {
     cluster.elect(1);
     cluster.crash_node(1);
     cluster.elect(2);
+    cluster.start_node(1);
+    cluster.run_all(ms(100));
+    // Node 3 misses its removal.
+    cluster.change(2, &[1, 2], &[]);
+    cluster.deliver(isolate(3));
     let to = Member { replica: ReplicaId(9), ..n(3) };
     for (from, term, is_removed) in [(n(1), 1, false), (n(2), 2, true)] {
         let body = Body::Commit { commit: Index(0) };

@@ -10,8 +10,10 @@ use kontiki_raft::{
 };
 use kontiki_types::{GroupId, Incarnation, Index, Instant, LogId, Member, NodeId, ReplicaId, Term};
 
-use crate::disk::{Disk, Machine, State};
+use crate::background::Job;
+use crate::disk::{Disk, Machine};
 use crate::invariants::Invariants;
+use crate::random::Random;
 use crate::show;
 
 pub type Core = Raft<Vec<u8>>;
@@ -37,8 +39,12 @@ pub struct Node {
     pub machine: Machine,
     /// Batches that are written but not synced.
     pub unsynced: VecDeque<WriteBatch<Vec<u8>>>,
-    snapshot: Option<(SnapshotMeta, Vec<u8>)>,
-    staged: Vec<u8>,
+    /// Background I/O in progress, with its completion times.
+    pub jobs: Vec<(Instant, Job)>,
+    /// Whether the disk hangs, so that no job completes.
+    pub is_hung: bool,
+    pub snapshot: Option<(SnapshotMeta, Vec<u8>)>,
+    pub staged: Vec<u8>,
     /// The snapshot whose installation has begun.
     pub installing: Option<SnapshotMeta>,
     pub reads: Vec<(u64, Option<Index>)>,
@@ -67,11 +73,15 @@ pub struct Cluster {
     pub net: VecDeque<Message<Vec<u8>>>,
     pub now: Instant,
     pub auto: Auto,
+    /// The source of delays for snapshot I/O. Without one, it completes immediately.
+    pub io_delays: Option<Random>,
+    /// The number of installations that completed after the replica had committed their last entry.
+    pub overtaken_installs: u64,
     pub invariants: Invariants,
     /// One line per event since the trace was last cleared.
     pub trace: Vec<String>,
-    /// The boot count of the second node, as last observed by the first.
-    boot_counts: BTreeMap<(NodeId, NodeId), u64>,
+    /// The boot count of the second replica, as last observed by the first.
+    boot_counts: BTreeMap<(Member, Member), u64>,
     seed: u64,
 }
 
@@ -87,6 +97,8 @@ impl Cluster {
             net: VecDeque::new(),
             now: Instant(1_000_000),
             auto: Auto::ALL,
+            io_delays: None,
+            overtaken_installs: 0,
             invariants: Invariants::default(),
             trace: Vec::new(),
             boot_counts: BTreeMap::new(),
@@ -126,6 +138,8 @@ impl Cluster {
             disk,
             machine: Machine::default(),
             unsynced: VecDeque::new(),
+            jobs: Vec::new(),
+            is_hung: false,
             snapshot: None,
             staged: Vec::new(),
             installing: None,
@@ -167,6 +181,7 @@ impl Cluster {
         let node = &mut self.nodes[position];
         node.raft = None;
         node.unsynced.clear();
+        node.jobs.clear();
         node.snapshot = None;
         node.staged.clear();
         node.installing = None;
@@ -247,11 +262,7 @@ impl Cluster {
                 self.invariants.role(node.me, role, term);
             }
             Output::ReadEntries { to, from, max } => {
-                let entries =
-                    if self.auto.readable { node.disk.read(from, max) } else { Vec::new() };
-                let end = entries.last().map_or(from.prev(), |entry| entry.id.index);
-                self.trace.push(format!("{name} reads {from} to {end} for {}", show::member(to)));
-                raft.entries_read(now, to, from, entries.into());
+                self.submit(position, Job::ReadEntries { to, from, max });
             }
             Output::BuildSnapshot => {
                 self.trace.push(format!("{name} builds a snapshot"));
@@ -260,30 +271,21 @@ impl Cluster {
                 }
             }
             Output::ReadChunk { to, meta, offset, max } => {
-                let data = match &node.snapshot {
-                    Some((current, bytes)) if current.is_same(&meta) => {
-                        let from = offset as usize;
-                        bytes[from..bytes.len().min(from + max)].to_vec()
-                    }
-                    _ => Vec::new(),
-                };
-                raft.chunk_read(now, to, &meta, offset, data);
+                self.submit(position, Job::ReadChunk { to, meta: *meta, offset, max });
             }
             Output::WriteChunk { meta, offset, data } => {
-                node.staged.truncate(offset as usize);
-                assert_eq!(node.staged.len(), offset as usize, "gap in the snapshot");
-                node.staged.extend_from_slice(&data);
-                raft.chunk_written(now, &meta, node.staged.len() as u64);
+                self.submit(position, Job::WriteChunk { meta: *meta, offset, data });
             }
             Output::InstallSnapshot(meta) => {
                 self.trace.push(format!("{name} installs snapshot {}", meta.id));
                 node.installing = Some(*meta);
                 if self.auto.install {
-                    self.finish_install(position);
+                    self.submit(position, Job::Install);
                 }
             }
             Output::Removed => {
                 self.trace.push(format!("{name} is removed"));
+                self.invariants.removed(node.me);
                 node.tombstone = true;
             }
             Output::Faulted => self.trace.push(format!("{name} is faulted")),
@@ -295,19 +297,6 @@ impl Cluster {
                 ));
             }
         }
-    }
-
-    /// Completes the installation of a snapshot, if one has begun.
-    pub fn finish_install(&mut self, position: usize) {
-        let node = &mut self.nodes[position];
-        let (Some(raft), Some(meta)) = (node.raft.as_mut(), node.installing.take()) else { return };
-        let state = State::from_bytes(&node.staged);
-        assert_eq!(hash(&node.staged), meta.hash, "snapshot hash mismatch");
-        assert_eq!(state.index, meta.id.index.0);
-        self.invariants.installed(state);
-        node.machine.state = state;
-        node.machine.installed = Some(state);
-        raft.snapshot_installed(self.now, &meta, true);
     }
 
     /// Syncs up to `count` batches.
@@ -331,27 +320,6 @@ impl Cluster {
         let position = self.position_of(n(node));
         self.persist(position, usize::MAX);
         self.drain(position);
-    }
-
-    pub fn build_snapshot(&mut self, position: usize) {
-        let now = self.now;
-        let node = &mut self.nodes[position];
-        let Some(raft) = node.raft.as_mut() else { return };
-        let index = Index(node.machine.state.index);
-        let known = raft.membership_at(index).zip(raft.term_at(index));
-        let Some(((membership_id, membership), term)) = known else {
-            return raft.snapshot_built(now, None);
-        };
-        let bytes = node.machine.state.to_bytes();
-        let meta = SnapshotMeta {
-            id: LogId::new(term, index),
-            membership: membership.clone(),
-            membership_id,
-            bytes: State::BYTES as u64,
-            hash: hash(&bytes),
-        };
-        node.snapshot = Some((meta.clone(), bytes));
-        raft.snapshot_built(now, Some(meta));
     }
 
     /// Persists the applied state and compacts the log up to it.
@@ -430,7 +398,7 @@ impl Cluster {
             let Some(leader_node) = self.nodes.iter().find(|node| node.me == leader) else {
                 continue;
             };
-            let known = self.boot_counts.insert((me.node, leader.node), leader_node.starts);
+            let known = self.boot_counts.insert((me, leader), leader_node.starts);
             let has_restarted = known.is_some_and(|boots| boots != leader_node.starts);
             if me != leader && (leader_node.raft.is_none() || has_restarted || lost(leader, me)) {
                 let now = self.now;
@@ -464,10 +432,13 @@ impl Cluster {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.nodes.iter().filter_map(|node| node.raft.as_ref()).map(deadline).min()
+        let timers = self.nodes.iter().filter_map(|node| node.raft.as_ref()).map(deadline);
+        timers.chain(self.next_completion()).min()
     }
 
+    /// Completes the background I/O and fires the timers that are due at a replica.
     pub fn tick_at(&mut self, position: usize) {
+        self.complete_due(position);
         if let Some(raft) = self.nodes[position].raft.as_mut()
             && raft.next_deadline() <= self.now
         {
@@ -581,10 +552,6 @@ pub fn log_id(index: u64, term: u64) -> LogId {
 
 pub fn isolate(node: u64) -> impl Fn(Member, Member) -> bool {
     move |from, to| from.node.0 == node || to.node.0 == node
-}
-
-fn hash(bytes: &[u8]) -> u128 {
-    bytes.iter().fold(7, |sum: u128, &byte| sum.wrapping_mul(0x1_0000_01b3) ^ u128::from(byte))
 }
 
 /// Returns a replica's next deadline, and checks that `next_deadline_before` agrees.

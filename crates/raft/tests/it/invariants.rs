@@ -1,10 +1,11 @@
 //! Invariants checked after every step of every test: the paper's five safety properties (Figure
-//! 3), a naive recomputation of every commit from the disks, and that no read misses a committed
-//! entry.
+//! 3), a naive recomputation of every commit from the disks, that no read misses a committed
+//! entry, and that only a committed configuration removes a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use kontiki_raft::{Entry, Role, WriteBatch};
+use kontiki_raft::{Entry, Membership, Role, WriteBatch};
 use kontiki_types::{Index, LogId, Member, Term};
 
 use crate::cluster::{Core, Node};
@@ -22,12 +23,20 @@ pub struct Invariants {
     /// The minimum valid read index for each pending read.
     reads: BTreeMap<u64, Index>,
     members: BTreeSet<Member>,
+    /// The committed configurations, in log order.
+    configurations: Vec<Arc<Membership>>,
+    /// The replicas that reported their removal without ever being in a committed configuration.
+    never_added: BTreeSet<Member>,
     steps: u64,
 }
 
 impl Invariants {
     pub fn highest(&self) -> Index {
         self.committed.last_key_value().map_or(Index(0), |(&index, _)| index)
+    }
+
+    pub fn is_committed(&self, id: LogId) -> bool {
+        self.committed.get(&id.index).is_some_and(|&(committed, _)| committed == id)
     }
 
     /// Returns whether the initial configuration or any applied one contained this member.
@@ -70,6 +79,28 @@ impl Invariants {
         if let Some(known) = self.states.get(&state.index) {
             assert_eq!(*known, state, "a snapshot has a different state");
         }
+    }
+
+    /// A replica reports its removal only if a committed configuration lacks it. Configurations from
+    /// before its addition do not count. If its addition has not committed, it never may.
+    pub fn removed(&mut self, member: Member) {
+        match self.configurations.iter().position(|it| it.contains(member)) {
+            Some(added) => assert!(
+                self.configurations[added..].iter().any(|it| !it.contains(member)),
+                "{member} reports its removal, but no committed configuration removes it"
+            ),
+            None => {
+                self.never_added.insert(member);
+            }
+        }
+    }
+
+    fn configuration_committed(&mut self, membership: &Arc<Membership>) {
+        for member in membership.members() {
+            let is_removed = self.never_added.contains(&member);
+            assert!(!is_removed, "{member} reported its removal before its addition committed");
+        }
+        self.configurations.push(membership.clone());
     }
 
     pub fn read_requested(&mut self, token: u64) {
@@ -123,6 +154,9 @@ impl Invariants {
                 let index = Index(index);
                 let id = LogId::new(raft.term_at(index).expect("the leader has it"), index);
                 self.committed.insert(index, (id, term));
+                if let Some((_, membership)) = raft.membership_at(index).filter(|it| it.0 == id) {
+                    self.configuration_committed(membership);
+                }
             }
         }
         for (&index, (id, _)) in self.committed.range(previous.next()..=commit) {

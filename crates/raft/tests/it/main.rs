@@ -1,5 +1,6 @@
 //! Integration tests of the Raft core, through its public API.
 
+mod background;
 mod cluster;
 mod disk;
 mod invariants;
@@ -11,6 +12,7 @@ mod durability;
 mod elections;
 mod examples;
 mod fuzz;
+mod liveness;
 mod quiesce;
 mod random;
 mod reads;

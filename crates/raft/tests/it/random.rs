@@ -6,10 +6,12 @@
 //!
 //! A failure prints its seed. Replay it with `SEED=… cargo test -p kontiki-raft one_seed`.
 
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::str::FromStr;
 
 use kontiki_raft::{Config, Lease, Membership, Role};
-use kontiki_types::{Member, ReplicaId};
+use kontiki_types::{LogId, Member, ReplicaId};
 use proptest::prelude::*;
 
 use crate::cluster::{Auto, Cluster, ms};
@@ -29,7 +31,7 @@ impl Random {
         (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) as usize % bound.max(1)
     }
 
-    fn chance(&mut self, per_mille: usize) -> bool {
+    pub fn chance(&mut self, per_mille: usize) -> bool {
         self.below(1000) < per_mille
     }
 }
@@ -49,7 +51,10 @@ struct Plan {
     quiesce: bool,
     cache: Option<u64>,
     commits_can_wait: bool,
-    slow_install: bool,
+    /// Whether snapshot builds, chunk reads and writes, and installations have long-tailed delays.
+    slow_snapshots: bool,
+    /// Whether to favour snapshots for new members, and leader changes during their installation.
+    churn: bool,
 }
 
 impl Plan {
@@ -67,7 +72,21 @@ impl Plan {
             cache: [None, Some(0), Some(300), Some(2_000)][random.below(4)],
             quiesce: random.chance(500),
             commits_can_wait: random.chance(500),
-            slow_install: random.chance(500),
+            slow_snapshots: random.chance(500),
+            churn: false,
+        }
+    }
+
+    /// Returns a profile in which appends and elections often overtake a snapshot.
+    fn with_churn(seed: u64) -> Self {
+        let plan = Self::from_seed(seed);
+        Self {
+            nodes: plan.nodes.max(4),
+            steps: 700,
+            change: 0,
+            slow_snapshots: true,
+            churn: true,
+            ..plan
         }
     }
 }
@@ -98,7 +117,8 @@ impl Run {
             config.commits_can_wait = plan.commits_can_wait;
         })
         .seed(seed);
-        cluster.auto = Auto { persist: !plan.slow_disk, install: !plan.slow_install, ..Auto::ALL };
+        cluster.auto = Auto { persist: !plan.slow_disk, ..Auto::ALL };
+        cluster.io_delays = plan.slow_snapshots.then(|| Random::new(!seed));
         Self {
             cluster,
             random: Random::new(seed),
@@ -113,6 +133,8 @@ impl Run {
         let count = self.cluster.nodes.len();
         let position = self.random.below(count);
         match self.random.below(1000) {
+            // A transfer takes many round trips, which a congested network would not complete.
+            0..420 if self.plan.churn => (0..6).for_each(|_| self.deliver()),
             0..420 => self.deliver(),
             420..660 => {
                 let micros = self.random.below(8_000) as u64;
@@ -133,6 +155,8 @@ impl Run {
                 self.cluster.drain(position);
             }
             880..920 => self.read(position),
+            // Only a leader with its whole log can overtake the snapshot of a new member.
+            920..930 | 988..1000 if self.plan.churn => self.churn(),
             920..930 => self.cluster.compact_at(position),
             930..940 => self.start_or_stop(position),
             940..950 => self.partition(),
@@ -150,11 +174,31 @@ impl Run {
                     raft.set_storage_full(full);
                 }
             }
-            988..998 if self.plan.slow_install => {
-                self.cluster.finish_install(position);
-                self.cluster.drain(position);
-            }
+            988..990 if self.plan.slow_snapshots => self.snapshot(position),
             _ => self.deliver(),
+        }
+    }
+
+    /// Builds a snapshot unprompted and compacts the log, as a driver does periodically. Members that
+    /// are added later receive a snapshot that lacks them.
+    fn snapshot(&mut self, position: usize) {
+        self.cluster.compact_at(position);
+        self.cluster.build_snapshot(position);
+        self.cluster.drain(position);
+    }
+
+    /// Replaces the leader during an installation, since its successor may still have the entries.
+    /// Otherwise changes the configuration, after a snapshot if no replica has compacted its log yet.
+    fn churn(&mut self) {
+        let Some(leader) = self.cluster.leader() else { return };
+        let position = self.cluster.position_of(leader);
+        if self.cluster.nodes.iter().any(|node| node.installing.is_some()) {
+            self.transfer(position);
+        } else {
+            if self.cluster.nodes.iter().all(|node| node.disk.base_id() == LogId::ZERO) {
+                self.snapshot(position);
+            }
+            self.change(position);
         }
     }
 
@@ -302,9 +346,10 @@ impl Run {
     fn heal(&mut self) {
         check_log_matching(&self.cluster.nodes);
         self.cluster.auto = Auto::ALL;
+        // Snapshot I/O in progress keeps its delay.
+        self.cluster.io_delays = None;
         for position in 0..self.cluster.nodes.len() {
             self.cluster.persist(position, usize::MAX);
-            self.cluster.finish_install(position);
             if let Some(raft) = self.cluster.nodes[position].raft.as_mut() {
                 raft.set_storage_full(false);
             } else {
@@ -340,8 +385,30 @@ impl Run {
     }
 }
 
+fn variable<T: FromStr>(name: &str) -> Option<T> {
+    std::env::var(name).ok().and_then(|text| text.parse().ok())
+}
+
+/// Returns the seeds to run: `SEED` alone, or the first `SEEDS`, or the first `default`.
+pub fn seeds(default: u64) -> Range<u64> {
+    variable("SEED").map_or(0..variable("SEEDS").unwrap_or(default), |seed| seed..seed + 1)
+}
+
+/// Prints the status of each replica, and the last `TAIL` lines of the trace.
+pub fn report_failure(cluster: &Cluster) {
+    for node in &cluster.nodes {
+        let status = node.raft.as_ref().map(|raft| raft.status());
+        eprintln!("{} tombstone={} {status:?}", node.me, node.tombstone);
+    }
+    let tail = cluster.trace.len().saturating_sub(variable("TAIL").unwrap_or(60));
+    eprintln!("{}", cluster.trace[tail..].join("\n"));
+}
+
 fn run(seed: u64) -> Run {
-    let plan = Plan::from_seed(seed);
+    run_plan(seed, Plan::from_seed(seed))
+}
+
+fn run_plan(seed: u64, plan: Plan) -> Run {
     let mut run = Run::new(seed, plan);
     let result = catch_unwind(AssertUnwindSafe(|| {
         for _ in 0..plan.steps {
@@ -351,17 +418,9 @@ fn run(seed: u64) -> Run {
         run.heal();
     }));
     if let Err(panic) = result {
-        let tail = run
-            .cluster
-            .trace
-            .len()
-            .saturating_sub(std::env::var("TAIL").map_or(60, |t| t.parse().unwrap()));
-        let trace = run.cluster.trace[tail..].join("\n");
-        for node in &run.cluster.nodes {
-            let status = node.raft.as_ref().map(|raft| raft.status());
-            eprintln!("{} tombstone={} {status:?}", node.me, node.tombstone);
-        }
-        eprintln!("{trace}\n{plan:?}\nreplay: SEED={seed} cargo test -p kontiki-raft one_seed");
+        report_failure(&run.cluster);
+        let test = if plan.churn { "overtaken_snapshots" } else { "one_seed" };
+        eprintln!("{plan:?}\nreplay: SEED={seed} cargo test -p kontiki-raft {test}");
         resume_unwind(panic);
     }
     run
@@ -370,7 +429,7 @@ fn run(seed: u64) -> Run {
 /// Runs a few hundred seeds with varying fault profiles.
 #[test]
 fn random_schedules() {
-    let seeds = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(300);
+    let seeds = variable("SEEDS").unwrap_or(300);
     let mut committed = 0;
     for seed in 0..seeds {
         committed += run(seed).cluster.invariants.highest().0;
@@ -379,11 +438,24 @@ fn random_schedules() {
     assert!(committed > seeds * 30, "only {committed} entries were committed in {seeds} runs");
 }
 
+/// Runs seeds in which new members receive slow snapshots while the leader changes.
+#[test]
+fn overtaken_snapshots() {
+    let seeds = seeds(110);
+    let count = seeds.end - seeds.start;
+    let overtaken: u64 =
+        seeds.map(|seed| run_plan(seed, Plan::with_churn(seed)).cluster.overtaken_installs).sum();
+    // Guard against a vacuous pass.
+    assert!(
+        overtaken >= count / 30,
+        "only {overtaken} installations were overtaken in {count} runs"
+    );
+}
+
 /// Replays the seed in the `SEED` environment variable.
 #[test]
 fn one_seed() {
-    let seed = std::env::var("SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(0);
-    run(seed);
+    run(variable("SEED").unwrap_or(0));
 }
 
 /// The same seed produces an identical trace.
@@ -412,10 +484,10 @@ proptest! {
         quiesce: bool,
         cache in prop::option::of(0u64..3_000),
     ) {
-        let (commits_can_wait, slow_install) = (seed.is_multiple_of(2), seed.is_multiple_of(3));
+        let (commits_can_wait, slow_snapshots) = (seed.is_multiple_of(2), seed.is_multiple_of(3));
         let plan = Plan {
             nodes, steps, loss, reorder, crash, change, slow_disk, lease, quiesce, cache,
-            commits_can_wait, slow_install,
+            commits_can_wait, slow_snapshots, churn: seed.is_multiple_of(5),
         };
         let mut run = Run::new(seed, plan);
         for _ in 0..steps {

@@ -3,7 +3,7 @@
 use kontiki_raft::{Body, Role};
 use kontiki_types::Member;
 
-use crate::cluster::{Cluster, ms, n};
+use crate::cluster::{Cluster, isolate, ms, n};
 
 /// Runs a cluster whose disks take `sync_ms` per group commit. The leader gets a proposal every 50 ms.
 fn run(cluster: &mut Cluster, sync_ms: &[u64], millis: u64) {
@@ -87,6 +87,54 @@ fn hung_leader_steps_down_despite_broken_links() {
             assert!(cluster.raft(2).commit() > before, "{case:?}");
         }
     }
+}
+
+/// The leader's only quorum includes node 3, which answers heartbeats but never syncs. Nodes 2, 4
+/// and 5 could commit.
+#[test]
+fn leader_steps_down_if_its_quorum_needs_a_hung_follower() {
+    let mut cluster = Cluster::new(&[1, 2, 3, 4, 5]);
+    cluster.elect(1);
+    let before = cluster.raft(2).commit();
+    let is_cut = |from: Member, to: Member| from == n(1) && to.node.0 > 3;
+    run_with_losses(&mut cluster, &[0, 0, HUNG, 0, 0], 7_000, is_cut);
+    assert!(cluster.leader().is_some_and(|leader| leader != n(1)));
+    assert!(cluster.raft(2).commit() > before);
+}
+
+/// The other voters are no quorum without the hung ones, and the leader can still serve reads.
+#[test]
+fn leader_stays_if_every_quorum_needs_a_hung_follower() {
+    for sync_ms in [&[0, HUNG, 0][..], &[0, 0, HUNG, HUNG, 0]] {
+        let mut cluster = Cluster::new(&[1, 2, 3, 4, 5][..sync_ms.len()]);
+        cluster.elect(1);
+        let term = cluster.raft(1).term();
+        run_with_losses(&mut cluster, sync_ms, 7_000, isolate(sync_ms.len() as u64));
+        assert_eq!((cluster.leader(), cluster.raft(1).term()), (Some(n(1)), term), "{sync_ms:?}");
+    }
+}
+
+/// A new leader might have to restart the transfer, so that it never completes.
+#[test]
+fn leader_stays_while_its_quorum_catches_up() {
+    let nodes = [1, 2, 3, 4, 5];
+    let mut cluster = Cluster::with(&nodes, &nodes, |config| config.snapshot_chunk_bytes = 1);
+    cluster.elect(1);
+    cluster.propose(1, "a");
+    cluster.deliver(isolate(3));
+    cluster.compact(1);
+    cluster.crash_node(4);
+    cluster.crash_node(5);
+    let id = cluster.propose(1, "b");
+    // Node 3 writes about one of the 24 chunks in each round, for twelve seconds in all.
+    for _ in 0..30 {
+        cluster.node(3).is_hung = true;
+        cluster.run_all(ms(500));
+        cluster.node(3).is_hung = false;
+        cluster.complete_due(2);
+    }
+    assert!(cluster.raft(1).commit() >= id.index);
+    assert_eq!((cluster.leader(), cluster.raft(1).term()), (Some(n(1)), id.term));
 }
 
 /// It can still serve reads, and no successor could be elected.
