@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_types::injection::ServerBug;
 use kontiki_types::{Instant, NodeId};
 use kontiki_values::codec::decode_exact;
 
@@ -324,7 +325,9 @@ impl ClusterView {
                     peer.sender.push(&StreamItem::LeaseRequest(id));
                     self.needs_poll = true;
                 }
-                skipped.extend(peer.held.is_valid(now).then_some(node));
+                let is_leased =
+                    peer.held.is_valid(now) || ServerBug::SubscriberSkipped.is_injected();
+                skipped.extend(is_leased.then_some(node));
             }
         }
         skipped

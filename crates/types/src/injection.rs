@@ -7,8 +7,11 @@
 //! `.ci/full mutations` prints the checker that detects each bug, and the number of seeds it takes.
 
 mod handover;
+mod server;
 
 pub use handover::HandoverBug;
+#[doc(hidden)]
+pub use server::ServerBug;
 
 macro_rules! injected_bugs {
     ($($variant:ident $name:literal $about:literal;)+) => {

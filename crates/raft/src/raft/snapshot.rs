@@ -10,7 +10,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::injection::{InjectedBug, ServerBug, injected};
 use kontiki_types::{Index, Instant, LogId, Member};
 
 use super::Raft;
@@ -393,7 +393,8 @@ impl<P: Payload> Raft<P> {
         let index = base.id.index;
         // Appends may have overtaken the snapshot during its installation. It can then predate this
         // replica's addition, and the log has already shown any removal.
-        let was_member = index > self.commit && self.log.membership_at(self.commit).1.contains(me);
+        let is_new = index > self.commit || ServerBug::ReplicaDeletesItself.is_injected();
+        let was_member = is_new && self.log.membership_at(self.commit).1.contains(me);
         self.removed |= was_member && !base.membership.contains(me);
         if self.log.install(base) {
             self.durability.superseded(index);

@@ -29,6 +29,7 @@ use kontiki_kv::{
     Txn, TxnId,
 };
 use kontiki_session::types::{Ask, Failure, RETENTION_MILLIS, SessionWrite};
+use kontiki_types::injection::ServerBug;
 use kontiki_types::{
     ClientId, ClusterVersion, CollectBTree, GroupId, Incarnation, Index, Instant, LogTime, Seq,
     Slot, Term,
@@ -253,7 +254,10 @@ impl Group {
         // restarted node can be elected before it has replayed an upgrade, and a follower can apply
         // one before its leader.
         let may_lag = self.applied.term < self.term || self.applied.index < self.upgrade_index;
-        if self.cluster_version < ClusterVersion::NEWEST && may_lag {
+        if self.cluster_version < ClusterVersion::NEWEST
+            && may_lag
+            && !ServerBug::ScriptAtOldVersion.is_injected()
+        {
             return;
         }
         if !std::mem::take(&mut self.coordinator.may_start) || !self.is_leader() {
