@@ -126,6 +126,10 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         // Skip entries that were queued before a snapshot superseded them.
         let skipped = batch.iter().take_while(|(id, _)| id.index <= before.applied).count();
         let new = &batch[skipped..];
+        // A no-op or a configuration ends the batch. All its events thus have one proposer and one
+        // configuration, which decide who delivers them to subscribers.
+        let end = new.iter().position(|(_, command)| command.is_none());
+        let new = end.map_or(new, |last| &new[..=last]);
         if new.len() > 1 && waits_for_disk {
             // Prefetch the rows together instead of reading them one at a time.
             machine.prefetch_replaced(new);

@@ -247,8 +247,8 @@ pub enum Effect {
     Publish(Message),
     /// Messages may have been lost. Disconnect the local subscribers to signal that.
     Missed,
-    /// A snapshot has replaced entries, whose keyspace notifications and invalidations were never
-    /// sent.
+    /// A snapshot or the replica's removal has skipped entries, whose keyspace notifications and
+    /// invalidations were never sent.
     Skipped,
     /// The `maxmemory` settings have changed.
     Limit(Limit),

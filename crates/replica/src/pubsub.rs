@@ -11,10 +11,10 @@
 //! previous boot, if known. A receiver that got all those messages has no gap.
 //!
 //! # Keyspace notifications
-//! `notify-keyspace-events` is cluster-wide: it is gossiped, and the last writer wins. A node
-//! notifies its own clients when it applies an entry, so a leader change neither loses nor
-//! duplicates notifications. Nodes without a replica of the group receive them from the leader as
-//! pub/sub messages.
+//! `notify-keyspace-events` is cluster-wide: it is gossiped, and the last writer wins. Each node gets an
+//! entry's events from one source, which the log determines. The members of the configuration at that
+//! entry notify their own clients when they apply it. All other nodes receive pub/sub messages from
+//! the entry's proposer. Neither a leader change nor a new replica thus loses or duplicates any.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,6 +48,7 @@ struct PeerChannel {
     sent: u64,
     /// Whether the peer's release is known to support pub/sub.
     is_open: bool,
+    is_stopping: bool,
     /// The peer's boot id, and the last sequence number of that boot that was received or found to
     /// be lost.
     boot_id: Option<BootId>,
@@ -100,6 +101,23 @@ impl PubSub {
         } else {
             channel.backlog.push(message, now);
         }
+    }
+
+    /// Makes a peer detect a gap, for messages that this node cannot send.
+    pub(crate) fn signal_gap(&mut self, to: NodeId) {
+        let channel = self.channels.entry(to).or_default();
+        channel.sent += 1;
+        channel.backlog = Backlog::default();
+    }
+
+    /// Records whether a peer is shutting down, and so will send its last messages.
+    pub(crate) fn set_stopping(&mut self, peer: NodeId, is_stopping: bool) {
+        self.channels.entry(peer).or_default().is_stopping = is_stopping;
+    }
+
+    /// Returns whether a silent peer was in contact, and has not announced a shutdown.
+    pub(crate) fn may_have_crashed(&self, peer: NodeId) -> bool {
+        self.channels.get(&peer).is_some_and(|it| it.boot_id.is_some() && !it.is_stopping)
     }
 
     /// Opens the channel to a peer that has shown support for pub/sub. Returns `false` if it was

@@ -181,6 +181,25 @@ impl Subscriptions {
         self.connections.keys().copied()
     }
 
+    /// Returns the connections with a subscription that a keyspace notification may match.
+    #[doc(hidden)]
+    pub fn notification_subscribers(&self) -> impl Iterator<Item = u64> {
+        let may_match = |(topic, name): &(Topic, Bytes)| {
+            // Up to its first special character, a pattern matches only itself.
+            let special = name.iter().position(|byte| b"*?[\\".contains(byte));
+            [&b"__keyspace@"[..], b"__keyevent@"].into_iter().any(|prefix| match topic {
+                Topic::Shard => false,
+                _ if name.starts_with(prefix) => true,
+                Topic::Pattern => special.is_some_and(|end| prefix.starts_with(&name[..end])),
+                Topic::Channel => false,
+            })
+        };
+        self.connections
+            .iter()
+            .filter(move |(_, names)| names.iter().any(may_match))
+            .map(|it| *it.0)
+    }
+
     /// Calls `deliver` for each subscription that matches a message. Returns their number.
     pub fn for_each_match(&self, message: &Message, mut deliver: impl FnMut(u64, Push)) -> usize {
         let mut count = 0;
@@ -234,6 +253,27 @@ impl Subscriptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn notification_subscribers_are_those_that_a_notification_may_match() {
+        let cases = [
+            (Topic::Channel, "__keyevent@0__:set", true),
+            (Topic::Pattern, "__keyspace@0__:user:*", true),
+            (Topic::Pattern, "__key*__:*", true),
+            (Topic::Pattern, "*", true),
+            (Topic::Pattern, "[_a]_keyspace@0__:k", true),
+            (Topic::Channel, "*", false),
+            (Topic::Channel, "news", false),
+            (Topic::Pattern, "news.*", false),
+            (Topic::Pattern, "__key", false),
+            (Topic::Shard, "__keyspace@0__:k", false),
+        ];
+        for (topic, name, may_match) in cases {
+            let mut table = Subscriptions::default();
+            table.set(7, topic, &name.into(), true);
+            assert_eq!(table.notification_subscribers().next(), may_match.then_some(7), "{name}");
+        }
+    }
 
     fn recipients(
         table: &Subscriptions,

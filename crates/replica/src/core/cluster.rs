@@ -70,6 +70,9 @@ impl Core {
     }
 
     pub(super) fn on_node_info(&mut self, from: NodeId, mut info: NodeInfo) {
+        if info.id == from {
+            self.pubsub.set_stopping(from, info.readiness == Readiness::Stopping);
+        }
         if info.id == self.nodes.id() || self.has_left(&info) {
             return;
         }
@@ -116,6 +119,10 @@ impl Core {
             .filter(|peer| self.has_left(peer) && !self.nodes.is_alive(peer.id, self.now));
         let removed: Vec<NodeId> = removed.map(|peer| peer.id).collect();
         for node in removed {
+            // A node that has crashed for good never reports how many messages it has sent.
+            if self.pubsub.may_have_crashed(node) {
+                self.effects.push(Effect::Missed);
+            }
             self.nodes.forget(node);
             self.membership.evidence.forget(node);
             self.effects.push(Effect::Forget(node));

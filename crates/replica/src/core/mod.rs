@@ -249,6 +249,10 @@ impl Core {
         let (wall, frame) = Frame::open(frame)?;
         if !self.nodes.record_contact(from, wall, self.now) {
             self.gossip.routing_changed();
+            // Otherwise a new replica could deliver later messages before the peer's next gossip.
+            if self.nodes.has_promised(from, ClusterVersion::FOURTH) {
+                self.open_channel(from);
+            }
         }
         let mut reassembled = Vec::new();
         self.handle_messages(from, frame, &mut reassembled)?;

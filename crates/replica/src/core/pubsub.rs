@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use kontiki_kv::command::txn::publish::{Publication, Publish};
 use kontiki_kv::{Emitted, EventFlags, KeyEvent};
+use kontiki_raft::Membership;
 use kontiki_session::subscriptions::Message;
+use kontiki_session::types::NodeInfo;
 use kontiki_types::{CollectBTree, GroupId, NodeId};
 
 use super::Core;
 use crate::effect::Effect;
+use crate::group::Group;
 use crate::ownership::CONTROLLER;
 use crate::peer::{BootId, EventSetting, Published};
 
@@ -26,20 +29,30 @@ impl Core {
     }
 
     /// Publishes the keyspace notifications and messages of locally applied entries. Call it before
-    /// [`Core::applied`] reports these entries.
+    /// [`Core::applied`] reports these entries, of which only the last may be a no-op or a configuration.
     pub fn publish_key_events(&mut self, group: GroupId, events: Vec<KeyEvent>) {
         if events.is_empty() {
             return;
         }
-        let flags = self.pubsub.events().flags;
-        let peers = self.peers_without_replica(group);
-        let mut entries = Vec::new();
+        let Some(replica) = self.replicas.get(group) else { return };
+        let Some((configuration, is_proposer)) = replica.next_entry_origin() else { return };
+        let is_member = configuration.contains(replica.member());
+        let peers = if is_proposer { self.peers_outside(configuration) } else { Vec::new() };
+        // A new replica replays entries whose events its node has received from their proposers.
+        let is_local = is_member || is_proposer;
+        let (flags, mut entries) = (self.pubsub.events().flags, Vec::new());
         for event in &events {
-            if let Some(publication) = Publication::from_event(event) {
-                entries.push(publication.index);
-                self.deliver_publication(group, publication);
-            } else {
-                Message::from_event(event, flags).for_each(|message| self.deliver(message, &peers));
+            let Some(publication) = Publication::from_event(event) else {
+                let messages = Message::from_event(event, flags).filter(|_| is_local);
+                messages.for_each(|message| self.deliver(message, &peers));
+                continue;
+            };
+            entries.push(publication.index);
+            let is_replay = self.replicas.get(group).is_some_and(|it| it.is_replay(&publication));
+            let Publish { is_for_shard, channel, payload } = publication.message;
+            let message = Message::from(Emitted { is_for_shard, channel, payload });
+            if is_local && !is_replay && !message.is_control() {
+                self.deliver(message, &peers);
             }
         }
         if !entries.is_empty() {
@@ -48,22 +61,14 @@ impl Core {
         }
     }
 
-    fn deliver_publication(&mut self, group: GroupId, publication: Publication) {
-        let Some(replica) = self.replicas.get(group).filter(|it| !it.is_replay(&publication))
-        else {
-            return;
+    /// Returns the peers whose data directory has no member in a configuration.
+    fn peers_outside(&self, configuration: &Membership) -> Vec<NodeId> {
+        let is_member = |peer: &NodeInfo| {
+            configuration
+                .members()
+                .any(|it| (it.node, it.incarnation) == (peer.id, peer.incarnation))
         };
-        let Publish { is_for_shard, channel, payload } = publication.message;
-        let message = Message::from(Emitted { is_for_shard, channel, payload });
-        // The proposer forwards it. Around a leader change, two nodes or none apply it as the leader.
-        let forwards = replica.has_proposed(publication.index);
-        let members = || replica.consensus().membership().members();
-        let peers =
-            self.nodes.peer_ids().filter(|peer| forwards && members().all(|it| it.node != *peer));
-        let peers: Vec<NodeId> = peers.collect();
-        if !message.is_control() {
-            self.deliver(message, &peers);
-        }
+        self.nodes.peers().filter(|peer| !is_member(peer)).map(|peer| peer.id).collect()
     }
 
     /// Delivers a message to the subscribers of this node and of `peers`.
@@ -74,6 +79,28 @@ impl Core {
         self.effects.push(Effect::Publish(message));
     }
 
+    /// Returns the peers that get a replica's events from this node, as the proposer of entries that
+    /// it may not have applied yet.
+    fn dependent_peers(&self, group: GroupId, replica: &Group) -> Vec<NodeId> {
+        let notifies = self.pubsub.events().flags != EventFlags::NONE && group != CONTROLLER;
+        match (notifies || replica.has_published()) && replica.may_have_unapplied_proposals() {
+            true => self.peers_outside(replica.consensus().membership()),
+            false => Vec::new(),
+        }
+    }
+
+    /// Reports to all affected subscribers that a replica will never apply its next entries.
+    pub(super) fn skip_entries(&mut self, group: GroupId) {
+        let Some(replica) = self.replicas.get(group).filter(|_| group != CONTROLLER) else {
+            return;
+        };
+        self.effects.push(Effect::Skipped);
+        self.effects.extend(replica.has_undelivered_messages().then_some(Effect::Missed));
+        for peer in self.dependent_peers(group, replica) {
+            self.pubsub.signal_gap(peer);
+        }
+    }
+
     /// Returns this boot's message count for each peer, to be passed to
     /// [`Core::set_messages_before_restart`] after a restart.
     ///
@@ -82,12 +109,7 @@ impl Core {
     /// show that.
     pub fn messages_sent(&self) -> Vec<(NodeId, u64)> {
         let mut peers: BTreeSet<NodeId> = self.nodes.peer_ids().collect_btree();
-        let notifies = self.pubsub.events().flags != EventFlags::NONE;
-        let groups = self
-            .replicas
-            .iter()
-            .filter(|(id, group)| notifies && *id != CONTROLLER || group.has_published());
-        for node in groups.flat_map(|(group, _)| self.peers_without_replica(group)) {
+        for node in self.replicas.iter().flat_map(|(id, it)| self.dependent_peers(id, it)) {
             peers.remove(&node);
         }
         peers.into_iter().map(|peer| (peer, self.pubsub.addressed_count(peer))).collect()
@@ -144,6 +166,11 @@ impl Core {
         if self.pubsub.detect_gap(from, boot_id, sent, sent_before_restart) {
             self.effects.push(Effect::Missed);
         }
+        self.open_channel(from);
+    }
+
+    /// Sends a peer the messages that have waited for its first contact.
+    pub(super) fn open_channel(&mut self, from: NodeId) {
         if self.pubsub.open(from) {
             // Send gossip first: it shows the peer that this node's restart has left no gap.
             self.send_gossip(from);

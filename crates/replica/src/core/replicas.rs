@@ -38,6 +38,10 @@ impl Core {
         let mut replica = Group::new(group, config, me, raft, state, self.now);
         replica.set_starting(self.nodes.me().readiness == Readiness::Starting);
         replica.set_bypassed(self.health.view.should_avoid(self.nodes.id()));
+        // A lost state is replaced by a snapshot, which may skip any messages.
+        if self.withheld().any(|withheld| withheld == group) {
+            self.effects.extend([Effect::Skipped, Effect::Missed]);
+        }
         self.replicas.insert(group, replica);
         self.refresh_voters(group);
         self.refresh_space_of(group);
@@ -66,6 +70,7 @@ impl Core {
     pub fn remove(&mut self, group: GroupId, member: Member) {
         self.with_group(group, |group, _| {
             if group.member() == member {
+                group.end_events();
                 group.raft().leave();
             }
         });
@@ -75,6 +80,9 @@ impl Core {
     /// and the replica's files are deleted; otherwise a restart could mistake them for a later
     /// replica's.
     pub fn close(&mut self, group: GroupId, tombstone: ReplicaId) {
+        if self.replicas.get(group).is_some_and(Group::owes_events) {
+            self.skip_entries(group);
+        }
         self.with_group(group, Group::abandon);
         self.replicas.remove(group, tombstone, &mut self.failure_detector);
         self.queues.leader_changes.push(group);
@@ -266,11 +274,12 @@ impl Core {
         meta: &SnapshotMeta,
         state: Option<(LogTime, Option<LogTime>)>,
     ) {
-        self.effects.push(Effect::Skipped);
+        if state.is_some() {
+            self.skip_entries(group);
+        }
         self.with_group(group, |group, node| {
             group.raft().snapshot_installed(node.now, meta, state.is_some());
             if let Some((log_time, next_due)) = state {
-                node.effects.extend(group.has_undelivered_messages().then_some(Effect::Missed));
                 group.installed(node, meta.id, log_time, next_due);
             }
         });
@@ -287,6 +296,12 @@ impl Core {
     /// Returns the status of every local replica.
     pub fn statuses(&self) -> Vec<GroupStatus> {
         self.replicas.values().map(|group| group.status(self.now)).collect()
+    }
+
+    /// Returns whether this replica of the group was removed from this node.
+    #[doc(hidden)]
+    pub fn has_tombstone(&self, group: GroupId, replica: ReplicaId) -> bool {
+        self.replicas.has_tombstone(group, replica)
     }
 
     /// Returns the Raft core of a local replica, for inspection.

@@ -768,7 +768,7 @@ impl Group {
             }
             Output::BuildSnapshot => node.effects.push(Effect::BuildSnapshot { group }),
             Output::ReadChunk { to, meta, offset, max } => {
-                self.announce_messages(to.node, node);
+                self.announce_messages(to, node);
                 node.effects.push(Effect::ReadChunk { group, to, meta, offset, max });
             }
             Output::WriteChunk { meta, offset, data } => {

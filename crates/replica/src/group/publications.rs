@@ -9,11 +9,13 @@
 //! A voter that is sick or misses [`DELIVERY_TIMEOUT`] is not awaited again until it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_kv::command::txn::publish::Publication;
+use kontiki_raft::Membership;
 use kontiki_session::types::{Answer, Caller};
-use kontiki_types::{ClientId, Index, Instant, NodeId, Term};
+use kontiki_types::{ClientId, Index, Instant, Member, NodeId, Term};
 
 use super::coordinator::STEP_CONNECTION;
 use super::{Group, Node};
@@ -39,6 +41,10 @@ pub(super) struct Publications {
     /// The last entry with messages that this replica has applied, and that any replica has.
     delivered: Index,
     pub(super) announced: Index,
+    /// The configuration at `delivered`, whose members deliver that entry themselves.
+    delivered_by: Option<Arc<Membership>>,
+    /// Whether the group has left the store, and so has no further events.
+    has_ended: bool,
     peers: BTreeMap<NodeId, Peer>,
     /// The applied entries that a voter has yet to deliver, each with its deadline.
     pending: BTreeMap<Index, Instant>,
@@ -78,8 +84,27 @@ impl Group {
         publication.index <= self.publications.recovered || publication.is_old && self.is_starting
     }
 
-    pub(crate) fn has_proposed(&self, index: Index) -> bool {
-        self.raft.term_at(index).is_some_and(|term| self.publications.led_terms.contains(&term))
+    /// Returns the configuration at the next entry to apply, and whether this replica has proposed it.
+    pub(crate) fn next_entry_origin(&self) -> Option<(&Arc<Membership>, bool)> {
+        let (_, configuration) = self.raft.membership_at(self.applied.index)?;
+        let term = self.raft.term_at(self.applied.index.next());
+        Some((configuration, term.is_some_and(|term| self.publications.led_terms.contains(&term))))
+    }
+
+    /// Returns whether this replica has led a term that it has not applied to its end.
+    pub(crate) fn may_have_unapplied_proposals(&self) -> bool {
+        self.publications.led_terms.front().is_some_and(|term| *term >= self.applied.term)
+    }
+
+    /// Returns whether this replica has yet to apply its removal, and so may owe its node events.
+    pub(crate) fn owes_events(&self) -> bool {
+        let is_member =
+            |(configuration, _): (&Arc<Membership>, _)| configuration.contains(self.member());
+        !self.publications.has_ended && self.next_entry_origin().is_none_or(is_member)
+    }
+
+    pub(crate) fn end_events(&mut self) {
+        self.publications.has_ended = true;
     }
 
     pub(crate) fn has_published(&self) -> bool {
@@ -91,11 +116,12 @@ impl Group {
         self.publications.announced > self.applied.index
     }
 
-    /// Reports the last entry with messages to a node whose snapshot may skip it.
-    pub(super) fn announce_messages(&self, to: NodeId, node: &mut Node<'_>) {
-        if self.has_published() {
+    /// Reports the last entry with messages to a member whose snapshot may skip it. One that has
+    /// joined since then has received the messages from their proposers.
+    pub(super) fn announce_messages(&self, to: Member, node: &mut Node<'_>) {
+        if self.publications.delivered_by.as_ref().is_some_and(|it| it.contains(to)) {
             let index = self.publications.delivered;
-            node.frames.to(to).notice(self.id, &Notice::Delivered { index });
+            node.frames.to(to.node).notice(self.id, &Notice::Delivered { index });
         }
     }
 
@@ -103,6 +129,8 @@ impl Group {
     pub(crate) fn messages_delivered(&mut self, entries: &[Index], node: &mut Node<'_>) {
         let Some(&index) = entries.last() else { return };
         self.publications.delivered = index;
+        self.publications.delivered_by =
+            self.raft.membership_at(index).map(|(_, it)| Arc::clone(it));
         let deadline = node.now + DELIVERY_TIMEOUT;
         self.publications.pending.extend(entries.iter().map(|entry| (*entry, deadline)));
         self.notify_replicas(&Notice::Delivered { index }, node);
