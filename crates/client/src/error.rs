@@ -59,7 +59,8 @@ impl Error {
         Self::NotApplied { reason, message: message.into() }
     }
 
-    pub(crate) fn from_failure(failure: Failure) -> Self {
+    #[doc(hidden)]
+    pub fn from_failure(failure: Failure) -> Self {
         let Failure { outcome, code: reason, message, version, .. } = failure;
         match outcome {
             _ if reason == FailureCode::VersionMismatch => {

@@ -40,6 +40,7 @@ pub mod blocking;
 mod admin;
 mod audit;
 mod client;
+mod consistent_views;
 mod describe;
 mod error;
 mod import;
@@ -65,13 +66,16 @@ pub use audit::AUDIT_METADATA;
 pub use client::Client;
 #[doc(hidden)]
 pub use client::{LOAD_ALLOWANCE_BYTES, LOAD_IF_ABSENT, LOAD_METADATA, STAGE_COMMAND};
+pub use consistent_views::BARRIER_GROUPS_MAX;
+#[doc(hidden)]
+pub use consistent_views::{ViewSource, open_consistent_views};
 pub use error::{Error, Outcome, Reason};
 pub use import::{Checkpoint, ImportCommand, ImportError, ImportState};
 pub use lineage::Lineage;
 pub use options::Options;
 pub use replica_finder::GroupView;
 pub use reply::Reply;
-pub use store_view::{BARRIER_GROUPS_MAX, Views};
+pub use store_view::Views;
 pub use types::{AnyRow, Compare, Op, OpResult, Row, Status, Version, Versioned};
 pub use view::{ElementPage, ElementRow, Opened, Page, ViewId};
 
