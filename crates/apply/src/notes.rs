@@ -5,6 +5,7 @@
 //! ([`InitialOwnership`]), so the first startup needs no consensus. All other metadata is stored in
 //! one-line notes, whose names are part of the directory format.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_replica::FIRST_GROUP;
@@ -13,7 +14,7 @@ use kontiki_replica::placement::CONTROLLER_REPLICAS_MAX;
 use kontiki_shard::{Configuration, Controller, GroupRef};
 use kontiki_storage::directory::{Directory, DirectoryError};
 use kontiki_storage::disk::Disk;
-use kontiki_types::{ClusterVersion, GroupId, Member, NodeId, ReplicaId};
+use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Member, NodeId, ReplicaId};
 
 #[doc(hidden)]
 pub use crate::compat::renamed::notes::*;
@@ -255,4 +256,29 @@ pub fn initial_state<D: Disk>(
     }
     let index = data_groups().position(|(id, _)| id == group)?;
     Some(InitialOwnership::FoundingGroup { group, at: index, of: data_groups().count() })
+}
+
+/// The prefix of the notes that hold the generation of a group that this directory has claimed.
+const CLAIM_PREFIX: &str = "claims-";
+
+/// Durably records this directory's claim to bootstrap a generation of a group.
+///
+/// # Errors
+/// Fails if the directory cannot be written.
+#[doc(hidden)]
+pub fn set_claim<D: Disk>(
+    directory: &mut Directory<D>,
+    group: GroupId,
+    generation: u64,
+) -> Result<(), DirectoryError> {
+    directory.set_note(&format!("{CLAIM_PREFIX}{group}"), &generation.to_string())
+}
+
+/// Returns the last claimed generation of each group.
+#[doc(hidden)]
+pub fn claims<D: Disk>(directory: &Directory<D>) -> BTreeMap<GroupId, u64> {
+    let claim = |(name, text): (&str, &str)| {
+        Some((GroupId(name.strip_prefix(CLAIM_PREFIX)?.parse().ok()?), text.parse().ok()?))
+    };
+    directory.notes().filter_map(claim).collect_btree()
 }

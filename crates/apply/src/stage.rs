@@ -424,7 +424,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                     continue;
                 }
             };
-            match question.caller.is_internal() {
+            match question.caller.is_in_event_loop() {
                 true => internal.push((question.caller, reply)),
                 false => answer(question.caller, reply),
             }

@@ -1,11 +1,11 @@
-//! A running Kontiki node: threads, sockets, timers and disks around the sans-IO replica.
+//! A running Kontiki node: threads, sockets, timers and disks around the sans-I/O driver.
 //!
 //! This crate makes no decisions about terms, sessions or ordering; those belong to
-//! `kontiki-replica` and the layers below it. The main threads are:
+//! `kontiki-driver` and the layers below it. The main threads are:
 //!
 //! | thread | owns | sends |
 //! |---|---|---|
-//! | events | the node's core | batches to the log, entries and reads to the apply stage, frames to peers, answers to connections |
+//! | events | the driver | batches to the log, entries and reads to the apply stage, frames to peers, answers to connections |
 //! | log | the log | receipts to the event loop |
 //! | apply | the state machines, snapshot files | outcomes to the event loop, replies to connections |
 //! | persist | nothing | the state engine's durable positions to the event loop |

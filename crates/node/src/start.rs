@@ -8,32 +8,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use kontiki_apply::Outputs;
 use kontiki_apply::notes::{self, INITIAL_REPLICA};
-use kontiki_apply::{
-    LostReplica, OpenOutcome, Opener, Outputs, Stage, Transfers, bootstrap_groups, open_log,
-};
+use kontiki_driver::{Driver, DriverSettings, Exit, RecoveredStorage, ShutdownPhase, recover};
 use kontiki_net::proto::NodeProfile;
 use kontiki_net::{ClusterId, HttpListener, Local, PeerTransport, serve_node};
 use kontiki_raft::{Config, StorageSpace};
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_replica::{Core, GroupConfig, NodeInfo, Port, Readiness};
+use kontiki_replica::{GroupConfig, MigratorLimits, NodeInfo, Port, Readiness};
 use kontiki_storage::directory::{Directory, Expected, Format};
 use kontiki_storage::disk::RealDisk;
-use kontiki_storage::engine::{Engine as _, GroupStore};
-use kontiki_storage::log::{self, LogConfig};
-use kontiki_storage::snapshot::Snapshots as SnapshotFiles;
+use kontiki_storage::engine::GroupStore;
+use kontiki_storage::log::LogConfig;
 use kontiki_types::{ClusterVersion, CollectBTree, GroupMap, Incarnation, Member, NodeId};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::cluster::admin::AdminService;
 use crate::cluster::metadata_exchange::{self, MetadataService};
 use crate::cluster::peers_file::{self, Peers};
-use crate::cluster::state_recovery::{self, SnapshotServer};
-use crate::cluster::{
-    bootstrap, group_lifecycle, introduction, membership, metadata_notes, migration, topology,
-};
+use crate::cluster::{bootstrap, introduction, membership, metadata_notes};
 use crate::config::advertise::{Advertised, advertised_address};
 use crate::config::descriptors::Descriptors;
 use crate::config::listeners::{Addresses, HttpListeners, Listeners};
@@ -43,7 +38,7 @@ use crate::config::settings::{LiveSettings, Settings};
 use crate::error::StartError;
 use crate::grpc::service::KvService;
 use crate::health::monitor::HealthMonitor;
-use crate::input::Input;
+use crate::input::{Input, LoopInput};
 use crate::metrics::Metrics;
 use crate::observe::event_log::report_peer_events;
 use crate::observe::startup_timing::{PendingReplay, StartClock};
@@ -51,7 +46,7 @@ use crate::observe::{certificates, http, sampler};
 use crate::phase::Phase;
 use crate::pipeline::apply::{self, ApplyStage, SharedScheduler};
 use crate::pipeline::engine::open_engine;
-use crate::pipeline::event_loop::{EventLoop, LoopExit};
+use crate::pipeline::event_loop::EventLoop;
 use crate::pipeline::log_meter::LogMeter;
 use crate::pipeline::log_writer::LogWriter;
 use crate::pipeline::long_reads::LongReads;
@@ -63,9 +58,8 @@ use crate::redis::listener;
 use crate::redis::session::ListenerKind;
 use crate::redis::{acl_refresh, loading, notify_setting};
 use crate::runtime::clock;
-use crate::runtime::mailbox::{inbox, mailbox};
+use crate::runtime::mailbox::{Inbox, inbox, mailbox};
 use crate::runtime::spawn::spawn_task;
-use crate::runtime::wakeups::Wakeup;
 use crate::shared::{ControlPlane, LocalNode, Shared};
 use crate::{backup, console, sentinel};
 
@@ -173,9 +167,7 @@ struct Node {
     listeners: Listeners,
     settings: Settings,
     management: Management,
-    /// The replicas whose state must be fetched from a peer.
-    lost: Vec<LostReplica>,
-    loop_exit: oneshot::Receiver<LoopExit>,
+    loop_exit: oneshot::Receiver<Exit>,
 }
 
 impl Node {
@@ -224,64 +216,28 @@ impl Node {
         let backups = backup::restore::initial_status(&mut directory, &management)?;
         // Recover storage in order: the state engine, the log, then each replica.
         let reserve = disk_full::open_reserve(&settings.dir);
-        let mut engine = open_engine(&settings, budgets.engine(), descriptors.tables)?;
+        let engine = open_engine(&settings, budgets.engine(), descriptors.tables)?;
         clock.end_stage("engine");
         let log_config = LogConfig {
             segment_bytes: settings.segment_bytes,
             ..LogConfig::new(identity.incarnation)
         };
-        // Entries that the states claim to have applied need not be read. The claims are validated
-        // against the log when the replicas are opened.
-        let log::Opened { mut log, groups, bytes_read, reading, writing } =
-            open_log(RealDisk, &mut directory, log_config, &engine.applied())?;
-        info!(bytes_read, ?reading, ?writing, "log opened");
-        let recovered = bootstrap_groups(&mut log, groups, &mut directory)?;
-        clock.end_stage("log");
-        let raft = Config {
-            log_cache_bytes: Some(log_cache(&settings, &budgets, recovered.len())),
-            ..raft
-        };
         let meter = engine.meter();
-        let mut replay = PendingReplay::default();
-        let snapshots = SnapshotFiles::open(RealDisk, &directory.snapshot_path())?;
-        let (mut intact, mut lost, mut diverged) = (Vec::new(), Vec::new(), Vec::new());
-        let mut opener = Opener {
-            engine: &mut engine,
-            log: &mut log,
-            snapshots: &snapshots,
-            directory: &mut directory,
-            raft: &raft,
-        };
-        for (group, replica) in recovered {
-            match opener.open(group, replica, seed ^ u64::from(group.0))? {
-                OpenOutcome::Whole(replica) => {
-                    let opened = &replica.opened;
-                    let last = opened.recovered.last().index;
-                    replay.last.insert(group, last);
-                    replay.entries += last.0.saturating_sub(opened.applied.index.0);
-                    intact.push(*replica);
-                }
-                OpenOutcome::Lost(replica) => lost.push(replica),
-                OpenOutcome::Differs => diverged.push(group),
-            }
-        }
-        clock.end_stage("replicas");
-        let initial_configuration = notes::initial_configuration(&directory);
         let key_events = notify_setting::initial(&directory, settings.notify_keyspace_events);
-        let directory = Arc::new(Mutex::new(directory));
-        let transfers = Transfers::new(snapshots.clone());
-        let mut stage = Stage::new(engine, transfers, Arc::clone(&directory), raft, seed);
-        let mut opened = Vec::new();
-        for replica in intact {
-            stage.add(replica.opened.group, replica.machine, replica.members);
-            opened.push(replica.opened);
+        let raft = |groups| {
+            clock.end_stage("log");
+            Config { log_cache_bytes: Some(log_cache(&settings, &budgets, groups)), ..raft }
+        };
+        let RecoveredStorage { log, snapshots, directory, stage, replicas } =
+            recover::<_, _, StartError>((RealDisk, directory, engine), log_config, raft, seed)?;
+        clock.end_stage("replicas");
+        let mut replay = PendingReplay::default();
+        for opened in &replicas.opened {
+            let last = opened.recovered.last().index;
+            replay.last.insert(opened.group, last);
+            replay.entries += last.0.saturating_sub(opened.applied.index.0);
         }
-        let controller = stage.machines().get(CONTROLLER);
-        let configuration = controller
-            .and_then(|machine| kontiki_apply::configuration(CONTROLLER, machine))
-            .or(initial_configuration);
         let (events, inputs) = inbox();
-        stage.remove_stale_snapshots()?;
         let metrics = Arc::new(Metrics::new());
         let live_settings = LiveSettings::new(&settings, descriptors.resp_max);
         live_settings.set_pipeline_order(management.pipeline_order);
@@ -304,9 +260,6 @@ impl Node {
         );
         let node = Arc::new(Shared::new(control, budgets, meter.clone()));
         node.control.backups.send_replace(backups);
-        if stage.machines().contains(CONTROLLER) {
-            node.local.migration_wakeups.push(Wakeup::Controller);
-        }
         // Connect to the known peers.
         let local = Local {
             cluster: ClusterId(identity.cluster),
@@ -347,8 +300,6 @@ impl Node {
         let persisters = machines.map(|(id, machine)| (id, machine.store().persister()));
         let persist_sender = persist::start(persisters, &events, &reserve, meter.clone())
             .map_err(StartError::Listener)?;
-        let tombstones: Vec<_> =
-            directory.lock().unwrap_or_else(PoisonError::into_inner).removed().collect();
         let scheduler = SharedScheduler::new();
         let to_stage = scheduler.clone();
         let on_done = move |group| to_stage.job_finished(group);
@@ -390,50 +341,47 @@ impl Node {
             silent_after: settings.raft.election_timeout,
             ..settings.group.clone()
         };
-        let mut core = Core::new(me, group, known.into_values(), tombstones);
-        core.set_time(clock::now(), clock::wall_time());
-        core.set_chunk_bytes((settings.entry_bytes_max / 2).min(1 << 20));
-        core.init_limit(settings.limit);
-        core.set_automation(automation);
-        core.init_events(key_events);
-        node.clients.pubsub.set_events(key_events.flags);
-        core.set_messages_before_restart(node.clients.publish_counts.open(&settings.dir, boot));
-        if let Some(configuration) = configuration {
-            core.set_configuration(configuration);
-        }
-        lost.iter().for_each(|lost| core.withhold(lost.group));
-        diverged.into_iter().for_each(|group| core.withhold(group));
-        for replica in opened {
-            let group = replica.group;
-            core.open(replica).map_err(|source| StartError::Replica { group, source })?;
-        }
+        let driver_settings = DriverSettings {
+            me,
+            peers: known.into_values().collect(),
+            group,
+            migrations: MigratorLimits::default(),
+            automation,
+            limit: settings.limit,
+            events: key_events,
+            chunk_bytes: (settings.entry_bytes_max / 2).min(1 << 20),
+            snapshot_rate: settings.snapshot_rate,
+            messages_before_restart: node.clients.publish_counts.open(&settings.dir, boot),
+            has_failpoints: node.local.settings.failpoint_dir.is_some(),
+            spreads_coordinators_eagerly: false,
+        };
+        let (clients, time) =
+            (Arc::clone(&node.clients.pubsub), (clock::now(), clock::wall_time()));
+        let mut driver = Driver::new(driver_settings, replicas, clients, time)
+            .map_err(|(group, source)| StartError::Replica { group, source })?;
         let token = kontiki_storage::random_u64().map_err(StartError::Listener)?;
         let mut locked = directory.lock().unwrap_or_else(PoisonError::into_inner);
-        kontiki_apply::membership::enable(&mut core, (&RealDisk, &mut locked), token)?;
+        driver.enable_membership((&RealDisk, &mut locked), token)?;
         drop(locked);
-        // Clients may connect before the event loop's first iteration.
-        node.set_routing_table(Arc::new(core.routing_table()));
         let event_loop = EventLoop::new(
-            core,
-            inputs,
-            (log_sender, log_meter),
-            apply,
-            scripts,
-            peers.clone(),
+            driver,
             Arc::clone(&node),
+            (log_sender, log_meter),
+            (apply, scripts),
+            peers.clone(),
+            (
+                Governor::new(settings.memory_bytes, meter),
+                clock.finish(&node.local.metrics.start, replay),
+            ),
         );
-        let event_loop = event_loop.with_governor(Governor::new(settings.memory_bytes, meter));
-        let event_loop = event_loop.with_snapshot_rate(settings.snapshot_rate);
-        let event_loop =
-            event_loop.with_milestones(clock.finish(&node.local.metrics.start, replay));
         let (changes, configured) =
             (event_loop.event_setting.subscribe(), settings.notify_keyspace_events);
         spawn_task(notify_setting::persist(changes, configured, Arc::clone(&directory)));
         let states = event_loop.membership_state.subscribe();
         spawn_task(membership::persist(states, settings.dir.clone()));
         let (sender, ended) = oneshot::channel();
-        start_loop(event_loop, sender)?;
-        Ok(Self { node, directory, peers, listeners, settings, management, lost, loop_exit: ended })
+        start_loop(event_loop, inputs, sender)?;
+        Ok(Self { node, directory, peers, listeners, settings, management, loop_exit: ended })
     }
 
     /// Serves until `stop` completes or a thread fails, then shuts down. `stop_sender` stops the
@@ -444,16 +392,8 @@ impl Node {
         stop_sender: watch::Sender<bool>,
         health: HealthMonitor,
     ) -> Result<(), StartError> {
-        let Self {
-            node,
-            directory,
-            peers,
-            listeners,
-            settings,
-            management,
-            lost,
-            loop_exit: ended,
-        } = self;
+        let Self { node, directory, peers, listeners, settings, management, loop_exit: ended } =
+            self;
         let stop_receiver = stop_sender.subscribe();
         let stopped = |mut receiver: watch::Receiver<bool>| async move {
             let _ = receiver.changed().await;
@@ -475,18 +415,11 @@ impl Node {
             (cluster_tls, Port::Tls, true),
         ];
         let redis_ports = redis_ports.map(serve_redis);
-        spawn_task(topology::discover(Arc::clone(&node.local), stop_receiver.clone()));
         spawn_task(acl_refresh::run(Arc::clone(&node.clients), stop_receiver.clone()));
         spawn_task(certificates::watch(
             settings.live(),
             settings.peer_host(),
             Arc::clone(&node.local.metrics),
-            stop_receiver.clone(),
-        ));
-        let migrator = spawn_task(migration::run(Arc::clone(&node.local), stop_receiver.clone()));
-        let lifecycle = spawn_task(group_lifecycle::run(
-            Arc::clone(&node.local),
-            Arc::clone(&directory),
             stop_receiver.clone(),
         ));
         spawn_management(
@@ -495,13 +428,6 @@ impl Node {
             listeners.sentinel,
             &stop_receiver,
         );
-        let fetching = spawn_task(state_recovery::run(
-            Arc::clone(&node.local),
-            settings.live(),
-            settings.dir.clone(),
-            lost,
-            stop_receiver.clone(),
-        ));
         let grpc = {
             let (node, peers) = (Arc::clone(&node), peers.clone());
             let metadata = MetadataService {
@@ -511,13 +437,10 @@ impl Node {
             let (security, stop) = (settings.live(), stopped(stop_receiver));
             tokio::spawn(async move {
                 let kv = KvService(Arc::clone(&node));
-                let (dir, snapshot_server) = (settings.dir.clone(), SnapshotServer::default());
                 let admin = AdminService {
                     node: Arc::clone(&node.control),
                     security: security.clone(),
                     peers: peers.clone(),
-                    dir,
-                    snapshot_server,
                 };
                 let limits = settings.grpc_limits;
                 let services = (kv, admin, health, metadata);
@@ -543,7 +466,6 @@ impl Node {
         node.local.registry.kill_all();
         node.local.events.send(Input::Stop);
         peers.shutdown();
-        let (_, _, _) = tokio::join!(migrator, lifecycle, fetching);
         for serving in redis_ports.into_iter().flatten() {
             let _ = serving.await;
         }
@@ -621,12 +543,11 @@ fn spawn_management(
     };
     let replicas = management.replicas.subscribe();
     spawn(Box::pin(introduction::run(Arc::clone(&node.control), settings.clone())));
-    spawn(Box::pin(membership::feed_settings(Arc::clone(&node.control))));
     spawn(Box::pin(membership::feed_capacity(
         Arc::clone(&node.control),
         management.automation.subscribe(),
     )));
-    spawn(Box::pin(metadata_exchange::run(Arc::clone(&node.control))));
+    spawn(Box::pin(metadata_exchange::feed_driver(Arc::clone(&node.control))));
     spawn(Box::pin(metadata_notes::run(
         Arc::clone(&node.control),
         Arc::clone(directory),
@@ -637,7 +558,6 @@ fn spawn_management(
         .journal()
         .record(EventKind::Node, format!("Node {} started.", node.local.id));
     spawn(Box::pin(sampler::run(Arc::clone(&node.local))));
-    spawn(Box::pin(sentinel::failover::run(Arc::clone(node))));
     if let Some(listener) = sentinel_listener {
         let (control, clients) = (Arc::clone(&node.control), Arc::clone(&node.clients));
         spawn(Box::pin(sentinel::port::serve(listener, control, clients)));
@@ -662,55 +582,49 @@ enum ShutdownReason {
 }
 
 impl ShutdownReason {
-    fn from_loop_exit(ended: Result<LoopExit, oneshot::error::RecvError>) -> Self {
+    fn from_loop_exit(ended: Result<Exit, oneshot::error::RecvError>) -> Self {
         Self::Ended(match ended {
-            Ok(LoopExit::Stopped) => Ok(()),
-            Ok(LoopExit::Stale(proof)) => return Self::Stale(proof),
-            Ok(LoopExit::Failed(reason)) => Err(StartError::Failed(reason)),
-            Ok(LoopExit::Damaged(group, reason)) => Err(StartError::Damaged { group, reason }),
-            Ok(LoopExit::Diverged(group, reason)) => Err(StartError::Differs { group, reason }),
-            Err(_) => Err(StartError::Failed("the event loop panicked".to_owned())),
+            Ok(Exit::Stopped { .. }) => Ok(()),
+            Ok(Exit::Stale(proof)) => return Self::Stale(proof),
+            Ok(Exit::Failed(reason)) => Err(StartError::Failed(reason)),
+            Ok(Exit::Damaged(group, reason)) => Err(StartError::Damaged { group, reason }),
+            Ok(Exit::Diverged(group, reason)) => Err(StartError::Differs { group, reason }),
+            Ok(_) | Err(_) => Err(StartError::Failed("the event loop panicked".to_owned())),
         })
     }
 }
 
-/// The timeout for transferring leaderships at shutdown.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The timeout for draining client connections.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The time allowed for sending the last pub/sub messages, since the peer transport drops its
-/// queues at shutdown.
-const PUBLISH_DRAIN: Duration = Duration::from_millis(100);
-
 /// The timeout for the gRPC server to exit once all calls are answered.
 const GRPC_EXIT_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Shuts down gracefully: transfers leaderships, stops accepting connections, then answers the
-/// accepted requests and closes each connection once it is idle.
+/// Has the driver shut down gracefully. When it starts to drain, the servers stop accepting
+/// connections, and each connection closes once it is idle.
 async fn drain(node: &Shared, stop: &watch::Sender<bool>) {
+    let mut phases = node.control.shutdown.subscribe();
     node.local.stopping.store(true, Ordering::Release);
-    let (done, retired) = oneshot::channel();
-    node.local.events.send(Input::TransferLeaderships(done));
-    if timeout(TRANSFER_TIMEOUT, retired).await.is_err() {
-        warn!("leadership transfer incomplete at shutdown");
-    }
+    node.local.events.send(Input::Shutdown);
+    let _ = phases.wait_for(|phase| *phase >= ShutdownPhase::Draining).await;
     let _ = stop.send(true);
     node.local.registry.close_idle();
-    if timeout(DRAIN_TIMEOUT, node.local.registry.wait_drained()).await.is_err() {
-        info!("connection drain timed out; closing the remaining connections");
+    let mut done = std::pin::pin!(async {
+        let _ = phases.wait_for(|phase| *phase == ShutdownPhase::Done).await;
+    });
+    tokio::select! {
+        () = node.local.registry.wait_drained() => node.local.events.send(Input::Drained),
+        () = &mut done => return,
     }
-    if node.clients.publish_counts.has_published() {
-        tokio::time::sleep(PUBLISH_DRAIN).await;
-    }
+    done.await;
 }
 
 /// Starts the event loop. With a single socket thread, the loop shares it, so that neither has to
 /// wake the other. Otherwise it gets a dedicated thread.
-fn start_loop(event_loop: EventLoop, ended: oneshot::Sender<LoopExit>) -> Result<(), StartError> {
+fn start_loop(
+    event_loop: EventLoop,
+    inputs: Arc<Inbox<LoopInput>>,
+    ended: oneshot::Sender<Exit>,
+) -> Result<(), StartError> {
     let run = async move {
-        let _ = ended.send(event_loop.run().await);
+        let _ = ended.send(event_loop.run(inputs).await);
     };
     let handle = tokio::runtime::Handle::current();
     if handle.runtime_flavor() == tokio::runtime::RuntimeFlavor::CurrentThread {

@@ -1,17 +1,12 @@
-//! Point-in-time views of a group's keys, which callers read page by page.
+//! A node's open [views](kontiki_driver::views), which callers read page by page.
 //!
 //! A view pins its data against compaction, so views are limited in number and expire when idle.
-//! The apply stage takes a view between two batches, after a linearizable read. Everything else
-//! runs on blocking threads.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use kontiki_kv::{KeyPage, KeyView, Machine, MachineError, StoreError, StoreView};
-use kontiki_replica::ownership::owned_slots_of;
-use kontiki_shard::SlotSet;
-use kontiki_storage::engine::GroupStore;
+use kontiki_driver::views::DynKeyView;
 use kontiki_types::{GroupId, Instant};
 
 use crate::runtime::clock;
@@ -26,73 +21,6 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum lifetime of a view, since the data that it pins grows with the writes.
 const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
-
-/// A key view, with the engine type erased.
-pub(crate) trait DynKeyView: Send + Sync {
-    fn applied(&self) -> u64;
-    fn keys(&self) -> u64;
-    fn cuts(&self, prefix: &[u8], parts: u32) -> Vec<u64>;
-    fn page(
-        &self,
-        prefix: &[u8],
-        range: (u64, u64),
-        after: Option<&[u8]>,
-        bytes_max: u64,
-        any_kind: bool,
-    ) -> Result<KeyPage, MachineError>;
-}
-
-/// A view that has been taken but not yet opened, which is the slow part.
-pub(crate) struct PendingView {
-    /// The slots that the group served; `None` means all.
-    pub(crate) served: Option<SlotSet>,
-    pub(crate) open: Box<dyn FnOnce() -> Result<Box<dyn DynKeyView>, MachineError> + Send>,
-}
-
-impl<V: StoreView + Sync> DynKeyView for KeyView<V> {
-    fn applied(&self) -> u64 {
-        self.applied().index.0
-    }
-
-    fn keys(&self) -> u64 {
-        self.keys()
-    }
-
-    fn cuts(&self, prefix: &[u8], parts: u32) -> Vec<u64> {
-        self.cuts(prefix, parts)
-    }
-
-    fn page(
-        &self,
-        prefix: &[u8],
-        (from, to): (u64, u64),
-        after: Option<&[u8]>,
-        bytes_max: u64,
-        any_kind: bool,
-    ) -> Result<KeyPage, MachineError> {
-        match any_kind {
-            true => self.page(prefix, from, to, after, bytes_max),
-            false => self.page_of_strings(prefix, from, to, after, bytes_max),
-        }
-    }
-}
-
-/// Takes a view of `machine`'s applied state.
-pub(crate) fn take<S: GroupStore>(machine: &Machine<S>) -> Result<PendingView, StoreError> {
-    let (view, applied) = (machine.store().view()?, machine.applied());
-    // A barrier's renewals wait behind the views of all groups, so this must not visit every slot.
-    let serving = |ownership| owned_slots_of(ownership).map(|it| it.serving()).unwrap_or_default();
-    let served: Option<SlotSet> = machine.ownership().map(serving);
-    let only = served.clone();
-    let open = move || {
-        let mut view = KeyView::open(view, applied)?;
-        if let Some(served) = only {
-            view = view.only(|slot| served.contains(slot));
-        }
-        Ok(Box::new(view) as Box<dyn DynKeyView>)
-    };
-    Ok(PendingView { served, open: Box::new(open) })
-}
 
 struct OpenView {
     group: GroupId,

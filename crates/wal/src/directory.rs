@@ -402,6 +402,12 @@ impl<D: Disk> Directory<D> {
         self.state.removed.iter().copied()
     }
 
+    /// Returns all notes, each with its name.
+    #[doc(hidden)]
+    pub fn notes(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.state.notes.iter().map(|(name, text)| (name.as_str(), text.as_str()))
+    }
+
     /// Durably stores a note: a named line of text, for the driver's own metadata.
     ///
     /// # Errors

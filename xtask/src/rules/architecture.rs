@@ -16,22 +16,24 @@ pub struct CrateInfo {
     pub layer: Layer,
     /// Whether the crate is a sans-I/O core: no I/O, clocks, threads or ambient randomness.
     pub pure: bool,
+    /// Whether its own code obeys the rules for cores, even if it uses types of crates that do I/O.
+    pub is_deterministic: bool,
 }
 
 const fn core(dir: &'static str, layer: u8) -> CrateInfo {
-    CrateInfo { dir, layer: Layer::Number(layer), pure: true }
+    CrateInfo { dir, layer: Layer::Number(layer), pure: true, is_deterministic: true }
 }
 
 const fn driver(dir: &'static str, layer: u8) -> CrateInfo {
-    CrateInfo { dir, layer: Layer::Number(layer), pure: false }
+    CrateInfo { dir, layer: Layer::Number(layer), pure: false, is_deterministic: false }
 }
 
 const fn tool(dir: &'static str) -> CrateInfo {
-    CrateInfo { dir, layer: Layer::Tool, pure: false }
+    CrateInfo { dir, layer: Layer::Tool, pure: false, is_deterministic: false }
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const CRATES: [CrateInfo; 31] = [
+pub const CRATES: [CrateInfo; 32] = [
     core("types", 0),
     driver("platform", 0),
     core("raft", 1),
@@ -53,9 +55,10 @@ pub const CRATES: [CrateInfo; 31] = [
     core("replica", 5),
     driver("apply", 6),
     driver("health", 6),
-    driver("node", 7),
-    driver("bulk", 8),
-    driver(BINARY, 9),
+    CrateInfo { is_deterministic: true, ..driver("driver", 7) },
+    driver("node", 8),
+    driver("bulk", 9),
+    driver(BINARY, 10),
     tool("sim"),
     tool("chaos"),
     tool("bench"),

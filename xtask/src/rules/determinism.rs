@@ -38,7 +38,7 @@ const BANNED_WORDS: [&str; 5] = ["SystemTime", "thread_rng", "thread_local", "as
 const PRINT_MACROS: [&str; 4] = ["println", "eprintln", "print", "eprint"];
 
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
-    let cores = CRATES.iter().filter(|info| info.pure);
+    let cores = CRATES.iter().filter(|info| info.is_deterministic);
     cores.flat_map(|info| inspect_core(tree, &format!("crates/{}", info.dir))).collect()
 }
 

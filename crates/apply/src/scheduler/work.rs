@@ -62,6 +62,21 @@ impl<R: DriverRequest> From<R> for Work<R> {
     }
 }
 
+impl<R> Work<R> {
+    /// Converts the driver's request, if this is one.
+    #[doc(hidden)]
+    #[inline]
+    pub fn map<T>(self, convert: impl FnOnce(R) -> T) -> Work<T> {
+        match self {
+            Self::Apply { group, entries } => Work::Apply { group, entries },
+            Self::Prefetch { group, reads } => Work::Prefetch { group, reads },
+            Self::Query { group, log_time, reads } => Work::Query { group, log_time, reads },
+            Self::Task(task) => Work::Task(task),
+            Self::Driver(request) => Work::Driver(convert(request)),
+        }
+    }
+}
+
 impl<R: DriverRequest> Work<R> {
     /// Returns the group whose other work this request is ordered with.
     pub(super) fn group(&self) -> GroupId {

@@ -9,14 +9,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_driver::metadata::{successor, value};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use super::access::{client_settings, on_thread};
 use crate::audit::Actor;
-use crate::cluster::metadata_exchange::exchange_with;
+use crate::cluster::metadata_exchange::exchange_with_all;
 use crate::config::management::BackupSchedule;
-use crate::metadata::{successor, value};
 use crate::recorder::journal::EventKind;
 use crate::runtime::clock;
 use crate::shared::ControlPlane;
@@ -37,7 +37,7 @@ pub(crate) async fn run(node: Arc<ControlPlane>, schedule: BackupSchedule) {
         }
         if is_due(&node, &schedule) {
             // The exchange also reveals a backup that this node has missed.
-            let peers = exchange_with(&node, |_| true).await;
+            let peers = exchange_with_all(&node).await;
             let yields = peers
                 .iter()
                 .any(|it| it.is_backing_up || it.has_backup_schedule && it.node < node.local.id.0);
@@ -51,7 +51,7 @@ pub(crate) async fn run(node: Arc<ControlPlane>, schedule: BackupSchedule) {
             let rank =
                 node.local.routing_table().nodes.keys().filter(|id| **id < node.local.id).count();
             sleep(CHECK_INTERVAL * rank as u32).await;
-            if exchange_with(&node, |_| true).await.iter().any(|it| it.is_backing_up) {
+            if exchange_with_all(&node).await.iter().any(|it| it.is_backing_up) {
                 continue;
             }
             if has_current_backup(&node, &schedule).await {

@@ -13,7 +13,6 @@ pub(crate) mod outbox;
 pub(crate) mod output_limits;
 pub(crate) mod pause;
 pub(crate) mod publish_counts;
-pub(crate) mod pubsub;
 pub(crate) mod read_ahead;
 pub(crate) mod registry;
 pub(crate) mod shared_chunks;

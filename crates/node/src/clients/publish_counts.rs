@@ -83,11 +83,6 @@ impl PublishCounts {
         self.lock().save(sequenced, counts, SYNCED, File::sync_data);
     }
 
-    /// Returns whether a client has published anything in this boot.
-    pub(crate) fn has_published(&self) -> bool {
-        self.lock().published > 0
-    }
-
     fn lock(&self) -> MutexGuard<'_, Checkpoint> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

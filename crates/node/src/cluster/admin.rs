@@ -1,9 +1,9 @@
 //! The `Admin` gRPC service: cluster status and membership changes.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_driver::{Call, Completion};
 use kontiki_health::{StatusReport, cluster_status, membership};
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::admin_server::Admin;
@@ -16,14 +16,13 @@ use kontiki_replica::membership::NodeState;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{ChangeFailure, ChangeKind, FIRST_GROUP, NodeInfo};
 use kontiki_types::{GroupId, NodeId};
-use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
 use crate::audit::Actor;
 use crate::cluster::decommission::{cordon, pause_moves};
 use crate::cluster::handshake::{check_hello, from_proto, single_node_refusal, to_proto};
 use crate::cluster::reshard;
-use crate::cluster::state_recovery::SnapshotServer;
+use crate::cluster::state_recovery;
 use crate::input::Input;
 use crate::peer_channel::channel;
 use crate::shared::ControlPlane;
@@ -36,9 +35,6 @@ pub(crate) struct AdminService {
     pub(crate) node: Arc<ControlPlane>,
     pub(crate) security: LiveSecurity,
     pub(crate) peers: PeerTransport,
-    /// The data directory.
-    pub(crate) dir: PathBuf,
-    pub(crate) snapshot_server: SnapshotServer,
 }
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -73,9 +69,12 @@ impl AdminService {
         if let Some(leader) = status.raft.leader.filter(|leader| leader.node != me) {
             return Ok(leader_info(leader.node));
         }
-        let (done, result) = oneshot::channel();
-        self.node.local.events.send(Input::Change { group, kind, done });
-        match result.await.map_err(|_| Status::unavailable("the node is stopping"))? {
+        let Some(Completion::Changed(result)) =
+            self.node.local.call(Call::Change(group, kind)).await
+        else {
+            return Err(Status::unavailable("the node is stopping"));
+        };
+        match result {
             Ok(()) => Ok(None),
             Err(ChangeFailure::NotLeader(Some(leader))) if leader != me => Ok(leader_info(leader)),
             Err(failure) => Err(change_failure_status(failure)),
@@ -302,8 +301,7 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::ReadStateRequest>,
     ) -> RpcResult<proto::ReadStateResponse> {
-        let chunk =
-            self.snapshot_server.read(&self.node.local, &self.dir, request.into_inner()).await?;
+        let chunk = state_recovery::serve(&self.node.local, request.into_inner()).await?;
         Ok(Response::new(chunk))
     }
 

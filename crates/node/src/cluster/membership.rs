@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_replica::membership::{AutomationSettings, ClusterSettings, NodeSettings};
+use kontiki_replica::membership::AutomationSettings;
 use kontiki_storage::directory::{Directory, DirectoryError};
 use kontiki_storage::disk::RealDisk;
-use kontiki_types::{CollectBTree, Incarnation, NodeId};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -19,25 +18,6 @@ const AUTO_NOTE: &str = "auto-groups";
 
 /// The interval between measurements of the free disk space.
 const DISK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Passes the nodes' settings to the planner whenever they change.
-pub(crate) async fn feed_settings(node: Arc<ControlPlane>) {
-    node.local.topology_known().await;
-    let mut changes = node.metadata.changes();
-    loop {
-        let view = changes.borrow_and_update().clone();
-        let replicas = view.replicas();
-        let nodes = view.peers.into_values().chain([view.own]).map(|it| {
-            let (incarnation, cluster_size) = (Incarnation(it.incarnation), it.cluster_size);
-            (NodeId(it.node), NodeSettings { incarnation, zone: it.zone, cluster_size })
-        });
-        let settings = ClusterSettings { nodes: nodes.collect_btree(), replicas };
-        node.local.events.send(Input::ClusterSettings(settings));
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
-}
 
 /// Marks the directory of a store that is bootstrapped with `auto`, and returns whether it was.
 /// Must be called before the log is created.

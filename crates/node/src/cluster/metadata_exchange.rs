@@ -1,14 +1,10 @@
-//! Anti-entropy for the cluster metadata, and the `Metadata` gRPC service of a running node.
-//!
-//! A node exchanges profiles with a peer when its own has changed, or the peer has restarted. A
-//! stable cluster thus sends nothing.
+//! The exchange of profiles over gRPC, and the `Metadata` service of a running node.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use kontiki_apply::notes;
+use kontiki_driver::metadata::EXCHANGE_TIMEOUT;
 use kontiki_net::Authenticated;
 use kontiki_net::proto::metadata_client::MetadataClient;
 use kontiki_net::proto::metadata_server::Metadata;
@@ -18,36 +14,31 @@ use kontiki_net::proto::{
 use kontiki_replica::NodeInfo;
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::RealDisk;
-use kontiki_types::{Incarnation, Member, NodeId};
+use kontiki_types::Member;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
 use crate::backup_notes;
 use crate::cluster::handshake::{single_node_refusal, to_proto};
+use crate::input::Input;
 use crate::peer_channel::channel;
 use crate::shared::ControlPlane;
 
-/// The time after which a peer that has not responded counts as unreachable.
-pub(crate) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The interval between checks for restarted peers, and between retries.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
 /// A connection to a peer's `Metadata` service.
-pub(crate) struct MetadataLink {
+struct MetadataLink {
     peer: NodeInfo,
     client: Option<MetadataClient<Authenticated>>,
 }
 
 impl MetadataLink {
-    pub(crate) fn new(node: &ControlPlane, peer: NodeInfo) -> Self {
+    fn new(node: &ControlPlane, peer: NodeInfo) -> Self {
         let client = channel(&node.security, &peer.grpc, EXCHANGE_TIMEOUT).ok();
         Self { peer, client: client.map(MetadataClient::new) }
     }
 
     /// Exchanges profiles. Returns the peer's, or `None` if it is unreachable or shutting down.
-    pub(crate) async fn exchange(&mut self, node: &ControlPlane) -> Option<NodeProfile> {
+    async fn exchange(&mut self, node: &ControlPlane) -> Option<NodeProfile> {
         let call =
             self.client.as_mut().filter(|_| !node.is_isolated())?.exchange(node.metadata.own());
         let profile = match timeout(EXCHANGE_TIMEOUT, call).await.ok()? {
@@ -60,20 +51,16 @@ impl MetadataLink {
             },
             Err(_) => return None,
         };
-        node.metadata.merge(&profile);
+        node.metadata.modify(|view| view.merge(&profile));
         (profile.node == self.peer.id.0).then_some(profile)
     }
 }
 
-/// Exchanges profiles with the selected peers concurrently. Returns the profiles of those that
-/// responded.
-pub(crate) async fn exchange_with(
-    node: &Arc<ControlPlane>,
-    is_selected: impl Fn(&NodeInfo) -> bool,
-) -> Vec<NodeProfile> {
+/// Exchanges profiles with all peers concurrently. Returns the profiles of those that responded.
+pub(crate) async fn exchange_with_all(node: &Arc<ControlPlane>) -> Vec<NodeProfile> {
     let mut calls = JoinSet::new();
     for (peer, _) in node.local.routing_table().nodes.values() {
-        if peer.id != node.local.id && is_selected(peer) {
+        if peer.id != node.local.id {
             let (mut link, node) = (MetadataLink::new(node, peer.clone()), Arc::clone(node));
             calls.spawn(async move { link.exchange(&node).await });
         }
@@ -81,21 +68,43 @@ pub(crate) async fn exchange_with(
     calls.join_all().await.into_iter().flatten().collect()
 }
 
-/// Keeps the peers up to date with this node's profile.
-pub(crate) async fn run(node: Arc<ControlPlane>) {
-    let mut changes = node.metadata.changes();
-    // The profile that each peer last received, and the peer's boot at that time.
-    let mut delivered: BTreeMap<NodeId, (NodeProfile, Incarnation, u32)> = BTreeMap::new();
-    loop {
-        let (own, routing) = (changes.borrow_and_update().own.clone(), node.local.routing_table());
-        let current = |peer: &NodeInfo| (own.clone(), peer.incarnation, peer.boot);
-        let is_due = |peer: &NodeInfo| delivered.get(&peer.id) != Some(&current(peer));
-        for profile in exchange_with(&node, is_due).await {
-            if let Some((peer, _)) = routing.nodes.get(&NodeId(profile.node)) {
-                delivered.insert(peer.id, current(peer));
+/// The exchanges that the driver requests. Holds the connection of the last successful ping.
+#[derive(Default)]
+pub(crate) struct DriverExchanges(Arc<Mutex<Option<MetadataLink>>>);
+
+impl DriverExchanges {
+    /// Exchanges profiles with a peer, and reports the result to the driver.
+    #[inline]
+    pub(crate) fn run(
+        &self,
+        node: Arc<ControlPlane>,
+        ticket: u64,
+        peer: NodeInfo,
+        is_ping: bool,
+    ) -> impl Future<Output = ()> + use<> {
+        let pinged = Arc::clone(&self.0);
+        async move {
+            let lock = || pinged.lock().unwrap_or_else(PoisonError::into_inner);
+            let kept = lock().take_if(|_| is_ping);
+            let kept = kept.filter(|link| (link.peer.id, &link.peer.grpc) == (peer.id, &peer.grpc));
+            let mut link = kept.unwrap_or_else(|| MetadataLink::new(&node, peer));
+            let profile = link.exchange(&node).await.map(Box::new);
+            if is_ping && profile.is_some() {
+                *lock() = Some(link);
             }
+            node.local.events.send(Input::Exchanged { ticket, profile });
         }
-        let _ = timeout(CHECK_INTERVAL, changes.changed()).await;
+    }
+}
+
+/// Passes the metadata to the driver whenever it changes.
+pub(crate) async fn feed_driver(node: Arc<ControlPlane>) {
+    let mut changes = node.metadata.changes();
+    loop {
+        node.local.events.send(Input::Metadata(Box::new(changes.borrow_and_update().clone())));
+        if changes.changed().await.is_err() {
+            return;
+        }
     }
 }
 
@@ -156,7 +165,7 @@ impl Metadata for MetadataService {
         if self.node.local.stopping.load(Ordering::Acquire) || self.node.is_isolated() {
             return Err(stopping());
         }
-        self.node.metadata.merge(peer);
+        self.node.metadata.modify(|view| view.merge(peer));
         Ok(Response::new(self.node.metadata.own()))
     }
 }

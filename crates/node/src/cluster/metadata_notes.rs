@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kontiki_driver::metadata::successor;
 use kontiki_net::proto::Register;
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::RealDisk;
@@ -12,7 +13,6 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::audit::Actor;
-use crate::metadata::successor;
 use crate::shared::ControlPlane;
 
 /// The note's name. It holds the configured `replicas`, then version and value of both registers.

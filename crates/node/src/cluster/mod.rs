@@ -3,7 +3,6 @@
 pub(crate) mod admin;
 pub(crate) mod bootstrap;
 mod decommission;
-pub(crate) mod group_lifecycle;
 pub(crate) mod handshake;
 pub(crate) mod introduction;
 pub(crate) mod membership;
@@ -13,4 +12,3 @@ pub(crate) mod migration;
 pub(crate) mod peers_file;
 pub(crate) mod reshard;
 pub(crate) mod state_recovery;
-pub(crate) mod topology;

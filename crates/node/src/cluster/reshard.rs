@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kontiki_driver::to_net_failure;
 use kontiki_kv::Reply as KvReply;
 use kontiki_net::proto::reshape_request::Change;
 use kontiki_net::{Failure, FailureCode, Outcome, proto};
@@ -23,8 +24,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::cluster::decommission::{decommission, planner, recommission};
-use crate::grpc::service::to_net_failure;
-use crate::input::Input;
+use crate::input::{Input, LoopInput};
 use crate::shared::{ControlPlane, LocalNode};
 
 /// The timeout for a group to reach a placement that an operator has set, and the polling interval.
@@ -102,7 +102,7 @@ async fn query_controller(node: &LocalNode, query: &Query) -> Result<Answer, Sta
 }
 
 /// Submits an operation to the controller.
-pub(crate) async fn submit_op(node: &LocalNode, op: Op) -> Result<Reply, Status> {
+async fn submit_op(node: &LocalNode, op: Op) -> Result<Reply, Status> {
     match submit_call(node, CONTROLLER, &Call::Decide { op }).await? {
         Told::Decided { reply, .. } => Ok(reply),
         _ => Err(unexpected()),
@@ -110,11 +110,7 @@ pub(crate) async fn submit_op(node: &LocalNode, op: Op) -> Result<Reply, Status>
 }
 
 /// Submits a slot ownership command to a group, as an exactly-once write.
-pub(crate) async fn submit_call(
-    node: &LocalNode,
-    to: GroupId,
-    call: &Call,
-) -> Result<Told, Status> {
+async fn submit_call(node: &LocalNode, to: GroupId, call: &Call) -> Result<Told, Status> {
     let write = ownership::encode_command(call);
     // Use a one-shot session.
     let (client, seq) = (node.client_id(node.registry.next_id()), Seq(1));
@@ -361,7 +357,7 @@ async fn remove_node(node: &ControlPlane, id: NodeId) -> Result<proto::ReshapeRe
 /// Bootstraps a controller on this node unless one exists, and waits for its first configuration.
 async fn enable_sharding(node: &ControlPlane) -> Result<proto::ReshapeResponse, Status> {
     node.local.await_topology().await.map_err(to_net_failure)?;
-    node.local.placement_waker.enable_sharding();
+    node.local.events.send(Input::EnableSharding);
     let deadline = tokio::time::Instant::now() + SHARDING_TIMEOUT;
     while !node.local.routing_table().is_sharded() {
         if tokio::time::Instant::now() >= deadline {
@@ -500,7 +496,7 @@ async fn rebalance(node: &ControlPlane) -> Result<proto::ReshapeResponse, Status
 /// Returns the known per-slot load, which is empty if the node is stopping.
 async fn read_loads(node: &ControlPlane) -> Loads {
     let (sender, loads) = oneshot::channel();
-    node.local.events.send(Input::Loads(sender));
+    node.local.events.send(LoopInput::Loads(sender));
     loads.await.unwrap_or_default()
 }
 

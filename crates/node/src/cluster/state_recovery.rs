@@ -1,19 +1,11 @@
-//! Recovery of a lost state from a peer's snapshot.
-//!
-//! A replica that has lost only its state has broken no promise, since its votes and acknowledged
-//! entries are in its log. It cannot serve, however, so it is not opened. The state as of any
-//! committed entry from which the log continues is a valid replacement, and can come from any node,
-//! leader or not. The replica then opens as if it had crashed right after installing that snapshot.
-//! A group thus recovers automatically even if a majority loses its states, provided that the logs
-//! survive.
+//! The transfer of a snapshot over gRPC, to a replica that has lost its state.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_apply::{FetchedSnapshot, LostReplica};
+use kontiki_apply::LostReplica;
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::{ReadStateRequest, ReadStateResponse, StateMember};
 use kontiki_net::{Authenticated, Failure, FailureCode, LiveSecurity};
@@ -22,92 +14,23 @@ use kontiki_replica::NodeInfo;
 use kontiki_storage::disk::RealDisk;
 use kontiki_storage::snapshot::{SnapshotReceiver, Snapshots};
 use kontiki_types::{GroupId, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Term};
-use tokio::sync::{oneshot, watch};
-use tokio::time::Instant;
 use tonic::Status;
-use tracing::{error, info, warn};
+use tracing::warn;
 
 use crate::input::Input;
 use crate::peer_channel::channel;
-use crate::shared::LocalNode;
+use crate::shared::{ControlPlane, LocalNode};
 
-/// The interval between rounds of requests to all peers.
-const ROUND_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval between log messages about states that are still missing.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The chunk size, in bytes.
 const CHUNK_BYTES: u32 = 1 << 20;
 /// The timeout for one chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-/// The minimum interval between snapshot builds for one group.
-const BUILD_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Fetches the lost states, until all are recovered or the node stops.
-pub(crate) async fn run(
-    node: Arc<LocalNode>,
-    security: LiveSecurity,
-    dir: PathBuf,
-    mut lost: Vec<LostReplica>,
-    mut stop: watch::Receiver<bool>,
-) {
-    let mut log_at = Instant::now() + LOG_INTERVAL;
-    while !lost.is_empty() {
-        let mut remaining = Vec::new();
-        let mut last_error = String::new();
-        for replica in lost {
-            let fetched = tokio::select! {
-                fetched = fetch(&node, &security, &dir, &replica) => fetched,
-                _ = stop.changed() => return,
-            };
-            match fetched {
-                Ok(meta) => {
-                    info!(group = %replica.group, id = %meta.id, "lost state fetched from peer");
-                    node.events.send(Input::RestoreState(Box::new(FetchedSnapshot {
-                        lost: replica,
-                        meta,
-                    })));
-                }
-                Err(reason) => {
-                    last_error = format!("group {}: {reason}", replica.group);
-                    remaining.push(replica);
-                }
-            }
-        }
-        lost = remaining;
-        if !lost.is_empty() && log_at <= Instant::now() {
-            log_at = Instant::now() + LOG_INTERVAL;
-            error!(
-                groups = lost.len(),
-                last_error,
-                "replicas without state are waiting for a snapshot from a peer, and do not \
-                    serve"
-            );
-        }
-        tokio::select! {
-            () = tokio::time::sleep(ROUND_INTERVAL), if !lost.is_empty() => {}
-            _ = stop.changed() => return,
-        }
-    }
-}
-
-/// Fetches a group's snapshot from the first peer that can provide it.
-async fn fetch(
-    node: &LocalNode,
-    security: &LiveSecurity,
-    dir: &Path,
-    lost: &LostReplica,
-) -> Result<SnapshotMeta, String> {
-    let (sender, report) = oneshot::channel();
-    node.events.send(Input::Status(sender));
-    let report = report.await.map_err(|_| "the node is stopping")?;
-    let mut last_error = "no other node is known".to_owned();
-    for (peer, _) in report.nodes.iter().filter(|(info, _)| info.id != node.id) {
-        match fetch_from(security, dir, lost, peer).await {
-            Ok(meta) => return Ok(meta),
-            Err(reason) => last_error = format!("node {}: {reason}", peer.id),
-        }
-    }
-    Err(last_error)
+/// Fetches a peer's snapshot, and reports the result to the driver.
+#[inline]
+pub(crate) async fn fetch(node: Arc<ControlPlane>, lost: Box<LostReplica>, peer: NodeInfo) {
+    let result = fetch_from(&node.security, &node.local.settings.dir, &lost, &peer).await;
+    node.local.events.send(Input::StateFetched(lost, result.map(Box::new)));
 }
 
 async fn fetch_from(
@@ -206,42 +129,23 @@ fn parse_meta(response: &ReadStateResponse) -> Option<SnapshotMeta> {
     })
 }
 
-/// The serving side. Tracks when a snapshot build was last requested for each group.
-#[derive(Debug, Default)]
-pub(crate) struct SnapshotServer(Mutex<BTreeMap<GroupId, Instant>>);
-
-impl SnapshotServer {
-    /// Returns a chunk of a group's snapshot, or requests a build if there is no suitable snapshot.
-    pub(crate) async fn read(
-        &self,
-        node: &LocalNode,
-        dir: &Path,
-        request: ReadStateRequest,
-    ) -> Result<ReadStateResponse, Status> {
-        let group = GroupId(request.group);
-        let (dir, chunk_request) = (dir.join("snapshots"), request);
-        let result =
-            tokio::task::spawn_blocking(move || read_chunk(&dir, group, &chunk_request)).await;
-        match result.map_err(|error| Status::internal(error.to_string()))? {
-            Ok(Some(response)) => Ok(response),
-            Ok(None) => {
-                self.request_snapshot(node, group);
-                let message = "a snapshot is being built; try again";
-                Err(Failure::may_retry(FailureCode::Overloaded, message).into())
-            }
-            Err(error) => {
-                warn!(%group, error, "cannot read a snapshot for a peer that lost its state");
-                Err(Failure::may_retry(FailureCode::Internal, error).into())
-            }
-        }
-    }
-
-    fn request_snapshot(&self, node: &LocalNode, group: GroupId) {
-        let mut last_build = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Instant::now();
-        if last_build.get(&group).is_none_or(|at| now.duration_since(*at) >= BUILD_INTERVAL) {
-            last_build.insert(group, now);
+/// Returns a chunk of a group's snapshot, or requests a build if there is no suitable snapshot.
+pub(crate) async fn serve(
+    node: &LocalNode,
+    request: ReadStateRequest,
+) -> Result<ReadStateResponse, Status> {
+    let (group, dir) = (GroupId(request.group), node.settings.dir.join("snapshots"));
+    let result = tokio::task::spawn_blocking(move || read_chunk(&dir, group, &request)).await;
+    match result.map_err(|error| Status::internal(error.to_string()))? {
+        Ok(Some(response)) => Ok(response),
+        Ok(None) => {
             node.events.send(Input::BuildSnapshot { group });
+            let message = "a snapshot is being built; try again";
+            Err(Failure::may_retry(FailureCode::Overloaded, message).into())
+        }
+        Err(error) => {
+            warn!(%group, error, "cannot read a snapshot for a peer that lost its state");
+            Err(Failure::may_retry(FailureCode::Internal, error).into())
         }
     }
 }

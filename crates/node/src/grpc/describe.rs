@@ -1,5 +1,6 @@
 //! The description of the store for the command line.
 
+use kontiki_driver::metadata::value;
 use kontiki_kv::command::users::{self, AllUsers, Home};
 use kontiki_net::proto::{DescribeStoreRequest, DescribeStoreResponse, NodeLatencies, RoundTrip};
 use kontiki_replica::health::NodeVitals;
@@ -8,7 +9,6 @@ use kontiki_types::NodeId;
 use tonic::Status;
 
 use crate::grpc::service::{KvService, error_reply_status};
-use crate::metadata::value;
 
 impl KvService {
     pub(super) async fn description(

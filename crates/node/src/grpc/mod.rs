@@ -1,6 +1,5 @@
 //! The native gRPC API.
 
-pub(crate) mod barrier;
 pub(crate) mod command;
 mod describe;
 mod import;

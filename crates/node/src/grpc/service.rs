@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_driver::{Call, Completion, answer_to_reply, to_net_failure};
 use kontiki_kv::command::import::{ImportFence, is_import};
 use kontiki_kv::command::keys::{Del, Exists};
 use kontiki_kv::command::strings::Append;
@@ -12,16 +13,16 @@ use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure as NetFailure, FailureCode, KeyForm};
 use kontiki_replica::{
-    Answer, Ask, Caller, CrossSlot, FIRST_GROUP, Failure, NativeTxn, RETENTION_MILLIS, Request,
+    Answer, Ask, Caller, CrossSlot, FIRST_GROUP, NativeTxn, RETENTION_MILLIS, Request,
     RoutingTable, SessionWrite, Target,
 };
-use kontiki_types::{ClientId, GroupId, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, LogTime, Seq, Slot};
 use tokio::sync::oneshot;
 use tonic::{Response, Status};
 
 use crate::audit::Actor;
 use crate::grpc::load::{self, set};
-use crate::input::Input;
+use crate::input::{Input, LoopInput};
 use crate::lineage;
 use crate::shared::Shared;
 
@@ -36,8 +37,8 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 impl KvService {
     pub(crate) async fn ask(&self, to: Target, ask: Ask) -> Result<Reply, Status> {
-        let log_time = self.0.local.log_time().0;
-        answer_to_reply(self.submit(to, ask).await?.with_logged_failure(), log_time)
+        let log_time = self.0.local.log_time();
+        Ok(answer_to_reply(self.submit(to, ask).await?.with_logged_failure(), log_time)?)
     }
 
     async fn submit(&self, to: Target, ask: Ask) -> Result<Answer, Status> {
@@ -45,10 +46,7 @@ impl KvService {
         let ticket = self.0.local.registry.register_call(sender);
         let caller = Caller { connection: 0, ticket };
         self.0.local.events.send(Input::Ask { to, caller, ask });
-        receiver.await.map_err(|_| {
-            let message = "the node is shutting down";
-            NetFailure::unknown(FailureCode::ShuttingDown, message).into()
-        })
+        receiver.await.map_err(|_| shutting_down())
     }
 
     /// Drives a transaction of cluster version 2 to completion.
@@ -57,7 +55,7 @@ impl KvService {
         write: Write,
         request_id: RequestId,
     ) -> Result<Reply, Status> {
-        let log_time = self.0.local.log_time().0;
+        let log_time = self.0.local.log_time();
         let session = self.0.local.client_id(1 << 63 | self.0.local.registry.next_id());
         let limits = self.0.local.settings.connection_limits();
         let mut requests = Vec::new();
@@ -65,7 +63,7 @@ impl KvService {
         let mut txn = NativeTxn::begin(session, write, limits, &*self.0, &mut requests);
         loop {
             if let Some(answer) = txn.result() {
-                return answer_to_reply(answer, log_time);
+                return Ok(answer_to_reply(answer, log_time)?);
             }
             let Some(Request { ticket, to, ask }) = requests.pop() else {
                 return Err(unexpected());
@@ -78,13 +76,6 @@ impl KvService {
     pub(crate) async fn read(&self, read: Read) -> Result<Reply, Status> {
         self.0.local.await_topology().await.map_err(to_net_failure)?;
         self.ask(self.route_read(&read)?, Ask::Read(read)).await
-    }
-
-    /// Waits until the group's local replica has applied every write acknowledged before this call.
-    /// Fails if there is no local replica, or if it cannot catch up.
-    pub(crate) async fn catch_up(&self, group: GroupId) -> Result<(), Status> {
-        self.ask(Target::Replica(group), Ask::Read(Exists { keys: Vec::new() }.into())).await?;
-        Ok(())
     }
 
     /// Routes a read. Fails if the store is sharded and the keys span slots.
@@ -399,7 +390,7 @@ impl Kv for KvService {
     ) -> RpcResult<proto::StatusResponse> {
         self.audit_announcement(&request)?;
         let (sender, receiver) = oneshot::channel();
-        self.0.local.events.send(Input::Status(sender));
+        self.0.local.events.send(LoopInput::Status(sender));
         let report = receiver.await.map_err(|_| Status::unavailable("the node is stopping"))?;
         let endpoints = report
             .nodes
@@ -434,14 +425,22 @@ impl Kv for KvService {
     ) -> RpcResult<proto::Resting> {
         self.check_loaded()?;
         self.0.local.await_topology().await.map_err(to_net_failure)?;
-        self.acquire_barrier().await.map(Response::new)
+        match self.0.local.call(Call::AcquireBarrier).await {
+            Some(Completion::BarrierAcquired(barrier)) => Ok(Response::new(barrier?)),
+            _ => Err(shutting_down()),
+        }
     }
 
     async fn end_rest(
         &self,
         request: tonic::Request<proto::Resting>,
     ) -> RpcResult<proto::EndRestResponse> {
-        self.release_barrier(request.into_inner()).await.map(Response::new)
+        match self.0.local.call(Call::ReleaseBarrier(request.into_inner())).await {
+            Some(Completion::BarrierReleased(lasted)) => {
+                Ok(Response::new(proto::EndRestResponse { lasted: lasted? }))
+            }
+            _ => Err(shutting_down()),
+        }
     }
 
     async fn read_view(
@@ -621,34 +620,8 @@ fn parse_versioned(reply: Reply) -> (Option<Bytes>, u64) {
     }
 }
 
-fn answer_to_reply(answer: Answer, log_time: u64) -> Result<Reply, Status> {
-    match answer {
-        Answer::Reply(Reply::Error(line)) => {
-            let line = String::from_utf8_lossy(&line).into_owned();
-            Err(NetFailure::not_applied(FailureCode::Invalid, line).at(log_time).into())
-        }
-        Answer::Reply(reply) => Ok(reply),
-        Answer::Failed(failure) => Err(to_net_failure(failure).at(log_time).into()),
-    }
-}
-
-pub(crate) fn to_net_failure(failure: Failure) -> NetFailure {
-    let line = failure.line();
-    // Strip the Redis error code.
-    let message = line.split_once(' ').map_or(line, |(_, text)| text);
-    match failure {
-        Failure::Unavailable => NetFailure::may_retry(FailureCode::NoLeader, message),
-        Failure::Overloaded => NetFailure::may_retry(FailureCode::Overloaded, message),
-        Failure::StorageFull | Failure::OutOfMemory => {
-            NetFailure::may_retry(FailureCode::StorageFull, message)
-        }
-        Failure::TooLarge => NetFailure::not_applied(FailureCode::TooLarge, message),
-        Failure::NumberReused => NetFailure::not_applied(FailureCode::StampReused, message),
-        Failure::Unknown => NetFailure::unknown(FailureCode::Timeout, message),
-        Failure::Superseded => NetFailure::unknown(FailureCode::Conflict, message),
-        Failure::ReplyTooLarge => NetFailure::unknown(FailureCode::TooLarge, message),
-        Failure::NotHere => NetFailure::may_retry(FailureCode::NoLeader, message),
-    }
+pub(crate) fn shutting_down() -> Status {
+    NetFailure::unknown(FailureCode::ShuttingDown, "the node is shutting down").into()
 }
 
 pub(crate) fn invalid(message: &str) -> Status {

@@ -1,27 +1,21 @@
 //! View calls of the native API: consistent, paged scans of a group's keys.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_driver::views::{DynKeyView, resolve_group};
+use kontiki_driver::{Call, Completion};
 use kontiki_kv::{KeyRow, Kind};
 use kontiki_net::proto::{self, Element, KeyAndValue};
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::FIRST_GROUP;
-use kontiki_types::{Epoch, GroupId, LogTime, SYSTEM_DATABASE, split_key};
-use tokio::sync::oneshot;
+use kontiki_types::{GroupId, LogTime, SYSTEM_DATABASE, split_key};
 use tonic::Status;
 
-use crate::grpc::service::{KvService, invalid};
-use crate::input::Input;
-use crate::views::{DynKeyView, IDLE_TIMEOUT, PendingView, VIEWS_MAX};
+use crate::grpc::service::{KvService, invalid, shutting_down};
+use crate::views::{IDLE_TIMEOUT, VIEWS_MAX};
 
 /// The approximate maximum size of a page's keys and values.
 const PAGE_BYTES_MAX: u32 = 1 << 20;
-
-/// The maximum number of attempts while a group's slots are migrating, and the delay between them.
-const MIGRATION_RETRIES: usize = 100;
-const MIGRATION_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The maximum number of parts that a view can be split into.
 const PARTS_MAX: u32 = 4096;
@@ -33,34 +27,17 @@ impl KvService {
         request: proto::OpenViewRequest,
     ) -> Result<proto::OpenViewResponse, Status> {
         let routing = self.0.local.routing_table();
-        let groups: Vec<u32> = match &routing.configuration {
-            None => vec![FIRST_GROUP.0],
-            Some(configuration) => configuration.groups().map(|(id, _)| id.0).collect(),
-        };
-        let group = match request.group {
-            0 => groups.first().copied().unwrap_or(FIRST_GROUP.0),
-            number => number,
-        };
-        if !groups.contains(&group) {
-            return Err(
-                Failure::not_applied(FailureCode::NotFound, "there is no such group").into()
-            );
-        }
-        // A final error, so that the caller tries another node instead of retrying this one.
-        let placement = routing.groups.get(&GroupId(group));
-        if placement.is_some_and(|placement| {
-            !placement.nodes.is_empty() && !placement.nodes.contains(&self.0.local.id)
-        }) {
-            let message = format!("node {} has no replica of group {group}", self.0.local.id);
-            return Err(Failure::not_applied(FailureCode::NotFound, message).into());
-        }
-        if !self.0.views.has_room(GroupId(group)) {
+        let (group, groups) = resolve_group(&routing, self.0.local.id, request.group)?;
+        if !self.0.views.has_room(group) {
             return Err(too_many_views(group));
         }
-        let (pending, epoch) = self.take_view(GroupId(group)).await?;
+        let Some(Completion::View(taken)) = self.0.local.call(Call::TakeView(group)).await else {
+            return Err(shutting_down());
+        };
+        let (pending, epoch) = taken?;
         let keys = blocking(pending.open).await?;
         let (view, applied_index, count) = (self.0.local.random(), keys.applied(), keys.keys());
-        if !self.0.views.insert(view, GroupId(group), keys) {
+        if !self.0.views.insert(view, group, keys) {
             return Err(too_many_views(group));
         }
         Ok(proto::OpenViewResponse {
@@ -71,37 +48,6 @@ impl KvService {
             groups,
             epoch: epoch.0,
         })
-    }
-
-    /// Takes a view in which the group serves exactly the slots that a configuration assigns to it,
-    /// and returns that configuration's epoch. Views of all groups at the same epoch cover each key
-    /// exactly once.
-    async fn take_view(&self, group: GroupId) -> Result<(PendingView, Epoch), Status> {
-        for _ in 0..MIGRATION_RETRIES {
-            // The view must include every write acknowledged before this call.
-            self.catch_up(group).await?;
-            let (sender, pending) = oneshot::channel();
-            self.0.local.events.send(Input::TakeView { group, reply: sender });
-            let pending: PendingView = pending.await.map_err(|_| {
-                let message = "the node has no replica of the group, or cannot take a view of it";
-                Status::from(Failure::may_retry(FailureCode::NoLeader, message))
-            })?;
-            let routing = self.0.local.routing_table();
-            let matches_configuration = match (&pending.served, &routing.configuration) {
-                (Some(served), Some(configuration)) => {
-                    *served == configuration.slots_of(Some(group))
-                }
-                // An unsharded group serves every slot.
-                (None, None) => true,
-                _ => false,
-            };
-            if matches_configuration {
-                return Ok((pending, routing.epoch()));
-            }
-            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
-        }
-        let message = "slots are migrating to or from the group";
-        Err(Failure::may_retry(FailureCode::Conflict, message).into())
     }
 
     pub(crate) fn view(&self, id: u64) -> Result<Arc<dyn DynKeyView>, Status> {
@@ -162,7 +108,7 @@ fn row_to_proto(row: KeyRow, as_elements: bool) -> Result<KeyAndValue, kontiki_k
     Ok(KeyAndValue { key: row.key, value, expires_at_ms, kind: kind.into(), elements })
 }
 
-fn too_many_views(group: u32) -> Status {
+fn too_many_views(group: GroupId) -> Status {
     let message =
         format!("this node has reached its limit of {VIEWS_MAX} open views of group {group}");
     Failure::not_applied(FailureCode::Overloaded, message).into()

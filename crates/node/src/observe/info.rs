@@ -192,7 +192,7 @@ fn stats(node: &Shared) -> Vec<String> {
     let (totals, rates) = (statistics.totals(), statistics.rates());
     let kilobytes = |bytes: u64| bytes as f64 / 1024.0;
     let lookups = statistics.lookups();
-    let subscribed = |topic| node.clients.pubsub.lock().all(topic).count();
+    let subscribed = |topic| node.clients.pubsub.subscriptions().all(topic).count();
     let [_, tracked_keys, tracked_items, tracked_prefixes] =
         node.clients.pubsub.tracking().counts();
     vec![

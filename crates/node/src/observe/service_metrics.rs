@@ -1,8 +1,9 @@
 //! Metrics of commands, errors, backups and imports, computed at scrape time.
 
+use kontiki_driver::metadata::value;
+
 use std::sync::atomic::Ordering;
 
-use crate::metadata::value;
 use crate::observe::metrics_page::Page;
 use crate::runtime::clock;
 use crate::shared::ControlPlane;

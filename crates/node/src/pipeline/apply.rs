@@ -40,8 +40,7 @@ use crate::runtime::mailbox::Sender;
 use crate::runtime::priority::lower_priority;
 use crate::runtime::spawn::spawn_thread;
 use crate::shared::ClientServices;
-use crate::views;
-pub(crate) use request::{StageRequest, Work};
+pub(crate) use request::StageRequest;
 use thread::AnyStage;
 pub(crate) use thread::{ApplyHandle, SharedScheduler};
 
@@ -178,10 +177,8 @@ where
     }
 
     fn needs_wakeup(&self) -> bool {
-        // Applied entries can wait for the next iteration, unless a client or subscriber waits.
         let is_awaited = self.node.local.published.pending.load(Ordering::Acquire) > 0;
-        let is_applied = |input: &Input| matches!(input, Input::Event(Event::Applied { events, .. }) if events.is_empty());
-        self.pending_inputs.iter().any(|input| is_awaited || !is_applied(input))
+        self.pending_inputs.iter().any(|input| is_awaited || !input.can_wait())
     }
 }
 
@@ -291,7 +288,12 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
 
     fn handle(&mut self, request: StageRequest) -> Result<(), StageError> {
         match request {
-            StageRequest::PersistEngine { group } => self.flush(group, FlushReason::Log)?,
+            StageRequest::Driver(kontiki_driver::StageRequest::Flush { group }) => {
+                self.flush(group, FlushReason::Log)?
+            }
+            StageRequest::Driver(request) => {
+                self.pending_inputs.extend(request.execute(&mut self.stage)?)
+            }
             StageRequest::RememberPeer(peer) => {
                 if let Err(error) = self.peers.insert(*peer) {
                     warn!(%error, "cannot save a peer's address to peers.json");
@@ -302,36 +304,9 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
                     warn!(%error, "cannot remove a peer from peers.json");
                 }
             }
-            StageRequest::InitialVoters { group, voters } => {
-                self.stage.set_initial_voters(group, voters)
-            }
-            StageRequest::SampleSizes { group } => match self.stage.sample_slot_sizes(group) {
-                Ok(sizes) => self.node.local.events.send(Input::SlotSizes(group, sizes)),
-                Err(error) => warn!(%group, %error, "cannot estimate the sizes of slots"),
-            },
             StageRequest::TableFiles(reply) => {
                 // The requester may be gone.
                 drop(reply.send(self.stage.engine().table_files()));
-            }
-            StageRequest::ReadState { group, look, reply } => {
-                let step = self.stage.machines_mut().get_mut(group);
-                let step = step.map(|machine| look.run(machine));
-                match step.transpose() {
-                    // The requester may be gone.
-                    Ok(step) => drop(reply.send(step.flatten())),
-                    Err(error) => {
-                        warn!(%group, %error, "cannot read the state for a slot migration")
-                    }
-                }
-            }
-            StageRequest::TakeView { group, reply } => {
-                self.stage.commit(group)?;
-                match self.stage.machines().get(group).map(views::take) {
-                    // The requester may be gone.
-                    Some(Ok(view)) => drop(reply.send(view)),
-                    Some(Err(error)) => warn!(%group, %error, "cannot open a view of the state"),
-                    None => {}
-                }
             }
         }
         Ok(())
@@ -342,7 +317,6 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
             self.published.remove(group);
             self.node.local.set_keys(group, None);
             self.node.local.metrics.remove_group(group);
-            self.node.invalidate_all();
         }
         let is_limit = matches!(task, Task::Limit(_));
         let result = self.stage.execute(task, &mut self.outputs);
@@ -402,18 +376,14 @@ impl<E: Engine> ApplyStage<E> {
     /// Prepares a state machine to apply a batch.
     fn begin_batch(&mut self, group: GroupId, batch: &[(LogId, Option<Bytes>)]) -> BatchStart {
         let at = Instant::now();
-        let messages = &self.node.pubsub;
         self.stage.set_waits_for_disk(self.meter.waits_for_disk());
-        self.stage.set_events(messages.events(), messages.events_since);
-        let (mut garbage, mut published_after) = (Default::default(), None);
+        let published_after = self.node.pubsub.begin_batch(&mut self.stage, group);
+        let mut garbage = Default::default();
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
             garbage = machine.gc_stats();
             machine.enable_write_back();
             // When inline, leave garbage collection to the apply thread's idle time.
             machine.defer_gc(self.inline_until.is_some());
-            let is_published = messages.has_change_subscribers.load(Ordering::Relaxed);
-            machine.track_changed_keys(is_published || !messages.tracking().is_off());
-            published_after = is_published.then(|| machine.applied().index);
         }
         let (entries, bytes) = (batch.len(), payload_bytes(batch));
         BatchStart { started_at: at, entries, bytes, garbage, published_after }
@@ -426,13 +396,13 @@ impl<E: Engine> ApplyStage<E> {
         for contradiction in machine.take_contradictions() {
             self.node.local.metrics.record_contradiction(group, &contradiction);
         }
-        let (txn, changed) = (machine.changing_txn(), machine.take_changed_keys());
-        if let Some(after) = start.published_after {
-            // This precedes the batch's results, which are still among the stage's outputs.
-            let (range, keys) = ((after, machine.applied().index), changed.clone());
-            self.pending_inputs.push(Input::KeysChanged { group, range, txn, keys });
+        // The report precedes the batch's results, which are still among the stage's outputs.
+        let act = &mut |action| self.node.execute(action);
+        if let Some(report) =
+            self.node.pubsub.finish_batch((group, machine), start.published_after, act)
+        {
+            self.pending_inputs.push(report);
         }
-        self.node.invalidate_keys(txn, changed);
         let keys =
             machine.key_counts().map_err(|error| StageError::from_machine_error(group, &error))?;
         let (removed, (_, lookups)) = ((machine.expired(), machine.evicted()), machine.lookups());

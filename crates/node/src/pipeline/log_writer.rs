@@ -14,11 +14,11 @@ use kontiki_storage::snapshot::Snapshots;
 use kontiki_types::GroupId;
 use tracing::{error, info, warn};
 
-use crate::input::{FailOnPanic, Input};
+use crate::input::{FailOnPanic, Input, LoopSender};
 use crate::metrics::{Metrics, slow_log};
 use crate::pipeline::disk_full::{self, FREE_BYTES_MIN};
 use crate::pipeline::log_meter::LogMeter;
-use crate::runtime::mailbox::{InboxSender, Receiver};
+use crate::runtime::mailbox::Receiver;
 
 /// A request to the log thread. Requests are executed in order.
 pub(crate) enum LogJob {
@@ -50,7 +50,7 @@ pub(crate) struct LogWriter {
     /// The node's snapshot files.
     pub(crate) snapshots: Snapshots<RealDisk>,
     pub(crate) work: Receiver<LogJob>,
-    pub(crate) events: InboxSender<Input>,
+    pub(crate) events: LoopSender,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) meter: Arc<LogMeter>,
     /// The disk space status last reported to the event loop.

@@ -35,7 +35,7 @@ impl LongReads {
                         continue;
                     };
                     match read.run() {
-                        Ok(answered) if answered.0.is_internal() => {
+                        Ok(answered) if answered.0.is_in_event_loop() => {
                             node.events.send(Input::Event(Event::Answered(vec![answered])));
                         }
                         Ok(answered) => node.registry.deliver([answered]),

@@ -10,8 +10,8 @@ use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::GroupStore;
 use kontiki_types::GroupId;
 
-use crate::input::{FailOnPanic, Input};
-use crate::runtime::mailbox::{InboxSender, Sender, mailbox};
+use crate::input::{FailOnPanic, LoopSender};
+use crate::runtime::mailbox::{Sender, mailbox};
 use crate::runtime::priority::lower_priority;
 use crate::runtime::spawn::spawn_thread;
 
@@ -67,7 +67,7 @@ impl<J: Job> JobThread<J> {
     /// Starts the thread, which calls `on_done` with the group after each job.
     pub(crate) fn start(
         on_done: impl Fn(GroupId) + Send + 'static,
-        events: InboxSender<Input>,
+        events: LoopSender,
     ) -> std::io::Result<Self> {
         let (jobs, work) = mailbox::<J>();
         let (result_sender, results) = mpsc::channel();

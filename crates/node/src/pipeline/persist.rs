@@ -14,9 +14,9 @@ use kontiki_storage::reserve::Reserve;
 use kontiki_types::GroupId;
 use tracing::{error, warn};
 
-use crate::input::Input;
+use crate::input::{Input, LoopSender};
 use crate::pipeline::disk_full;
-use crate::runtime::mailbox::{InboxSender, Receiver, Sender, mailbox};
+use crate::runtime::mailbox::{Receiver, Sender, mailbox};
 use crate::runtime::priority::lower_priority;
 use crate::runtime::spawn::spawn_thread;
 
@@ -51,7 +51,7 @@ type CompactJob<P> = (GroupId, P);
 /// flush requests.
 pub(crate) fn start<P: Persist>(
     initial: impl Iterator<Item = CompactJob<P>>,
-    events: &InboxSender<Input>,
+    events: &LoopSender,
     reserve: &Reserve<RealDisk>,
     engine: EngineMeter,
 ) -> io::Result<Sender<PersistJob<P>>> {
@@ -70,7 +70,7 @@ pub(crate) fn start<P: Persist>(
 /// Flushes states, reports each flush to the event loop, and then requests a compaction.
 fn persist_loop<P: Persist>(
     jobs: &Receiver<PersistJob<P>>,
-    events: &InboxSender<Input>,
+    events: &LoopSender,
     compaction: &Sender<CompactJob<P>>,
     reserve: &Reserve<RealDisk>,
 ) {
@@ -165,7 +165,7 @@ const PINNED_RETRY: Duration = Duration::from_secs(1);
 /// Compacts the groups round-robin, one step at a time, until nothing is left to do.
 fn compact_loop<P: Persist>(
     jobs: &Receiver<CompactJob<P>>,
-    events: &InboxSender<Input>,
+    events: &LoopSender,
     reserve: &Reserve<RealDisk>,
     engine: &EngineMeter,
 ) {

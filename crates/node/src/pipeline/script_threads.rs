@@ -11,11 +11,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kontiki_driver::ScriptBatch;
 use kontiki_kv::command::functions::{self, Fcall};
 use kontiki_kv::{Emitted, Execution, SpeculationFailure, execute_batch};
 use kontiki_replica::{Pace, ScriptTrace};
 use kontiki_script::{Control, Engine, STACK_BYTES, Stop};
-use kontiki_types::{GroupId, LogTime, Term};
 use tracing::warn;
 
 use crate::input::{FailOnPanic, Input};
@@ -37,21 +37,6 @@ const FULL_TIMEOUTS_MAX: u32 = 8;
 
 /// The retry interval of a slow script that is waiting for memory.
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(1);
-
-/// A batch of script writes to execute speculatively against a group's state.
-#[derive(Clone)]
-pub(crate) struct ScriptBatch {
-    pub(crate) group: GroupId,
-    pub(crate) batch: u64,
-    pub(crate) term: Term,
-    pub(crate) log_time: LogTime,
-    pub(crate) pace: Pace,
-    /// The remaining time budget of a slow script.
-    pub(crate) time_left: Duration,
-    /// See [`kontiki_kv::Base::is_full`].
-    pub(crate) is_full: bool,
-    pub(crate) writes: Vec<Bytes>,
-}
 
 /// The context shared by all script threads.
 #[derive(Clone)]
@@ -212,7 +197,7 @@ impl Control for ScriptControl {
     fn receivers(&mut self, message: &Emitted) -> usize {
         let message = message.clone().into();
         let remote = self.1.pubsub.view().receivers(&message);
-        self.1.pubsub.lock().for_each_match(&message, |_, _| ()) + remote
+        self.1.pubsub.subscriptions().for_each_match(&message, |_, _| ()) + remote
     }
 
     fn replicas(&mut self) -> usize {

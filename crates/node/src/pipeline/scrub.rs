@@ -21,10 +21,10 @@ use kontiki_storage::snapshot::{SnapshotError, Snapshots};
 use kontiki_types::GroupId;
 use tracing::{error, info, warn};
 
-use crate::input::Input;
+use crate::input::{Input, LoopInput, LoopSender};
 use crate::metrics::Metrics;
 use crate::pipeline::log_writer::LogJob;
-use crate::runtime::mailbox::{InboxSender, Sender};
+use crate::runtime::mailbox::Sender;
 use crate::runtime::spawn::spawn_thread;
 
 /// The read rate limit.
@@ -37,7 +37,7 @@ pub(crate) struct Scrubber {
     pub(crate) dir: PathBuf,
     /// The pause between passes. Zero disables scrubbing.
     pub(crate) interval: Duration,
-    pub(crate) events: InboxSender<Input>,
+    pub(crate) events: LoopSender,
     pub(crate) log: Sender<LogJob>,
     pub(crate) metrics: std::sync::Arc<Metrics>,
 }
@@ -61,7 +61,7 @@ impl Scrubber {
 
     fn scrub_states(&self) -> u64 {
         let (sender, files) = mpsc::channel::<Vec<(GroupId, TableFile)>>();
-        self.events.send(Input::TableFiles(sender));
+        self.events.send(LoopInput::TableFiles(sender));
         let mut bytes = 0;
         for (group, file) in files.recv_timeout(LIST_TIMEOUT).unwrap_or_default() {
             match file.first_damage(|read| bytes += throttle(read)) {

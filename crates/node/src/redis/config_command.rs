@@ -7,13 +7,13 @@ mod inert;
 mod setting;
 
 use bytes::Bytes;
+use kontiki_driver::metadata::value;
 use kontiki_kv::command::glob;
 use kontiki_kv::{Limit, Policy};
 use kontiki_replica::host::{PipelineOrder, PubSub};
 use kontiki_shard::NODES_PER_GROUP_MAX;
 use kontiki_types::{DATABASES, IndirectSort};
 
-use crate::metadata::value;
 use crate::metrics::slow_log::SLOWLOG_LEN_MAX;
 use crate::shared::Shared;
 use setting::{Effect, Set, Setting, ValueType};
@@ -85,9 +85,9 @@ fn mutable_settings(node: &Shared) -> Vec<Setting> {
     vec![
         setting(
             "client-output-buffer-limit",
-            node.clients.pubsub.limits().to_string(),
+            node.clients.limits().to_string(),
             ValueType::Text,
-            |node, text| node.clients.pubsub.update_limits(text),
+            |node, text| node.clients.update_limits(text),
         ),
         setting(
             "latency-monitor-threshold",

@@ -15,13 +15,11 @@ use kontiki_replica::{
     AclDenial, Call, ClusterView, Coordination, CrossSlot, Description, Invalidations, KillFilter,
     Message, Pause, Port, Redirect, RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking,
 };
-use kontiki_types::{Instant, LogTime, NodeId, Slot};
+use kontiki_types::{Instant, LogTime, NodeId};
 
 use crate::audit::Actor;
-use crate::input::Input;
 use crate::observe::info;
 use crate::redis::config_command;
-use crate::redis::control_message::ControlMessage;
 use crate::runtime::clock;
 use crate::sentinel::command::{self as sentinel, ClientPort};
 use crate::shared::Shared;
@@ -194,38 +192,29 @@ impl ClientRegistry for Shared {
 
 impl PubSub for Shared {
     fn with_subscriptions(&self, f: &mut dyn FnMut(&mut Subscriptions)) {
-        f(&mut self.clients.pubsub.lock());
+        f(&mut self.clients.pubsub.subscriptions());
     }
 
     fn with_cluster_view(&self, f: &mut dyn FnMut(&mut ClusterView)) {
-        self.clients.update_view(f);
+        self.clients.pubsub.update_view(f, &mut |action| self.clients.execute(action));
     }
 
     fn publish(&self, message: Message) -> usize {
-        if ControlMessage::decode(&message).is_some() {
-            return 0;
-        }
-        self.clients.publish_counts.count_publish();
-        let receivers = self.clients.deliver_to_subscribers(&message);
-        let mut skipped = Vec::new();
-        self.clients.update_view(|view| skipped = view.peers_to_skip(&message, clock::now()));
-        self.local.events.send(Input::Publish(message, skipped));
-        receivers
+        self.clients
+            .pubsub
+            .publish(message, clock::now(), &mut |action| self.clients.execute(action))
     }
 
     fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> Invalidations) {
-        let invalidations = f(&mut self.clients.pubsub.tracking());
-        self.clients.send_invalidations(invalidations);
+        self.clients.pubsub.update_tracking(f, &mut |action| self.clients.execute(action));
     }
 
     fn observes_key(&self, key: &[u8]) -> bool {
-        let owner = self.local.routing_table().owner(Slot::of(key));
-        owner.is_some_and(|group| self.clients.observes_group(group))
+        self.clients.pubsub.observes_key(key)
     }
 
     fn observes_all_keys(&self) -> bool {
-        let owners = self.local.routing_table().owners();
-        owners.into_iter().all(|group| self.clients.observes_group(group))
+        self.clients.pubsub.observes_all_keys()
     }
 }
 

@@ -5,7 +5,6 @@ pub(crate) mod acl_refresh;
 pub(crate) mod config_command;
 pub(crate) mod control_message;
 pub(crate) mod host;
-pub(crate) mod invalidation;
 pub(crate) mod listener;
 pub(crate) mod loading;
 mod monitoring;

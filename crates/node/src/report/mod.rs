@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::clients::registry::ClientSummary;
-use crate::input::Input;
+use crate::input::LoopInput;
 use crate::metrics::resident_bytes;
 use crate::recorder::history::Window;
 use crate::recorder::hot_keys::SampledKey;
@@ -166,7 +166,7 @@ async fn resources(node: &Shared) -> Option<Value> {
 
 async fn raft(node: &Shared, group: GroupId) -> Option<Value> {
     let (reply, replica) = oneshot::channel();
-    node.local.events.send(Input::DescribeReplica { group, reply });
+    node.local.events.send(LoopInput::DescribeReplica { group, reply });
     let replica = replica.await.ok()?;
     let elections = node.local.recorder.elections();
     let events = elections.of(group);

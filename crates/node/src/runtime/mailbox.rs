@@ -80,15 +80,15 @@ impl<T> Clone for InboxSender<T> {
 }
 
 impl<T> InboxSender<T> {
-    pub(crate) fn send(&self, item: T) {
-        self.send_all(std::iter::once(item));
+    pub(crate) fn send(&self, item: impl Into<T>) {
+        self.push(item.into());
     }
 
-    pub(crate) fn send_all(&self, items: impl IntoIterator<Item = T>) {
+    fn push(&self, item: T) {
         hand_over();
         let mut queue = self.0.items.lock().unwrap_or_else(PoisonError::into_inner);
         let was_empty = queue.is_empty();
-        queue.extend(items);
+        queue.push(item);
         drop(queue);
         // The sender of the first item wakes the loop, which takes all of them.
         if was_empty {

@@ -9,4 +9,3 @@ pub(crate) mod priority;
 pub(crate) mod semaphore;
 pub(crate) mod spawn;
 mod sync;
-pub(crate) mod wakeups;

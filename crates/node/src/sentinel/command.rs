@@ -1,16 +1,12 @@
 //! The `SENTINEL` command, and the events that announce a new master.
 
-use std::time::Duration;
-
 use bytes::Bytes;
+use kontiki_driver::metadata::{EXCHANGE_TIMEOUT, reaches_majority};
 use kontiki_kv::Reply;
-use kontiki_net::proto::Register;
 use kontiki_replica::{Message, NodeInfo, Port, RoutingTable, Topic};
 use kontiki_types::NodeId;
 
-use crate::cluster::metadata_exchange::EXCHANGE_TIMEOUT;
 use crate::config::advertise::split_host_port;
-use crate::metadata::{keep_newer, value};
 use crate::shared::ControlPlane;
 
 /// The port that a client is connected to, which determines the addresses that it is given.
@@ -58,30 +54,10 @@ pub(crate) fn execute(node: &ControlPlane, args: &[Bytes], port: ClientPort) -> 
     }
 }
 
-/// Returns whether this node has had recent contact with a majority of the nodes.
-pub(super) fn reaches_majority(routing: &RoutingTable) -> bool {
-    let alive = routing.nodes.values().filter(|(_, is_alive)| *is_alive).count();
-    2 * alive > routing.nodes.len()
-}
-
-/// Returns the master. If there is none yet, it proposes the leader of the first group, which saves
-/// an unsharded store the forwarding.
+/// Returns the master, and proposes one if there is none yet.
 pub(crate) fn master<'a>(node: &ControlPlane, routing: &'a RoutingTable) -> Option<&'a NodeInfo> {
-    if value(node.metadata.own().master) == 0 {
-        let leader = routing.owners().first().and_then(|group| routing.leader(*group));
-        // Version 0 loses against the master that the others may have, if this node just restarted.
-        let proposal = Register { version: 0, value: leader.unwrap_or(node.local.id).0 };
-        node.metadata.update(|own| keep_newer(&mut own.master, Some(proposal)));
-    }
-    let id = NodeId(value(node.metadata.own().master));
-    // Clients see a crash as early as the peers do, and ask before the failover. node-redis never
-    // stops dialling the address that it gets, so name the likely successor instead of a dead node.
-    let disconnected = node.disconnected_peers.borrow();
-    let is_connected = |(info, _): &&(NodeInfo, bool)| !disconnected.contains(&info.id);
-    let health = node.local.health();
-    let alive = routing.nodes.values().filter(is_connected).filter(|(_, is_alive)| *is_alive);
-    let successor = || alive.min_by_key(|(info, _)| health.rank(info.id));
-    routing.nodes.get(&id).filter(is_connected).or_else(successor).map(|(info, _)| info)
+    node.metadata.modify(|view| view.propose_master(routing));
+    node.metadata.view().master(routing, &node.local.health(), &node.disconnected_peers.borrow())
 }
 
 fn describe_master(
@@ -142,10 +118,6 @@ fn entry<const FIELDS: usize>(fields: [(&'static str, String); FIELDS]) -> Reply
     };
     Reply::Map(fields.map(pair).into())
 }
-
-/// The delay after which `+sdown` is repeated, for a client that asked for the master just before a
-/// failover and subscribed just after it. A repeated `+switch-master` would make others reconnect.
-pub(crate) const REMINDER_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the events that announce a failover to the clients of `port`. Most libraries subscribe
 /// to `+switch-master`, but node-redis notices only `+sdown`.

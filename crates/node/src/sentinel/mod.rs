@@ -4,7 +4,6 @@
 //! All nodes name the same one, and keep it while it is healthy and a majority can reach it. Some
 //! libraries never leave a frozen node otherwise.
 
+pub(crate) mod announce;
 pub(crate) mod command;
-pub(crate) mod failover;
-mod partition;
 pub(crate) mod port;

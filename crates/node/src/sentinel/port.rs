@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kontiki_driver::metadata::{REMINDER_DELAY, value};
 use kontiki_kv::command::{glob, unknown};
 use kontiki_kv::{Reply, table};
 use kontiki_replica::{COMPATIBLE_WITH, encode_reply};
@@ -22,9 +23,8 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::command::{self, ClientPort, REMINDER_DELAY, failover_events};
+use super::command::{self, ClientPort, failover_events};
 use crate::clients::socket_options;
-use crate::metadata::value;
 use crate::shared::{ClientServices, ControlPlane};
 
 /// The maximum size of a request, and the maximum number of a client's subscriptions.

@@ -1,17 +1,18 @@
 //! The state that Redis connections share.
 
 use super::LocalNode;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use kontiki_replica::{ClusterView, QueueBudget};
+use kontiki_driver::{ClientAction, ClientTables};
+use kontiki_replica::{ClusterView, QueueBudget, Tracking};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::clients::backpressure::FlowControl;
 use crate::clients::large_requests::RequestBudget;
 use crate::clients::monitors::Monitors;
+use crate::clients::output_limits::OutputLimits;
 use crate::clients::pause::Pauses;
 use crate::clients::publish_counts::PublishCounts;
-use crate::clients::pubsub::PubSub;
 use crate::clients::read_ahead::ReadAheadBudget;
 use crate::clients::users::UserCache;
 use crate::config::memory::Budgets;
@@ -33,7 +34,8 @@ const SUBSCRIPTION_FACTOR: usize = 3;
 pub(crate) struct ClientServices {
     pub(crate) local: Arc<LocalNode>,
     /// Pub/sub subscriptions and client tracking.
-    pub(crate) pubsub: PubSub,
+    pub(crate) pubsub: Arc<ClientTables>,
+    output_limits: Mutex<OutputLimits>,
     pub(crate) pauses: Pauses,
     /// The `MONITOR` clients.
     pub(crate) monitors: Monitors,
@@ -49,9 +51,12 @@ impl ClientServices {
         // A stream must have room for all subscriptions.
         let queue_bytes_max = subscription_bytes(&local.settings, budgets);
         let view = ClusterView::new(local.random(), queue_bytes_max);
+        let (boot, tracking) =
+            ((local.incarnation, local.boot), Tracking::new(connections / TRACKING_SHARE));
         Self {
             local,
-            pubsub: PubSub::new(clock::wall_time(), connections / TRACKING_SHARE, view),
+            pubsub: Arc::new(ClientTables::new(boot, clock::wall_time(), tracking, view)),
+            output_limits: Mutex::default(),
             pauses: Pauses::default(),
             monitors: Monitors::default(),
             users: UserCache::default(),
@@ -60,14 +65,33 @@ impl ClientServices {
         }
     }
 
-    /// Calls `f` on the cluster view, and wakes the event loop if that leaves work for it.
-    pub(crate) fn update_view(&self, f: impl FnOnce(&mut ClusterView)) {
-        let mut view = self.pubsub.view();
-        let was_woken = view.needs_poll();
-        f(&mut view);
-        if view.needs_poll() && !was_woken {
-            self.local.events.send(Input::PollView);
+    /// Executes an action that an operation on [`Self::pubsub`] has caused.
+    pub(crate) fn execute(&self, action: ClientAction) {
+        let LocalNode { registry, events, .. } = &*self.local;
+        match action {
+            ClientAction::Push(pushes) => {
+                registry.deliver_messages(pushes, self.limits().subscribers())
+            }
+            ClientAction::Close(ids) => registry.kill_ids(&ids),
+            ClientAction::Wake(ids) => registry.wake_ids(&ids),
+            ClientAction::PollView => events.send(Input::PollView),
+            ClientAction::Broadcast(message, skipped) => {
+                self.publish_counts.count_publish();
+                events.send(Input::Publish(message, skipped));
+            }
+            _ => {}
         }
+    }
+
+    pub(crate) fn limits(&self) -> OutputLimits {
+        *self.output_limits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Updates the limits from a `client-output-buffer-limit` value.
+    pub(crate) fn update_limits(&self, text: &str) -> Result<(), String> {
+        let updated = self.limits().updated(text)?;
+        *self.output_limits.lock().unwrap_or_else(PoisonError::into_inner) = updated;
+        Ok(())
     }
 }
 

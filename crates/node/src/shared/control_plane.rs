@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use kontiki_driver::ShutdownPhase;
 use kontiki_net::LiveSecurity;
 use kontiki_net::proto::NodeProfile;
 use kontiki_storage::directory::Directory;
@@ -42,6 +43,7 @@ pub(crate) struct ControlPlane {
     pub(crate) backups: watch::Sender<BackupStatus>,
     /// Notified when the node is removed from the cluster.
     pub(crate) removed: Notify,
+    pub(crate) shutdown: watch::Sender<ShutdownPhase>,
 }
 
 impl ControlPlane {
@@ -69,6 +71,7 @@ impl ControlPlane {
             backups: watch::Sender::default(),
             security,
             removed: Notify::new(),
+            shutdown: watch::Sender::default(),
         }
     }
 

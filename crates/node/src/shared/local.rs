@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kontiki_driver::{Call, Completion};
 use kontiki_health::StatusReport;
 use kontiki_kv::command::Read;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
@@ -21,12 +22,10 @@ use crate::clients::registry::Registry;
 use crate::config::management::Management;
 use crate::config::memory::Budgets;
 use crate::config::settings::LiveSettings;
-use crate::input::Input;
+use crate::input::{Input, LoopInput, LoopSender};
 use crate::metrics::Metrics;
 use crate::recorder::Recorder;
 use crate::runtime::clock;
-use crate::runtime::mailbox::InboxSender;
-use crate::runtime::wakeups::{MigrationWakeups, PlacementWaker};
 
 /// A node's identity and settings, its link to the event loop, and its telemetry.
 pub(crate) struct LocalNode {
@@ -40,7 +39,7 @@ pub(crate) struct LocalNode {
     pub(crate) recorder: Recorder,
     pub(crate) registry: Registry,
     connection_ids: ConnectionIds,
-    pub(crate) events: InboxSender<Input>,
+    pub(crate) events: LoopSender,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) published: PublishedState,
     /// The result of the core's last health check.
@@ -50,10 +49,6 @@ pub(crate) struct LocalNode {
     /// Whether the routing table reliably indicates if the store is sharded. Never reset.
     has_topology: AtomicBool,
     topology_learned: Notify,
-    /// Notifications for the migration driver.
-    pub(crate) migration_wakeups: MigrationWakeups,
-    /// Wakes the group lifecycle task.
-    pub(crate) placement_waker: PlacementWaker,
     /// Whether the node is shutting down.
     pub(crate) stopping: AtomicBool,
     random: AtomicU64,
@@ -117,7 +112,7 @@ impl LocalNode {
         (id, incarnation, boot): (NodeId, Incarnation, u32),
         settings: LiveSettings,
         management: &Management,
-        events: InboxSender<Input>,
+        events: LoopSender,
         metrics: Arc<Metrics>,
         seed: u64,
     ) -> Self {
@@ -141,8 +136,6 @@ impl LocalNode {
             routing: Mutex::default(),
             has_topology: AtomicBool::new(false),
             topology_learned: Notify::new(),
-            migration_wakeups: MigrationWakeups::default(),
-            placement_waker: PlacementWaker::default(),
             stopping: AtomicBool::new(false),
             random: AtomicU64::new(seed),
         }
@@ -166,9 +159,8 @@ impl LocalNode {
         self.has_topology.load(Ordering::Acquire)
     }
 
-    /// Replaces the routing table, and returns the previous one.
-    pub(super) fn replace_routing_table(&self, routing: Arc<RoutingTable>) -> Arc<RoutingTable> {
-        std::mem::replace(&mut self.routing.lock().unwrap_or_else(PoisonError::into_inner), routing)
+    pub(crate) fn set_routing_table(&self, routing: Arc<RoutingTable>) {
+        *self.routing.lock().unwrap_or_else(PoisonError::into_inner) = routing;
     }
 
     /// Estimates the current log time.
@@ -323,10 +315,17 @@ impl LocalNode {
         receiver.await.ok()
     }
 
+    /// Runs a call in the driver. Returns `None` if the event loop has exited.
+    pub(crate) async fn call(&self, call: Call) -> Option<Completion> {
+        let (sender, receiver) = oneshot::channel();
+        self.events.send(LoopInput::Call(Box::new(call), sender));
+        receiver.await.ok()
+    }
+
     /// Returns the event loop's view of the nodes and replicas, or `None` if the loop has exited.
     pub(crate) async fn status_report(&self) -> Option<StatusReport> {
         let (sender, receiver) = oneshot::channel();
-        self.events.send(Input::Status(sender));
+        self.events.send(LoopInput::Status(sender));
         receiver.await.ok()
     }
 

@@ -7,13 +7,11 @@ mod local;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use kontiki_replica::{RoutingTable, Unserved};
 use kontiki_storage::engine::EngineMeter;
 use kontiki_types::Instant;
 
 use crate::config::memory::Budgets;
 use crate::runtime::clock;
-use crate::runtime::wakeups::Wakeup;
 use crate::views::Views;
 pub(crate) use clients::ClientServices;
 use clients::ConnectionBudgets;
@@ -51,28 +49,4 @@ impl Shared {
             views: Arc::default(),
         }
     }
-
-    /// Publishes a new routing table to connections and background tasks.
-    pub(crate) fn set_routing_table(&self, routing: Arc<RoutingTable>) {
-        let (epoch, unserved, is_sharded) =
-            (routing.epoch(), possible_isolation(&routing), routing.is_sharded());
-        let before = self.local.replace_routing_table(routing);
-        if before.epoch() != epoch {
-            self.local.migration_wakeups.push(Wakeup::Epoch);
-        }
-        if before.epoch() != epoch || unserved.is_some() && possible_isolation(&before) != unserved
-        {
-            self.clients.invalidate_all();
-        }
-        if is_sharded {
-            self.local.mark_topology_known();
-        }
-        self.local.placement_waker.wake();
-    }
-}
-
-/// Returns a sign that this node may be missing a group's changes. An election among reachable nodes
-/// is none, or every leadership transfer would empty all client-side caches.
-fn possible_isolation(routing: &RoutingTable) -> Option<Unserved> {
-    routing.unserved().filter(|_| routing.nodes.values().any(|(_, is_alive)| !is_alive))
 }

@@ -44,6 +44,29 @@ impl Caller {
     /// The connection id reserved for internal requests.
     const INTERNAL: u64 = u64::MAX;
 
+    /// The first of the 256 connection ids that are reserved for the event loop's own tasks.
+    const FIRST_DRIVER_TASK: u64 = 0xd << 60;
+
+    /// Returns the caller for a request of one of the event loop's tasks.
+    #[doc(hidden)]
+    pub fn driver(task: u8, ticket: u64) -> Self {
+        Self { connection: Self::FIRST_DRIVER_TASK + u64::from(task), ticket }
+    }
+
+    /// Returns the event loop's task that has sent the request, if any.
+    #[doc(hidden)]
+    #[inline]
+    pub fn driver_task(self) -> Option<u8> {
+        u8::try_from(self.connection.wrapping_sub(Self::FIRST_DRIVER_TASK)).ok()
+    }
+
+    /// Returns whether the answer goes to the event loop, instead of to a connection.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_in_event_loop(self) -> bool {
+        self.is_internal() || self.driver_task().is_some()
+    }
+
     /// Returns the caller for a request that the core issues itself.
     pub fn internal(ticket: u64) -> Self {
         Self { connection: Self::INTERNAL, ticket }

@@ -78,6 +78,8 @@ struct DiskState {
     locks: BTreeSet<PathBuf>,
     next_file: u64,
     capacity: u64,
+    /// The space that is used outside the files.
+    external_bytes: u64,
     copies_on_write: bool,
     faults: Vec<Fault>,
     sync_lies: bool,
@@ -130,6 +132,7 @@ impl SimDisk {
             locks: BTreeSet::new(),
             next_file: 1,
             capacity: u64::MAX / 2,
+            external_bytes: 0,
             copies_on_write: false,
             faults: Vec::new(),
             sync_lies: false,
@@ -163,6 +166,7 @@ impl SimDisk {
             locks: BTreeSet::new(),
             next_file: state.next_file,
             capacity: state.capacity,
+            external_bytes: state.external_bytes,
             copies_on_write: state.copies_on_write,
             faults: state.faults.clone(),
             sync_lies: state.sync_lies,
@@ -187,6 +191,19 @@ impl SimDisk {
     /// Limits the total size of all files. Writes beyond it fail with `ENOSPC`.
     pub fn set_capacity(&self, bytes: u64) {
         self.lock_state().capacity = bytes;
+    }
+
+    /// Sets the space that a state engine in memory would use on this disk.
+    #[doc(hidden)]
+    pub fn set_external_bytes(&self, bytes: u64) {
+        self.lock_state().external_bytes = bytes;
+    }
+
+    /// Returns the used bytes and the capacity.
+    #[doc(hidden)]
+    pub fn usage(&self) -> (u64, u64) {
+        let state = self.lock_state();
+        (state.used(), state.capacity)
     }
 
     /// Sets whether to emulate a copy-on-write file system, where overwrites also need free space.
@@ -321,7 +338,7 @@ impl DiskState {
 
     fn used(&self) -> u64 {
         let named = self.names.values().filter_map(|id| self.files.get(id));
-        named.map(Content::len).sum()
+        named.map(Content::len).sum::<u64>() + self.external_bytes
     }
 
     /// Drops the files that no current, durable or pending name refers to.

@@ -9,8 +9,7 @@ use kontiki_types::GroupId;
 use tracing::error;
 
 use super::request::{StageRequest, Work};
-use crate::input::{FailOnPanic, Input};
-use crate::runtime::mailbox::InboxSender;
+use crate::input::{FailOnPanic, Input, LoopSender};
 use crate::runtime::monitor::Monitor;
 use crate::runtime::perturbation::{self, hand_over};
 use crate::runtime::spawn::spawn_thread;
@@ -64,7 +63,7 @@ impl SharedScheduler {
 pub(crate) struct ApplyHandle {
     scheduler: SharedScheduler,
     stage: Arc<Mutex<dyn AnyStage>>,
-    events: InboxSender<Input>,
+    events: LoopSender,
 }
 
 impl ApplyHandle {
@@ -72,7 +71,7 @@ impl ApplyHandle {
     pub(super) fn start(
         stage: Arc<Mutex<dyn AnyStage>>,
         scheduler: SharedScheduler,
-        events: InboxSender<Input>,
+        events: LoopSender,
     ) -> std::io::Result<Self> {
         let handle = Self { scheduler, stage, events };
         let thread = handle.clone();

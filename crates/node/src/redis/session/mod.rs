@@ -287,7 +287,7 @@ impl Drop for Session {
         self.connection.cancel_blocking(&mut requests);
         if !requests.is_empty() {
             let connection = self.connection.id();
-            self.node.local.events.send(Input::Requests { connection, requests, at: None });
+            self.node.local.events.send(Input::Requests { connection, requests });
         }
     }
 }

@@ -3,7 +3,7 @@
 use kontiki_resp::RequestParse;
 
 use super::Session;
-use crate::input::Input;
+use crate::input::{Input, LoopInput};
 use crate::runtime::clock;
 
 /// The maximum number of requests for which an idle connection keeps space.
@@ -74,6 +74,9 @@ impl Session {
         let next = Vec::with_capacity(self.requests.len().min(BATCH_CAPACITY_MAX));
         let requests = std::mem::replace(&mut self.requests, next);
         let at = self.queue_sampler.is_due().then_some(at);
-        self.node.local.events.send(Input::Requests { connection, requests, at });
+        self.node.local.events.send(match at {
+            None => Input::Requests { connection, requests }.into(),
+            Some(at) => LoopInput::SampledRequests { connection, requests, at },
+        });
     }
 }

@@ -1,24 +1,47 @@
 //! The node-wide rate limit for outgoing snapshots.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use kontiki_apply::Task;
+use kontiki_apply::scheduler::Work;
 use kontiki_types::Instant;
+
+use crate::context::Context;
 
 /// A byte rate limiter without bursts.
 pub(crate) struct Throttle {
     bytes_per_second: u64,
     /// The time at which all admitted bytes will have been sent at the rate.
     drained_at: Instant,
+    /// The delayed reads, each with its time. A transfer has only one chunk outstanding.
+    delayed: VecDeque<(Instant, Task)>,
 }
 
 impl Throttle {
     /// Creates a limiter. A rate of 0 means unlimited.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, drained_at: Instant(0) }
+        Self { bytes_per_second, drained_at: Instant(0), delayed: VecDeque::new() }
+    }
+
+    /// Returns the read of a chunk if it may run now. Otherwise a later poll submits it.
+    pub(crate) fn submit(&mut self, now: Instant, bytes: u64, read: Task) -> Option<Task> {
+        let wait = self.admit(now, bytes);
+        if wait.is_zero() {
+            return Some(read);
+        }
+        self.delayed.push_back((now + wait, read));
+        None
+    }
+
+    pub(crate) fn poll(&mut self, context: &mut Context) -> Instant {
+        let due = self.delayed.partition_point(|(at, _)| *at <= context.now);
+        self.delayed.drain(..due).for_each(|(_, read)| context.submit(Work::Task(read)));
+        self.delayed.front().map_or(Instant::MAX, |(at, _)| *at)
     }
 
     /// Admits `bytes`, and returns the delay before they may be sent.
-    pub(crate) fn admit(&mut self, now: Instant, bytes: u64) -> Duration {
+    fn admit(&mut self, now: Instant, bytes: u64) -> Duration {
         if self.bytes_per_second == 0 {
             return Duration::ZERO;
         }

@@ -1,0 +1,204 @@
+//! The translation of the core's effects into the driver's output.
+
+use kontiki_apply::scheduler::Work;
+use kontiki_apply::{LogRequest, Task};
+use kontiki_raft::Role;
+use kontiki_replica::membership::MembershipEvent;
+use kontiki_replica::ownership::{CONTROLLER, InitialOwnership};
+use kontiki_replica::{Effect, FIRST_GROUP};
+use kontiki_types::ClusterVersion;
+use tracing::{error, info, warn};
+
+use super::{Driver, Host, ITERATION_INTERVAL_MAX};
+use crate::clients::ClientAction;
+use crate::context::{Context, Requester};
+use crate::output::{Completion, Exit, Notice, Output, ScriptBatch};
+use crate::stage_request::StageRequest;
+
+impl Driver {
+    #[inline]
+    pub(super) fn dispatch(&mut self, effect: Effect) -> Result<(), Exit> {
+        let Context { core, now, output, .. } = &mut self.context;
+        let Output { notices, clients, scripts, log, work, answers, .. } = output;
+        let act = &mut |action| clients.push(action);
+        let mut run = |task| work.push(Work::Task(task));
+        match effect {
+            Effect::Persist { group, batch } => log.push(LogRequest::Write(group, batch)),
+            Effect::ReadEntries { group, to, from, max } => {
+                log.push(LogRequest::Read { group, to, from, max });
+            }
+            Effect::Apply { group, entries } => work.push(Work::Apply { group, entries }),
+            Effect::Expect { group, reads } => work.push(Work::Prefetch { group, reads }),
+            Effect::Query { group, log_time, reads } => {
+                work.push(Work::Query { group, log_time, reads });
+            }
+            Effect::Rehearse { group, batch, term, log_time, pace, left: time_left, writes } => {
+                let is_full = self.is_store_full;
+                scripts.push(ScriptBatch {
+                    group,
+                    batch,
+                    term,
+                    log_time,
+                    pace,
+                    time_left,
+                    is_full,
+                    writes,
+                });
+            }
+            Effect::Answer { caller, answer } => match Requester::of(caller) {
+                None => answers.push((caller, answer)),
+                Some(task) => self.on_task_answer((task, caller.ticket), answer),
+            },
+            Effect::Changed { caller, result } => {
+                notices.push(Notice::Completed(caller.ticket, Completion::Changed(result)));
+            }
+            Effect::Role { group, role, term, leader } => {
+                notices.push(Notice::Role { group, role, term, leader });
+                let led_term = (role == Role::Leader).then_some(term);
+                self.migrations.migrator(&self.context).role(group, led_term);
+                self.wake_tasks();
+            }
+
+            // Snapshots and replicas.
+            Effect::BuildSnapshot { group } => run(Task::BuildSnapshot { group }),
+            Effect::ReadChunk { group, to, meta, offset, max } => {
+                let bytes = meta.bytes.saturating_sub(offset).min(max as u64);
+                let read = Task::ReadChunk { group, to, meta, offset, max };
+                match self.throttle.submit(*now, bytes, read) {
+                    Some(read) => run(read),
+                    None => self.wake_tasks(),
+                }
+            }
+            Effect::WriteChunk { group, meta, offset, data } => {
+                run(Task::WriteChunk { group, meta, offset, data });
+            }
+            Effect::InstallSnapshot { group, meta } => run(Task::InstallSnapshot { group, meta }),
+            Effect::Create { group, member } => {
+                info!(%group, %member, "creating replica");
+                run(Task::Create { group, member });
+            }
+            Effect::Removed { group, member } => {
+                info!(%group, %member, "replica removed from its group");
+                self.clients.remove_replica(group, act);
+                // The log reports the deletion, which must not overtake the last entries' events.
+                work.push(StageRequest::Drain { group, member }.into());
+            }
+            Effect::RaiseDirectory(version) => run(Task::RaiseDirectory(version)),
+            Effect::Faulted { group } => {
+                return Err(Exit::Failed(format!("group {group}: the log has failed")));
+            }
+            Effect::Hush => notices.push(Notice::PauseIo),
+
+            // Pub/sub and client-side caches.
+            Effect::Publish(message) if message.is_control() => {
+                notices.push(Notice::ControlMessage(message));
+            }
+            Effect::Publish(message) => drop(self.clients.deliver(&message, act)),
+            Effect::Said(message) => drop(self.clients.publish(message, *now, act)),
+            Effect::Missed => {
+                self.clients.close_subscribers(act);
+                notices.push(Notice::MessagesLost);
+            }
+            Effect::Skipped => self.clients.on_entries_skipped(act),
+            Effect::Events(flags) => {
+                self.clients.set_events(flags);
+                notices.push(Notice::Events(core.event_setting()));
+            }
+            Effect::Traced(trace) => notices.push(Notice::ScriptTrace(trace)),
+
+            // `maxmemory`.
+            Effect::Limit(limit) => {
+                notices.push(Notice::Limit(limit));
+                run(Task::Limit(limit));
+            }
+            Effect::Full(is_full) => self.is_store_full = is_full,
+            Effect::Quota { group, bytes } => run(Task::Quota { group, bytes }),
+            Effect::ChooseVictims { group } => run(Task::ChooseVictims { group }),
+
+            // Peers.
+            Effect::Info(peer) => notices.push(Notice::PeerUpdated(Box::new(peer))),
+            Effect::Forget(peer) => notices.push(Notice::PeerForgotten(peer)),
+            Effect::Dismissed => notices.push(Notice::Removed),
+            Effect::Mismatch { group, from, to } => {
+                warn!(%group, %from, %to, "a peer addressed a different member on this node: \
+                    the data directory was replaced or the replica was removed");
+            }
+            Effect::Asked(_) => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn dispatch_membership_events(&mut self) -> Result<(), Exit> {
+        let context = &mut self.context;
+        for event in context.core.take_membership_events() {
+            match event {
+                MembershipEvent::Stale(proof) => {
+                    error!(
+                        proof,
+                        "the data directory is a stale copy; it neither votes nor serves"
+                    );
+                    return Err(Exit::Stale(proof));
+                }
+                MembershipEvent::BootstrapController(member, voters) => {
+                    info!(%member, "bootstrapping the controller");
+                    let (group, nodes) = (CONTROLLER, voters.iter().map(|it| it.node).collect());
+                    let beginning =
+                        InitialOwnership::AdoptingController { group: FIRST_GROUP, nodes };
+                    context.submit(StageRequest::InitialVoters { group, voters });
+                    context.submit(Work::Task(Task::Begin { group, member, beginning }));
+                }
+                event => context.notify(Notice::Membership(event)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Delivers the remote groups' invalidations, and has the apply stage collect keys for peers.
+    pub(super) fn poll_change_feeds(&mut self) {
+        let Context { core, output, .. } = &mut self.context;
+        self.clients.set_has_change_subscribers(core.has_change_subscribers());
+        self.clients.on_feed_output(core.take_feed_output(), &mut |it| output.clients.push(it));
+    }
+
+    /// Steps the cluster view if it has packets or is due, and dispatches its output.
+    pub(super) fn poll_view(&mut self, host: &dyn Host) {
+        let Context { core, now, routing, output, .. } = &mut self.context;
+        let packets = core.take_view_packets();
+        if packets.is_empty() && *now < self.poll_view_at {
+            return;
+        }
+        self.poll_view_at = *now + ITERATION_INTERVAL_MAX / 2;
+        let mut view = self.clients.view();
+        view.set_peers(&core.view_peers());
+        view.enable_leases(routing.cluster_version() >= ClusterVersion::FIFTH);
+        for (from, packet) in &packets {
+            view.receive(*from, packet, host.registry(), *now);
+        }
+        let mut polled = view.poll(&mut self.clients.subscriptions(), *now);
+        let name_bytes = view.peer_name_bytes();
+        drop(view);
+
+        if std::mem::replace(&mut self.peer_name_bytes, name_bytes) != name_bytes {
+            output.notices.push(Notice::PeerNameBytes(name_bytes));
+        }
+        core.set_tracking(!self.clients.tracking().is_off());
+        if polled.needs_change_feeds {
+            core.subscribe_to_changes();
+        }
+        for (to, packet) in &polled.packets {
+            core.send_view_packet(*to, packet);
+        }
+        for target in polled.lost_targets {
+            polled.invalidations.extend(self.clients.tracking().remove_connection(target));
+        }
+        if !polled.invalidations.is_empty() {
+            output.clients.push(ClientAction::Push(polled.invalidations));
+        }
+        if !polled.killed.is_empty() {
+            output.clients.push(ClientAction::Close(polled.killed));
+        }
+        if !polled.woken.is_empty() {
+            output.clients.push(ClientAction::Wake(polled.woken));
+        }
+    }
+}

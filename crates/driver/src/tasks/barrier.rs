@@ -1,0 +1,406 @@
+//! The snapshot barrier, which pauses cross-group transactions while a backup opens views of all
+//! groups.
+//!
+//! A barrier locks one key in each group ([`barrier_key`]), which keeps new transactions from
+//! preparing there, and waits for those that have prepared. Each lock is a lease, which its group
+//! releases after a second without renewal. The acquiring node renews the locks until any node
+//! releases them, or the pause reaches its limit. A lapsed lock is never recreated, so a barrier
+//! whose locks all exist has held without interruption.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_client::BARRIER_GROUPS_MAX;
+use kontiki_kv::command::{Read, Write};
+use kontiki_kv::{BarrierStatus, Control, InDoubt, Reply, Txn, TxnId, barrier_key, decode_field};
+use kontiki_net::proto::{Resting, RestingGroup};
+use kontiki_net::{Failure, FailureCode};
+use kontiki_replica::{Answer, Ask, RETENTION_MILLIS, SessionWrite, Target};
+use kontiki_types::injection::ServerBug;
+use kontiki_types::{ClientId, ClusterVersion, GroupId, Instant, LogTime, Seq, Slot};
+
+use crate::context::{Context, Requester};
+use crate::output::{Completion, Notice};
+
+/// The polling interval while a group's transactions drain.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The longest that a lock outlasts its last renewal: the lease, and the interval of the leader's
+/// scans for lapsed ones.
+const EXPIRY: Duration = Duration::from_millis(1250);
+
+/// The interval between renewals, a quarter of the lease.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The barriers that this node holds or releases, by the ticket of their call.
+pub(crate) struct Barriers {
+    pause_max: Duration,
+    held: BTreeMap<u64, HeldBarrier>,
+    releases: BTreeMap<u64, Release>,
+    requests: LockRequests,
+}
+
+struct HeldBarrier {
+    /// The reply to the call, until the barrier is established.
+    reply: Option<Resting>,
+    locks: Vec<HeldLock>,
+    deadline: Instant,
+}
+
+/// A barrier's lock in one group.
+#[derive(Clone)]
+struct GroupLock {
+    group: GroupId,
+    key: Bytes,
+    id: TxnId,
+}
+
+struct HeldLock {
+    lock: GroupLock,
+    phase: LockPhase,
+    /// The time of the next renewal, which is the maximum while there is no lease to renew.
+    renew_at: Instant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LockPhase {
+    Queued,
+    Acquiring,
+    /// The reads for transactions that hold locks are in flight. `is_busy` if one has found any.
+    Checking {
+        reads: u8,
+        is_busy: bool,
+    },
+    /// Transactions held locks, and the next check is at this time.
+    Draining(Instant),
+    Drained,
+}
+
+struct Release {
+    locks: Vec<GroupLock>,
+    remaining: usize,
+    /// Whether all locks so far were still held.
+    result: Result<bool, Failure>,
+}
+
+#[derive(Clone, Copy)]
+enum LockStep {
+    Acquire,
+    ReadLocks,
+    ReadPrepared,
+    /// A renewal, with the time of the next.
+    Renew(Instant),
+    /// The read that shows whether the lock has lasted until its release.
+    Verify,
+    Release,
+}
+
+/// A call's ticket, and the position of one of its locks.
+type LockId = (u64, usize);
+
+/// The requests in flight, by ticket.
+#[derive(Default)]
+struct LockRequests(BTreeMap<u64, (LockId, LockStep)>);
+
+impl Barriers {
+    pub(crate) fn new(request_timeout: Duration) -> Self {
+        let (held, releases, requests) = Default::default();
+        Self { pause_max: pause_max(request_timeout), held, releases, requests }
+    }
+
+    /// Starts to establish a barrier in all groups.
+    pub(crate) fn acquire(&mut self, context: &mut Context, call: u64) {
+        let groups = context.routing.configuration.as_ref().map_or(0, |it| it.groups().count());
+        if groups < 2 {
+            return complete(context, call, Completion::BarrierAcquired(Ok(Resting::default())));
+        }
+        if groups > BARRIER_GROUPS_MAX {
+            return complete(context, call, Completion::BarrierAcquired(Err(too_many_groups())));
+        }
+        let keys = context.routing.key_in_each_group(barrier_key).into_iter();
+        let client = context.new_session();
+        let barrier = Resting {
+            client_id: client.to_bytes().to_vec().into(),
+            groups: keys.map(|(group, key)| RestingGroup { group: group.0, key }).collect(),
+            epoch: context.routing.epoch().0,
+        };
+        let queued = |lock| HeldLock { lock, phase: LockPhase::Queued, renew_at: Instant::MAX };
+        let locks = locks_of(client, &barrier).map(queued).collect();
+        let deadline = context.now + self.pause_max;
+        self.held.insert(call, HeldBarrier { reply: Some(barrier), locks, deadline });
+        self.lock_next_groups(context, call);
+    }
+
+    /// Starts to release a barrier, and to find out whether it has held in all groups until now.
+    pub(crate) fn release(&mut self, context: &mut Context, call: u64, barrier: &Resting) {
+        let result = match barrier.client_id.as_ref().try_into().map(ClientId::from_bytes) {
+            Err(_) => {
+                Err(Failure::not_applied(FailureCode::Invalid, "client_id must have 20 bytes"))
+            }
+            Ok(_) if barrier.groups.len() > BARRIER_GROUPS_MAX => Err(too_many_groups()),
+            Ok(_) if barrier.groups.is_empty() => Ok(true),
+            Ok(client) => {
+                let locks: Vec<GroupLock> = locks_of(client, barrier).collect();
+                for (position, lock) in locks.iter().enumerate() {
+                    self.requests.send(context, (call, position), lock, LockStep::Verify);
+                }
+                let remaining = locks.len();
+                self.releases.insert(call, Release { locks, remaining, result: Ok(true) });
+                return;
+            }
+        };
+        complete(context, call, Completion::BarrierReleased(result));
+    }
+
+    pub(crate) fn poll(&mut self, context: &mut Context) -> Instant {
+        let (now, mut deadline, mut ended) = (context.now, Instant::MAX, Vec::new());
+        for (&call, barrier) in &mut self.held {
+            if barrier.deadline <= now {
+                let message =
+                    "cannot pause cross-group transactions in all groups within request-timeout";
+                ended.push((call, Some(Failure::may_retry(FailureCode::Conflict, message))));
+                continue;
+            }
+            deadline = deadline.min(barrier.deadline);
+            for (position, held) in barrier.locks.iter_mut().enumerate() {
+                match held.phase {
+                    LockPhase::Draining(at) if at <= now => {
+                        self.requests.check(context, (call, position), held);
+                    }
+                    LockPhase::Draining(at) => deadline = deadline.min(at),
+                    _ => {}
+                }
+                if held.renew_at <= now {
+                    held.renew_at = Instant::MAX;
+                    if has_version(context, ClusterVersion::FIFTH) {
+                        let step = LockStep::Renew(now + RENEWAL_INTERVAL);
+                        self.requests.send(context, (call, position), &held.lock, step);
+                    } else {
+                        ended.push((call, None));
+                    }
+                }
+                deadline = deadline.min(held.renew_at);
+            }
+        }
+        for (call, failure) in ended {
+            match failure {
+                Some(failure) => self.abort(context, call, failure),
+                None => self.on_lock_ended(context, call),
+            }
+        }
+        deadline
+    }
+
+    pub(crate) fn on_answer(&mut self, context: &mut Context, ticket: u64, answer: Answer) {
+        let Some((id, step)) = self.requests.0.remove(&ticket) else { return };
+        let reply = context.reply_of(answer);
+        if matches!(step, LockStep::Verify | LockStep::Release) {
+            self.advance_release(context, id, step, reply);
+        } else if let Err(failure) = self.advance_lock(context, id, step, reply) {
+            self.abort(context, id.0, failure);
+        }
+    }
+
+    fn advance_lock(
+        &mut self,
+        context: &mut Context,
+        (call, position): LockId,
+        step: LockStep,
+        reply: Result<Reply, Failure>,
+    ) -> Result<(), Failure> {
+        let Some(held) = self.held.get_mut(&call).and_then(|it| it.locks.get_mut(position)) else {
+            return Ok(());
+        };
+        let has_found_locks = match step {
+            LockStep::Acquire => {
+                reply?;
+                // Older groups cannot renew, so their lease ends by itself.
+                let is_renewable = has_version(context, ClusterVersion::FIFTH);
+                held.renew_at = context.now + if is_renewable { RENEWAL_INTERVAL } else { EXPIRY };
+                self.requests.check(context, (call, position), held);
+                return Ok(());
+            }
+            LockStep::Renew(next) => {
+                // After an error the lock may still exist, and the next renewal finds out.
+                held.renew_at = next;
+                if reply.is_ok_and(|reply| reply != Reply::Ok) {
+                    self.on_lock_ended(context, call);
+                }
+                return Ok(());
+            }
+            LockStep::ReadLocks => status(&reply?)?.has_older_locks,
+            _ => has_prepared_txns(&reply?)?,
+        };
+        if let LockPhase::Checking { reads, is_busy } = held.phase {
+            held.phase = match (reads - 1, is_busy || has_found_locks) {
+                (0, false) => LockPhase::Drained,
+                (0, true) => LockPhase::Draining(context.now + POLL_INTERVAL),
+                (reads, is_busy) => LockPhase::Checking { reads, is_busy },
+            };
+            self.lock_next_groups(context, call);
+        }
+        Ok(())
+    }
+
+    /// Takes the next locks once the earlier groups have drained, and replies once all have.
+    ///
+    /// The first group is locked alone, so that concurrent barriers queue there instead of
+    /// deadlocking. The others follow in parallel, since a transaction that meets a barrier aborts. At
+    /// cluster version 2 it would wait instead, holding locks in earlier groups, so each of those must
+    /// drain first.
+    fn lock_next_groups(&mut self, context: &mut Context, call: u64) {
+        let Some(HeldBarrier { reply, locks, .. }) = self.held.get_mut(&call) else { return };
+        let drained = locks.iter().take_while(|held| held.phase == LockPhase::Drained).count();
+        let Some(next) = locks.get(drained) else {
+            if let Some(reply) = reply.take() {
+                complete(context, call, Completion::BarrierAcquired(Ok(reply)));
+            }
+            return;
+        };
+        if next.phase == LockPhase::Queued {
+            let is_parallel = drained > 0 && has_version(context, ClusterVersion::THIRD);
+            let count = if is_parallel { locks.len() } else { 1 };
+            for (position, held) in locks.iter_mut().enumerate().skip(drained).take(count) {
+                held.phase = LockPhase::Acquiring;
+                self.requests.send(context, (call, position), &held.lock, LockStep::Acquire);
+            }
+        }
+    }
+
+    /// Stops holding a barrier of which a lock has lapsed or was released. An established one is left
+    /// to its caller's release.
+    fn on_lock_ended(&mut self, context: &mut Context, call: u64) {
+        if self.held.get(&call).is_some_and(|barrier| barrier.reply.is_some()) {
+            let message = "the snapshot barrier has lapsed";
+            self.abort(context, call, Failure::may_retry(FailureCode::Conflict, message));
+        }
+        self.held.remove(&call);
+    }
+
+    /// Releases a barrier's locks, and fails its call unless that has completed.
+    fn abort(&mut self, context: &mut Context, call: u64, failure: Failure) {
+        let Some(barrier) = self.held.remove(&call) else { return };
+        let requested = barrier.locks.iter().take_while(|held| held.phase != LockPhase::Queued);
+        for (position, held) in requested.enumerate() {
+            self.requests.send(context, (call, position), &held.lock, LockStep::Release);
+        }
+        if barrier.reply.is_some() {
+            complete(context, call, Completion::BarrierAcquired(Err(failure)));
+        }
+    }
+
+    fn advance_release(
+        &mut self,
+        context: &mut Context,
+        (call, position): LockId,
+        step: LockStep,
+        reply: Result<Reply, Failure>,
+    ) {
+        let Some(release) = self.releases.get_mut(&call) else { return };
+        if let (LockStep::Verify, Some(lock)) = (step, release.locks.get(position)) {
+            let is_held = reply.and_then(|reply| status(&reply)).map(|status| {
+                status.barriers.iter().any(|barrier| barrier.txn.id == lock.id)
+                    || ServerBug::BarrierLapseUnnoticed.is_injected()
+            });
+            if let Ok(has_lasted) = release.result {
+                release.result = is_held.map(|is_held| has_lasted && is_held);
+            }
+            return self.requests.send(context, (call, position), lock, LockStep::Release);
+        }
+        // If the release has failed, the lease lapses.
+        release.remaining -= 1;
+        if release.remaining == 0
+            && let Some(Release { result, .. }) = self.releases.remove(&call)
+        {
+            complete(context, call, Completion::BarrierReleased(result));
+        }
+    }
+}
+
+impl LockRequests {
+    /// Reads whether transactions still hold locks in the group.
+    fn check(&mut self, context: &mut Context, id: LockId, held: &mut HeldLock) {
+        let can_prepare = has_version(context, ClusterVersion::THIRD);
+        held.phase = LockPhase::Checking { reads: 1 + u8::from(can_prepare), is_busy: false };
+        self.send(context, id, &held.lock, LockStep::ReadLocks);
+        if can_prepare {
+            self.send(context, id, &held.lock, LockStep::ReadPrepared);
+        }
+    }
+
+    fn send(&mut self, context: &mut Context, id: LockId, lock: &GroupLock, step: LockStep) {
+        let (slot, now) = (Slot::of(&lock.key), context.log_time());
+        // A control entry is the only request of its client in the group.
+        let propose = |client: ClientId, control: Control| {
+            let write = Write::from(control);
+            Ask::Write(SessionWrite::new(&write, client, lock.id.seq, Seq(1), slot, now))
+        };
+        let ask = match step {
+            LockStep::Acquire => {
+                let deadline = LogTime(now.0.saturating_add(RETENTION_MILLIS));
+                let txn = Txn { id: lock.id, home: slot, deadline };
+                propose(lock.id.client, Control::AcquireBarrier(txn, lock.key.clone()))
+            }
+            LockStep::ReadLocks | LockStep::Verify => Ask::Read(Read::Unsettled {}),
+            LockStep::ReadPrepared => Ask::Read(Read::InDoubt {}),
+            LockStep::Renew(_) => propose(context.new_session(), Control::RenewBarrier(lock.id)),
+            LockStep::Release => {
+                propose(context.new_session(), Control::ReleaseBarrier(lock.id, lock.key.clone()))
+            }
+        };
+        let ticket = context.next_number();
+        self.0.insert(ticket, (id, step));
+        context.request((Requester::Barrier, ticket), Target::Group(lock.group), ask);
+    }
+}
+
+/// Returns how long a node holds a barrier. Even if it crashes at the end, the pause stays within
+/// `request_timeout`, unless that is shorter than two leases.
+fn pause_max(request_timeout: Duration) -> Duration {
+    request_timeout.saturating_sub(EXPIRY).max(request_timeout.min(EXPIRY))
+}
+
+fn locks_of(client: ClientId, barrier: &Resting) -> impl Iterator<Item = GroupLock> {
+    barrier.groups.iter().map(move |RestingGroup { group, key }| GroupLock {
+        group: GroupId(*group),
+        key: key.clone(),
+        id: TxnId { client, seq: Seq(u64::from(*group) + 1) },
+    })
+}
+
+fn has_version(context: &Context, version: ClusterVersion) -> bool {
+    context.routing.laggard.is_none_or(|laggard| laggard.level >= version)
+}
+
+fn status(reply: &Reply) -> Result<BarrierStatus, Failure> {
+    BarrierStatus::read(reply).map_err(|_| unexpected())
+}
+
+fn has_prepared_txns(reply: &Reply) -> Result<bool, Failure> {
+    let Reply::Bulk(bytes) = reply else { return Err(unexpected()) };
+    Ok(!decode_field::<InDoubt>(bytes).map_err(|_| unexpected())?.prepared.is_empty())
+}
+
+fn complete(context: &mut Context, call: u64, completion: Completion) {
+    context.notify(Notice::Completed(call, completion));
+}
+
+fn too_many_groups() -> Failure {
+    Failure::not_applied(FailureCode::Invalid, "too many groups for a snapshot barrier")
+}
+
+fn unexpected() -> Failure {
+    Failure::unknown(FailureCode::Internal, "the state machine gave an unexpected reply")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_leaves_time_for_an_abandoned_lease_to_lapse() {
+        let limit = |millis| pause_max(Duration::from_millis(millis)).as_millis();
+        assert_eq!([500, 2000, 5000, 30_000].map(limit), [500, 1250, 3750, 28_750]);
+    }
+}

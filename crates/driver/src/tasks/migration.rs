@@ -1,0 +1,74 @@
+//! The task that runs the [`Migrator`]: its requests go to the core, and its reads to the apply stage.
+
+use std::collections::VecDeque;
+
+use kontiki_replica::{Migrator, MigratorLimits, MigratorOutput, NodeInfo, Report, Target};
+use kontiki_types::{ClientId, Instant};
+
+use crate::context::{Context, Requester};
+use crate::output::Notice;
+use crate::stage_request::StageRequest;
+
+/// The migrator's connection number in its client id.
+const SESSION: u64 = u64::MAX;
+
+pub(crate) struct Migrations {
+    migrator: Migrator,
+    /// Whether migrations stop at each stage, for tests that kill nodes there.
+    has_failpoints: bool,
+    /// The report of the stage at which they have stopped, and the outputs behind it.
+    suspended_at: Option<Report>,
+    outputs: VecDeque<MigratorOutput>,
+}
+
+impl Migrations {
+    pub(crate) fn new(me: &NodeInfo, limits: MigratorLimits, has_failpoints: bool) -> Self {
+        let client = ClientId { incarnation: me.incarnation, boot: me.boot, connection: SESSION };
+        let migrator = Migrator::new(client, limits);
+        Self { migrator, has_failpoints, suspended_at: None, outputs: VecDeque::new() }
+    }
+
+    /// Returns the migrator, with its clocks set.
+    pub(crate) fn migrator(&mut self, context: &Context) -> &mut Migrator {
+        self.migrator.set_time(context.now, context.log_time());
+        &mut self.migrator
+    }
+
+    pub(crate) fn poll(&mut self, context: &mut Context) -> Instant {
+        if self.suspended_at.is_none() && self.outputs.is_empty() {
+            self.outputs = self.migrator(context).poll().into();
+        }
+        while self.suspended_at.is_none() {
+            let Some(output) = self.outputs.pop_front() else {
+                return self.migrator.next_deadline().max(Instant(context.now.0 + 1));
+            };
+            self.dispatch(context, output);
+        }
+        Instant::MAX
+    }
+
+    pub(crate) fn resume(&mut self, context: &mut Context) {
+        context.output.notices.extend(self.suspended_at.take().map(Notice::Migration));
+    }
+
+    fn dispatch(&mut self, context: &mut Context, output: MigratorOutput) {
+        match output {
+            MigratorOutput::Ask { ticket, to, ask } => {
+                context.request((Requester::Migration, ticket), Target::Group(to), ask);
+            }
+            MigratorOutput::Look { ticket, group, mut look } => {
+                look.set_clock(context.core.next_timestamp(group));
+                context.submit(StageRequest::Inspect { group, ticket, look });
+            }
+            MigratorOutput::Slow { group, slots } => context.core.throttle(group, slots),
+            MigratorOutput::Hush => context.core.pause_background_io(),
+            MigratorOutput::Report(report @ Report::Stage { side, stage, .. })
+                if self.has_failpoints =>
+            {
+                self.suspended_at = Some(report);
+                context.notify(Notice::Failpoint(side, stage));
+            }
+            MigratorOutput::Report(report) => context.notify(Notice::Migration(report)),
+        }
+    }
+}
