@@ -24,7 +24,7 @@ use kontiki_sim::timeline;
 use kontiki_sim::{mapreduce_cluster, oracle};
 use kontiki_terminal::check_outputs;
 use kontiki_terminal::progress::ProgressLine;
-use kontiki_types::injection::{HandoverBug, InjectedBug, PLANTABLE};
+use kontiki_types::injection::{HandoverBug, InjectedBug, PLANTABLE, ServerBug};
 
 /// Returns the swarm scenarios with their descriptions. The first is the default.
 fn swarms() -> [(SwarmConfig, &'static str); 4] {
@@ -132,6 +132,7 @@ impl SimArgs {
 enum Bug {
     Protocol(InjectedBug),
     Handover(HandoverBug),
+    Server(ServerBug),
 }
 
 impl Bug {
@@ -139,6 +140,7 @@ impl Bug {
         match self {
             Self::Protocol(bug) => Scenario::of(bug),
             Self::Handover(_) => Scenario::of_handovers(),
+            Self::Server(bug) => Scenario::of_server(bug),
         }
     }
 }
@@ -148,6 +150,7 @@ impl fmt::Display for Bug {
         f.write_str(match self {
             Self::Protocol(bug) => bug.name(),
             Self::Handover(bug) => bug.name(),
+            Self::Server(bug) => bug.name(),
         })
     }
 }
@@ -169,6 +172,7 @@ fn parse_voters(text: &str) -> Result<u64, String> {
 fn parse_bug(text: &str) -> Result<Bug, String> {
     let protocol = InjectedBug::ALL.iter().copied().map(Bug::Protocol);
     let all = protocol.chain(HandoverBug::ALL.iter().copied().map(Bug::Handover));
+    let all = all.chain(ServerBug::ALL.iter().copied().map(Bug::Server));
     all.clone().find(|bug| bug.to_string() == text).ok_or_else(|| {
         let names: Vec<_> = all.map(|bug| bug.to_string()).collect();
         format!("the injectable bugs are {}", names.join(", "))
@@ -188,6 +192,7 @@ fn inject_bug(bug: Bug) -> Result<()> {
             println!("injected bug: {bug}: {}", bug.about());
         }
         Bug::Handover(bug) => HandoverBug::inject(Some(bug)),
+        Bug::Server(bug) => ServerBug::inject(Some(bug)),
     }
     Ok(())
 }
@@ -542,6 +547,7 @@ mod tests {
     fn printed_commands_select_the_run_that_printed_them() {
         let protocol = InjectedBug::ALL.iter().map(|bug| bug.name());
         let bugs = protocol.chain(HandoverBug::ALL.iter().map(|bug| bug.name()));
+        let bugs = bugs.chain(ServerBug::ALL.iter().map(|bug| bug.name()));
         let names = swarms().map(|(config, _)| config.scenario_name());
         let mut choices: Vec<_> = names.iter().map(|name| format!("--scenario {name}")).collect();
         for bug in bugs {

@@ -14,14 +14,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 
+#[doc(hidden)]
+pub use kontiki_types::injection::ServerBug;
 pub use kontiki_types::injection::{HandoverBug, InjectedBug};
 
 use crate::invariants::{Checked, Violation};
 use crate::labs::Lab;
 use crate::mapreduce_cluster;
-use crate::oracle;
 use crate::scenarios::{BlockedClients, Upgrade};
 use crate::swarm::{self, SwarmConfig};
+use crate::{operations, oracle};
 
 /// The result of a successful search for an injected bug.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +97,20 @@ impl Scenario {
         }
     }
 
+    /// Returns the scenario for a bug that a released server has had.
+    pub fn of_server(bug: ServerBug) -> Self {
+        let listed = |list: &[Lab], name| Self {
+            lab: *list.iter().find(|lab| lab.name == name).expect("a listed scenario"),
+            swarm: None,
+        };
+        match bug {
+            ServerBug::BarrierLapseUnnoticed => swarm_with!(is_sharded),
+            ServerBug::ReplicaDeletesItself => listed(operations::SCENARIOS, "operations-shards"),
+            ServerBug::ScriptAtOldVersion => listed(oracle::SCENARIOS, "oracle-upgrade-previous"),
+            _ => swarm_with!(),
+        }
+    }
+
     /// Returns the scenario for all bugs in a hand-over between threads.
     pub fn of_handovers() -> Self {
         Self::named("oracle-shards", |seed| {
@@ -126,6 +142,12 @@ pub fn search(
 /// Like [`search`], for a bug in a hand-over between threads. It runs the oracle on three groups.
 pub fn search_handover(bug: HandoverBug, from: u64, bound: u64) -> Option<Found> {
     search_with(|| HandoverBug::inject(Some(bug)), from, bound, Scenario::of_handovers().lab.run)
+}
+
+/// Like [`search`], for a bug that a released server has had.
+#[doc(hidden)]
+pub fn search_server(bug: ServerBug, from: u64, bound: u64) -> Option<Found> {
+    search_with(|| ServerBug::inject(Some(bug)), from, bound, Scenario::of_server(bug).lab.run)
 }
 
 fn search_with(
@@ -171,6 +193,7 @@ impl Drop for InjectionGuard<'_> {
     fn drop(&mut self) {
         kontiki_types::injection::plant(None);
         HandoverBug::inject(None);
+        ServerBug::inject(None);
     }
 }
 

@@ -25,6 +25,7 @@
 
 #[doc(hidden)]
 mod compat;
+mod guarantees;
 pub mod history;
 pub mod injection;
 pub mod invariants;

@@ -1,6 +1,6 @@
 //! A simulated network with delay, loss, duplication, reordering, corruption and partitions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_types::{Instant, NodeId};
@@ -111,8 +111,23 @@ pub struct Network {
     cut: BTreeSet<(NodeId, NodeId)>,
     /// The directed links with an extra delay.
     slow: Vec<((NodeId, NodeId), Duration)>,
+    /// The bytes per second of each directed link, or 0 for no limit.
+    bandwidth: u64,
+    /// Whether a link without a fault keeps its messages in order, like a TCP connection.
+    is_ordered: bool,
+    links: BTreeMap<(NodeId, NodeId), Link>,
     random: Random,
     traffic: Traffic,
+}
+
+#[derive(Debug, Default)]
+struct Link {
+    /// The time at which the last message has left.
+    idle_at: Instant,
+    /// The latest arrival of any message.
+    last_arrival: Instant,
+    /// Whether the last message was lost or overtook another, or may be corrupt.
+    is_disturbed: bool,
 }
 
 impl Network {
@@ -120,13 +135,42 @@ impl Network {
     pub fn new(quality: Quality, random: Random) -> Self {
         let (cut, slow) = (BTreeSet::new(), Vec::new());
         let delays = quality.delays();
-        Self { quality, delays, cut, slow, random, traffic: Traffic::default() }
+        Self {
+            quality,
+            delays,
+            cut,
+            slow,
+            bandwidth: 0,
+            is_ordered: false,
+            links: BTreeMap::new(),
+            random,
+            traffic: Traffic::default(),
+        }
     }
 
     /// Changes the delays and fault rates.
     pub fn set_quality(&mut self, quality: Quality) {
         self.delays = quality.delays();
         self.quality = quality;
+    }
+
+    pub(crate) fn bandwidth(&self) -> u64 {
+        self.bandwidth
+    }
+
+    /// Limits each directed link to `bytes_per_second`.
+    pub(crate) fn set_bandwidth(&mut self, bytes_per_second: u64) {
+        self.bandwidth = bytes_per_second;
+    }
+
+    /// Reorders messages only while the delays vary by more than those of a good network.
+    pub(crate) fn keep_order(&mut self) {
+        self.is_ordered = true;
+    }
+
+    /// Returns whether the last message on a link arrives intact, and after all earlier ones.
+    pub(crate) fn is_in_order(&self, from: NodeId, to: NodeId) -> bool {
+        self.links.get(&(from, to)).is_none_or(|link| !link.is_disturbed)
     }
 
     /// Returns the traffic counters.
@@ -190,16 +234,32 @@ impl Network {
         self.traffic.bytes += bytes as u64;
         if !self.passes(from, to) || self.random.chance(self.quality.lost) {
             self.traffic.lost += 1;
+            if self.bandwidth > 0 {
+                self.links.entry((from, to)).or_default().is_disturbed = true;
+            }
             return Arrivals([None, None]);
         }
         let slow = self.slow.iter().find(|(pair, _)| *pair == (from, to));
         let extra_delay = slow.map_or(Duration::ZERO, |&(_, extra_delay)| {
             self.random.time(extra_delay / 4, extra_delay)
         });
-        let now = now + extra_delay;
         let is_duplicated = self.random.chance(self.quality.doubled);
-        let second = is_duplicated.then(|| Instant(now.0 + self.delay(kind)));
-        Arrivals([second, Some(Instant(now.0 + self.delay(kind)))])
+        let second = is_duplicated.then(|| self.delay(kind));
+        let delay = self.delay(kind);
+        let arrival = |leaves: Instant, delay: u64| Instant((leaves + extra_delay).0 + delay);
+        if self.bandwidth == 0 {
+            return Arrivals([second, Some(delay)].map(|delay| Some(arrival(now, delay?))));
+        }
+        let link = self.links.entry((from, to)).or_default();
+        link.idle_at = Instant(link.idle_at.max(now).0 + bytes as u64 * 1_000_000 / self.bandwidth);
+        let mut first = arrival(link.idle_at, delay);
+        if self.is_ordered && self.quality.delay_max <= Quality::good().delay_max {
+            first = first.max(link.last_arrival);
+        }
+        link.is_disturbed =
+            first < link.last_arrival || is_duplicated || self.quality.corrupted > 0;
+        link.last_arrival = link.last_arrival.max(first);
+        Arrivals([second.map(|delay| arrival(link.idle_at, delay)), Some(first)])
     }
 
     /// Decides whether to corrupt the current message. If so, returns the generator to corrupt it

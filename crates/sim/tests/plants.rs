@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use kontiki_sim::injection::{
-    HandoverBug, InjectedBug, SEEDS_MAX, run_of, search, search_handover,
+    HandoverBug, InjectedBug, SEEDS_MAX, ServerBug, run_of, search, search_handover, search_server,
 };
 use kontiki_sim::invariants::Checked;
 use kontiki_sim::oracle;
@@ -95,6 +95,21 @@ fn detects_handover_bugs() {
         let found = found.unwrap_or_else(|| panic!("{bug:?} is not found"));
         let (name, seeds) = (bug.name(), found.seed - first);
         println!("{name}: {seeds} seeds in {:.1?}: {}", start.elapsed(), found.violation.property);
+        assert!(found.passes_without, "seed {} also fails without {bug:?}", found.seed);
+    }
+}
+
+#[test]
+#[ignore = "nightly"]
+fn detects_server_bugs() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let first = first_seed();
+    for &bug in ServerBug::ALL {
+        let start = Instant::now();
+        let found = search_server(bug, first, SEEDS_MAX);
+        let found = found.unwrap_or_else(|| panic!("{bug:?} is not found"));
+        let (name, property) = (bug.name(), found.violation.property);
+        println!("{name}: {} seeds in {:.1?}: {property}", found.seeds, start.elapsed());
         assert!(found.passes_without, "seed {} also fails without {bug:?}", found.seed);
     }
 }

@@ -160,6 +160,7 @@ impl Trial {
             let mut ready = self.operator.members();
             ready.retain(|node| self.fleet.cluster.is_ready(*node));
             check_majorities(health, &ready)?;
+            self.fleet.guarantees.check_sentinel_served(&self.fleet.cluster, SETTLING_TIME / 2)?;
             ready.into_iter().try_for_each(|node| self.probe(node))?;
         }
         Ok(())

@@ -11,6 +11,7 @@ use kontiki_resp::Reply;
 use kontiki_types::{Instant, NodeId};
 
 use super::{AutomaticMoves, Fleet, Operator};
+use crate::guarantees::{GuaranteeClients, SETTLE_WITHIN};
 use crate::history::{Outcome, Request};
 use crate::invariants::{Checked, Violation};
 use crate::list_append::{Invocation, ListAppend};
@@ -26,10 +27,20 @@ const TICK: Duration = Duration::from_millis(50);
 /// The time that a poll gives the followers to reach the commit index that it first found.
 const CATCH_UP_TIME: Duration = Duration::from_millis(5);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const SHUTDOWN_WITHIN: Duration = Duration::from_secs(5);
+/// The longest background job, in the seeds that have slow ones: several election timeouts.
+const JOB_TIME_MAX: Duration = Duration::from_millis(600);
+/// Many times what a run needs, so it catches leaks.
+const DISK_CAPACITY: u64 = 1 << 30;
 
 pub(crate) struct SimulatedFleet {
     pub(crate) cluster: StoreCluster,
     pub(crate) workload: ListAppend,
+    pub(crate) guarantees: GuaranteeClients,
+    /// The share of the kills that are graceful shutdowns instead, per thousand.
+    graceful_permille: u64,
+    /// A violation during a shutdown, for the next run to report.
+    violation: Option<Violation>,
     clients: Vec<ClientId>,
     in_flight: BTreeMap<ClientId, Invocation>,
     /// The operator's client, and its last reply.
@@ -70,6 +81,7 @@ pub(super) fn run_automatic(seed: u64) -> Checked {
 }
 
 fn operate_with_log(mut operator: Operator<SimulatedFleet>, mut fleet: SimulatedFleet) -> Checked {
+    fleet.harshen();
     operate(&mut operator, &mut fleet).map_err(|Violation { property, seen }| {
         Violation::new(property, format!("{seen}\n  {}", operator.log().join("\n  ")))
     })
@@ -93,12 +105,17 @@ impl SimulatedFleet {
     }
 
     fn with_config(mut config: StoreConfig, random: &mut Random) -> Result<Self, Violation> {
-        config.group = GroupConfig { log_keep_bytes: 16 << 10, ..GroupConfig::default() };
+        // With a long log, new replicas replay it instead of installing a snapshot.
+        let log_keep_bytes = if random.chance(250) { 4 << 20 } else { 16 << 10 };
+        config.group = GroupConfig { log_keep_bytes, ..GroupConfig::default() };
         config.raft.quiesce_after = random.chance(800).then_some(config.raft.heartbeat);
         config.raft.commits_can_wait = true;
         let mut cluster = StoreCluster::managed(config, random.number())?;
         Ok(Self {
             workload: ListAppend::new(random.fork()),
+            guarantees: GuaranteeClients::sentinel_only(&mut cluster, random.fork()),
+            graceful_permille: 0,
+            violation: None,
             clients: (0..CLIENTS).map(|_| cluster.client(NodeId(1))).collect(),
             in_flight: BTreeMap::new(),
             probe: (cluster.client(NodeId(1)), None),
@@ -107,10 +124,29 @@ impl SimulatedFleet {
         })
     }
 
+    /// Adds slow jobs, slower links, graceful shutdowns and clients of further guarantees.
+    fn harshen(&mut self) {
+        let (mut random, cluster) = (self.cluster.fork_random(), &mut self.cluster);
+        cluster.network().set_bandwidth(4_000_000 << random.below(8));
+        cluster.set_disk_capacity(DISK_CAPACITY);
+        if random.chance(500) {
+            cluster.set_job_time_max(JOB_TIME_MAX);
+        }
+        self.guarantees = GuaranteeClients::new(cluster, 400, random);
+        self.graceful_permille = 300;
+    }
+
     /// Stops the workload, and checks its history and the replicas.
     pub(crate) fn finish(&mut self, members: &[NodeId]) -> Checked {
+        self.cluster.set_job_time_max(Duration::ZERO);
         self.run(Duration::from_secs(2))?;
         self.clients.clear();
+        self.guarantees.stop();
+        let end = self.cluster.now().max(self.cluster.slow_jobs_end()) + SETTLE_WITHIN;
+        while self.cluster.now() < end && self.guarantees.check_settled(&self.cluster).is_err() {
+            self.run(TICK)?;
+        }
+        self.guarantees.check_settled(&self.cluster)?;
         for &node in members.iter().cycle().take(2) {
             self.read_all(node)?;
         }
@@ -182,6 +218,15 @@ impl Fleet for SimulatedFleet {
     }
 
     fn kill(&mut self, node: NodeId) {
+        let permille = self.graceful_permille;
+        if self.cluster.random().chance(permille) {
+            self.cluster.shut_down(node);
+            let end = self.cluster.now() + SHUTDOWN_WITHIN;
+            while self.violation.is_none() && self.cluster.is_running(node) {
+                let overdue = || Violation::new("A node shuts down", format!("node {node} hangs"));
+                self.violation = self.run(TICK).err().or((end < self.cluster.now()).then(overdue));
+            }
+        }
         self.cluster.kill_managed(node);
     }
 
@@ -224,12 +269,14 @@ impl Fleet for SimulatedFleet {
     }
 
     fn run(&mut self, time: Duration) -> Checked {
+        self.violation.take().map_or(Ok(()), Err)?;
         let end = self.cluster.now() + time;
         while self.cluster.now() < end {
             if self.tick_at <= self.cluster.now() {
                 self.tick_at = self.cluster.now() + TICK;
                 self.cluster.run_management_tasks()?;
                 self.send_transaction();
+                self.guarantees.tick(&mut self.cluster)?;
             }
             self.cluster.run_until(end.min(self.tick_at), |_| false)?;
             for call in self.cluster.take_completed() {

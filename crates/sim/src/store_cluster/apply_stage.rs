@@ -5,47 +5,30 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kontiki_apply::scheduler::{self, Completion, DriverRequest, Executor, Slice};
+use kontiki_apply::scheduler::{self, Completion, Executor, Slice};
 use kontiki_apply::{
     BackgroundJob, Event, ImportResult, LogRequest, Offloaded, Outputs, Stage, StageError,
     StageErrorKind, Task,
 };
+use kontiki_driver::{ClientAction, ClientTables, Input, ScriptBatch, StageRequest};
 use kontiki_kv::command::functions::LibraryCache;
-use kontiki_kv::{Execution, Fetch, Machine, Store as _, execute_batch};
+use kontiki_kv::{Fetch, Machine, Store as _, execute_batch};
 use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_replica::ownership::owned_slots_of;
-use kontiki_replica::{
-    Answer, Caller, Inspection, InspectionResult, PendingRead, required_version,
-};
+use kontiki_replica::{Answer, Caller, PendingRead, ScriptTrace, required_version};
 use kontiki_script::Engine;
 use kontiki_storage::disk::SimDisk;
 use kontiki_storage::engine::{GroupStore, MemoryEngine, MemoryStore, Persist};
-use kontiki_types::{ClusterVersion, CollectBTree, GroupId, LogId, LogTime, Term};
+use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, LogId, LogTime};
 
 use super::execution::{Job, Lent, SimBase, SimGroups};
+use super::job_times::JobFrequency;
 use crate::random::{Random, mix};
 
-pub(super) type Work = scheduler::Work<Inspect>;
+pub(super) type Work = scheduler::Work<StageRequest>;
 
 /// An entry's id and command.
 type Payload = (LogId, Option<Bytes>);
-
-/// A read of a group's state by the migration driver.
-pub(super) struct Inspect {
-    pub(super) ticket: u64,
-    pub(super) group: GroupId,
-    pub(super) look: Box<Inspection>,
-}
-
-impl DriverRequest for Inspect {
-    fn group(&self) -> GroupId {
-        self.group
-    }
-
-    fn is_quick(&self) -> bool {
-        self.look.is_urgent()
-    }
-}
 
 /// Work that a real node runs on a thread other than the event loop and the apply thread.
 pub(super) enum Background {
@@ -58,7 +41,13 @@ pub(super) enum Background {
 /// The outputs of one run of the stage.
 #[derive(Default)]
 pub(super) struct StageOutput {
-    pub(super) events: Vec<Event>,
+    /// The results for the driver, in order.
+    pub(super) results: Vec<Input>,
+    pub(super) clients: Vec<ClientAction>,
+    /// The groups to flush.
+    pub(super) flushes: Vec<GroupId>,
+    /// The kind of the longest task that has run.
+    pub(super) task: Option<JobFrequency>,
     pub(super) background: Vec<Background>,
     /// The blocked group whose job has finished.
     pub(super) finished: Option<GroupId>,
@@ -66,22 +55,19 @@ pub(super) struct StageOutput {
     pub(super) log: Vec<LogRequest>,
     /// The applied entries, each with its group and the entry applied before it.
     pub(super) applied: Vec<(GroupId, LogId, Payload)>,
-    /// The results of speculative script execution.
-    pub(super) executions: Vec<(GroupId, (Term, u64), Execution)>,
     /// The batches that wait for an answer from another node.
     pub(super) suspended: Vec<(Job, GroupId, Fetch)>,
-    /// The results of the migration driver's state reads, by ticket.
-    pub(super) inspections: Vec<(u64, Option<InspectionResult>)>,
-    /// The number of installed snapshots that contained a migration in progress.
-    pub(super) installs_in_migration: u64,
+    /// The groups that have installed a snapshot, each with whether it has a migration in progress.
+    pub(super) installs: Vec<(GroupId, bool)>,
 }
 
 pub(super) struct ApplyStage {
     pub(super) stage: Stage<MemoryEngine, SimDisk>,
+    clients: Arc<ClientTables>,
     outputs: Outputs<MemoryEngine, SimDisk>,
     output: StageOutput,
     /// The offloaded entries. Each is applied when its state returns, so checks can read it until then.
-    offloaded: BTreeMap<GroupId, (Offloaded<MemoryStore>, Payload)>,
+    offloaded: BTreeMap<GroupId, (Offloaded<MemoryStore>, Payload, Option<Index>)>,
     imported: BTreeMap<GroupId, ImportResult<MemoryStore>>,
     /// How often, per mille, work takes the path of a large value or a slow disk, which simulated
     /// work rarely needs.
@@ -108,11 +94,13 @@ const ENTRY_BYTES_MAX: usize = 8 << 20;
 impl ApplyStage {
     pub(super) fn new(
         stage: Stage<MemoryEngine, SimDisk>,
+        clients: Arc<ClientTables>,
         newest: ClusterVersion,
         mut random: Random,
     ) -> Self {
         Self {
             stage,
+            clients,
             outputs: Outputs::default(),
             output: StageOutput::default(),
             offloaded: BTreeMap::new(),
@@ -163,8 +151,8 @@ impl ApplyStage {
 
     pub(super) fn run(
         &mut self,
-        slice: Slice<Inspect>,
-    ) -> Result<(Completion<Inspect>, StageOutput), StageError> {
+        slice: Slice<StageRequest>,
+    ) -> Result<(Completion<StageRequest>, StageOutput), StageError> {
         self.is_inline = slice.is_inline();
         Ok((slice.run(self)?, self.take_output()))
     }
@@ -179,7 +167,7 @@ impl ApplyStage {
                 self.imported.insert(import.group(), import.run());
             }
             Background::Job(BackgroundJob::Answer(read)) => match read.run()? {
-                answered if answered.0.is_internal() => {
+                answered if answered.0.is_in_event_loop() => {
                     self.outputs.events.push(Event::Answered(vec![answered]));
                 }
                 answered => self.output.answers.push(answered),
@@ -194,17 +182,22 @@ impl ApplyStage {
 
     fn take_output(&mut self) -> StageOutput {
         let Outputs { events, log, errands } = std::mem::take(&mut self.outputs);
-        let mut output = StageOutput { events, log, ..std::mem::take(&mut self.output) };
+        let mut output = StageOutput { log, ..std::mem::take(&mut self.output) };
         output.background.extend(errands.into_iter().map(Background::Job));
-        self.count_snapshots(&mut output);
+        events.iter().for_each(|event| self.count_snapshot(event, &mut output));
+        output.results.extend(events.into_iter().map(Input::Event));
         output
     }
 
-    /// Commits all states, unless an entry was applied since the last call.
-    pub(super) fn commit_if_quiet(&mut self) {
+    /// Garbage collects dead rows. Also commits all states, unless an entry was applied since the
+    /// last call.
+    pub(super) fn run_idle_work(&mut self) -> Result<(), String> {
         if !std::mem::take(&mut self.is_busy) {
             self.commit_all();
         }
+        let mut machines = self.stage.machines_mut().iter_mut();
+        machines
+            .try_for_each(|(_, it)| it.run_gc_step().map(drop).map_err(|error| error.to_string()))
     }
 
     /// Commits the states that are not offloaded.
@@ -221,12 +214,12 @@ impl ApplyStage {
         Some(Event::EnginePersisted { group, applied, of: persister.presence() })
     }
 
-    /// Reports the entries after `before` to the checkers. A contradiction, which a real node only
-    /// logs, fails the run.
+    /// Reports the entries after `before` to the clients and the checkers. A contradiction, which a
+    /// real node only logs, fails the run.
     fn record_applied(
         &mut self,
         group: GroupId,
-        mut before: LogId,
+        (mut before, published_after): (LogId, Option<Index>),
         entries: impl IntoIterator<Item = Payload>,
     ) -> Result<(), StageError> {
         for entry in entries {
@@ -234,15 +227,21 @@ impl ApplyStage {
                 self.output.applied.push((group, std::mem::replace(&mut before, entry.0), entry));
             }
         }
-        let machine = self.stage.machines_mut().get_mut(group);
-        match machine.and_then(|machine| machine.take_contradictions().pop()) {
+        let Some(machine) = self.stage.machines_mut().get_mut(group) else { return Ok(()) };
+        let act = &mut |action| self.output.clients.push(action);
+        self.output.results.extend(self.clients.finish_batch(
+            (group, machine),
+            published_after,
+            act,
+        ));
+        match machine.take_contradictions().pop() {
             Some(reason) => Err(StageError { group, reason, kind: StageErrorKind::Failure }),
             None => Ok(()),
         }
     }
 
     fn execute_job(&mut self, job: Job) -> Result<(), StageError> {
-        let (group, id, log_time, writes) = (job.group, job.id, job.log_time, job.writes.clone());
+        let ScriptBatch { group, term, batch, log_time, writes, .. } = job.batch.clone();
         let machines = self.stage.machines_mut();
         let version = machines.get(group).map(|machine| machine.cluster_version());
         self.lowest_script_version = self.lowest_script_version.into_iter().chain(version).min();
@@ -264,7 +263,11 @@ impl ApplyStage {
             Some(((remote, fetch), groups)) => {
                 self.output.suspended.push((groups.job, remote, fetch))
             }
-            None => self.output.executions.push((group, id, execution)),
+            None => {
+                let (id, execution, trace) =
+                    ((term, batch), Box::new(execution), ScriptTrace::default());
+                self.output.results.push(Input::Executed { group, id, execution, trace });
+            }
         }
         error.map_or(Ok(()), |error| Err(StageError::from_machine_error(group, &error)))
     }
@@ -288,35 +291,23 @@ impl ApplyStage {
         Err(StageError { group, reason, kind: StageErrorKind::Failure })
     }
 
-    fn count_snapshots(&mut self, output: &mut StageOutput) {
-        for event in &output.events {
-            match event {
-                Event::SnapshotBuilt { built: Some(_), .. } => self.snapshots_built += 1,
-                Event::SnapshotInstalled { group, state: Some(_), .. } => {
-                    self.snapshots_installed += 1;
-                    let machine = self.stage.machines().get(*group);
-                    let ownership = machine.and_then(|machine| machine.ownership());
-                    let owned_slots =
-                        ownership.and_then(|ownership| owned_slots_of(ownership).ok());
-                    let migrations = owned_slots
-                        .map_or(0, |owned| owned.exports().len() + owned.imports().len());
-                    output.installs_in_migration += u64::from(migrations > 0);
-                }
-                _ => {}
+    fn count_snapshot(&mut self, event: &Event, output: &mut StageOutput) {
+        match *event {
+            Event::SnapshotBuilt { built: Some(_), .. } => self.snapshots_built += 1,
+            Event::SnapshotInstalled { group, state: Some(_), .. } => {
+                self.snapshots_installed += 1;
+                let ownership = self.stage.machines().get(group).and_then(Machine::ownership);
+                let owned = ownership.and_then(|ownership| owned_slots_of(ownership).ok());
+                let is_migrating =
+                    owned.is_some_and(|it| it.exports().len() + it.imports().len() > 0);
+                output.installs.push((group, is_migrating));
             }
+            _ => {}
         }
-    }
-
-    /// Garbage collects dead rows, as the stage does when idle.
-    pub(super) fn collect_garbage(&mut self) -> Result<(), String> {
-        for (_, machine) in self.stage.machines_mut().iter_mut() {
-            machine.run_gc_step().map_err(|error| error.to_string())?;
-        }
-        Ok(())
     }
 }
 
-impl Executor<Inspect> for ApplyStage {
+impl Executor<StageRequest> for ApplyStage {
     fn applies_quickly(&self, group: GroupId, entries: &Entries<Bytes>) -> bool {
         self.stage.applies_quickly(group, entries)
             && !entries.iter().any(|entry| self.is_slow(group, entry))
@@ -348,6 +339,7 @@ impl Executor<Inspect> for ApplyStage {
         if self.random.chance(self.slow_permille) {
             batch.truncate(batch.partition_point(|(id, _)| id.index <= before.index) + 1);
         }
+        let before = (before, self.clients.begin_batch(&mut self.stage, group));
         let count = self.stage.apply_prefix(group, &batch, &mut self.outputs)?;
         self.record_applied(group, before, batch.into_iter().take(count)).map(|()| count)
     }
@@ -356,8 +348,9 @@ impl Executor<Inspect> for ApplyStage {
         let mut batch = Vec::new();
         self.stage.collect(group, entry, &mut batch);
         let Some(entry) = batch.pop() else { return false };
+        let published_after = self.clients.begin_batch(&mut self.stage, group);
         let Some(offloaded) = self.stage.offload(group, entry.clone()) else { return false };
-        self.offloaded.insert(group, (offloaded, entry));
+        self.offloaded.insert(group, (offloaded, entry, published_after));
         self.output.background.push(Background::LongWrite(group));
         true
     }
@@ -366,11 +359,12 @@ impl Executor<Inspect> for ApplyStage {
         if let Some(import) = self.imported.remove(&group) {
             return self.stage.finish_install(import, &mut self.outputs);
         }
-        let (offloaded, entry) = self.offloaded.remove(&group).expect("a blocked group has a job");
+        let (offloaded, entry, published_after) =
+            self.offloaded.remove(&group).expect("a blocked group has a job");
         self.check_supported(group, std::slice::from_ref(&entry))?;
         let before = offloaded.machine().applied();
         self.stage.finish_offload(offloaded.run(), &mut self.outputs)?;
-        self.record_applied(group, before, [entry])
+        self.record_applied(group, (before, published_after), [entry])
     }
 
     fn query(
@@ -387,14 +381,21 @@ impl Executor<Inspect> for ApplyStage {
     }
 
     fn run_task(&mut self, task: Task) -> Result<(), StageError> {
+        self.output.task = self.output.task.max(match task {
+            Task::ReadChunk { .. } | Task::WriteChunk { .. } => Some(JobFrequency::PerChunk),
+            Task::Create { .. } | Task::Begin { .. } | Task::Remove { .. } => {
+                Some(JobFrequency::Rare)
+            }
+            _ => None,
+        });
         self.stage.execute(task, &mut self.outputs)
     }
 
-    fn handle(&mut self, Inspect { ticket, group, look }: Inspect) -> Result<(), StageError> {
-        let machine = self.stage.machines_mut().get_mut(group);
-        let found = machine.map(|machine| look.run(machine)).transpose();
-        let found = found.map_err(|error| StageError::from_machine_error(group, &error))?;
-        self.output.inspections.push((ticket, found.flatten()));
+    fn handle(&mut self, request: StageRequest) -> Result<(), StageError> {
+        match request {
+            StageRequest::Flush { group } => self.output.flushes.push(group),
+            request => self.output.results.extend(request.execute(&mut self.stage)?),
+        }
         Ok(())
     }
 }

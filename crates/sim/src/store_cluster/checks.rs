@@ -2,9 +2,10 @@
 //! node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_raft::{PeerStatus, Raft, Role};
+use kontiki_raft::{Membership, PeerStatus, Raft, Role};
 use kontiki_types::{Index, Instant, LogId, Member, NodeId, Term};
 
 use super::shadow_log::{Change, ShadowLog};
@@ -36,6 +37,8 @@ pub(super) struct Checks {
     leases: LeaseExclusivity,
     state_machine_safety: StateMachineSafety,
     pub(super) cluster_version: GroupVersion,
+    /// The latest configuration that any replica has committed, with its entry.
+    committed_membership: Option<(LogId, Arc<Membership>)>,
     /// A shadow log for every member that ever existed, since its acknowledgements outlive it.
     shadow_logs: Vec<ShadowLog>,
     /// Each member's index among the shadow logs.
@@ -181,6 +184,11 @@ impl Checks {
                 format!("{me} uses the configuration of {id}, but has another entry at that index");
             return Err(Violation::new("The configuration in effect is in the log", message));
         }
+        if let Some((id, membership)) = raft.membership_at(commit)
+            && self.committed_membership.as_ref().is_none_or(|(known, _)| known.index < id.index)
+        {
+            self.committed_membership = Some((id, Arc::clone(membership)));
+        }
         let status = (role == Role::Leader).then(|| raft.status());
         let is_leader = status.is_some();
         if let Some(status) = &status {
@@ -239,6 +247,21 @@ impl Checks {
             }
         }
         Ok(())
+    }
+
+    /// Checks that the latest committed configuration lacks a member that is being deleted. The
+    /// member's own `replica` may have committed it in the current step.
+    pub(super) fn check_removal(&self, member: Member, replica: Option<&Raft<Bytes>>) -> Checked {
+        let known = self.committed_membership.as_ref().map(|(id, membership)| (*id, membership));
+        let own = replica.and_then(|raft| raft.membership_at(raft.commit()));
+        match known.into_iter().chain(own).max_by_key(|(id, _)| id.index) {
+            Some((id, membership)) if membership.contains(member) => {
+                let message =
+                    format!("{member} deletes itself, but the configuration of {id} has it");
+                Err(Violation::new("Only a committed configuration removes a replica", message))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the highest index known to be committed.

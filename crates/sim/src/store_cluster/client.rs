@@ -11,7 +11,7 @@ use kontiki_types::{GroupId, Instant, LogTime, NodeId};
 
 use kontiki_replica::{Answer, Ask, Target};
 
-use super::{Delivery, Event, GROUP, StoreCluster, describe};
+use super::{Delivery, Event, GROUP, StoreCluster, StreamEvent, describe};
 
 /// A simulated client's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,6 +95,11 @@ pub(super) struct Client {
     /// Incremented for each connection, to invalidate the events of earlier ones.
     pub(super) generation: u64,
     pub(super) in_flight: Option<PendingCall>,
+    /// Whether the client gets its replies as [stream events](StreamEvent), instead of as calls.
+    pub(super) is_stream: bool,
+    /// The segments in transit. Each delivery takes the first, so that they stay in order even if
+    /// a pause reorders the delivery events.
+    pub(super) segments: VecDeque<Vec<Vec<Bytes>>>,
     /// The earliest delivery time in each direction, which keeps the connection FIFO.
     commands_at: Instant,
     replies_at: Instant,
@@ -103,9 +108,6 @@ pub(super) struct Client {
 pub(super) struct PendingCall {
     started_at: Instant,
     sent: Vec<Instant>,
-    /// The segments in transit. Each delivery takes the first, so that they stay in order even if
-    /// a pause reorders the delivery events.
-    segments: VecDeque<Vec<Vec<Bytes>>>,
     expected_replies: usize,
     replies: Vec<Reply>,
     times: Vec<Instant>,
@@ -133,7 +135,16 @@ impl StoreCluster {
         let id = ClientId(self.clients.len() as u64 + 1);
         let (commands_at, replies_at) = (Instant(0), Instant(0));
         let (connection, in_flight) = (None, None);
-        let client = Client { node, connection, generation: 0, in_flight, commands_at, replies_at };
+        let client = Client {
+            node,
+            connection,
+            generation: 0,
+            in_flight,
+            is_stream: false,
+            segments: VecDeque::new(),
+            commands_at,
+            replies_at,
+        };
         self.clients.insert(id, client);
         id
     }
@@ -164,38 +175,30 @@ impl StoreCluster {
             return false;
         }
         let node = state.node;
-        let connection = state.connection.or_else(|| self.connect(client, node));
-        let Some(connection) = connection else { return false };
+        if state.connection.or_else(|| self.connect(client, node)).is_none() {
+            return false;
+        }
         let now = self.now;
         let Some(state) = self.clients.get_mut(&client) else { return false };
         let expected_replies = call.commands.len();
         state.in_flight = Some(PendingCall {
             started_at: now,
             sent: vec![now; expected_replies],
-            segments: VecDeque::new(),
             expected_replies,
             replies: Vec::new(),
             times: Vec::new(),
         });
-        let (generation, commands) = (state.generation, call.commands.clone());
-        let mut arrives_at =
-            self.client_reachable_at(node) + self.random.time(CLIENT_MIN, CLIENT_MAX);
-        let mut send = |commands, at| {
-            if let Some(call) = self.clients.get_mut(&client).and_then(|it| it.in_flight.as_mut()) {
-                call.segments.push_back(commands);
-            }
-            let arrives = Delivery::Commands { node, connection };
-            self.schedule.add(at, Event::Client { client, generation, delivery: arrives });
-        };
+        let commands = call.commands.clone();
+        let mut arrives_at = self.arrival_at(node);
         if commands.len() == 1 || self.random.chance(500) {
-            send(commands, arrives_at);
+            self.send_segment(client, commands, arrives_at);
             return true;
         }
         // Send each command in its own segment.
         let mut sent = Vec::new();
         let first_at = arrives_at;
         for command in commands {
-            send(vec![command], arrives_at);
+            self.send_segment(client, vec![command], arrives_at);
             sent.push(now + arrives_at.since(first_at));
             arrives_at = arrives_at + self.random.time(Duration::from_micros(1), SEGMENT_MAX);
         }
@@ -212,9 +215,27 @@ impl StoreCluster {
         std::mem::take(&mut self.completed_calls)
     }
 
-    fn connect(&mut self, client: ClientId, node: NodeId) -> Option<u64> {
+    /// Draws the time at which a client's message arrives at a node.
+    pub(super) fn arrival_at(&mut self, node: NodeId) -> Instant {
+        self.client_reachable_at(node) + self.random.time(CLIENT_MIN, CLIENT_MAX)
+    }
+
+    pub(super) fn send_segment(
+        &mut self,
+        client: ClientId,
+        commands: Vec<Vec<Bytes>>,
+        at: Instant,
+    ) {
+        let Some(state) = self.clients.get_mut(&client) else { return };
+        let Some(connection) = state.connection else { return };
+        state.segments.push_back(commands);
+        let delivery = Delivery::Commands { node: state.node, connection };
+        self.schedule.add(at, Event::Client { client, generation: state.generation, delivery });
+    }
+
+    pub(super) fn connect(&mut self, client: ClientId, node: NodeId) -> Option<u64> {
         let mut connection = None;
-        self.with_node(node, |node| connection = Some(node.connect()));
+        self.with_node(node, |node| connection = node.connect());
         let connection = connection?;
         self.connections.insert((node, connection), client);
         let state = self.clients.get_mut(&client)?;
@@ -249,8 +270,7 @@ impl StoreCluster {
                 if state.connection != Some(connection) {
                     return;
                 }
-                let segment = state.in_flight.as_mut().and_then(|call| call.segments.pop_front());
-                let Some(commands) = segment else { return };
+                let Some(commands) = state.segments.pop_front() else { return };
                 for args in &commands {
                     self.log_trace(|| {
                         format!("c{}->n{node} {}", client.0, describe::command(args))
@@ -258,6 +278,10 @@ impl StoreCluster {
                 }
                 let order = self.pipeline_order;
                 self.with_node(node, |node| node.commands(connection, commands, order));
+            }
+            Delivery::Closed => self.connection_lost(client),
+            Delivery::Reply(reply) if state.is_stream => {
+                self.stream_events.push((client, self.now, StreamEvent::Reply(reply)));
             }
             Delivery::Reply(reply) => {
                 let Some(in_flight) = &mut state.in_flight else { return };
@@ -272,9 +296,21 @@ impl StoreCluster {
 
     pub(super) fn send_reply(&mut self, node: NodeId, client: ClientId, reply: Reply) {
         self.log_trace(|| format!("n{node}->c{} {}", client.0, describe::reply(&reply)));
+        self.deliver(node, client, Delivery::Reply(reply));
+    }
+
+    /// Handles a connection that a node has closed. Its earlier replies still arrive.
+    pub(super) fn on_closed(&mut self, node: NodeId, connection: u64) {
+        if let Some(client) = self.connections.remove(&(node, connection)) {
+            self.log_trace(|| format!("n{node} disconnected c{}", client.0));
+            self.deliver(node, client, Delivery::Closed);
+        }
+    }
+
+    fn deliver(&mut self, node: NodeId, client: ClientId, arrives: Delivery) {
         let reachable_at = self.client_reachable_at(node);
         let Some(state) = self.clients.get_mut(&client) else { return };
-        let (generation, arrives) = (state.generation, Delivery::Reply(reply));
+        let generation = state.generation;
         // A constant delay keeps the replies in order.
         let arrives_at = state.replies_at.max(reachable_at + CLIENT_MIN);
         state.replies_at = arrives_at;
@@ -301,7 +337,7 @@ impl StoreCluster {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
         self.sessions.insert(ticket, Session { node });
-        let arrives_at = self.client_reachable_at(node) + self.random.time(CLIENT_MIN, CLIENT_MAX);
+        let arrives_at = self.arrival_at(node);
         self.schedule.add(arrives_at, Event::Request { node, ticket, to, ask: Box::new(ask) });
         Some(ticket)
     }
@@ -318,7 +354,7 @@ impl StoreCluster {
 
     /// Returns the log time that a running node reports to clients.
     pub fn log_time_of(&self, node: NodeId) -> Option<LogTime> {
-        let log_time = self.nodes.get(&node)?.running.as_ref()?.core.latest_log_time();
+        let log_time = self.nodes.get(&node)?.running.as_ref()?.core().latest_log_time();
         // Like a real node, fall back to the wall clock until there is a log time.
         Some(if log_time == LogTime(0) { self.clocks(node).1 } else { log_time })
     }
@@ -342,7 +378,7 @@ impl StoreCluster {
 
     /// Returns the log time of `group` at a node; see [`StoreCluster::log_time_of`].
     pub fn log_time_in(&self, group: GroupId, node: NodeId) -> Option<LogTime> {
-        let log_time = self.nodes.get(&node)?.running.as_ref()?.core.log_time(group);
+        let log_time = self.nodes.get(&node)?.running.as_ref()?.core().log_time(group);
         // Like a real node, fall back to the wall clock until there is a log time.
         Some(if log_time == LogTime(0) { self.clocks(node).1 } else { log_time })
     }
@@ -371,6 +407,7 @@ impl StoreCluster {
 
     /// Fails the outstanding native requests of a node that went down.
     pub(super) fn fail_sessions(&mut self, node: NodeId) {
+        self.calls.retain(|_, (at, result)| *at != node || result.is_some());
         let lost = self.sessions.iter().filter(|(_, session)| session.node == node);
         for ticket in lost.map(|(&ticket, _)| ticket).collect::<Vec<_>>() {
             self.schedule.add(self.now + CLIENT_MIN, Event::Response { ticket, answer: None });
@@ -379,7 +416,10 @@ impl StoreCluster {
 
     pub(super) fn connection_lost(&mut self, client: ClientId) {
         if let Some(state) = self.clients.get_mut(&client) {
-            state.connection = None;
+            if state.connection.take().is_some() && state.is_stream {
+                self.stream_events.push((client, self.now, StreamEvent::Closed));
+            }
+            state.segments.clear();
             // Discard the replies still in flight.
             state.generation += 1;
         }

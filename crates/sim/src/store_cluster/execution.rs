@@ -7,21 +7,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use kontiki_driver::ScriptBatch;
 use kontiki_kv::command::functions::LibraryCache;
 use kontiki_kv::{Access, Base, Fetch, Fetched, Groups, Machine, MachineError, encode_field};
 use kontiki_replica::RoutingTable;
 use kontiki_storage::engine::MemoryStore;
-use kontiki_types::{GroupId, Index, LogTime, NodeId, Slot, Term};
+use kontiki_types::{GroupId, Index, NodeId, Slot};
 
 /// A batch to execute.
 pub(super) struct Job {
-    pub(super) group: GroupId,
-    pub(super) id: (Term, u64),
-    pub(super) log_time: LogTime,
-    pub(super) writes: Vec<Bytes>,
+    pub(super) batch: ScriptBatch,
     pub(super) node: NodeId,
     pub(super) routing: Arc<RoutingTable>,
-    pub(super) is_full: bool,
     /// The answers from other nodes, by group and encoded request. `None` if a request has failed.
     pub(super) answers: BTreeMap<(GroupId, Bytes), Option<Fetched>>,
 }
@@ -49,14 +46,14 @@ impl SimGroups {
     fn look(&self, group: GroupId, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
         let mut lent = self.lent();
         let result =
-            lent.machines.get(&group).map(|state| state.inspect_at(self.job.log_time, look));
+            lent.machines.get(&group).map(|state| state.inspect_at(self.job.batch.log_time, look));
         result.is_some_and(|result| result.map_err(|error| lent.error = Some(error)).is_ok())
     }
 }
 
 impl Groups for SimGroups {
     fn own(&self) -> GroupId {
-        self.job.group
+        self.job.batch.group
     }
 
     fn libraries(&self) -> Option<&LibraryCache> {
@@ -108,7 +105,7 @@ impl Base for SimBase {
     }
 
     fn is_full(&self) -> bool {
-        self.0.job.is_full
+        self.0.job.batch.is_full
     }
 
     fn groups(&self) -> Option<Arc<dyn Groups>> {

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_apply::Event;
+use kontiki_driver::{Exit, Input, ShutdownPhase};
 use kontiki_kv::Access;
+use kontiki_replica::EventSetting;
 use kontiki_storage::disk::{Crash, SimDisk};
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, NodeId, Slot};
 
-use super::node::Input;
 use super::{GROUP, Node, StoreCluster, startup};
 use crate::invariants::Violation;
 use crate::random::Random;
@@ -34,12 +35,17 @@ impl Node {
             clock: super::NodeClock::default(),
             is_excused: false,
             lost_states: BTreeSet::new(),
+            events: EventSetting::default(),
+            message_counts: Vec::new(),
+            disturbed_at: None,
+            has_crashed: false,
+            skipped_at: None,
         }
     }
 
     /// Returns the cluster version of the node's directory, as known to its peers.
-    fn cluster_version(&self) -> ClusterVersion {
-        self.running.as_ref().map_or(self.cluster_version, |running| running.core.me().level)
+    pub(super) fn cluster_version(&self) -> ClusterVersion {
+        self.running.as_ref().map_or(self.cluster_version, |running| running.core().me().level)
     }
 }
 
@@ -86,7 +92,7 @@ impl StoreCluster {
     /// Makes the next sync of a node's log take `time`.
     pub fn stall_disk(&mut self, node: NodeId, time: Duration) {
         if let Some(running) = self.nodes.get_mut(&node).and_then(|node| node.running.as_mut()) {
-            running.stall(time);
+            running.log.stall(time);
         }
     }
 
@@ -106,12 +112,15 @@ impl StoreCluster {
 
     /// Returns whether a node has a log write queued or in flight.
     pub fn is_log_busy(&self, node: NodeId) -> bool {
-        self.nodes[&node].running.as_ref().is_some_and(|running| running.is_log_busy())
+        self.nodes[&node].running.as_ref().is_some_and(|running| running.log.is_busy())
     }
 
     /// Returns whether a node's log has pending writes or an unsealed last batch.
     pub fn is_writing(&self, node: NodeId) -> bool {
-        self.nodes[&node].running.as_ref().is_some_and(|running| running.is_writing())
+        self.nodes[&node]
+            .running
+            .as_ref()
+            .is_some_and(|running| running.log.is_busy() || running.log.unsealed().is_some())
     }
 
     /// Sets whether a node may exit or fail to start, because its disk was tampered with.
@@ -137,7 +146,15 @@ impl StoreCluster {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.generation += 1;
         node.cluster_version = node.cluster_version();
-        if let Some(running) = node.running.take() {
+        let was_running = node.running.is_some();
+        let is_graceful =
+            node.running.as_ref().is_some_and(|it| it.shutdown == ShutdownPhase::Done);
+        if let Some(mut running) = node.running.take() {
+            node.has_crashed = !is_graceful;
+            // The counts are not synced.
+            let survives = matches!(crash, Crash::KeepAll | Crash::Kill(_));
+            node.message_counts =
+                running.message_counts.take().filter(|_| survives).unwrap_or_default();
             let disk = node.disk.clone();
             node.engine = Some(running.lose_power(&disk, &mut self.random));
         }
@@ -156,10 +173,36 @@ impl StoreCluster {
             self.connection_lost(client);
         }
         self.fail_sessions(id);
+        if was_running && !is_graceful {
+            self.nodes.values_mut().for_each(|node| node.disturbed_at = Some(self.now));
+        }
+        // Peers notice a power loss only by its silence.
+        if was_running && matches!(crash, Crash::KeepAll | Crash::Kill(_)) {
+            self.report_connection(id, false);
+        }
     }
 
-    /// Handles a node's fatal error, which is a violation unless the node is excused.
-    pub(super) fn on_exit(&mut self, id: NodeId, error: String) {
+    /// Starts a node's graceful shutdown.
+    pub(crate) fn shut_down(&mut self, id: NodeId) {
+        self.with_node(id, |node| node.input(Input::Shutdown));
+    }
+
+    /// Handles the end of a node's event loop. An error is a violation unless the node is excused.
+    pub(super) fn on_exit(&mut self, id: NodeId, exit: Exit) {
+        let error = match exit {
+            Exit::Stopped { counts, .. } => {
+                self.save_peers(id);
+                self.crash(id, Crash::KeepAll);
+                return self
+                    .nodes
+                    .get_mut(&id)
+                    .into_iter()
+                    .for_each(|it| it.message_counts.clone_from(&counts));
+            }
+            Exit::Stale(proof) => return self.on_stale(id, &proof),
+            Exit::Failed(error) => error,
+            exit => format!("{exit:?}"),
+        };
         self.log_trace(|| format!("n{id} exited: {error}"));
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.running.is_some()) else {
             return;
@@ -178,43 +221,48 @@ impl StoreCluster {
     /// # Errors
     /// The node refuses to start.
     pub fn start(&mut self, id: NodeId) -> Result<(), String> {
-        let peers = self.nodes.iter().filter(|&(&other, _)| other != id);
-        let info = |(&id, node): (&NodeId, &Node)| {
-            startup::info(id, node.incarnation, node.cluster_version())
-        };
-        let managed = self.managed.get(&id);
-        let peers = managed.map_or_else(|| peers.map(info).collect(), |it| it.peers.clone());
-        let peers = (peers, managed.is_some());
-        let (now, wall) = self.clocks(id);
-        let Some(node) = self.nodes.get_mut(&id) else { return Err(format!("there is no {id}")) };
-        if node.running.is_some() {
+        if self.nodes.get(&id).ok_or_else(|| format!("there is no {id}"))?.running.is_some() {
             return Ok(());
         }
-        // Clone the engine, so that a failed start does not lose the state.
-        let engine = node.engine.as_ref().map_or_else(MemoryEngine::new, MemoryEngine::deep_clone);
-        let disk = node.disk.clone();
-        let clocks = (now, wall);
-        let lost_states = &node.lost_states;
-        let storage = (disk, engine, lost_states);
-        let version = (id, node.max_version);
-        let opened = startup::open(&self.config, version, storage, peers, clocks, &mut self.random);
-        let mut running = opened.map_err(|error| {
-            let seed = self.random.number();
-            if let Some(node) = self.nodes.get_mut(&id) {
-                // The process exits, which releases its files and locks.
-                node.disk = node.disk.crash(Crash::Kill(seed));
-            }
+        let (opened, seed) = (self.open_node(id), self.random.number());
+        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
+        let running = opened.map_err(|error| {
+            // The process exits, which releases its files and locks.
+            node.disk = node.disk.crash(Crash::Kill(seed));
             format!("{id} cannot start: {error}")
         })?;
-        running.set_clock(now, wall);
-        running.checks_health = self.checks_health;
-        running.start();
-        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        node.engine = None;
-        node.running = Some(running);
+        let is_restart = node.generation > 0;
+        (node.engine, node.running, node.message_counts) = (None, Some(running), Vec::new());
+        if is_restart {
+            // Only now can the peers find out that they have missed messages of the last boot.
+            self.nodes.values_mut().for_each(|node| node.disturbed_at = Some(self.now));
+            self.report_connection(id, true);
+        }
         self.log_trace(|| format!("n{id} started"));
         self.process_outputs(id);
         Ok(())
+    }
+
+    /// Sets the capacity of all present and future disks, which logs, states and snapshots use up.
+    pub(crate) fn set_disk_capacity(&mut self, bytes: u64) {
+        self.disk_capacity = bytes;
+        self.nodes.values().for_each(|node| node.disk.set_capacity(bytes));
+    }
+
+    pub(crate) fn disk_capacity(&self) -> u64 {
+        self.disk_capacity
+    }
+
+    /// Lets background jobs take up to `max`. One beyond an election timeout counts as a fault.
+    pub(crate) fn set_job_time_max(&mut self, max: Duration) {
+        self.job_times.max = max;
+        let running = self.nodes.values_mut().filter_map(|node| node.running.as_mut());
+        running.for_each(|node| node.job_times = self.job_times);
+    }
+
+    /// Returns the end of the last job that counts as a fault.
+    pub(crate) fn slow_jobs_end(&self) -> Instant {
+        self.slow_jobs_end
     }
 
     /// Commits all states, so that [`StoreCluster::state_bytes`] includes every applied entry.
@@ -232,9 +280,31 @@ impl StoreCluster {
         node.ok_or("the node is down")?.stage.corrupt_row(group, key)
     }
 
+    /// Corrupts a stopped node's stored state of a group. Returns whether it had any.
+    pub fn damage_state(&mut self, id: NodeId, group: GroupId) -> bool {
+        let Some(node) = self.nodes.get_mut(&id) else { return false };
+        let is_damaged = node.engine.as_mut().is_some_and(|engine| engine.damage(group));
+        if is_damaged {
+            node.lost_states.insert(group);
+        }
+        is_damaged
+    }
+
+    /// Makes the next `calls` accesses to a stopped node's state files fail when it restarts.
+    pub fn fail_state_accesses(&mut self, id: NodeId, calls: u32) {
+        if let Some(engine) = self.nodes.get(&id).and_then(|node| node.engine.as_ref()) {
+            engine.inject_failures(calls);
+        }
+    }
+
+    /// Returns whether any replica's state is corrupt or lost.
+    pub fn has_lost_states(&self) -> bool {
+        self.nodes.values().any(|node| !node.lost_states.is_empty())
+    }
+
     /// Sets whether a node assumes that reads block on the disk, and so forwards them to leaders.
     pub(crate) fn set_reads_slow(&mut self, node: NodeId, slow: bool) {
-        self.with_node(node, |node| node.core.set_reads_slow(slow));
+        self.with_node(node, |node| node.reads_are_slow = slow);
     }
 
     /// Makes the leader of the key's group evict it, as if `maxmemory` had chosen it.
@@ -265,6 +335,7 @@ impl StoreCluster {
     pub fn wipe(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.disk = SimDisk::new();
+        node.disk.set_capacity(self.disk_capacity);
         node.engine = Some(MemoryEngine::new());
         node.lost_states.clear();
     }

@@ -21,7 +21,7 @@ use crate::invariants::{Checked, Violation};
 const DIFFERENCES_MAX: usize = 8;
 
 impl StoreCluster {
-    fn node(&self, node: NodeId) -> Option<&Running> {
+    pub(super) fn node(&self, node: NodeId) -> Option<&Running> {
         self.nodes.get(&node)?.running.as_ref()
     }
 
@@ -32,7 +32,7 @@ impl StoreCluster {
 
     /// Returns the nodes that a running node knows, each with whether it is believed to be alive.
     pub(crate) fn known_nodes(&self, node: NodeId) -> Option<Vec<(NodeInfo, bool)>> {
-        Some(self.node(node)?.core.nodes())
+        Some(self.node(node)?.core().nodes())
     }
 
     /// Returns whether all replicas on running nodes are at least at a cluster version.
@@ -64,7 +64,7 @@ impl StoreCluster {
 
     /// Returns [`StoreCluster::status`] for `group`.
     pub fn status_of(&self, group: GroupId, node: NodeId) -> Option<GroupStatus> {
-        let statuses = self.node(node)?.core.statuses();
+        let statuses = self.node(node)?.core().statuses();
         statuses.into_iter().find(|status| status.group == group)
     }
 
@@ -75,7 +75,7 @@ impl StoreCluster {
 
     /// Returns [`StoreCluster::membership`] for `group`.
     pub fn membership_of(&self, group: GroupId, node: NodeId) -> Option<Arc<Membership>> {
-        Some(self.node(node)?.core.replica(group)?.status().membership)
+        Some(self.node(node)?.core().replica(group)?.status().membership)
     }
 
     /// Returns whether a running node has a replica of any group.
@@ -84,7 +84,7 @@ impl StoreCluster {
     }
 
     pub(super) fn has_replica(&self, group: GroupId, node: NodeId) -> bool {
-        self.node(node).is_some_and(|node| node.core.replica(group).is_some())
+        self.node(node).is_some_and(|node| node.core().replica(group).is_some())
     }
 
     /// Returns the term of a running node's replica.
@@ -94,7 +94,7 @@ impl StoreCluster {
 
     /// Returns [`StoreCluster::term`] for `group`.
     pub fn term_of(&self, group: GroupId, node: NodeId) -> Option<Term> {
-        Some(self.node(node)?.core.replica(group)?.term())
+        Some(self.node(node)?.core().replica(group)?.term())
     }
 
     /// Returns the leader with the highest term, if any.
@@ -105,7 +105,7 @@ impl StoreCluster {
     /// Returns [`StoreCluster::leader`] for `group`.
     pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         let leaders = self.nodes.iter().filter_map(|(&id, node)| {
-            let replica = node.running.as_ref()?.core.replica(group)?;
+            let replica = node.running.as_ref()?.core().replica(group)?;
             (replica.role() == Role::Leader).then(|| (replica.term(), id))
         });
         leaders.max().map(|(_, id)| id)

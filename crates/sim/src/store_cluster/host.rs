@@ -1,99 +1,133 @@
-//! The `Host` implementation that simulated nodes give their connections.
+//! The state that a simulated node shares with its connections, and their `Host`.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_driver::metadata::{MetadataView, reaches_majority};
+use kontiki_driver::{ClientAction, ClientTables};
+use kontiki_kv::Reply;
+use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::host::{
     AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PipelineOrder, PubSub, ServerConfig,
     Telemetry, Topology,
 };
 use kontiki_replica::{
-    Coordination, Core, Description, KillFilter, Redirect, RedisMode, RoutingTable,
+    ClusterView, Coordination, Description, Invalidations, KillFilter, Message, Port, Redirect,
+    RedisMode, RoutingTable, Subscriptions, Tracking,
 };
 use kontiki_types::{Instant, LogTime, NodeId};
 
 use crate::random::Random;
 
-/// A snapshot of a node's clocks and routing table. Settings and admin commands are stubs.
-pub(super) struct SimHost<'a> {
-    id: NodeId,
-    coordination: Coordination,
-    log_time: LogTime,
-    wall: LogTime,
-    now: Instant,
-    random: RefCell<&'a mut Random>,
-    routing_table: &'a Arc<RoutingTable>,
-    pub(super) pipeline_order: PipelineOrder,
+/// The state that the event loop has published. Settings and admin commands are stubs.
+pub(super) struct SimHost {
+    pub(super) id: NodeId,
+    pub(super) clients: Arc<ClientTables>,
+    pub(super) request_timeout: Duration,
+    pub(super) random: RefCell<Random>,
+    pub(super) published: Published,
 }
 
-impl<'a> SimHost<'a> {
-    /// Creates a host from the node's current clock readings.
-    pub(super) fn new(
-        core: &Core,
-        ((now, wall), log_time): ((Instant, LogTime), LogTime),
-        random: RefCell<&'a mut Random>,
-        routing_table: &'a Arc<RoutingTable>,
-    ) -> Self {
-        Self {
-            id: core.me().id,
-            coordination: core.coordination(),
-            log_time,
-            wall,
-            now,
-            random,
-            routing_table,
-            pipeline_order: PipelineOrder::default(),
+#[derive(Default)]
+pub(super) struct Published {
+    pub(super) now: Instant,
+    pub(super) wall: LogTime,
+    /// The core's log time, and the time of that reading.
+    pub(super) log_time: (LogTime, Instant),
+    pub(super) coordination: Coordination,
+    pub(super) routing: Arc<RoutingTable>,
+    pub(super) knows_topology: bool,
+    pub(super) health: Arc<ClusterHealth>,
+    pub(super) pipeline_order: PipelineOrder,
+    pub(super) disconnected_peers: BTreeSet<NodeId>,
+    pub(super) metadata: RefCell<MetadataView>,
+    /// Whether the driver's copy of the metadata is outdated.
+    pub(super) has_new_metadata: Cell<bool>,
+    /// The actions that connections have caused, for the node to execute.
+    pub(super) actions: RefCell<Vec<ClientAction>>,
+}
+
+impl SimHost {
+    /// Runs `change`, which returns whether it has changed anything.
+    pub(super) fn modify_metadata(&self, change: impl FnOnce(&mut MetadataView) -> bool) {
+        if change(&mut self.published.metadata.borrow_mut()) {
+            self.published.has_new_metadata.set(true);
+        }
+    }
+
+    pub(super) fn act(&self, action: ClientAction) {
+        self.published.actions.borrow_mut().push(action);
+    }
+}
+
+impl Clock for SimHost {
+    fn now(&self) -> Instant {
+        self.published.now
+    }
+
+    fn wall_clock(&self) -> Duration {
+        Duration::from_millis(self.published.wall.0)
+    }
+
+    fn log_time(&self) -> LogTime {
+        match self.published.log_time {
+            (LogTime(0), _) => self.published.wall,
+            (time, at) => LogTime(time.0.saturating_add(self.now().since(at).as_millis() as u64)),
         }
     }
 }
 
-impl Clock for SimHost<'_> {
-    fn now(&self) -> Instant {
-        self.now
-    }
-
-    fn wall_clock(&self) -> Duration {
-        Duration::from_millis(self.wall.0)
-    }
-
-    fn log_time(&self) -> LogTime {
-        self.log_time
-    }
-}
-
-impl Entropy for SimHost<'_> {
+impl Entropy for SimHost {
     fn random(&self) -> u64 {
         self.random.borrow_mut().number()
     }
 }
 
-impl Topology for SimHost<'_> {
+impl Topology for SimHost {
     fn node_id(&self) -> NodeId {
         self.id
     }
 
     fn routing_table(&self) -> Arc<RoutingTable> {
-        Arc::clone(self.routing_table)
+        Arc::clone(&self.published.routing)
+    }
+
+    fn knows_topology(&self) -> bool {
+        self.published.knows_topology
     }
 
     fn coordination(&self) -> Coordination {
-        self.coordination
+        self.published.coordination
     }
 
     fn replicas_in_quorum(&self) -> usize {
         1
     }
+
+    /// Answers any subcommand with the master's node id.
+    fn sentinel_command(&self, _args: &[Bytes], _port: Port) -> Reply {
+        let Published { routing, health, disconnected_peers, metadata, .. } = &self.published;
+        self.modify_metadata(|view| view.propose_master(routing));
+        let master = metadata.borrow().master(routing, health, disconnected_peers);
+        let master = master.filter(|_| reaches_majority(routing));
+        master.map_or(Reply::NilArray, |master| Reply::Integer(master.id.0 as i64))
+    }
 }
 
-impl ServerConfig for SimHost<'_> {
+impl ServerConfig for SimHost {
+    fn request_timeout(&self) -> Duration {
+        self.request_timeout
+    }
+
     fn redirect(&self) -> Redirect {
         Redirect::Auto
     }
 
     fn pipeline_order(&self) -> PipelineOrder {
-        self.pipeline_order
+        self.published.pipeline_order
     }
 
     fn config_get(&self, _patterns: &[Bytes]) -> Vec<(String, String)> {
@@ -108,13 +142,13 @@ impl ServerConfig for SimHost<'_> {
     }
 }
 
-impl AccessControl for SimHost<'_> {
+impl AccessControl for SimHost {
     fn authenticate(&self, _user: &[u8], _password: &[u8]) -> Option<bool> {
         None
     }
 }
 
-impl ClientRegistry for SimHost<'_> {
+impl ClientRegistry for SimHost {
     fn update_client(&self, _id: u64, _description: &Description) {}
 
     fn client_list(&self, _ids: &[u64], _kind: Option<&str>) -> String {
@@ -126,11 +160,35 @@ impl ClientRegistry for SimHost<'_> {
     }
 }
 
-impl PubSub for SimHost<'_> {}
+impl PubSub for SimHost {
+    fn with_subscriptions(&self, f: &mut dyn FnMut(&mut Subscriptions)) {
+        f(&mut self.clients.subscriptions());
+    }
 
-impl Monitoring for SimHost<'_> {}
+    fn with_cluster_view(&self, f: &mut dyn FnMut(&mut ClusterView)) {
+        self.clients.update_view(f, &mut |action| self.act(action));
+    }
 
-impl Telemetry for SimHost<'_> {
+    fn publish(&self, message: Message) -> usize {
+        self.clients.publish(message, self.now(), &mut |action| self.act(action))
+    }
+
+    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> Invalidations) {
+        self.clients.update_tracking(f, &mut |action| self.act(action));
+    }
+
+    fn observes_key(&self, key: &[u8]) -> bool {
+        self.clients.observes_key(key)
+    }
+
+    fn observes_all_keys(&self) -> bool {
+        self.clients.observes_all_keys()
+    }
+}
+
+impl Monitoring for SimHost {}
+
+impl Telemetry for SimHost {
     fn info(&self, _mode: RedisMode, _sections: &[String]) -> String {
         String::new()
     }

@@ -1,10 +1,8 @@
-//! Groups joining and leaving a sharded store.
-//!
-//! Replicas are bootstrapped and removed as by a real node's placement task. The caller picks the
-//! node that bootstraps a group; the claim protocol by which real nodes agree on it is not
-//! simulated.
+//! Groups that join and leave a store without automatic membership, whose scenario places the
+//! replicas. With automatic membership, the nodes' drivers do all this.
 
 use kontiki_apply::notes::INITIAL_REPLICA;
+use kontiki_driver::Input;
 use kontiki_replica::FIRST_GROUP;
 use kontiki_replica::ownership::{BEGINS_AFTER, CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::{first_replica, generation_of};
@@ -13,7 +11,6 @@ use kontiki_types::{GroupId, Member, NodeId, ReplicaId};
 
 use super::StoreCluster;
 use super::checks::Checks;
-use super::node::Input;
 
 impl StoreCluster {
     /// Returns the store's current groups: the initial and joined ones, minus those that have left.
@@ -74,13 +71,13 @@ impl StoreCluster {
             return;
         };
         let has_left = running.stage.stage.directory().is_removed(group, replica);
-        if has_left || running.core.replica(group).is_some() {
+        if has_left || running.core().replica(group).is_some() {
             return;
         }
-        self.begin_generation(group, generation_of(replica));
         let member = Member::new(node, self.incarnation(node), replica);
-        self.log_trace(|| format!("g{group} n{node} bootstrapped its replica"));
-        self.with_node(node, |node| node.input(Input::Bootstrap { group, member, beginning }));
+        self.with_node(node, |node| {
+            node.input(Input::Bootstrap { group, member, initial_state: beginning })
+        });
     }
 
     pub(super) fn begin_generation(&mut self, group: GroupId, generation: u64) {
@@ -108,6 +105,7 @@ impl StoreCluster {
     /// Deletes a replica without a membership change, as releases up to 0.5.0 could.
     #[cfg(test)]
     pub(crate) fn delete_replica(&mut self, group: GroupId, member: Member) {
+        self.deleted.push((group, member));
         self.with_node(member.node, |node| node.input(Input::Remove { group, member }));
     }
 
@@ -120,7 +118,7 @@ impl StoreCluster {
         let Some(running) = running else { return Vec::new() };
         let groups = running.stage.stage.machines().keys().filter(|group| *group != CONTROLLER);
         let members =
-            groups.filter_map(|group| Some((group, running.core.replica(group)?.status().me)));
+            groups.filter_map(|group| Some((group, running.core().replica(group)?.status().me)));
         let generation = |group: GroupId| configuration.group(group).map(|entry| entry.joined);
         members
             .filter(|(group, member)| generation(*group) != Some(generation_of(member.replica)))

@@ -12,6 +12,9 @@ use kontiki_types::Instant;
 
 use crate::random::Random;
 
+/// The capacity of a new disk.
+pub(super) const UNLIMITED_CAPACITY: u64 = u64::MAX / 2;
+
 /// A disk's sync latency.
 #[derive(Clone, Debug)]
 pub struct DiskSpeed {
@@ -43,6 +46,7 @@ impl DiskSpeed {
 /// operation, which covers every partial state, synced or not.
 pub(super) struct LogStage {
     log: Log<SimDisk>,
+    disk: SimDisk,
     speed: DiskSpeed,
     random: Random,
     waiting: Vec<LogRequest>,
@@ -90,13 +94,14 @@ impl LogDriver for LogStage {
 
 impl LogStage {
     pub(super) fn new(
-        log: Log<SimDisk>,
+        (log, disk): (Log<SimDisk>, SimDisk),
         snapshots: Snapshots<SimDisk>,
         speed: DiskSpeed,
         random: Random,
     ) -> Self {
         Self {
             log,
+            disk,
             speed,
             random,
             waiting: Vec::new(),
@@ -184,8 +189,15 @@ impl LogStage {
     }
 
     /// Preallocates segments and refreshes the free disk space. Called periodically. Returns the
-    /// space status if it changed.
-    pub(super) fn refresh_space(&mut self) -> Option<StorageSpace> {
+    /// space status if it changed, and the free bytes.
+    pub(super) fn refresh_space(
+        &mut self,
+        state_bytes: impl FnOnce() -> u64,
+    ) -> (Option<StorageSpace>, u64) {
+        // Measuring the states is slow, and pointless on a disk that they cannot fill.
+        if self.disk.usage().1 < UNLIMITED_CAPACITY {
+            self.disk.set_external_bytes(state_bytes());
+        }
         let spares = self.log.spares();
         if spares.needs_fill() {
             // As on a real node, errors are ignored: the log allocates missing segments on demand.
@@ -193,7 +205,9 @@ impl LogStage {
         }
         self.log.refresh_space();
         let space = if self.is_full { StorageSpace::Reserved } else { self.log.storage_space() };
-        (std::mem::replace(&mut self.space, space) != space).then_some(space)
+        let changed = (std::mem::replace(&mut self.space, space) != space).then_some(space);
+        let (used, capacity) = self.disk.usage();
+        (changed, capacity.saturating_sub(used))
     }
 
     /// Returns whether any work is queued or in flight.

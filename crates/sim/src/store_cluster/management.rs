@@ -1,27 +1,26 @@
 //! Nodes with automatic membership. Their cores run the roster, the planner and the fence.
 //!
 //! This module stands in for what a real node does over gRPC: discovery, the transport's handshake,
-//! introductions, the exchange of settings, and health polls.
+//! introductions and health polls.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use kontiki_driver::Input;
+use kontiki_driver::metadata::successor;
 use kontiki_health::Survey;
+use kontiki_net::PeerEvent;
+use kontiki_net::proto::NodeProfile;
 use kontiki_replica::discovery::{
     Discovery, DiscoveryStep, InitialLayout, PeerStatus, Registration,
 };
-use kontiki_replica::membership::{
-    AutomationSettings, ClusterSettings, MembershipEvent, NodeSettings, NodeState, RosterChange,
-};
-use kontiki_replica::ownership::CONTROLLER;
+use kontiki_replica::membership::{AutomationSettings, MembershipEvent, NodeState, RosterChange};
 use kontiki_replica::{Core, NodeInfo};
-use kontiki_shard::GroupRef;
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::{Crash, SimDisk};
 use kontiki_storage::engine::MemoryEngine;
-use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId};
+use kontiki_types::{CollectBTree, Incarnation, NodeId};
 
-use super::node::Input;
 use super::{StoreCluster, StoreConfig, startup};
 use crate::invariants::{Checked, Violation};
 
@@ -37,17 +36,14 @@ pub(super) struct Managed {
     pub(super) is_old_copy: bool,
     /// The discovery of a node that runs without a usable directory.
     discovery: Option<Discovery>,
-    /// The settings that the core has received.
-    settings: ClusterSettings,
 }
 
 /// The nodes' common settings for automatic moves.
 #[derive(Default)]
 pub(super) struct AutomationSetup {
-    settings: AutomationSettings,
+    pub(super) settings: AutomationSettings,
     /// The number of zones, over which the nodes are dealt by id. 0 for none.
     zones: u64,
-    claims: BTreeMap<GroupId, (NodeId, Incarnation)>,
 }
 
 /// A copy of a node's disk.
@@ -79,12 +75,9 @@ impl StoreCluster {
         }
         let is_formatted = Directory::is_formatted(self.disk(id), Path::new(startup::DIRECTORY));
         let managed = self.managed.entry(id).or_default();
-        (managed.cluster_size, managed.settings) = (cluster_size, ClusterSettings::default());
+        managed.cluster_size = cluster_size;
         if is_formatted.unwrap_or(false) && !managed.is_stale {
-            self.start(id).map_err(|error| Violation::new("A node starts", error))?;
-            let automation = self.automation.settings;
-            self.with_core(id, move |core| core.set_automation(automation));
-            return Ok(());
+            return self.start(id).map_err(|error| Violation::new("A node starts", error));
         }
         let discovery = Discovery::new(id, Incarnation(0), layout(cluster_size));
         let discovery = managed.discovery.insert(discovery);
@@ -95,11 +88,17 @@ impl StoreCluster {
     }
 
     pub(crate) fn kill_managed(&mut self, id: NodeId) {
-        let peers = self.peers_of(id);
-        let managed = self.managed.entry(id).or_default();
-        (managed.peers, managed.discovery) = (peers, None);
+        self.save_peers(id);
         let crash = Crash::Seed(self.random.number());
         self.crash(id, crash);
+    }
+
+    /// Records the peers of a node that is about to stop, and ends its discovery.
+    pub(super) fn save_peers(&mut self, id: NodeId) {
+        if let Some(peers) = self.managed.contains_key(&id).then(|| self.peers_of(id)) {
+            let managed = self.managed.entry(id).or_default();
+            (managed.peers, managed.discovery) = (peers, None);
+        }
     }
 
     pub(crate) fn copy_disk(&self, id: NodeId) -> DiskImage {
@@ -130,7 +129,7 @@ impl StoreCluster {
 
     /// Requests a node's removal. Returns whether the roster shows an earlier request.
     pub(crate) fn decommission(&mut self, via: NodeId, id: NodeId) -> bool {
-        self.with_core(via, move |core| core.change_roster(id, RosterChange::Decommission));
+        self.input(via, Input::ChangeRoster(id, RosterChange::Decommission));
         self.core(via).is_some_and(|core| match core.roster().state(id) {
             Some(NodeState::Removed) => core.nodes().iter().all(|(info, _)| info.id != id),
             state => state == Some(NodeState::Leaving),
@@ -138,18 +137,32 @@ impl StoreCluster {
     }
 
     pub(crate) fn set_replicas(&mut self, replicas: usize) {
-        self.replicas = Some(replicas);
+        self.replicas = successor(self.replicas, replicas as u64);
+        let register = self.replicas;
+        for id in self.running() {
+            self.with_node(id, |node| {
+                node.host.modify_metadata(|view| {
+                    std::mem::replace(&mut view.own.replicas, register) != register
+                });
+                node.wake();
+            });
+        }
     }
 
-    /// Sets `groups`, `replace-after` and the number of zones. Must precede the first management tasks.
+    /// Sets `groups`, `replace-after` and the number of zones. Must precede the first step.
     pub(crate) fn automate(&mut self, settings: AutomationSettings, zones: u64) {
         (self.automation.settings, self.automation.zones) = (settings, zones);
+        for id in self.running() {
+            let Some(own) = self.core(id).map(|core| self.profile(core.me())) else { continue };
+            self.with_node(id, |node| node.host.published.metadata.borrow_mut().own = own);
+            self.input(id, Input::Automation(settings));
+        }
     }
 
     /// Requests a pause of automatic moves, or its end. Returns whether the roster shows that.
     pub(crate) fn set_paused(&mut self, via: NodeId, is_paused: bool) -> bool {
         let change = if is_paused { RosterChange::Pause } else { RosterChange::Resume };
-        self.with_core(via, move |core| core.change_roster(via, change));
+        self.input(via, Input::ChangeRoster(via, change));
         self.core(via).is_some_and(|core| core.roster().is_paused() == is_paused)
     }
 
@@ -168,13 +181,8 @@ impl StoreCluster {
 
     /// Returns the running nodes that know whether the store is sharded.
     pub(crate) fn serving_nodes(&self) -> Vec<NodeId> {
-        let running =
-            self.nodes.iter().filter_map(|(id, node)| Some((*id, node.running.as_ref()?)));
-        let knowing = running.filter(|(_, it)| {
-            it.routing_table.is_sharded()
-                || self.config.shards == 0 && self.configuration().is_none()
-        });
-        knowing.map(|(id, _)| id).collect()
+        let knows = |id: &NodeId| self.node(*id).is_some_and(|it| it.host.published.knows_topology);
+        self.running().into_iter().filter(knows).collect()
     }
 
     /// Checks that no node keeps a voter that its group has removed.
@@ -203,28 +211,7 @@ impl StoreCluster {
         {
             self.dial(from, to);
         }
-        self.serving_nodes().into_iter().for_each(|id| self.exchange_settings(id));
-        self.bootstrap_joined_groups();
-        self.remove_departed_groups();
         Ok(())
-    }
-
-    /// Bootstraps each new group on the first data directory that claims it.
-    fn bootstrap_joined_groups(&mut self) {
-        let configuration = self.configuration();
-        for (id, group) in
-            configuration.iter().flat_map(|it| it.groups()).filter(|(_, it)| it.joined > 0)
-        {
-            let Some(&first) = group.nodes.first().filter(|node| self.is_running(**node)) else {
-                continue;
-            };
-            let claim = (first, self.incarnation(first));
-            let (node, incarnation) = *self.automation.claims.entry(id).or_insert(claim);
-            // The controller honours a claim only until the group reports other voters.
-            if self.incarnation(node) == incarnation && !self.highest_applied.contains_key(&id) {
-                self.bootstrap_group(GroupRef { id, joined: group.joined }, node);
-            }
-        }
     }
 
     /// Returns whether the transport delivers frames: the sender has the receiver's address, and
@@ -245,22 +232,20 @@ impl StoreCluster {
                     saved.map_err(|it| Violation::new("A disk is writable", it.to_string())),
                 );
             }
-            MembershipEvent::Stale(proof) if !self.managed[&id].is_old_copy => {
-                let message = format!("node {id} stops, because {proof}");
-                self.check(Err(Violation::new("Only an old copy counts as stale", message)));
-            }
-            MembershipEvent::Stale(_) => {
-                self.kill_managed(id);
-                self.managed.entry(id).or_default().is_stale = true;
-                let started = self.start_managed(id, self.managed[&id].cluster_size);
-                self.check(started);
-            }
-            MembershipEvent::BootstrapController(member, voters) => {
-                self.begin_generation(CONTROLLER, 0);
-                self.with_node(id, |node| node.input(Input::BootstrapController(member, voters)));
-            }
             event => self.log_trace(|| format!("n{id} membership: {event:?}")),
         }
+    }
+
+    /// Restarts a node that has found its directory to be a stale copy.
+    pub(super) fn on_stale(&mut self, id: NodeId, proof: &str) {
+        if !self.managed[&id].is_old_copy {
+            let message = format!("node {id} stops, because {proof}");
+            return self.check(Err(Violation::new("Only an old copy counts as stale", message)));
+        }
+        self.kill_managed(id);
+        self.managed.entry(id).or_default().is_stale = true;
+        let started = self.start_managed(id, self.managed[&id].cluster_size);
+        self.check(started);
     }
 
     fn dial(&mut self, from: NodeId, to: NodeId) {
@@ -269,34 +254,28 @@ impl StoreCluster {
             return;
         }
         if callee.roster().removed().any(|it| it == (from, caller.me().incarnation)) {
-            self.kill_managed(from);
+            self.input(from, Input::Peer(PeerEvent::RemovedBy(to, String::new())));
         } else if !self.is_connected(from, to) {
             let (caller, callee) = (caller.me().clone(), callee.me().clone());
-            self.with_core(to, |core| core.introduced(caller));
-            self.with_core(from, |core| core.introduced(callee));
+            self.input(to, Input::PeerHello(caller));
+            self.input(from, Input::PeerHello(callee));
         }
     }
 
-    fn exchange_settings(&mut self, id: NodeId) {
-        let mut settings = self.managed[&id].settings.clone();
-        settings.replicas = self.replicas;
-        for peer in self.running().into_iter().filter(|peer| self.is_connected(id, *peer)) {
-            let (incarnation, cluster_size) =
-                (self.incarnation(peer), self.managed[&peer].cluster_size);
-            let zone = peer
+    /// Returns the profile with which a node starts.
+    pub(super) fn profile(&self, me: &NodeInfo) -> NodeProfile {
+        NodeProfile {
+            node: me.id.0,
+            incarnation: me.incarnation.0,
+            zone: me
+                .id
                 .0
                 .checked_rem(self.automation.zones)
                 .map(|it| it.to_string())
-                .unwrap_or_default();
-            settings.nodes.insert(peer, NodeSettings { incarnation, zone, cluster_size });
-        }
-        if settings != self.managed[&id].settings {
-            self.managed.entry(id).or_default().settings = settings.clone();
-            let automation = self.automation.settings;
-            self.with_core(id, move |core| {
-                core.set_automation(automation);
-                core.set_cluster_settings(settings);
-            });
+                .unwrap_or_default(),
+            cluster_size: self.managed.get(&me.id).map_or(0, |managed| managed.cluster_size),
+            replicas: self.replicas,
+            ..NodeProfile::default()
         }
     }
 
@@ -357,11 +336,7 @@ impl StoreCluster {
     }
 
     fn core(&self, id: NodeId) -> Option<&Core> {
-        Some(&self.nodes.get(&id)?.running.as_ref()?.core)
-    }
-
-    fn with_core(&mut self, id: NodeId, call: impl FnOnce(&mut Core) + Send + 'static) {
-        self.with_node(id, |node| node.input(Input::Call(Box::new(call))));
+        Some(self.node(id)?.core())
     }
 }
 

@@ -1,7 +1,7 @@
 //! A cluster of complete nodes, on one thread and in virtual time. The production code runs against
 //! simulated clients, disks and a simulated network.
 //!
-//! A node consists of the `replica` crate's `Core` and `Connection`s, the write-ahead log on a disk
+//! A node consists of the server's `Driver` and `Connection`s, the write-ahead log on a disk
 //! that loses unsynced writes, and the state machine on the in-memory engine. The seed determines
 //! the latency of every message and every step: an event loop iteration, a sync, or a run of the
 //! apply stage.
@@ -15,31 +15,34 @@ mod execution;
 mod faults;
 mod groups;
 mod host;
+mod job_times;
 mod joining;
 mod log_stage;
 pub(crate) mod management;
-mod migration;
 mod migration_steps;
 mod node;
+mod outputs;
+mod peer_calls;
 mod recording;
 mod shadow_log;
 mod startup;
-mod state_recovery;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::{Limit, Proposal};
-use kontiki_raft::{Config, Role};
+use kontiki_driver::{Completion, Input};
+use kontiki_kv::Limit;
+use kontiki_net::proto::Register;
+use kontiki_raft::Config;
 use kontiki_replica::host::PipelineOrder;
 use kontiki_replica::ownership::BEGINS_AFTER;
 use kontiki_replica::{
-    Answer, Ask, ChangeFailure, ChangeKind, FIRST_GROUP, GroupConfig, MigratorLimits, Report,
+    Answer, Ask, ChangeFailure, ChangeKind, EventSetting, FIRST_GROUP, GroupConfig, MigratorLimits,
     Target,
 };
 use kontiki_resp::Reply;
-use kontiki_shard::Why;
 use kontiki_storage::disk::SimDisk;
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{
@@ -55,7 +58,7 @@ pub use migration_steps::{AppliedStep, MoveStep};
 pub use crate::compat::renamed::store_cluster::*;
 
 use crate::invariants::{Checked, SlotOwnership, Violation};
-use crate::network::{Kind, Network, Quality};
+use crate::network::{Network, Quality};
 use crate::observe::recording::Recording;
 use crate::observe::{self, trace};
 use crate::random::{Random, mix};
@@ -63,10 +66,17 @@ use crate::schedule::Schedule;
 use checks::Checks;
 use client::{Client, Session};
 use clock::NodeClock;
-use node::{Input, NodeOutput, Running, Step};
+use job_times::JobTimes;
+use node::{NodeOutput, Running, Step};
 
 /// The only group of an unsharded store.
 pub const GROUP: GroupId = FIRST_GROUP;
+
+/// The bytes per second of a link, unless a scenario sets them.
+const USUAL_BANDWIDTH: u64 = 125_000_000;
+
+/// The election timeout as a multiple of the longest background job, unless a scenario sets that.
+const USUAL_JOBS_PER_TIMEOUT: u32 = 16;
 
 /// The configuration of a [`StoreCluster`].
 #[derive(Clone, Debug)]
@@ -162,11 +172,21 @@ struct Node {
     is_excused: bool,
     /// The groups whose state was corrupted and is not yet restored.
     lost_states: BTreeSet<GroupId>,
+    /// The stored `notify-keyspace-events`, and the message counts of the last boot.
+    events: EventSetting,
+    message_counts: Vec<(NodeId, u64)>,
+    /// The last time that a fault gave the node a reason to disconnect its subscribers.
+    disturbed_at: Option<Instant>,
+    /// Whether its last process ended without a graceful shutdown.
+    has_crashed: bool,
+    /// The last time that a snapshot skipped entries of a data group.
+    skipped_at: Option<Instant>,
 }
 
 enum Event {
     Step { node: NodeId, generation: u64, step: Step },
     Frame { from: NodeId, to: NodeId, frame: Bytes, intact: bool },
+    Input { node: NodeId, generation: u64, input: Box<Input> },
     Client { client: ClientId, generation: u64, delivery: Delivery },
     Request { node: NodeId, ticket: u64, to: Target, ask: Box<Ask> },
     Response { ticket: u64, answer: Option<Answer> },
@@ -184,11 +204,22 @@ pub enum Wakeup {
     Something,
 }
 
+/// An event on a stream's connection.
+#[derive(Debug)]
+pub(crate) enum StreamEvent {
+    /// A reply or a push.
+    Reply(Reply),
+    /// The node has closed the connection, or has stopped.
+    Closed,
+}
+
 enum Delivery {
     /// The next segment of a client's call arrives at the node.
     Commands { node: NodeId, connection: u64 },
     /// A reply arrives at the client.
     Reply(Reply),
+    /// The node has closed the connection.
+    Closed,
 }
 
 /// A simulated cluster of complete nodes.
@@ -205,7 +236,7 @@ pub struct StoreCluster {
     managed: BTreeMap<NodeId, management::Managed>,
     automation: management::AutomationSetup,
     /// The replication factor of a cluster with automatic membership.
-    replicas: Option<usize>,
+    replicas: Option<Register>,
     clients: BTreeMap<ClientId, Client>,
     /// The client behind each node connection.
     connections: BTreeMap<(NodeId, u64), ClientId>,
@@ -213,6 +244,14 @@ pub struct StoreCluster {
     sessions: BTreeMap<u64, Session>,
     next_ticket: u64,
     completed_requests: Vec<CompletedRequest>,
+    stream_events: Vec<(ClientId, Instant, StreamEvent)>,
+    /// The driver calls of native clients by ticket, each with its node and its result.
+    calls: BTreeMap<u64, (NodeId, Option<Completion>)>,
+    disk_capacity: u64,
+    job_times: JobTimes,
+    slow_jobs_end: Instant,
+    /// The replicas that a test has deleted on purpose.
+    deleted: Vec<(GroupId, Member)>,
     exited: Vec<(NodeId, String)>,
     completed_changes: Vec<u64>,
     watches_steps: bool,
@@ -225,7 +264,6 @@ pub struct StoreCluster {
     watches_installs: bool,
     installing: Vec<NodeId>,
     changes: BTreeMap<u64, Option<Result<(), ChangeFailure>>>,
-    next_change: u64,
     checks: BTreeMap<GroupId, Checks>,
     violation: Option<Violation>,
     skips_internal_checks: bool,
@@ -243,7 +281,8 @@ impl StoreCluster {
     /// Creates a cluster, formats its disks and starts all nodes.
     pub fn new(config: StoreConfig, seed: u64) -> Self {
         let mut random = Random::new(seed);
-        let network = Network::new(config.network.clone(), random.fork());
+        let mut network = Network::new(config.network.clone(), random.fork());
+        network.set_bandwidth(USUAL_BANDWIDTH);
         let ids: Vec<_> = (1..=config.voters + config.spares).map(NodeId).collect();
         let incarnations: Vec<_> = ids.iter().map(|_| Incarnation(random.number())).collect();
         let all = || ids.iter().copied().zip(incarnations.iter().copied());
@@ -272,6 +311,8 @@ impl StoreCluster {
                 .expect("an empty disk");
             nodes.insert(id, Node::new((incarnation, max_version), disk));
         }
+        let fault_after = config.raft.election_timeout;
+        let job_times = JobTimes { max: fault_after / USUAL_JOBS_PER_TIMEOUT, fault_after };
         let mut cluster = Self {
             config,
             // Some seeds test the order that cluster clients get.
@@ -294,6 +335,12 @@ impl StoreCluster {
             sessions: BTreeMap::new(),
             next_ticket: 1,
             completed_requests: Vec::new(),
+            stream_events: Vec::new(),
+            calls: BTreeMap::new(),
+            disk_capacity: log_stage::UNLIMITED_CAPACITY,
+            job_times,
+            slow_jobs_end: Instant(0),
+            deleted: Vec::new(),
             exited: Vec::new(),
             completed_changes: Vec::new(),
             watches_steps: false,
@@ -304,7 +351,6 @@ impl StoreCluster {
             watches_installs: false,
             installing: Vec::new(),
             changes: BTreeMap::new(),
-            next_change: 1,
             checks,
             violation: None,
             skips_internal_checks: false,
@@ -395,11 +441,10 @@ impl StoreCluster {
 
     /// Requests a change of `group`; see [`StoreCluster::change`].
     pub fn change_of(&mut self, group: GroupId, node: NodeId, kind: ChangeKind) -> u64 {
-        let ticket = self.next_change;
-        self.next_change += 1;
+        let ticket = self.next_ticket;
+        self.next_ticket += 1;
         self.changes.insert(ticket, None);
-        let caller = kontiki_replica::Caller { connection: 0, ticket };
-        self.with_node(node, |node| node.input(Input::Change { group, caller, kind }));
+        self.input(node, Input::Call(ticket, kontiki_driver::Call::Change(group, kind)));
         ticket
     }
 
@@ -553,8 +598,8 @@ impl StoreCluster {
                 }
                 self.hash_event(1, id, step.number());
                 self.with_node(id, |node| {
-                    if let Err(error) = node.step(step) {
-                        node.fail(error);
+                    if let Err(exit) = node.step(step) {
+                        node.outputs.push(NodeOutput::Exit(exit));
                     }
                 });
             }
@@ -565,7 +610,16 @@ impl StoreCluster {
                         self.log_trace(|| line);
                     }
                 }
-                self.with_node(to, |node| node.input(Input::Frame { from, frame, intact }));
+                self.with_node(to, |node| {
+                    node.corrupt_frames.extend((!intact).then_some(from));
+                    node.input(Input::Frame { from, frame });
+                });
+            }
+            Event::Input { node, generation, input } => {
+                if self.nodes[&node].generation == generation {
+                    self.hash_event(6, node, 0);
+                    self.input(node, *input);
+                }
             }
             Event::Client { client, generation, delivery: arrives } => {
                 if let Delivery::Commands { node, .. } = arrives
@@ -612,158 +666,8 @@ impl StoreCluster {
         self.process_outputs(id);
     }
 
-    fn process_outputs(&mut self, id: NodeId) {
-        let mut outputs = std::mem::take(&mut self.outputs);
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        let (generation, incarnation, clock) = (node.generation, node.incarnation, node.clock);
-        let Some(running) = node.running.as_mut() else { return };
-        running.take_outputs(&mut outputs);
-        for output in outputs.drain(..) {
-            match output {
-                NodeOutput::Schedule(delay, step) => {
-                    self.schedule.add(self.now + delay, Event::Step { node: id, generation, step });
-                }
-                NodeOutput::Timer(deadline, step) => {
-                    let wait = deadline.since(clock.monotonic(self.now));
-                    let at = self.now + clock.true_wait(wait);
-                    self.schedule.add(at, Event::Step { node: id, generation, step });
-                }
-                NodeOutput::Membership(event) => self.on_membership_event(id, event),
-                NodeOutput::Frame { to, .. } if !self.is_connected(id, to) => {}
-                NodeOutput::Frame { to, frame } => self.send(id, to, frame),
-                NodeOutput::Reply { connection, reply } => {
-                    if let Some(&client) = self.connections.get(&(id, connection)) {
-                        self.send_reply(id, client, reply);
-                    }
-                }
-                NodeOutput::Answer { ticket, answer } => self.send_response(id, ticket, answer),
-                NodeOutput::Changed { ticket, result } => {
-                    self.changes.insert(ticket, Some(result));
-                    self.completed_changes.push(ticket);
-                }
-                NodeOutput::Role { group, role, term, leader } => {
-                    self.log_trace(|| format!("g{group} {}", trace::role(id, role, term, leader)));
-                    let elected = leader.filter(|leader| {
-                        role == Role::Leader
-                            && leader.node == id
-                            && leader.incarnation == incarnation
-                    });
-                    if let Some(leader) = elected {
-                        self.leaders += 1;
-                        self.check_group(group, |checks| checks.on_leader(leader, term));
-                    }
-                }
-                NodeOutput::WriteSubmitted(group, change) => {
-                    if let Some(from) = change.truncate_from {
-                        self.log_trace(|| format!("g{group} {}", trace::truncation(id, from)));
-                    }
-                    self.check_group(group, |checks| checks.on_write(id, change));
-                }
-                NodeOutput::WritesDurable(groups) => {
-                    for group in groups {
-                        self.check_group(group, |checks| checks.on_durable(id));
-                    }
-                }
-                NodeOutput::MigrationReport(report) => {
-                    self.log_trace(|| format!("n{id} {}", describe::migration(&report)));
-                    self.check(check_migration_report(id, &report));
-                }
-                NodeOutput::OwnershipChanged(group) => self.check_ownership(id, group),
-                NodeOutput::Elections(events) => self.record(id, &events),
-                NodeOutput::StateLost => self.restore_lost_states(id),
-                // The checks keep the true log, so they fail if the old copy takes part.
-                NodeOutput::Opened(group, shadow)
-                    if self.managed.get(&id).is_some_and(|managed| managed.is_old_copy)
-                        && self.checks.get(&group).is_some_and(|it| it.is_outdated(&shadow)) => {}
-                NodeOutput::Opened(group, shadow) => {
-                    if let Some(node) = self.nodes.get_mut(&id) {
-                        node.lost_states.remove(&group);
-                    }
-                    self.check_group(group, |checks| checks.on_open(id, *shadow));
-                }
-                NodeOutput::Applied { group, before, entry: (entry, payload) } => {
-                    let content = shadow_log::payload(payload.as_ref());
-                    self.trace_hash = mix(self.trace_hash, content);
-                    self.record_step(id, group, entry.index, payload.as_ref());
-                    let cluster_version = payload.as_ref().and_then(Proposal::raises_to);
-                    self.check_group(group, |checks| {
-                        if let Some(cluster_version) = cluster_version {
-                            checks.cluster_version.raises(entry.index, cluster_version);
-                        }
-                        checks.on_apply(id, before.index, entry, content)
-                    });
-                }
-                NodeOutput::BadFrame { from, error, intact } => {
-                    self.log_trace(|| format!("n{id} rejected a frame from n{from}: {error}"));
-                    if intact {
-                        let message = format!("{id} rejects a frame from {from}: {error}");
-                        self.check(Err(Violation::new("Intact frames are accepted", message)));
-                    }
-                }
-                NodeOutput::CorruptFrameAccepted { from } => {
-                    let message = format!("{id} accepts a corrupt frame from {from}");
-                    self.check(Err(Violation::new("Corrupt frames are rejected", message)));
-                }
-                NodeOutput::InstalledInMigration(count) => self.installs_in_move += count,
-                NodeOutput::Installing => {
-                    if std::mem::take(&mut self.watches_installs) {
-                        self.installing.push(id);
-                    }
-                }
-                NodeOutput::Failed(error) => self.on_exit(id, error),
-            }
-        }
-        self.outputs = outputs;
-        self.record(id, &[]);
-        let now = clock.monotonic(self.now);
-        let running = self.nodes.get(&id).and_then(|node| node.running.as_ref());
-        // Check the invariants of each of the node's replicas.
-        let mut verdict = Ok(());
-        for (&group, checks) in &mut self.checks {
-            if let Some(raft) = running.and_then(|running| running.core.replica(group)) {
-                if let Some(lines) = &mut self.trace
-                    && raft.commit() > checks.committed()
-                {
-                    let text = format!("g{group} {}", trace::commit(id, raft.commit()));
-                    lines.push(trace::line(self.now, &text));
-                }
-                let checked = checks.check_replica(id, raft);
-                verdict = verdict.and(checked.and_then(|()| checks.check_lease(raft, now)));
-            }
-            if let Some(machine) =
-                running.and_then(|running| running.stage.stage.machines().get(group))
-            {
-                let cluster_version = checks.cluster_version.has(
-                    id,
-                    machine.applied().index,
-                    machine.cluster_version(),
-                );
-                verdict = verdict.and(cluster_version);
-            }
-        }
-        self.check(verdict);
-    }
-
-    /// Runs a check against a group's invariant checkers.
-    fn check_group(&mut self, group: GroupId, check: impl FnOnce(&mut Checks) -> Checked) {
-        let checked = check(self.checks.entry(group).or_default());
-        self.check(checked);
-    }
-
-    fn send(&mut self, from: NodeId, to: NodeId, frame: Bytes) {
-        let clogged = |id| self.nodes.get(&id).map_or(Instant(0), |node| node.clogged_until);
-        let leaves = self.now.max(clogged(from)).max(clogged(to));
-        let mut rest = frame;
-        let mut arrivals = self.network.send(leaves, from, to, Kind::Request, rest.len());
-        while let Some(at) = arrivals.next() {
-            let is_last = arrivals.len() == 0;
-            let mut frame = if is_last { std::mem::take(&mut rest) } else { rest.clone() };
-            let mut intact = true;
-            if let Some(random) = self.network.corrupts() {
-                (frame, intact) = (corrupt_frame(&frame, random), false);
-            }
-            self.schedule.add(at, Event::Frame { from, to, frame, intact });
-        }
+    fn input(&mut self, id: NodeId, input: Input) {
+        self.with_node(id, |node| node.input(input));
     }
 
     fn check(&mut self, checked: Checked) {
@@ -773,33 +677,4 @@ impl StoreCluster {
             self.violation.get_or_insert(violation);
         }
     }
-}
-
-/// Fails if a migration attempt aborted on a checksum mismatch or unreadable data. Transfers are
-/// intact here, so that indicates a bug.
-fn check_migration_report(node: NodeId, report: &Report) -> Checked {
-    match report {
-        Report::GivenUp { id, why: why @ (Why::SumsDiffer | Why::Unreadable) } => {
-            let message = format!("{node} aborts an attempt of {id}: {why:?}");
-            Err(Violation::new("Migration checksums match", message))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Corrupts a frame by truncating it, inverting a run of bytes or flipping a bit.
-fn corrupt_frame(frame: &Bytes, random: &mut Random) -> Bytes {
-    let mut bytes = frame.to_vec();
-    let offset = random.below(bytes.len() as u64) as usize;
-    match random.below(4) {
-        0 => bytes.truncate(offset),
-        1 => {
-            let end = bytes.len().min(offset + 1 + random.below(16) as usize);
-            for byte in &mut bytes[offset..end] {
-                *byte = !*byte;
-            }
-        }
-        _ => bytes[offset] ^= 1 << random.below(8),
-    }
-    bytes.into()
 }

@@ -1,358 +1,173 @@
-//! A running node: the event loop around the replica core, the log and apply stages, and client
-//! connections. Steps scheduled by the cluster replace a real node's threads and sockets.
+//! A running node: the simulator's host of the [`Driver`]. Steps that the cluster schedules replace
+//! a real node's threads and sockets.
 
+mod connections;
 mod native;
+mod step;
 mod threads;
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use kontiki_apply::{Event, FetchedSnapshot, LogRequest, LostReplica, Task};
-use kontiki_kv::{Execution, Fetch, decode_field, encode_field};
-use kontiki_raft::{ElectionEvent, Role, SnapshotMeta};
-use kontiki_replica::host::PipelineOrder;
-use kontiki_replica::membership::MembershipEvent;
-use kontiki_replica::ownership::{CONTROLLER, InitialOwnership};
-use kontiki_replica::{
-    Answer, Ask, Caller, ChangeFailure, ChangeKind, Connection, ConnectionLimits, Core, Effect,
-    FrameError, MigratorOutput, NativeTxn, NodeInfo, Report, Request, RoutingTable, ScriptTrace,
-    Target,
-};
-use kontiki_resp::{Reply, ReplyParse, ReplyParser};
+use kontiki_apply::{Event, LogRequest, Task};
+use kontiki_driver::{Driver, Exit, Host, Input, Notice, Output, ShutdownPhase, StageRequest};
+use kontiki_kv::{Fetch, decode_field, encode_field};
+use kontiki_net::PeerEvent;
+use kontiki_replica::health::SyncTotals;
+use kontiki_replica::host::ClientRegistry;
+use kontiki_replica::{Answer, Caller, Core, NativeTxn};
 use kontiki_storage::disk::SimDisk;
 use kontiki_storage::engine::MemoryEngine;
-use kontiki_types::{ClientId, GroupId, Instant, LogId, LogTime, Member, NodeId, Term};
+use kontiki_types::{GroupId, Instant, LogTime, NodeId};
 
-use super::apply_stage::{ApplyStage, Background, Inspect, Work};
+use super::apply_stage::{ApplyStage, Background, Work};
 use super::execution::Job;
 use super::host::SimHost;
+use super::job_times::JobTimes;
 use super::log_stage::LogStage;
-use super::migration::MigrationTask;
 use super::shadow_log::{Change, ShadowLog};
 use crate::random::Random;
+use connections::ClientConnection;
+pub(super) use step::{NodeOutput, Step};
 use threads::Threads;
 
-/// An input to the event loop.
-pub(super) enum Input {
-    /// The controller's local replica, and its initial voters.
-    BootstrapController(Member, Vec<Member>),
-    /// A completion from the log or the apply stage.
-    Event(Event),
-    /// The result of executing the batch with this term and number.
-    Executed {
-        group: GroupId,
-        id: (Term, u64),
-        execution: Box<Execution>,
-    },
-    Request {
-        to: Target,
-        caller: Caller,
-        ask: Ask,
-    },
-    Change {
-        group: GroupId,
-        caller: Caller,
-        kind: ChangeKind,
-    },
-    Frame {
-        from: NodeId,
-        frame: Bytes,
-        /// Whether the frame arrived uncorrupted.
-        intact: bool,
-    },
-    /// A call by one of the management tasks.
-    Call(Box<dyn FnOnce(&mut Core) + Send>),
-    /// Bootstraps a joined group or the controller on this node.
-    Bootstrap {
-        group: GroupId,
-        member: Member,
-        beginning: InitialOwnership,
-    },
-    /// Removes the local replica of a departed group.
-    Remove {
-        group: GroupId,
-        member: Member,
-    },
-}
-
-/// A scheduled step of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    /// The event loop processes its inputs and due timers.
-    Act,
-    /// The event loop's timer fires. Holds its deadline on the node's clock.
-    Timer(Instant),
-    /// The in-flight log batch completes.
-    LogDone,
-    /// The apply thread runs a slice, or completes the one that it has run.
-    Apply,
-    /// The background work with this number runs.
-    Background(u64),
-    /// The group's state becomes durable.
-    EnginePersisted(GroupId),
-    /// The log is sealed, if it has been idle since this batch number.
-    Seal(u64),
-    /// Periodic maintenance runs.
-    Housekeeping,
-    /// A blocked command on this connection reaches this deadline.
-    Waited(u64, Instant),
-    /// The migrator is polled. Holds the deadline if a timer triggered the poll.
-    Move(Option<Instant>),
-}
-
-impl Step {
-    /// Returns the step's code for the trace hash.
-    pub(super) fn number(self) -> u64 {
-        match self {
-            Self::Act => 1,
-            Self::Timer(_) => 2,
-            Self::LogDone => 3,
-            Self::Apply => 4,
-            Self::EnginePersisted(_) => 5,
-            Self::Seal(_) => 6,
-            Self::Housekeeping => 7,
-            Self::Move(_) => 8,
-            Self::Waited(..) => 9,
-            Self::Background(_) => 10,
-        }
-    }
-}
-
-/// An output of a node's step, which the cluster executes or checks.
-pub(super) enum NodeOutput {
-    Schedule(Duration, Step),
-    /// Sets a timer for this time on the node's own clock.
-    Timer(Instant, Step),
-    Membership(MembershipEvent),
-    /// A report from the migrator.
-    MigrationReport(Report),
-    Frame {
-        to: NodeId,
-        frame: Bytes,
-    },
-    Reply {
-        connection: u64,
-        reply: Reply,
-    },
-    /// A response to a native client.
-    Answer {
-        ticket: u64,
-        answer: Answer,
-    },
-    Changed {
-        ticket: u64,
-        result: Result<(), ChangeFailure>,
-    },
-    Role {
-        group: GroupId,
-        role: Role,
-        term: Term,
-        leader: Option<Member>,
-    },
-    /// The election events of an event loop iteration.
-    Elections(Vec<(GroupId, ElectionEvent)>),
-    /// A batch was submitted to the log.
-    WriteSubmitted(GroupId, Change),
-    /// The oldest in-flight batch of each of these groups is durable.
-    WritesDurable(Vec<GroupId>),
-    /// A replica is about to install a snapshot or be removed.
-    Installing,
-    /// The number of installed snapshots that contained a migration in progress.
-    InstalledInMigration(u64),
-    /// Local replicas have lost their state.
-    StateLost,
-    /// A replica was opened.
-    Opened(GroupId, Box<ShadowLog>),
-    /// The replica's slot ownership state was loaded or changed.
-    OwnershipChanged(GroupId),
-    Applied {
-        group: GroupId,
-        before: LogId,
-        entry: (LogId, Option<Bytes>),
-    },
-    /// A frame was rejected.
-    BadFrame {
-        from: NodeId,
-        error: FrameError,
-        intact: bool,
-    },
-    /// A corrupted frame was accepted.
-    CorruptFrameAccepted {
-        from: NodeId,
-    },
-    Failed(String),
-}
-
-/// A client connection, and the commands that it has not accepted yet.
-struct ClientConnection {
-    connection: Connection,
-    pipeline_order: PipelineOrder,
-    queued_commands: VecDeque<Vec<Bytes>>,
-    /// The deadline of a blocked command.
-    blocked_until: Option<Instant>,
-    parser: ReplyParser,
-    output: BytesMut,
-}
+/// The pseudo connection id of native clients' transactions.
+const NATIVE_TXN: u64 = u64::MAX - 2;
+/// The pseudo connection id of the reads of suspended batches.
+const FETCHER: u64 = u64::MAX - 3;
+/// The number of rounds of inline work in one iteration that counts as a livelock.
+const INLINE_ROUNDS_MAX: u32 = 100;
+const LOOP_MIN: Duration = Duration::from_micros(5);
+const LOOP_MAX: Duration = Duration::from_micros(40);
+const SEAL_AFTER: Duration = Duration::from_millis(20);
+const HOUSEKEEPING: Duration = Duration::from_millis(500);
 
 pub(super) struct Running {
-    me: NodeInfo,
-    pub(super) core: Core,
+    driver: Driver,
+    pub(super) host: SimHost,
     pub(super) log: LogStage,
-    pub(super) checks_health: bool,
     pub(super) stage: ApplyStage,
+    pub(super) checks_health: bool,
+    pub(super) reads_are_slow: bool,
+    pub(super) job_times: JobTimes,
+    pub(super) shutdown: ShutdownPhase,
+    /// The number of local clients' messages, and the stored counts if they cover all of those.
+    published_messages: u64,
+    pub(super) message_counts: Option<Vec<(NodeId, u64)>>,
     random: Random,
-    inbox: Vec<Input>,
-    /// A spare buffer that is swapped with the inbox, to reuse both allocations.
-    spare_inbox: Vec<Input>,
+    inbox: VecDeque<Input>,
+    /// The senders of the corrupt frames that the driver has yet to reject.
+    pub(super) corrupt_frames: VecDeque<NodeId>,
     is_loop_scheduled: bool,
     /// The deadline of the event loop's timer.
     timer: Instant,
     threads: Threads,
-    /// The work that the event loop is about to submit to the apply stage.
-    work: Vec<Work>,
+    /// The groups with a flush in progress.
     persisting: BTreeSet<GroupId>,
     connections: BTreeMap<u64, ClientConnection>,
+    last_connection: u64,
     /// The cross-group transactions of native clients, by ticket.
     native_txns: BTreeMap<u64, NativeTxn>,
     /// The batches that wait for an answer from another node, by ticket.
     suspended: BTreeMap<u64, (Job, GroupId, Fetch)>,
-    is_store_full: bool,
-    next_connection: u64,
-    clock: (Instant, LogTime),
-    /// The time last passed to the core.
-    core_time: Instant,
-    /// The routing table that connections use.
-    pub(super) routing_table: Arc<RoutingTable>,
-    routing_table_version: u64,
-    migration: MigrationTask,
-    outputs: Vec<NodeOutput>,
-    /// Replicas that are waiting for their state from a peer.
-    pub(super) lost: Vec<LostReplica>,
+    pub(super) outputs: Vec<NodeOutput>,
+}
+
+struct Readings<'a> {
+    host: &'a SimHost,
+    connections: usize,
+    sync_totals: Option<SyncTotals>,
+    reads_are_slow: bool,
+}
+
+impl Host for Readings<'_> {
+    fn registry(&self) -> &dyn ClientRegistry {
+        self.host
+    }
+
+    fn connections(&self) -> usize {
+        self.connections
+    }
+
+    fn sync_totals(&self) -> Option<SyncTotals> {
+        self.sync_totals
+    }
+
+    fn reads_are_slow(&self) -> bool {
+        self.reads_are_slow
+    }
 }
 
 impl Running {
-    pub(super) fn new(
-        me: NodeInfo,
-        core: Core,
-        log: LogStage,
-        stage: ApplyStage,
-        migration: MigrationTask,
-        mut random: Random,
-        clock: (Instant, LogTime),
-    ) -> Self {
-        let (routing_table, routing_table_version) =
-            (Arc::new(core.routing_table()), core.routing_table_version());
-        Self {
-            me,
-            core,
+    /// Creates a node, and schedules its first steps.
+    pub(super) fn new(driver: Driver, mut host: SimHost, log: LogStage, stage: ApplyStage) -> Self {
+        let mut random = host.random.get_mut().fork();
+        host.published.routing = Arc::clone(driver.routing_table());
+        let mut running = Self {
+            driver,
+            host,
             log,
-            checks_health: true,
             stage,
+            checks_health: true,
+            reads_are_slow: false,
+            job_times: JobTimes::default(),
+            shutdown: ShutdownPhase::Running,
+            published_messages: 0,
+            message_counts: None,
             threads: Threads::new(&mut random),
             random,
-            inbox: Vec::new(),
-            spare_inbox: Vec::new(),
+            inbox: VecDeque::new(),
+            corrupt_frames: VecDeque::new(),
             is_loop_scheduled: false,
             timer: Instant::MAX,
-            work: Vec::new(),
             persisting: BTreeSet::new(),
             connections: BTreeMap::new(),
+            last_connection: 0,
             native_txns: BTreeMap::new(),
             suspended: BTreeMap::new(),
-            is_store_full: false,
-            next_connection: 1,
-            clock,
-            core_time: clock.0,
-            routing_table,
-            routing_table_version,
-            migration,
             outputs: Vec::new(),
-            lost: Vec::new(),
-        }
+        };
+        running.wake();
+        running.schedule(HOUSEKEEPING, Step::Housekeeping);
+        running
+    }
+
+    pub(super) fn core(&self) -> &Core {
+        self.driver.core()
     }
 
     pub(super) fn set_clock(&mut self, now: Instant, wall: LogTime) {
-        self.clock = (now, wall);
+        (self.host.published.now, self.host.published.wall) = (now, wall);
     }
 
-    /// Reports a replica that was opened at startup.
-    pub(super) fn report_opened(&mut self, group: GroupId, shadow: ShadowLog) {
-        self.outputs.push(NodeOutput::Opened(group, Box::new(shadow)));
-        self.outputs.push(NodeOutput::OwnershipChanged(group));
+    fn now(&self) -> Instant {
+        self.host.published.now
     }
 
-    /// Schedules the node's first steps.
-    pub(super) fn start(&mut self) {
-        self.wake();
-        self.schedule(HOUSEKEEPING, Step::Housekeeping);
-        self.wake_migration();
-    }
-
-    /// Swaps the pending outputs with the empty list `into`.
-    pub(super) fn take_outputs(&mut self, into: &mut Vec<NodeOutput>) {
-        std::mem::swap(&mut self.outputs, into);
-    }
-
-    /// Accepts a client connection, and returns its id.
-    pub(super) fn connect(&mut self) -> u64 {
-        let id = self.next_connection;
-        self.next_connection += 1;
-        let client =
-            ClientId { incarnation: self.me.incarnation, boot: self.me.boot, connection: id };
-        let connection = Connection::new(id, client, true, ConnectionLimits::default());
-        let client_connection = ClientConnection {
-            connection,
-            pipeline_order: PipelineOrder::default(),
-            queued_commands: VecDeque::new(),
-            blocked_until: None,
-            parser: ReplyParser::default(),
-            output: BytesMut::new(),
-        };
-        self.connections.insert(id, client_connection);
-        id
-    }
-
-    /// Closes a client connection. Its outstanding requests continue.
-    pub(super) fn disconnect(&mut self, connection: u64) {
-        let Some(mut conn) = self.connections.remove(&connection) else { return };
-        let mut requests = Vec::new();
-        conn.connection.cancel_blocking(&mut requests);
-        self.submit_requests(connection, requests);
-    }
-
-    /// Receives the commands of one TCP segment.
-    pub(super) fn commands(
-        &mut self,
-        connection: u64,
-        commands: Vec<Vec<Bytes>>,
-        order: PipelineOrder,
-    ) {
-        if let Some(conn) = self.connections.get_mut(&connection) {
-            conn.queued_commands.extend(commands);
-            conn.pipeline_order = order;
-        }
-        self.serve(connection, None);
+    fn is_draining(&self) -> bool {
+        self.shutdown >= ShutdownPhase::Draining
     }
 
     pub(super) fn input(&mut self, input: Input) {
-        self.inbox.push(input);
+        let disconnected = &mut self.host.published.disconnected_peers;
+        match &input {
+            Input::Peer(PeerEvent::Connected(peer)) => drop(disconnected.remove(peer)),
+            Input::Peer(PeerEvent::Disconnected(peer, _)) => drop(disconnected.insert(*peer)),
+            Input::Exchanged { profile: Some(profile), .. } => {
+                self.host.modify_metadata(|view| view.merge(profile));
+            }
+            _ => {}
+        }
+        self.inbox.push_back(input);
         self.wake();
     }
 
-    fn wake(&mut self) {
-        if !self.is_loop_scheduled {
-            self.is_loop_scheduled = true;
+    pub(super) fn wake(&mut self) {
+        if !std::mem::replace(&mut self.is_loop_scheduled, true) {
             let delay = self.random.time(LOOP_MIN, LOOP_MAX);
             self.schedule(delay, Step::Act);
         }
-    }
-
-    /// Reports a fatal error.
-    pub(super) fn fail(&mut self, error: String) {
-        self.outputs.push(NodeOutput::Failed(error));
     }
 
     fn schedule(&mut self, delay: Duration, step: Step) {
@@ -364,372 +179,223 @@ impl Running {
     pub(super) fn is_obsolete(&self, step: Step) -> bool {
         match step {
             Step::Timer(deadline) => deadline != self.timer,
-            Step::Move(deadline) => self.migration.is_obsolete(deadline),
             Step::Seal(batch_number) => self.log.unsealed() != Some(batch_number),
             Step::Waited(connection, at) => {
-                self.connections.get(&connection).is_none_or(|conn| conn.blocked_until != Some(at))
+                self.connections.get(&connection).is_none_or(|open| open.blocked_until != Some(at))
             }
             _ => false,
         }
     }
 
     /// Executes a scheduled step.
-    ///
-    /// # Errors
-    /// The node hit a fatal error.
-    pub(super) fn step(&mut self, step: Step) -> Result<(), String> {
+    pub(super) fn step(&mut self, step: Step) -> Result<(), Exit> {
         match step {
-            Step::Act => self.run_event_loop(),
-            Step::Timer(deadline) if self.clock.0 < deadline => {
-                // The clock has slowed down since the timer was set.
-                self.outputs.push(NodeOutput::Timer(deadline, step));
-                Ok(())
+            // The clock has slowed down since the timer was set.
+            Step::Timer(at) | Step::Waited(_, at) if self.now() < at => {
+                self.outputs.push(NodeOutput::Timer(at, step));
             }
-            Step::Timer(_) if self.has_nothing_due() => {
-                self.timer = self.core.next_deadline();
-                self.outputs.push(NodeOutput::Timer(self.timer, Step::Timer(self.timer)));
-                Ok(())
-            }
-            Step::Timer(_) => self.run_event_loop(),
-            Step::LogDone => {
-                self.log.record_sync(self.clock.0);
-                let receipts = self.log.finish()?;
-                let groups = receipts.iter().map(|(group, _)| *group).collect();
-                self.outputs.push(NodeOutput::WritesDurable(groups));
-                for event in self.log.take_events() {
-                    self.input(Input::Event(event));
+            Step::Timer(_) => {
+                self.timer = Instant::MAX;
+                match self.threads.has_results || self.driver.next_deadline() <= self.now() {
+                    true => self.iterate()?,
+                    false => self.set_timer(),
                 }
-                self.input(Input::Event(Event::Persisted(receipts)));
-                self.schedule_log_write();
-                if let Some(batch_number) = self.log.unsealed() {
-                    self.schedule(SEAL_AFTER, Step::Seal(batch_number));
-                }
-                Ok(())
             }
-            Step::Seal(batch_number) => self.log.seal(batch_number),
-            Step::Apply => self.on_apply_step().map_err(|error| error.to_string()),
-            Step::Background(number) => {
-                self.run_background(number).map_err(|error| error.to_string())
-            }
+            Step::Act if self.is_loop_scheduled => self.iterate()?,
+            Step::Act => {}
+            Step::Waited(connection, _) => self.serve(connection, None),
+            Step::LogDone => self.finish_log_write()?,
+            Step::Seal(batch_number) => self.log.seal(batch_number).map_err(Exit::Failed)?,
+            Step::Apply | Step::TaskDone => self.on_apply_step(step).map_err(failed)?,
+            Step::Background(number) => self.run_background(number).map_err(failed)?,
             Step::EnginePersisted(group) => {
                 self.persisting.remove(&group);
                 if let Some(event) = self.stage.persist(group) {
                     self.input(Input::Event(event));
                 }
-                Ok(())
-            }
-            Step::Waited(_, at) if self.clock.0 < at => {
-                self.outputs.push(NodeOutput::Timer(at, step));
-                Ok(())
-            }
-            Step::Waited(connection, _) => {
-                self.serve(connection, None);
-                Ok(())
-            }
-            Step::Move(deadline) if deadline.is_some_and(|deadline| self.clock.0 < deadline) => {
-                self.outputs.extend(deadline.map(|deadline| NodeOutput::Timer(deadline, step)));
-                Ok(())
-            }
-            Step::Move(_) => {
-                self.poll_migrator();
-                Ok(())
             }
             Step::Housekeeping => {
-                self.stage.commit_if_quiet();
-                if self.migration.is_sharded() {
-                    self.stage.collect_garbage()?;
-                }
-                if let Some(space) = self.log.refresh_space() {
-                    self.input(Input::Event(Event::StorageSpace(space)));
-                }
-                for group in self.core.enforce_log_retention() {
-                    if self.persisting.insert(group) {
-                        let delay = self.random.time(ENGINE_MIN, ENGINE_MAX);
-                        self.schedule(delay, Step::EnginePersisted(group));
-                    }
-                }
-                if !self.lost.is_empty() {
-                    self.outputs.push(NodeOutput::StateLost);
-                }
+                self.stage.run_idle_work().map_err(Exit::Failed)?;
+                let (space, free_bytes) =
+                    self.log.refresh_space(|| self.stage.stage.engine().stored_bytes());
+                space.into_iter().for_each(|it| self.input(Input::Event(Event::StorageSpace(it))));
+                // The planner needs no fresher figure than the next iteration's.
+                self.inbox.push_back(Input::FreeDiskBytes(free_bytes));
                 self.schedule(HOUSEKEEPING, Step::Housekeeping);
-                Ok(())
             }
         }
+        Ok(())
     }
 
-    /// Returns whether the core's deadline has moved into the future, and no input is queued.
-    fn has_nothing_due(&self) -> bool {
-        !self.is_loop_scheduled
-            && !self.threads.has_results
-            && self.core.next_deadline() > self.clock.0
-    }
-
-    /// Runs one event loop iteration: feeds the queued inputs to the core, ticks it, and dispatches
-    /// its effects.
-    fn run_event_loop(&mut self) -> Result<(), String> {
-        let (now, wall) = self.clock;
-        let due = self.timer <= now;
-        if !self.is_loop_scheduled && !due {
-            return Ok(());
-        }
+    /// Runs one iteration of the driver, in the order that its documentation prescribes.
+    fn iterate(&mut self) -> Result<(), Exit> {
+        self.run_client_actions();
         self.is_loop_scheduled = false;
-        if due {
-            self.timer = Instant::MAX;
-        }
-        self.core.set_time(now, wall);
-        self.core_time = now;
-        let mut inputs = std::mem::replace(&mut self.inbox, std::mem::take(&mut self.spare_inbox));
+        let now = self.now();
+        self.driver.set_time(now, self.host.published.wall);
         self.deliver_results()?;
-        for input in inputs.drain(..) {
-            self.handle_input(input)?;
+        while let Some(input) = self.inbox.pop_front() {
+            self.handle(input)?;
         }
-        self.spare_inbox = inputs;
-        self.core.tick();
-        if self.checks_health && self.core.is_health_check_due() {
-            self.log.needs_probe |= self.core.check_health(self.log.totals(now));
-        }
-        self.dispatch_effects()?;
-        // The results of inline work are processed in the same iteration.
-        let mut rounds = 0;
-        while self.deliver_results()? {
-            rounds += 1;
-            if rounds > INLINE_ROUNDS_MAX {
-                return Err("inline work keeps the event loop from its inputs".to_owned());
+        for round in 0..INLINE_ROUNDS_MAX {
+            let (mut output, connections) = (Output::default(), self.connections.len());
+            let sync_totals = self.checks_health.then(|| self.log.totals(now));
+            let (host, reads_are_slow) = (&self.host, self.reads_are_slow);
+            let readings = Readings { host, connections, sync_totals, reads_are_slow };
+            if round == 0 {
+                self.driver.tick(&readings);
             }
-            self.dispatch_effects()?;
+            self.driver.flush(&readings, &mut output)?;
+            self.execute(output)?;
+            if !self.deliver_results()? {
+                self.finish_iteration();
+                return Ok(());
+            }
         }
+        Err(failed("inline work keeps the event loop from its inputs"))
+    }
+
+    fn handle(&mut self, input: Input) -> Result<(), Exit> {
+        if let Input::Event(Event::Opened(opened)) = &input {
+            let shadow = ShadowLog::from_recovered(opened.raft.me, &opened.recovered);
+            self.outputs.push(NodeOutput::Opened(opened.group, Box::new(shadow)));
+        }
+        self.driver.handle(input)
+    }
+
+    fn finish_iteration(&mut self) {
+        let (core, published) = (self.driver.core(), &mut self.host.published);
+        published.log_time = (core.latest_log_time(), published.now);
+        published.coordination = core.coordination();
+        let accepted = self.corrupt_frames.drain(..);
+        self.outputs.extend(accepted.map(|from| NodeOutput::CorruptFrameAccepted { from }));
         self.schedule_log_write();
-        self.wake_migration();
-        let deadline = self.core.next_deadline().max(now + Duration::from_micros(1));
+        if self.driver.is_ready() {
+            self.wake();
+        } else {
+            self.set_timer();
+        }
+    }
+
+    fn set_timer(&mut self) {
+        let deadline = self.driver.next_deadline().max(self.now() + Duration::from_micros(1));
         if deadline < self.timer {
             self.timer = deadline;
             self.outputs.push(NodeOutput::Timer(deadline, Step::Timer(deadline)));
         }
-        self.outputs
-            .extend(self.core.take_membership_events().into_iter().map(NodeOutput::Membership));
+    }
+
+    fn execute(&mut self, output: Output) -> Result<(), Exit> {
+        let Output { frames, notices, clients, scripts, log, work, answers } = output;
+        if !self.core().election_events().is_empty() {
+            self.outputs.push(NodeOutput::Elections(self.core().election_events().to_vec()));
+        }
+        self.outputs.extend(frames.into_iter().map(|(to, frame)| NodeOutput::Frame { to, frame }));
+        clients.into_iter().for_each(|action| self.host.act(action));
+        notices.into_iter().for_each(|notice| self.on_notice(notice));
+        self.run_client_actions();
+        for batch in scripts {
+            let (node, routing) = (self.host.id, Arc::clone(self.driver.routing_table()));
+            self.spawn(Background::Scripts(Box::new(Job {
+                batch,
+                node,
+                routing,
+                answers: BTreeMap::new(),
+            })));
+        }
+        for request in log {
+            if let LogRequest::Write(group, batch) = &request {
+                self.outputs.push(NodeOutput::WriteSubmitted(*group, Change::from_batch(batch)));
+            }
+            self.log.add(request);
+        }
+        self.outputs.extend(work.iter().filter_map(|work| match *work {
+            Work::Task(Task::InstallSnapshot { .. }) => Some(NodeOutput::Installing),
+            Work::Task(Task::Begin { group, member, .. }) => {
+                Some(NodeOutput::Bootstrapping(group, member))
+            }
+            Work::Driver(StageRequest::Drain { group, member }) => {
+                Some(NodeOutput::Removing(group, member))
+            }
+            _ => None,
+        }));
+        self.submit_work(work).map_err(failed)?;
+        answers.into_iter().for_each(|(caller, answer)| self.answer(caller, answer));
         Ok(())
     }
 
-    fn dispatch_effects(&mut self) -> Result<(), String> {
-        let mut effects = Vec::new();
-        self.core.flush(&mut effects);
-        if !self.core.election_events().is_empty() {
-            self.outputs.push(NodeOutput::Elections(self.core.election_events().to_vec()));
-        }
-        if self.routing_table_version != self.core.routing_table_version() {
-            self.routing_table_version = self.core.routing_table_version();
-            self.routing_table = Arc::new(self.core.routing_table());
-        }
-        for (to, frame) in self.core.take_frames() {
-            self.outputs.push(NodeOutput::Frame { to, frame });
-        }
-        for effect in effects {
-            self.execute(effect)?;
-        }
-        self.submit_work().map_err(|error| error.to_string())
-    }
-
-    fn handle_input(&mut self, input: Input) -> Result<(), String> {
-        let core = &mut self.core;
-        match input {
-            Input::Request { to, caller, ask } => core.request(to, caller, ask),
-            Input::Executed { group, id, execution } => {
-                core.batch_executed(group, id, *execution, ScriptTrace::default());
+    /// Handles a notice that concerns this node alone, and passes any other to the cluster.
+    fn on_notice(&mut self, notice: Notice) {
+        let published = &mut self.host.published;
+        match notice {
+            Notice::Routing(routing) => published.routing = routing,
+            Notice::HealthChecked => published.health = Arc::clone(self.driver.core().health()),
+            Notice::TopologyKnown => {
+                published.knows_topology = true;
+                self.for_each_connection(|node, id| node.serve(id, None));
             }
-            Input::Change { group, caller, kind } => core.change(group, caller, kind),
-            Input::Frame { from, frame, intact } => match core.receive(from, frame) {
-                Ok(()) if intact => {}
-                Ok(()) => self.outputs.push(NodeOutput::CorruptFrameAccepted { from }),
-                Err(error) => {
-                    self.outputs.push(NodeOutput::BadFrame { from, error, intact });
-                }
-            },
-            Input::Event(event) => {
-                match &event {
-                    Event::Stewarded { group, .. } => self.migration.ownership_changed(*group),
-                    Event::Opened(opened) => {
-                        let shadow = ShadowLog::from_recovered(opened.raft.me, &opened.recovered);
-                        self.outputs.push(NodeOutput::Opened(opened.group, Box::new(shadow)));
+            Notice::MessageCounts { sequenced, counts } if sequenced == self.published_messages => {
+                self.message_counts = Some(counts);
+            }
+            Notice::MalformedFrame(from, _) if self.corrupt_frames.front() == Some(&from) => {
+                self.corrupt_frames.pop_front();
+            }
+            Notice::Sentinel { master, unreachable_master } => {
+                self.host.modify_metadata(|view| view.set_sentinel(master, unreachable_master));
+            }
+            Notice::ProbeDisk => self.log.needs_probe = true,
+            Notice::Removed => self.input(Input::Shutdown),
+            Notice::Shutdown(phase) => {
+                self.shutdown = phase;
+                match phase {
+                    ShutdownPhase::Draining if self.connections.is_empty() => {
+                        self.input(Input::Drained)
                     }
-                    Event::Closed { group, .. } => self.migration.on_closed(*group),
+                    ShutdownPhase::Draining => {
+                        self.for_each_connection(|node, id| node.serve(id, None))
+                    }
+                    ShutdownPhase::Done => self.input(Input::Stop),
                     _ => {}
                 }
-                event.deliver(core).map_err(|error| error.to_string())?;
             }
-            Input::Bootstrap { group, member, beginning } => {
-                if core.replica(group).is_none() {
-                    let task = Task::Begin { group, member, beginning };
-                    self.work.push(Work::Task(task));
-                }
+            Notice::CloseAll => {
+                self.outputs.push(NodeOutput::Notice(notice));
+                self.for_each_connection(Self::disconnect);
             }
-            Input::BootstrapController(member, voters) => {
-                let (group, nodes) = (CONTROLLER, voters.iter().map(|it| it.node).collect());
-                self.stage.stage.set_initial_voters(group, voters);
-                let beginning = InitialOwnership::AdoptingController { group: super::GROUP, nodes };
-                self.work.push(Work::Task(Task::Begin { group, member, beginning }));
-            }
-            Input::Call(call) => call(core),
-            Input::Remove { group, member } => core.remove(group, member),
-        }
-        Ok(())
-    }
-
-    fn execute(&mut self, effect: Effect) -> Result<(), String> {
-        let queue = &mut self.work;
-        match effect {
-            Effect::Persist { group, batch } => {
-                self.outputs.push(NodeOutput::WriteSubmitted(group, Change::from_batch(&batch)));
-                self.log.add(LogRequest::Write(group, batch));
-            }
-            Effect::ReadEntries { group, to, from, max } => {
-                self.log.add(LogRequest::Read { group, to, from, max });
-            }
-            Effect::Apply { group, entries } => queue.push(Work::Apply { group, entries }),
-            // The in-memory engine needs no prefetching.
-            Effect::Expect { .. } => {}
-            Effect::Query { group, log_time, reads } => {
-                queue.push(Work::Query { group, log_time, reads });
-            }
-            // Scripts execute in zero virtual time.
-            Effect::Rehearse { group, batch, term, log_time, writes, .. } => {
-                self.spawn(Background::Scripts(Box::new(Job {
-                    group,
-                    id: (term, batch),
-                    log_time,
-                    writes,
-                    node: self.me.id,
-                    routing: Arc::new(self.core.routing_table()),
-                    is_full: self.is_store_full,
-                    answers: BTreeMap::new(),
-                })));
-            }
-            Effect::Answer { caller, answer } => self.answer(caller, answer),
-            Effect::Changed { caller, result } => {
-                self.outputs.push(NodeOutput::Changed { ticket: caller.ticket, result });
-            }
-            Effect::Role { group, role, term, leader } => {
-                self.migration.on_role(group, (role == Role::Leader).then_some(term));
-                self.outputs.push(NodeOutput::Role { group, role, term, leader });
-            }
-            Effect::Full(is_full) => self.is_store_full = is_full,
-            Effect::Limit(limit) => queue.push(Work::Task(Task::Limit(limit))),
-            Effect::Quota { group, bytes } => {
-                queue.push(Work::Task(Task::Quota { group, bytes }));
-            }
-            Effect::ChooseVictims { group } => {
-                queue.push(Work::Task(Task::ChooseVictims { group }));
-            }
-            Effect::BuildSnapshot { group } => {
-                queue.push(Work::Task(Task::BuildSnapshot { group }));
-            }
-            Effect::ReadChunk { group, to, meta, offset, max } => {
-                queue.push(Work::Task(Task::ReadChunk { group, to, meta, offset, max }));
-            }
-            Effect::WriteChunk { group, meta, offset, data } => {
-                queue.push(Work::Task(Task::WriteChunk { group, meta, offset, data }));
-            }
-            Effect::InstallSnapshot { group, meta } => {
-                self.outputs.push(NodeOutput::Installing);
-                queue.push(Work::Task(Task::InstallSnapshot { group, meta }));
-            }
-            Effect::Create { group, member } => {
-                queue.push(Work::Task(Task::Create { group, member }));
-            }
-            Effect::Removed { group, member } => {
-                self.outputs.push(NodeOutput::Installing);
-                queue.push(Work::Task(Task::Remove { group, member }));
-            }
-            Effect::RaiseDirectory(cluster_version) => {
-                queue.push(Work::Task(Task::RaiseDirectory(cluster_version)));
-            }
-            Effect::Faulted { group } => return Err(format!("{group}: the log has failed")),
-            Effect::Mismatch { .. }
-            | Effect::Info(_)
-            | Effect::Asked(_)
-            | Effect::Hush
-            | Effect::Forget(_)
-            | Effect::Publish(_)
-            | Effect::Said(_)
-            | Effect::Traced(_)
-            | Effect::Missed
-            | Effect::Events(_)
-            | Effect::Skipped
-            | Effect::Dismissed => {}
-        }
-        Ok(())
-    }
-
-    /// Schedules a poll of the migrator, if it has new input.
-    fn wake_migration(&mut self) {
-        if self.migration.needs_poll() {
-            let delay = self.random.time(LOOP_MIN, LOOP_MAX);
-            self.schedule(delay, Step::Move(None));
-        }
-    }
-
-    /// Polls the migrator and executes its outputs.
-    fn poll_migrator(&mut self) {
-        let (now, log_time) = (self.clock.0, self.log_time());
-        for output in self.migration.poll(now, log_time) {
-            match output {
-                MigratorOutput::Ask { ticket, to, ask } => {
-                    let caller = Caller { connection: MIGRATOR, ticket };
-                    self.input(Input::Request { to: Target::Group(to), caller, ask });
-                }
-                MigratorOutput::Look { ticket, group, mut look } => {
-                    look.set_clock(self.core.next_timestamp(group));
-                    self.work.push(Inspect { ticket, group, look }.into());
-                    self.wake();
-                }
-                MigratorOutput::Slow { group, slots } => self.core.throttle(group, slots),
-                MigratorOutput::Hush => self.core.pause_background_io(),
-                MigratorOutput::Report(report) => {
-                    self.outputs.push(NodeOutput::MigrationReport(report))
-                }
-            }
-        }
-        if let Some(at) = self.migration.timer(now) {
-            self.outputs.push(NodeOutput::Timer(at, Step::Move(Some(at))));
+            notice => self.outputs.push(NodeOutput::Notice(notice)),
         }
     }
 
     fn schedule_log_write(&mut self) {
-        if let Some(delay) = self.log.begin(self.clock.0) {
+        if let Some(delay) = self.log.begin(self.now()) {
             self.schedule(delay, Step::LogDone);
         }
     }
 
-    /// Adopts a peer's snapshot in place of a lost state.
-    pub(super) fn adopt(&mut self, group: GroupId, meta: SnapshotMeta) {
-        let Some(at) = self.lost.iter().position(|lost| lost.group == group) else { return };
-        let adopted = FetchedSnapshot { lost: self.lost.remove(at), meta };
-        self.work.push(Work::Task(Task::Adopt(Box::new(adopted))));
-        self.wake();
+    fn finish_log_write(&mut self) -> Result<(), Exit> {
+        self.log.record_sync(self.now());
+        let receipts = self.log.finish().map_err(Exit::Failed)?;
+        let groups = receipts.iter().map(|(group, _)| *group).collect();
+        self.outputs.push(NodeOutput::WritesDurable(groups));
+        for event in self.log.take_events().into_iter().chain([Event::Persisted(receipts)]) {
+            self.input(Input::Event(event));
+        }
+        self.schedule_log_write();
+        if let Some(batch_number) = self.log.unsealed() {
+            self.schedule(SEAL_AFTER, Step::Seal(batch_number));
+        }
+        Ok(())
     }
 
-    /// Builds a snapshot for a peer that has lost its state.
-    pub(super) fn build_snapshot(&mut self, group: GroupId) {
-        self.work.push(Work::Task(Task::BuildSnapshot { group }));
-        self.wake();
-    }
-
-    fn answer(&mut self, caller: Caller, answer: Answer) {
-        if caller.connection == MIGRATOR {
-            self.migration.on_answer(caller.ticket, answer);
-            return self.wake_migration();
+    fn answer(&mut self, Caller { connection, ticket }: Caller, answer: Answer) {
+        match connection {
+            FETCHER => self.resume_execution(ticket, answer),
+            NATIVE_TXN => self.on_txn_answer(ticket, answer),
+            0 => self
+                .outputs
+                .push(NodeOutput::Answer { ticket, answer: answer.with_logged_failure() }),
+            _ => self.serve(connection, Some((ticket, answer))),
         }
-        if caller.connection == FETCHER {
-            return self.resume_execution(caller.ticket, answer);
-        }
-        if caller.connection == NATIVE_TXN {
-            return self.on_txn_answer(caller.ticket, answer);
-        }
-        if caller.connection == 0 {
-            let answer = answer.with_logged_failure();
-            self.outputs.push(NodeOutput::Answer { ticket: caller.ticket, answer });
-            return;
-        }
-        self.serve(caller.connection, Some((caller.ticket, answer)));
     }
 
     /// Executes a batch again, with the answer that it was waiting for.
@@ -741,62 +407,6 @@ impl Running {
         };
         job.answers.insert((group, encode_field(&fetch)), fetched);
         self.spawn(Background::Scripts(Box::new(job)));
-    }
-
-    /// Returns the log time that is reported to clients.
-    fn log_time(&self) -> LogTime {
-        let log_time = self.core.latest_log_time();
-        // Like a real node, fall back to the wall clock until there is a log time.
-        if log_time == LogTime(0) {
-            return self.clock.1;
-        }
-        let since = self.clock.0.since(self.core_time).as_millis();
-        LogTime(log_time.0.saturating_add(u64::try_from(since).unwrap_or(0)))
-    }
-
-    /// Drives a connection: delivers `answer`, if any, then feeds it the client's queued commands
-    /// and sends the replies.
-    fn serve(&mut self, id: u64, answer: Option<(u64, Answer)>) {
-        let log_time = self.log_time();
-        let Some(conn) = self.connections.get_mut(&id) else { return };
-        let random = RefCell::new(&mut self.random);
-        let mut host =
-            SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
-        host.pipeline_order = conn.pipeline_order;
-        let mut requests = Vec::new();
-        if let Some((ticket, answer)) = answer {
-            conn.connection.answer(ticket, answer, &host, &mut requests);
-        }
-        conn.connection.tick(&host, &mut requests);
-        while conn.connection.accepts()
-            && let Some(args) = conn.queued_commands.pop_front()
-        {
-            if !conn.queued_commands.is_empty() {
-                conn.connection.cork();
-            }
-            conn.connection.command(&args, &host, &mut requests);
-            if conn.queued_commands.is_empty() || !conn.connection.accepts() {
-                conn.connection.uncork(&host, &mut requests);
-            }
-        }
-        let written = conn.connection.output().split();
-        conn.output.extend_from_slice(&written);
-        while let ReplyParse::Reply(reply) = conn.parser.parse(&mut conn.output) {
-            self.outputs.push(NodeOutput::Reply { connection: id, reply });
-        }
-        let until = conn.connection.deadline();
-        if std::mem::replace(&mut conn.blocked_until, until) != until
-            && let Some(at) = until
-        {
-            self.outputs.push(NodeOutput::Timer(at, Step::Waited(id, at)));
-        }
-        self.submit_requests(id, requests);
-    }
-
-    fn submit_requests(&mut self, connection: u64, requests: Vec<Request>) {
-        for Request { ticket, to, ask, .. } in requests {
-            self.input(Input::Request { to, caller: Caller { connection, ticket }, ask });
-        }
     }
 
     /// Simulates a power loss. In-flight work of the log or the apply stage takes partial effect,
@@ -813,39 +423,12 @@ impl Running {
         engine.crash(|_, commits| random.below(commits as u64 + 1) as usize)
     }
 
-    /// Sets the duration of the next log sync.
-    pub(super) fn stall(&mut self, time: Duration) {
-        self.log.stall(time);
-    }
-
-    /// Returns whether a log write is queued or in flight.
-    pub(super) fn is_log_busy(&self) -> bool {
-        self.log.is_busy()
-    }
-
-    /// Returns whether the log has pending writes or an unsealed last batch.
-    pub(super) fn is_writing(&self) -> bool {
-        self.log.is_busy() || self.log.unsealed().is_some()
-    }
-
     /// Returns the sizes that must stay bounded: log segment bytes, queued inputs and connections.
     pub(super) fn sizes(&self) -> (u64, usize, usize) {
         (self.log.segment_bytes(), self.inbox.len(), self.connections.len())
     }
 }
 
-/// The pseudo connection id of the migrator's requests.
-const MIGRATOR: u64 = u64::MAX - 1;
-
-/// The pseudo connection id of native clients' transactions.
-const NATIVE_TXN: u64 = u64::MAX - 2;
-/// The pseudo connection id of the reads of suspended batches.
-const FETCHER: u64 = u64::MAX - 3;
-/// The number of rounds of inline work in one iteration that counts as a livelock.
-const INLINE_ROUNDS_MAX: u32 = 100;
-const LOOP_MIN: Duration = Duration::from_micros(5);
-const LOOP_MAX: Duration = Duration::from_micros(40);
-const ENGINE_MIN: Duration = Duration::from_millis(1);
-const ENGINE_MAX: Duration = Duration::from_millis(20);
-const SEAL_AFTER: Duration = Duration::from_millis(20);
-const HOUSEKEEPING: Duration = Duration::from_millis(500);
+fn failed(error: impl ToString) -> Exit {
+    Exit::Failed(error.to_string())
+}

@@ -48,7 +48,7 @@ impl StoreCluster {
                 Some(_) if node.paused_until > self.now => {
                     drop(missing.insert(id.to_string(), "paused".into()))
                 }
-                Some(running) => live.push((&running.core, node.clock.monotonic(self.now))),
+                Some(running) => live.push((running.core(), node.clock.monotonic(self.now))),
             }
         }
         let groups = self.checks.keys().map(|&group| {

@@ -1,29 +1,30 @@
-//! Node startup and recovery from disk, in the same order as on a real node.
+//! The formatting of a simulated node's disk, and its startup.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::error::Error;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use kontiki_apply::notes::{self, INITIAL_REPLICA};
-use kontiki_apply::{
-    OpenOutcome, OpenedReplica, Opener, Stage, Transfers, bootstrap_groups, open_log,
-};
-use kontiki_replica::ownership::CONTROLLER;
-use kontiki_replica::{Core, NodeInfo, Readiness};
+use kontiki_apply::notes::INITIAL_REPLICA;
+use kontiki_driver::{ClientTables, Driver, DriverSettings, RecoveredStorage, recover};
+use kontiki_replica::{ClusterView, NodeInfo, Readiness, Tracking};
 use kontiki_storage::directory::{Directory, Expected, Format};
 use kontiki_storage::disk::{Disk, SimDisk};
-use kontiki_storage::engine::{Engine, MemoryEngine};
-use kontiki_storage::log::{self, LogConfig, is_index};
+use kontiki_storage::engine::MemoryEngine;
+use kontiki_storage::log::{LogConfig, is_index};
 use kontiki_storage::snapshot::Snapshots;
-use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, LogTime, Member, NodeId};
+use kontiki_types::{ClusterVersion, GroupId, Incarnation, Member, NodeId};
 
-use super::StoreConfig;
 use super::apply_stage::ApplyStage;
+use super::host::{Published, SimHost};
 use super::log_stage::LogStage;
-use super::migration::MigrationTask;
-use super::node::Running;
+use super::node::{NodeOutput, Running};
 use super::shadow_log::ShadowLog;
+use super::{StoreCluster, StoreConfig};
 use crate::random::Random;
+
+/// The limit on the tracking table, and on each stream of the cluster view.
+const CLIENT_TABLE_BYTES: usize = 1 << 20;
 
 /// The path of a node's data directory.
 pub(super) const DIRECTORY: &str = "data";
@@ -97,95 +98,86 @@ pub(super) fn remove_indexes(disk: &SimDisk) -> Result<(), StartFailure> {
     Ok(())
 }
 
-/// Starts a node that supports cluster versions up to `max_version`. Only the groups in
-/// `lost_states` may have lost their state.
-pub(super) fn open(
-    config: &StoreConfig,
-    (node, max_version): (NodeId, ClusterVersion),
-    (disk, engine, lost_states): (SimDisk, MemoryEngine, &BTreeSet<GroupId>),
-    (peers, is_managed): (Vec<NodeInfo>, bool),
-    (now, wall): (Instant, LogTime),
-    random: &mut Random,
-) -> Result<Running, StartFailure> {
-    let path = Path::new(DIRECTORY);
-    let expected = Expected { node: Some(node), cluster: None };
-    let mut directory = Directory::open(disk.clone(), path, expected).map_err(to_failure)?;
-    if directory.cluster_version() > max_version {
-        return Err(format!("the directory has cluster version {}", directory.cluster_version()));
-    }
-    let mut engine = engine;
-    let log_config = log_config(config, directory.identity().incarnation, random.number());
-    let opened = open_log(disk.clone(), &mut directory, log_config, &engine.applied());
-    let log::Opened { mut log, groups, .. } = opened.map_err(to_failure)?;
-    let snapshots =
-        Snapshots::open(disk.clone(), &directory.snapshot_path()).map_err(to_failure)?;
-    let recovered = bootstrap_groups(&mut log, groups, &mut directory).map_err(to_failure)?;
-    let identity = directory.identity().clone();
-    let me = info(identity.node, identity.incarnation, directory.cluster_version());
-    let me = NodeInfo { boot: directory.boots(), level_max: max_version, ..me };
-    let me = if is_managed { with_address(me) } else { me };
-    let mut core = Core::new(me.clone(), config.group.clone(), peers, directory.removed());
-    core.set_time(now, wall);
-    core.set_reads_slow(config.reads_are_slow);
-    // Small chunks, so that modest values are staged.
-    core.set_chunk_bytes(4 << 10);
-    core.spread_coordinators_eagerly();
-    core.init_limit(config.limit);
-    // Open each replica. One whose state is lost does not serve until a peer restores it.
-    let mut opener = Opener {
-        engine: &mut engine,
-        log: &mut log,
-        snapshots: &snapshots,
-        directory: &mut directory,
-        raft: &config.raft,
-    };
-    let (mut replicas, mut shadow_logs, mut lost) = (Vec::new(), Vec::new(), Vec::new());
-    for (group, (member, recovered)) in recovered {
-        match opener.open(group, (member, recovered), random.number()).map_err(to_failure)? {
-            OpenOutcome::Whole(replica) => {
-                shadow_logs
-                    .push((group, ShadowLog::from_recovered(member, &replica.opened.recovered)));
-                replicas.push(*replica);
-            }
-            OpenOutcome::Lost(replica) if lost_states.contains(&group) => {
-                core.withhold(group);
-                lost.push(replica);
-            }
-            OpenOutcome::Lost(_) => return Err(format!("the state of {group} is lost")),
-            OpenOutcome::Differs => core.withhold(group),
+impl StoreCluster {
+    /// Recovers a stopped node's storage, and creates its driver.
+    pub(super) fn open_node(&mut self, id: NodeId) -> Result<Running, Box<dyn Error>> {
+        let (mut random, (now, wall)) = (self.random.fork(), self.clocks(id));
+        let (config, node, managed) = (&self.config, &self.nodes[&id], self.managed.get(&id));
+        let expected = Expected { node: Some(id), cluster: None };
+        let directory = Directory::open(node.disk.clone(), Path::new(DIRECTORY), expected)?;
+        if directory.cluster_version() > node.max_version {
+            return Err(format!(
+                "the directory has cluster version {}",
+                directory.cluster_version()
+            )
+            .into());
         }
+        let me = info(id, directory.identity().incarnation, directory.cluster_version());
+        let me = NodeInfo { boot: directory.boots(), level_max: node.max_version, ..me };
+        // Clone the engine, so that a failed start does not lose the state.
+        let engine = node.engine.as_ref().map_or_else(MemoryEngine::new, MemoryEngine::deep_clone);
+        let (storage, raft) = ((node.disk.clone(), directory, engine), |_| config.raft.clone());
+        let log_config = log_config(config, me.incarnation, random.number());
+        let RecoveredStorage { log, snapshots, stage, replicas, .. } =
+            recover::<_, _, Box<dyn Error>>(storage, log_config, raft, random.number())?;
+        if let Some(lost) = replicas.lost.iter().find(|it| !node.lost_states.contains(&it.group)) {
+            return Err(format!("the state of {} is lost", lost.group).into());
+        }
+        let mut outputs = Vec::new();
+        for opened in &replicas.opened {
+            let shadow = Box::new(ShadowLog::from_recovered(opened.raft.me, &opened.recovered));
+            outputs.extend([
+                NodeOutput::Opened(opened.group, shadow),
+                NodeOutput::OwnershipChanged(opened.group),
+            ]);
+        }
+
+        let view = ClusterView::new(random.number(), CLIENT_TABLE_BYTES);
+        let tracking = Tracking::new(CLIENT_TABLE_BYTES);
+        let clients = Arc::new(ClientTables::new((me.incarnation, me.boot), wall, tracking, view));
+        let host = SimHost {
+            id,
+            clients: Arc::clone(&clients),
+            request_timeout: config.group.request_timeout,
+            random: RefCell::new(random.fork()),
+            published: Published { now, wall, ..Published::default() },
+        };
+        host.modify_metadata(|view| {
+            view.own = self.profile(&me);
+            true
+        });
+        let others = self.nodes.iter().filter(|(other, _)| **other != id);
+        let others = others.map(|(id, node)| info(*id, node.incarnation, node.cluster_version()));
+        let settings = DriverSettings {
+            me: if managed.is_some() { with_address(me) } else { me },
+            peers: managed.map_or_else(|| others.collect(), |it| it.peers.clone()),
+            group: config.group.clone(),
+            migrations: config.moves,
+            automation: self.automation.settings,
+            limit: config.limit,
+            events: node.events,
+            // Small chunks, so that modest values are staged.
+            chunk_bytes: 4 << 10,
+            snapshot_rate: self.network.bandwidth() / 2,
+            messages_before_restart: node.message_counts.clone(),
+            has_failpoints: false,
+            spreads_coordinators_eagerly: true,
+        };
+        let mut driver = Driver::new(settings, replicas, Arc::clone(&clients), (now, wall))
+            .map_err(|(_, error)| error)?;
+        if managed.is_some() {
+            driver.enable_membership((&node.disk, &mut stage.directory()), random.number())?;
+        }
+        let log =
+            LogStage::new((log, node.disk.clone()), snapshots, config.disk.clone(), random.fork());
+        let stage = ApplyStage::new(stage, clients, node.max_version, random.fork());
+        let mut running = Running::new(driver, host, log, stage);
+        (running.checks_health, running.reads_are_slow) =
+            (self.checks_health, config.reads_are_slow);
+        running.job_times = self.job_times;
+        running.outputs.extend(outputs);
+        Ok(running)
     }
-    let initial_configuration = notes::initial_configuration(&directory);
-    let (directory, transfers) =
-        (Arc::new(Mutex::new(directory)), Transfers::new(snapshots.clone()));
-    let mut stage = Stage::new(engine, transfers, directory, config.raft.clone(), node.0 << 8);
-    for OpenedReplica { opened, machine, members } in replicas {
-        stage.add(opened.group, machine, members);
-        core.open(opened).map_err(to_failure)?;
-    }
-    stage.remove_stale_snapshots().map_err(to_failure)?;
-    let controller = stage.machines().get(CONTROLLER);
-    let has_controller = controller.is_some();
-    let configuration = controller
-        .and_then(|machine| kontiki_apply::configuration(CONTROLLER, machine))
-        .or(initial_configuration);
-    if let Some(configuration) = configuration {
-        core.set_configuration(configuration);
-    }
-    if is_managed {
-        let storage = (&disk, &mut *stage.directory());
-        kontiki_apply::membership::enable(&mut core, storage, random.number())
-            .map_err(to_failure)?;
-    }
-    let log = LogStage::new(log, snapshots, config.disk.clone(), random.fork());
-    let migration = MigrationTask::new(config, &me, has_controller);
-    let stage = ApplyStage::new(stage, max_version, random.fork());
-    let mut running = Running::new(me, core, log, stage, migration, random.fork(), (now, wall));
-    running.lost = lost;
-    for (group, shadow) in shadow_logs {
-        running.report_opened(group, shadow);
-    }
-    Ok(running)
 }
 
 fn log_config(config: &StoreConfig, incarnation: Incarnation, seed: u64) -> LogConfig {

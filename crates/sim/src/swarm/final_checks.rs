@@ -9,7 +9,8 @@ use kontiki_storage::disk::Crash;
 use kontiki_types::{GroupId, NodeId};
 
 use super::workloads::strings::StringWorkload;
-use super::{Alarm, FaultKind, OPERATIONS_MIN, Swarm, TIME_MIN};
+use super::{Alarm, FaultKind, GUARANTEE_TICK, OPERATIONS_MIN, Swarm, TIME_MIN};
+use crate::guarantees::SETTLE_WITHIN;
 use crate::history::Request;
 use crate::invariants::{Checked, Violation};
 use crate::linearizability::{self, Budget, Clocks, Verdict};
@@ -54,7 +55,7 @@ impl Swarm {
             self.cluster.pause(node, Duration::ZERO);
             self.cluster.cut_clients(node, Duration::ZERO);
             self.cluster.clog(node, Duration::ZERO);
-            self.cluster.disk(node).set_capacity(u64::MAX / 2);
+            self.cluster.disk(node).set_capacity(self.cluster.disk_capacity());
             self.cluster.disk(node).clear_faults();
             if self.damage_map.suspects.contains(&node) && self.cluster.is_running(node) {
                 // Restart the node, since disk corruption is detected only at startup.
@@ -62,7 +63,8 @@ impl Swarm {
             }
             self.set_alarm(self.cluster.now(), Alarm::Restart(node));
         }
-        let start = self.cluster.now();
+        self.cluster.set_job_time_max(self.plan.config.raft.election_timeout / 16);
+        let start = self.cluster.now().max(self.cluster.slow_jobs_end());
         // Every group must elect a leader, and then all repairs and migrations must finish.
         let all_have_leaders = |swarm: &Self| {
             let mut groups = swarm.cluster.groups().into_iter();
@@ -93,9 +95,18 @@ impl Swarm {
             return liveness(format!("only {} operations were served", self.completed));
         }
         self.is_serving = false;
+        self.guarantees.stop();
         if !self.run_until(self.cluster.now() + FINISH_WITHIN, Self::all_clients_idle)? {
             return liveness("calls neither complete nor time out".to_owned());
         }
+        let check = |swarm: &Self| swarm.guarantees.check_settled(&swarm.cluster);
+        let end = self.cluster.now() + SETTLE_WITHIN;
+        while self.cluster.now() < end && check(self).is_err() {
+            self.run_until(self.cluster.now() + GUARANTEE_TICK, |_| false)?;
+        }
+        check(self)?;
+        // Their requests would keep the replicas from ever being level.
+        self.guarantees.finish();
         Ok(())
     }
 

@@ -34,9 +34,11 @@ pub(crate) use session_writes::session_write;
 pub use shrink::{Shrunk, shrink};
 pub use summary::Summary;
 
+use crate::guarantees::GuaranteeClients;
 use crate::history::History;
 use crate::invariants::{Checked, Violation};
 use crate::linearizability;
+use crate::random::Random;
 use crate::store_cluster::{MoveStep, StoreCluster, Wakeup};
 use group_operator::GroupBootstrap;
 use nemesis::damage_map::DamageMap;
@@ -159,11 +161,18 @@ enum Alarm {
     Operator,
     SlotOperator,
     AbortMigration(usize),
+    Guarantees,
     PeriodicCheck,
 }
 
 /// The interval between checks of state hashes and sizes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(8);
+
+/// The interval between the steps of the [`GuaranteeClients`].
+const GUARANTEE_TICK: Duration = Duration::from_millis(50);
+
+/// The capacity of a disk that is not full. It is many times what a run needs, so it catches leaks.
+const DISK_CAPACITY: u64 = 64 << 20;
 
 /// The bound on relative clock drift when leases are enabled.
 const LEASE_DRIFT_PPM: u32 = 10_000;
@@ -199,6 +208,7 @@ struct Swarm {
     queues: Queues,
     bank: Bank,
     collections: Collections,
+    guarantees: GuaranteeClients,
     history: History,
     completed: u64,
     refused: u64,
@@ -288,6 +298,12 @@ impl Swarm {
         if config.keep_trace {
             cluster.keep_trace();
         }
+        cluster.network().set_bandwidth(plan.bandwidth);
+        cluster.set_disk_capacity(DISK_CAPACITY);
+        cluster.set_job_time_max(plan.job_time_max);
+        let random = Random::new(plan.seed ^ 0x9a7a);
+        let guarantees = GuaranteeClients::new(&mut cluster, plan.guarantee_permille, random)
+            .with_stalling_backups();
         let start = cluster.now();
         let active_faults = plan.faults.iter().map(|_| ActiveFault::default()).collect();
         Self {
@@ -314,6 +330,7 @@ impl Swarm {
             queues: Queues::default(),
             bank: Bank::default(),
             collections: Collections::default(),
+            guarantees,
             history: History::default(),
             completed: 0,
             refused: 0,
@@ -342,6 +359,9 @@ impl Swarm {
         self.make_workers();
         self.make_bank_clients();
         self.make_collection_clients();
+        if !self.guarantees.is_empty() {
+            self.set_alarm(self.start, Alarm::Guarantees);
+        }
         self.start_migrations();
         let until = self.start + self.plan.faults_until;
         self.run_until(until, |_| false)?;
@@ -414,6 +434,10 @@ impl Swarm {
             Alarm::AbortMigration(index) => {
                 self.abort_migration(index);
                 Ok(())
+            }
+            Alarm::Guarantees => {
+                self.set_alarm(self.cluster.now() + GUARANTEE_TICK, Alarm::Guarantees);
+                self.guarantees.tick(&mut self.cluster)
             }
             Alarm::PeriodicCheck => {
                 self.set_alarm(self.cluster.now() + CHECK_INTERVAL, Alarm::PeriodicCheck);

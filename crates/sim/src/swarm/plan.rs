@@ -40,6 +40,12 @@ pub(super) struct Plan {
     /// The share of read-heavy clients, and the share of reads among their calls, both per
     /// thousand.
     pub(super) read_mix: (u64, u64),
+    /// The probability of each kind of client that checks a further guarantee, per thousand.
+    pub(super) guarantee_permille: u64,
+    /// The bytes per second of each link.
+    pub(super) bandwidth: u64,
+    /// The longest time of a background job, until the faults stop.
+    pub(super) job_time_max: Duration,
     pub(super) faults_until: Duration,
     pub(super) seed: u64,
 }
@@ -114,7 +120,13 @@ impl Plan {
         }
         let reading = if is_quiet { (1000, 990) } else { (400, 850) };
         let (faults_until, seed) = (FAULTS_UNTIL, random.number());
+        let mut world = Random::new(seed ^ 0x70b5).fork();
+        let election_timeout = config.raft.election_timeout;
+        let has_slow_jobs = !overrides.is_calm && world.chance(500);
         Self {
+            guarantee_permille: if overrides.is_calm || overrides.is_legacy { 0 } else { 200 },
+            bandwidth: 4_000_000 << world.below(8),
+            job_time_max: if has_slow_jobs { election_timeout * 4 } else { election_timeout / 16 },
             config,
             faults,
             clients,

@@ -124,6 +124,20 @@ fn mark_removed(state: Option<Arc<Mutex<MemoryState>>>) {
 }
 
 impl MemoryEngine {
+    /// Returns the encoded size of all committed rows, which visits each of them.
+    #[doc(hidden)]
+    pub fn stored_bytes(&self) -> u64 {
+        let bytes = |state| {
+            lock(state)
+                .rows
+                .iter()
+                .map(|(key, row)| key.len() + row.to_bytes().len())
+                .sum::<usize>()
+        };
+        let states = self.groups.values().chain(self.installing.values());
+        states.chain(self.quarantined.values()).map(bytes).sum::<usize>() as u64
+    }
+
     /// Creates an empty engine.
     pub fn new() -> Self {
         Self::default()

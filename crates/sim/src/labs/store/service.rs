@@ -242,7 +242,8 @@ impl Service {
     /// # Errors
     /// As [`Service::next_event`], or a call was still in flight.
     pub(in crate::labs) fn settle(&mut self) -> Checked {
-        let end = self.cluster.now() + Duration::from_millis(600);
+        // A node checks its logs each second, and truncates one only after a flush.
+        let end = self.cluster.now() + Duration::from_millis(2100);
         while let Some(event) = self.next_event(end)? {
             if let Event::Done(done) = event {
                 return fails(format!("{done:?} is unexpected"));

@@ -1,16 +1,11 @@
 //! The requests of native clients on a simulated node.
 
-use std::cell::RefCell;
-
+use kontiki_driver::Input;
 use kontiki_kv::command::Write;
 use kontiki_kv::{Body, Proposal, Stamp};
-use kontiki_replica::{
-    Answer, Ask, Caller, ConnectionLimits, NativeTxn, NodeInfo, Request, Target,
-};
-use kontiki_types::ClientId;
+use kontiki_replica::{Answer, Ask, Caller, ConnectionLimits, NativeTxn, Request, Target};
 
-use super::{Input, NATIVE_TXN, NodeOutput, Running};
-use crate::store_cluster::host::SimHost;
+use super::{NATIVE_TXN, NodeOutput, Running};
 
 /// The low bits of a transaction's tickets number its subrequests. The rest is the client's ticket.
 const SUBREQUEST_BITS: u32 = 20;
@@ -25,30 +20,23 @@ impl Running {
     ) {
         let Some((write, request_id)) = transaction(&ask) else {
             let caller = Caller { connection: 0, ticket };
-            return self.input(Input::Request { to, caller, ask });
+            return self.input(Input::Ask { to, caller, ask });
         };
-        if let Some(to) = NativeTxn::target(&write, &self.routing_table) {
+        if let Some(to) = NativeTxn::target(&write, &self.host.published.routing) {
             let caller = Caller { connection: 0, ticket };
-            return self.input(Input::Request { to, caller, ask });
+            return self.input(Input::Ask { to, caller, ask });
         }
-        let NodeInfo { incarnation, boot, .. } = self.me;
-        let connection = self.next_connection;
-        self.next_connection += 1;
-        let (session, log_time) = (ClientId { incarnation, boot, connection }, self.log_time());
-        let (random, mut requests) = (RefCell::new(&mut self.random), Vec::new());
-        let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
+        let (session, mut requests) = (self.new_client(), Vec::new());
         let (write, limits) = ((write, request_id), ConnectionLimits::default());
-        let txn = NativeTxn::begin(session, write, limits, &host, &mut requests);
+        let txn = NativeTxn::begin(session, write, limits, &self.host, &mut requests);
         self.advance_txn(ticket, txn, requests);
     }
 
     pub(super) fn on_txn_answer(&mut self, ticket: u64, answer: Answer) {
         let (client, ticket) = (ticket >> SUBREQUEST_BITS, ticket & ((1 << SUBREQUEST_BITS) - 1));
         let Some(mut write) = self.native_txns.remove(&client) else { return };
-        let (log_time, mut requests) = (self.log_time(), Vec::new());
-        let random = RefCell::new(&mut self.random);
-        let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
-        write.answer(ticket, answer, &host, &mut requests);
+        let mut requests = Vec::new();
+        write.answer(ticket, answer, &self.host, &mut requests);
         self.advance_txn(client, write, requests);
     }
 
@@ -60,7 +48,7 @@ impl Running {
         for Request { ticket, to, ask } in requests {
             let ticket = client << SUBREQUEST_BITS | ticket;
             let caller = Caller { connection: NATIVE_TXN, ticket };
-            self.input(Input::Request { to, caller, ask });
+            self.input(Input::Ask { to, caller, ask });
         }
     }
 }

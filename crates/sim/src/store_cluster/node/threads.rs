@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_apply::scheduler::{Completion, InlineLimits, Scheduler};
-use kontiki_apply::{Event, StageError};
+use kontiki_apply::{BackgroundJob, Event, StageError};
+use kontiki_driver::{Exit, Input, StageRequest};
 use kontiki_kv::command::Read;
 use kontiki_replica::{Ask, Caller, Target};
 
-use super::{FETCHER, Input, NodeOutput, Running, Step};
+use super::{FETCHER, NodeOutput, Running, Step};
 use crate::random::Random;
-use crate::store_cluster::apply_stage::{Background, Inspect, StageOutput, Work};
+use crate::store_cluster::apply_stage::{Background, StageOutput, Work};
+use crate::store_cluster::job_times::JobFrequency;
 
 /// The range of the time that a thread needs to get to its work.
 const DELAY_MIN: Duration = Duration::from_micros(10);
@@ -20,10 +22,12 @@ const DELAY_MAX: Duration = Duration::from_micros(200);
 const PREEMPTION_MAX: Duration = Duration::from_millis(4);
 
 pub(super) struct Threads {
-    scheduler: Scheduler<Inspect, Event>,
+    scheduler: Scheduler<StageRequest, Input>,
     /// The slice that the apply thread has run but not completed, with its results.
-    uncompleted: Option<(Completion<Inspect>, Vec<Event>)>,
+    uncompleted: Option<(Completion<StageRequest>, Vec<Input>)>,
     is_apply_scheduled: bool,
+    /// Whether that slice has a slow task, which ends with [`Step::TaskDone`].
+    is_in_task: bool,
     /// Whether the apply thread has queued results since the event loop last took them.
     pub(super) has_results: bool,
     background: BTreeMap<u64, Background>,
@@ -38,6 +42,7 @@ impl Threads {
             scheduler: Scheduler::new(InlineLimits::from_seed(random.number())),
             uncompleted: None,
             is_apply_scheduled: false,
+            is_in_task: false,
             has_results: false,
             background: BTreeMap::new(),
             spawned: 0,
@@ -57,26 +62,26 @@ impl Threads {
 }
 
 impl Running {
-    /// Passes the apply stage's results to the core, and returns whether there were any.
-    pub(super) fn deliver_results(&mut self) -> Result<bool, String> {
+    /// Passes the apply stage's results to the driver, and returns whether there were any.
+    pub(super) fn deliver_results(&mut self) -> Result<bool, Exit> {
         let mut results = Vec::new();
         self.threads.scheduler.take_results(&mut results);
         self.threads.has_results = false;
         let has_results = !results.is_empty();
-        results.into_iter().try_for_each(|event| self.handle_input(Input::Event(event)))?;
+        results.into_iter().try_for_each(|result| self.handle(result))?;
         Ok(has_results)
     }
 
     /// Submits the event loop's work, and runs it inline if the scheduler says so.
-    pub(super) fn submit_work(&mut self) -> Result<(), StageError> {
-        if self.work.is_empty() {
+    pub(super) fn submit_work(&mut self, work: Vec<Work>) -> Result<(), StageError> {
+        if work.is_empty() {
             return Ok(());
         }
         // The apply thread may have progressed since the event loop took its results.
-        while self.threads.is_apply_busy() && self.random.chance(500) {
+        while self.threads.is_apply_busy() && !self.threads.is_in_task && self.random.chance(500) {
             self.step_apply_thread()?;
         }
-        if let Some(slice) = self.threads.scheduler.submit(std::mem::take(&mut self.work)) {
+        if let Some(slice) = self.threads.scheduler.submit(work) {
             // A preempted script thread holds the stage's lock.
             let (completion, output) = match self.is_preempted() {
                 true => (slice.decline(), StageOutput::default()),
@@ -89,10 +94,15 @@ impl Running {
         Ok(())
     }
 
-    pub(super) fn on_apply_step(&mut self) -> Result<(), StageError> {
-        self.threads.is_apply_scheduled = false;
-        self.step_apply_thread()?;
-        self.schedule_apply();
+    pub(super) fn on_apply_step(&mut self, step: Step) -> Result<(), StageError> {
+        match step {
+            Step::TaskDone => self.threads.is_in_task = false,
+            _ => self.threads.is_apply_scheduled = false,
+        }
+        if !self.threads.is_in_task {
+            self.step_apply_thread()?;
+            self.schedule_apply();
+        }
         Ok(())
     }
 
@@ -102,7 +112,13 @@ impl Running {
             && let Some(slice) = self.threads.scheduler.next_slice()
         {
             let (completion, output) = self.stage.run(slice)?;
+            let time = output.task.map_or(Duration::ZERO, |task| self.draw_job_time(task));
             self.threads.uncompleted = Some((completion, self.dispatch_output(output)));
+            if !time.is_zero() {
+                self.threads.is_in_task = true;
+                self.schedule(time, Step::TaskDone);
+                return Ok(());
+            }
             if self.is_preempted() {
                 return Ok(());
             }
@@ -110,9 +126,8 @@ impl Running {
         let Some((completion, mut results)) = self.threads.uncompleted.take() else {
             return Ok(());
         };
-        // As on a real node, applied entries wake the event loop only if a local write is waiting.
-        let is_awaited = self.core.pending_writes() > 0;
-        if results.iter().any(|event| is_awaited || !matches!(event, Event::Applied { .. })) {
+        let is_awaited = self.core().pending_writes() > 0;
+        if results.iter().any(|result| is_awaited || !result.can_wait()) {
             self.wake();
         }
         self.threads.has_results |= !results.is_empty();
@@ -123,22 +138,24 @@ impl Running {
     fn schedule_apply(&mut self) {
         if !self.threads.is_apply_scheduled && self.threads.is_apply_busy() {
             self.threads.is_apply_scheduled = true;
-            self.schedule_thread(Step::Apply);
+            self.schedule_thread(Duration::ZERO, Step::Apply);
         }
     }
 
     pub(super) fn spawn(&mut self, work: Background) {
         self.threads.spawned += 1;
+        let time = self.draw_job_time(match work {
+            Background::Job(BackgroundJob::Build(_) | BackgroundJob::Fill(_)) => JobFrequency::Rare,
+            _ => JobFrequency::PerRequest,
+        });
         self.threads.background.insert(self.threads.spawned, work);
-        self.schedule_thread(Step::Background(self.threads.spawned));
+        self.schedule_thread(time, Step::Background(self.threads.spawned));
     }
 
     pub(super) fn run_background(&mut self, number: u64) -> Result<(), StageError> {
         let Some(work) = self.threads.background.remove(&number) else { return Ok(()) };
         let output = self.stage.run_background(work)?;
-        for event in self.dispatch_output(output) {
-            self.input(Input::Event(event));
-        }
+        self.dispatch_output(output).into_iter().for_each(|result| self.input(result));
         self.schedule_apply();
         Ok(())
     }
@@ -159,24 +176,42 @@ impl Running {
         self.random.chance(self.threads.preemption_permille)
     }
 
-    fn schedule_thread(&mut self, step: Step) {
-        let delay_max = if self.is_preempted() { PREEMPTION_MAX } else { DELAY_MAX };
-        let delay = self.random.time(DELAY_MIN, delay_max);
-        self.schedule(delay, step);
+    fn draw_job_time(&mut self, frequency: JobFrequency) -> Duration {
+        let time = self.job_times.draw(frequency, &mut self.random);
+        if time > self.job_times.fault_after {
+            self.outputs.push(NodeOutput::SlowJob(time));
+        }
+        time
     }
 
-    /// Dispatches what does not pass through the event loop, and returns the events that do.
-    fn dispatch_output(&mut self, output: StageOutput) -> Vec<Event> {
+    fn schedule_thread(&mut self, job_time: Duration, step: Step) {
+        let delay_max = if self.is_preempted() { PREEMPTION_MAX } else { DELAY_MAX };
+        let delay = self.random.time(DELAY_MIN, delay_max);
+        self.schedule(job_time + delay, step);
+    }
+
+    /// Dispatches what does not pass through the event loop, and returns the results that do.
+    fn dispatch_output(&mut self, output: StageOutput) -> Vec<Input> {
         for (group, before, entry) in output.applied {
             self.outputs.push(NodeOutput::Applied { group, before, entry });
         }
-        self.outputs.extend(output.events.iter().filter_map(|event| match event {
-            Event::Stewarded { group, .. } => Some(NodeOutput::OwnershipChanged(*group)),
+        self.outputs.extend(output.results.iter().filter_map(|result| match result {
+            Input::Event(Event::Stewarded { group, .. }) => {
+                Some(NodeOutput::OwnershipChanged(*group))
+            }
             _ => None,
         }));
-        if output.installs_in_migration > 0 {
-            self.outputs.push(NodeOutput::InstalledInMigration(output.installs_in_migration));
+        for (group, is_migrating) in output.installs {
+            self.outputs.push(NodeOutput::Installed { group, is_migrating });
         }
+        for group in output.flushes {
+            if self.persisting.insert(group) {
+                let time = self.draw_job_time(JobFrequency::Rare);
+                self.schedule_thread(time, Step::EnginePersisted(group));
+            }
+        }
+        output.clients.into_iter().for_each(|action| self.host.act(action));
+        self.run_client_actions();
         for request in output.log {
             self.log.add(request);
         }
@@ -190,21 +225,14 @@ impl Running {
         for (caller, answer) in output.answers {
             self.answer(caller, answer);
         }
-        for (group, id, execution) in output.executions {
-            self.input(Input::Executed { group, id, execution: Box::new(execution) });
-        }
         for (job, group, fetch) in output.suspended {
-            let ticket = self.next_connection;
-            self.next_connection += 1;
-            let ask = Ask::Read(Read::Fetch { now: job.log_time, fetch: Box::new(fetch.clone()) });
+            let ticket = self.new_client().connection;
+            let ask =
+                Ask::Read(Read::Fetch { now: job.batch.log_time, fetch: Box::new(fetch.clone()) });
             self.suspended.insert(ticket, (job, group, fetch));
             let caller = Caller { connection: FETCHER, ticket };
-            self.input(Input::Request { to: Target::Group(group), caller, ask });
+            self.input(Input::Ask { to: Target::Group(group), caller, ask });
         }
-        for (ticket, step) in output.inspections {
-            self.migration.on_inspection(ticket, step);
-        }
-        self.wake_migration();
-        output.events
+        output.results
     }
 }

@@ -211,8 +211,7 @@ impl Swarm {
                 }
                 self.cluster.excuse(target, true);
                 let disk = self.cluster.disk(target);
-                let used: u64 = disk.files().iter().map(|(_, bytes)| bytes).sum();
-                disk.set_capacity(used + random.below(16 << 10));
+                disk.set_capacity(disk.usage().0 + random.below(16 << 10));
             }
             FaultKind::WriteError | FaultKind::SyncFailure => {
                 self.cluster.excuse(target, true);
@@ -303,7 +302,7 @@ impl Swarm {
             }
             FaultKind::DiskFull => {
                 active.nodes.iter().for_each(|&node| {
-                    self.cluster.disk(node).set_capacity(u64::MAX / 2);
+                    self.cluster.disk(node).set_capacity(self.cluster.disk_capacity());
                 });
             }
             FaultKind::SwappedDisks => {

@@ -1,0 +1,94 @@
+//! Clients that read their connection as a stream, as subscribers and caches must, and the driver
+//! calls of native clients.
+
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_driver::{Call, Completion, Input, ShutdownPhase};
+use kontiki_kv::EventFlags;
+use kontiki_replica::RoutingTable;
+use kontiki_types::{Instant, NodeId};
+
+use super::{ClientId, StoreCluster, StreamEvent};
+
+impl StoreCluster {
+    /// Connects a new client, unless the node accepts none.
+    pub(crate) fn open_stream(&mut self, node: NodeId) -> Option<ClientId> {
+        self.node(node)?;
+        let client = self.client(node);
+        self.clients.get_mut(&client)?.is_stream = true;
+        self.connect(client, node).map(|_| client)
+    }
+
+    /// Closes a stream, without an event.
+    pub(crate) fn close_stream(&mut self, client: ClientId) {
+        if let Some(node) = self.clients.get(&client).map(|state| state.node) {
+            self.reconnect(client, node);
+        }
+    }
+
+    /// Sends commands in one segment.
+    pub(crate) fn send_commands(&mut self, client: ClientId, commands: &[&[&str]]) {
+        let Some(node) = self.clients.get(&client).map(|state| state.node) else { return };
+        let args = |words: &&[&str]| words.iter().map(|it| Bytes::from(it.to_string())).collect();
+        let at = self.arrival_at(node);
+        self.send_segment(client, commands.iter().map(args).collect(), at);
+    }
+
+    /// Drains the events of all streams, each with the time of its arrival.
+    pub(crate) fn take_stream_events(&mut self) -> Vec<(ClientId, Instant, StreamEvent)> {
+        std::mem::take(&mut self.stream_events)
+    }
+
+    /// Starts a call, and returns its ticket.
+    pub(crate) fn start_call(&mut self, node: NodeId, call: Call) -> u64 {
+        let ticket = self.next_ticket;
+        self.next_ticket += 1;
+        if self.node(node).is_some_and(|it| it.host.published.knows_topology) {
+            self.calls.insert(ticket, (node, None));
+            let delay = self.arrival_at(node).since(self.now);
+            self.input_later(node, delay, Input::Call(ticket, call));
+        }
+        ticket
+    }
+
+    /// Takes a call's result, which is `None` if its node has refused it or has stopped.
+    pub(crate) fn poll_call(&mut self, ticket: u64) -> Poll<Option<Completion>> {
+        match self.calls.get(&ticket) {
+            Some((_, None)) => Poll::Pending,
+            _ => Poll::Ready(self.calls.remove(&ticket).and_then(|(_, result)| result)),
+        }
+    }
+
+    /// Returns the routing table of a running node.
+    pub(crate) fn routing_of(&self, node: NodeId) -> Option<&RoutingTable> {
+        Some(&self.node(node)?.host.published.routing)
+    }
+
+    /// Sets `notify-keyspace-events` on all nodes, as their configuration would.
+    pub(crate) fn set_event_flags(&mut self, flags: EventFlags) {
+        self.nodes.values_mut().for_each(|node| node.events.flags = flags);
+        self.running().into_iter().for_each(|id| self.input(id, Input::SetEventFlags(flags)));
+    }
+
+    /// Returns whether a fault since `since` gives a node a reason to disconnect its subscribers.
+    pub(crate) fn is_disturbed_since(&self, node: NodeId, since: Instant) -> bool {
+        self.nodes[&node].disturbed_at >= Some(since)
+            || self
+                .nodes
+                .values()
+                .any(|it| it.paused_until.max(it.clogged_until).max(it.clients_cut_until) > since)
+            || self.node(node).is_none_or(|it| it.shutdown != ShutdownPhase::Running)
+    }
+
+    /// Returns the time within which a node notices lost messages: gossip reveals the last ones.
+    pub(crate) fn gap_detection_time(&self) -> Duration {
+        2 * self.config.group.info_interval
+    }
+
+    /// Returns whether a node has installed a snapshot of a data group since `since`.
+    pub(crate) fn has_skipped_since(&self, node: NodeId, since: Instant) -> bool {
+        self.nodes[&node].skipped_at >= Some(since)
+    }
+}
