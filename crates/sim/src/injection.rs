@@ -99,14 +99,11 @@ impl Scenario {
 
     /// Returns the scenario for a bug that a released server has had.
     pub fn of_server(bug: ServerBug) -> Self {
-        let listed = |list: &[Lab], name| Self {
-            lab: *list.iter().find(|lab| lab.name == name).expect("a listed scenario"),
-            swarm: None,
-        };
         match bug {
             ServerBug::BarrierLapseUnnoticed => swarm_with!(is_sharded),
-            ServerBug::ReplicaDeletesItself => listed(operations::SCENARIOS, "operations-shards"),
-            ServerBug::ScriptAtOldVersion => listed(oracle::SCENARIOS, "oracle-upgrade-previous"),
+            ServerBug::ReplicaDeletesItself | ServerBug::ScriptAtOldVersion => {
+                Self::named("operations-churn", operations::churn::run)
+            }
             _ => swarm_with!(),
         }
     }

@@ -1,5 +1,5 @@
 //! Cluster version invariant: a replica is at the version set by its applied log prefix, across
-//! restarts and snapshots.
+//! restarts and snapshots. A leader starts no script at a version that a replica has left behind.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +18,17 @@ impl GroupVersion {
     /// Records that the applied entry at `index` raises the group's version to `version`.
     pub fn raises(&mut self, index: Index, version: ClusterVersion) {
         self.raises_by_index.insert(index, version);
+    }
+
+    /// Checks the version at which the current leader starts to execute scripts.
+    pub(crate) fn starts_scripts(&self, node: NodeId, version: ClusterVersion) -> Checked {
+        match self.raises_by_index.values().max().filter(|newest| **newest > version) {
+            None => Ok(()),
+            Some(newest) => Err(Violation::new(
+                "Scripts run at the current cluster version",
+                format!("{node} starts one at version {version}, but a replica is at {newest}"),
+            )),
+        }
     }
 
     /// Checks the version `version` of a replica that has applied its log up to `applied`.

@@ -9,6 +9,7 @@
 //! - A node that the verdict calls safe to stop can stop, and every key is still served.
 //! - The cluster converges on its nodes and its replication factor without further help.
 
+pub(crate) mod churn;
 mod operator;
 mod simulated;
 #[cfg(test)]
@@ -40,6 +41,11 @@ pub const SCENARIOS: &[Lab] = &[
         name: "operations-auto",
         about: "automatic sharding and repair converge, despite flapping nodes and a lost zone",
         run: simulated::run_automatic,
+    },
+    Lab {
+        name: "operations-churn",
+        about: "replicas come and go during slow snapshots, restarts and a rolling upgrade",
+        run: churn::run,
     },
 ];
 

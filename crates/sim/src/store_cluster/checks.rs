@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_raft::{Membership, PeerStatus, Raft, Role};
-use kontiki_types::{Index, Instant, LogId, Member, NodeId, Term};
+use kontiki_types::{ClusterVersion, Index, Instant, LogId, Member, NodeId, Term};
 
 use super::shadow_log::{Change, ShadowLog};
 use crate::invariants::{
@@ -113,6 +113,15 @@ impl Checks {
             return Ok(());
         }
         self.leases.holds(raft.status().me, raft.term(), raft.holds_lease(now))
+    }
+
+    /// Checks the cluster version at which the leader of `term` starts scripts. Those of a deposed
+    /// leader never take effect.
+    pub(super) fn on_scripts(&self, node: NodeId, term: Term, version: ClusterVersion) -> Checked {
+        match self.leases.is_deposed(term) {
+            true => Ok(()),
+            false => self.cluster_version.starts_scripts(node, version),
+        }
     }
 
     /// Checks that each peer's match index is durable on that peer.

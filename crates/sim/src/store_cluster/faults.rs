@@ -13,7 +13,7 @@ use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, NodeId, Slot};
 
 use super::{GROUP, Node, StoreCluster, startup};
-use crate::invariants::Violation;
+use crate::invariants::{Checked, Violation};
 use crate::random::Random;
 
 impl Node {
@@ -35,6 +35,7 @@ impl Node {
             clock: super::NodeClock::default(),
             is_excused: false,
             lost_states: BTreeSet::new(),
+            log_keep_bytes: None,
             events: EventSetting::default(),
             message_counts: Vec::new(),
             disturbed_at: None,
@@ -241,6 +242,13 @@ impl StoreCluster {
         self.log_trace(|| format!("n{id} started"));
         self.process_outputs(id);
         Ok(())
+    }
+
+    /// Restarts a node with its own `log_keep_bytes`.
+    pub(crate) fn restart_with_log_retention(&mut self, id: NodeId, bytes: u64) -> Checked {
+        self.crash(id, Crash::KeepAll);
+        self.nodes.get_mut(&id).into_iter().for_each(|node| node.log_keep_bytes = Some(bytes));
+        self.start(id).map_err(|error| Violation::new("A node starts", error))
     }
 
     /// Sets the capacity of all present and future disks, which logs, states and snapshots use up.

@@ -172,6 +172,8 @@ struct Node {
     is_excused: bool,
     /// The groups whose state was corrupted and is not yet restored.
     lost_states: BTreeSet<GroupId>,
+    /// Its own `log_keep_bytes`, if that differs from the cluster's.
+    log_keep_bytes: Option<u64>,
     /// The stored `notify-keyspace-events`, and the message counts of the last boot.
     events: EventSetting,
     message_counts: Vec<(NodeId, u64)>,

@@ -295,6 +295,10 @@ impl Running {
         notices.into_iter().for_each(|notice| self.on_notice(notice));
         self.run_client_actions();
         for batch in scripts {
+            if let Some(machine) = self.stage.machine(batch.group) {
+                let version = machine.cluster_version();
+                self.outputs.push(NodeOutput::ScriptsStarted(batch.group, batch.term, version));
+            }
             let (node, routing) = (self.host.id, Arc::clone(self.driver.routing_table()));
             self.spawn(Background::Scripts(Box::new(Job {
                 batch,

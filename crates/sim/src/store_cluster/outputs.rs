@@ -100,6 +100,9 @@ impl StoreCluster {
                     self.on_install_or_removal(id);
                     self.check(self.check_removal(group, member));
                 }
+                NodeOutput::ScriptsStarted(group, term, version) => {
+                    self.check_group(group, |checks| checks.on_scripts(id, term, version));
+                }
                 NodeOutput::SlowJob(time) => {
                     self.log_trace(|| format!("n{id} started a job of {time:?}"));
                     self.slow_jobs_end = self.slow_jobs_end.max(self.now + time);

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use kontiki_apply::notes::INITIAL_REPLICA;
 use kontiki_driver::{ClientTables, Driver, DriverSettings, RecoveredStorage, recover};
-use kontiki_replica::{ClusterView, NodeInfo, Readiness, Tracking};
+use kontiki_replica::{ClusterView, GroupConfig, NodeInfo, Readiness, Tracking};
 use kontiki_storage::directory::{Directory, Expected, Format};
 use kontiki_storage::disk::{Disk, SimDisk};
 use kontiki_storage::engine::MemoryEngine;
@@ -151,7 +151,10 @@ impl StoreCluster {
         let settings = DriverSettings {
             me: if managed.is_some() { with_address(me) } else { me },
             peers: managed.map_or_else(|| others.collect(), |it| it.peers.clone()),
-            group: config.group.clone(),
+            group: GroupConfig {
+                log_keep_bytes: node.log_keep_bytes.unwrap_or(config.group.log_keep_bytes),
+                ..config.group.clone()
+            },
             migrations: config.moves,
             automation: self.automation.settings,
             limit: config.limit,

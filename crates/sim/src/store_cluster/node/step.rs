@@ -7,7 +7,7 @@ use kontiki_driver::{Exit, Notice};
 use kontiki_raft::ElectionEvent;
 use kontiki_replica::Answer;
 use kontiki_resp::Reply;
-use kontiki_types::{GroupId, Instant, LogId, Member, NodeId};
+use kontiki_types::{ClusterVersion, GroupId, Instant, LogId, Member, NodeId, Term};
 
 use crate::store_cluster::shadow_log::{Change, ShadowLog};
 
@@ -89,6 +89,8 @@ pub(in crate::store_cluster) enum NodeOutput {
         group: GroupId,
         is_migrating: bool,
     },
+    /// The leader of this term has started a batch of scripts, at this cluster version.
+    ScriptsStarted(GroupId, Term, ClusterVersion),
     /// A background job has started that takes this long, which counts as a fault.
     SlowJob(Duration),
     /// A replica was opened.

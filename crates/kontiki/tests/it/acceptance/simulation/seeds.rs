@@ -31,13 +31,14 @@ fn seeds_pass_deterministically() {
 #[test]
 #[ignore = "slow"]
 fn generated_scenarios_and_short_labs_pass() {
-    const GENERATED: [(&str, u64); 6] = [
+    const GENERATED: [(&str, u64); 7] = [
         ("swarm", 300),
         ("types", 4),
         ("transactions", 4),
         ("operations", 10),
         ("operations-shards", 10),
         ("operations-auto", 10),
+        ("operations-churn", 20),
     ];
     const SUITES: [&str; 3] = ["lab-lock-", "lab-diskv-", "lab-shardctrler-"];
     crate::acceptance::check(|context| {
