@@ -71,6 +71,8 @@ pub(super) struct Running {
     native_txns: BTreeMap<u64, NativeTxn>,
     /// The batches that wait for an answer from another node, by ticket.
     suspended: BTreeMap<u64, (Job, GroupId, Fetch)>,
+    /// A reusable buffer, empty between iterations.
+    output: Output,
     pub(super) outputs: Vec<NodeOutput>,
 }
 
@@ -126,6 +128,7 @@ impl Running {
             last_connection: 0,
             native_txns: BTreeMap::new(),
             suspended: BTreeMap::new(),
+            output: Output::default(),
             outputs: Vec::new(),
         };
         running.wake();
@@ -238,7 +241,8 @@ impl Running {
             self.handle(input)?;
         }
         for round in 0..INLINE_ROUNDS_MAX {
-            let (mut output, connections) = (Output::default(), self.connections.len());
+            let (mut output, connections) =
+                (std::mem::take(&mut self.output), self.connections.len());
             let sync_totals = self.checks_health.then(|| self.log.totals(now));
             let (host, reads_are_slow) = (&self.host, self.reads_are_slow);
             let readings = Readings { host, connections, sync_totals, reads_are_slow };
@@ -246,7 +250,8 @@ impl Running {
                 self.driver.tick(&readings);
             }
             self.driver.flush(&readings, &mut output)?;
-            self.execute(output)?;
+            self.execute(&mut output)?;
+            self.output = output;
             if !self.deliver_results()? {
                 self.finish_iteration();
                 return Ok(());
@@ -285,16 +290,16 @@ impl Running {
         }
     }
 
-    fn execute(&mut self, output: Output) -> Result<(), Exit> {
+    fn execute(&mut self, output: &mut Output) -> Result<(), Exit> {
         let Output { frames, notices, clients, scripts, log, work, answers } = output;
         if !self.core().election_events().is_empty() {
             self.outputs.push(NodeOutput::Elections(self.core().election_events().to_vec()));
         }
-        self.outputs.extend(frames.into_iter().map(|(to, frame)| NodeOutput::Frame { to, frame }));
-        clients.into_iter().for_each(|action| self.host.act(action));
-        notices.into_iter().for_each(|notice| self.on_notice(notice));
+        self.outputs.extend(frames.drain(..).map(|(to, frame)| NodeOutput::Frame { to, frame }));
+        clients.drain(..).for_each(|action| self.host.act(action));
+        notices.drain(..).for_each(|notice| self.on_notice(notice));
         self.run_client_actions();
-        for batch in scripts {
+        for batch in scripts.drain(..) {
             if let Some(machine) = self.stage.machine(batch.group) {
                 let version = machine.cluster_version();
                 self.outputs.push(NodeOutput::ScriptsStarted(batch.group, batch.term, version));
@@ -307,7 +312,7 @@ impl Running {
                 answers: BTreeMap::new(),
             })));
         }
-        for request in log {
+        for request in log.drain(..) {
             if let LogRequest::Write(group, batch) = &request {
                 self.outputs.push(NodeOutput::WriteSubmitted(*group, Change::from_batch(batch)));
             }
@@ -323,8 +328,8 @@ impl Running {
             }
             _ => None,
         }));
-        self.submit_work(work).map_err(failed)?;
-        answers.into_iter().for_each(|(caller, answer)| self.answer(caller, answer));
+        self.submit_work(std::mem::take(work)).map_err(failed)?;
+        answers.drain(..).for_each(|(caller, answer)| self.answer(caller, answer));
         Ok(())
     }
 

@@ -124,7 +124,7 @@ impl Plan {
         let election_timeout = config.raft.election_timeout;
         let has_slow_jobs = !overrides.is_calm && world.chance(500);
         Self {
-            guarantee_permille: if overrides.is_calm || overrides.is_legacy { 0 } else { 200 },
+            guarantee_permille: if overrides.is_calm || overrides.is_legacy { 0 } else { 125 },
             bandwidth: 4_000_000 << world.below(8),
             job_time_max: if has_slow_jobs { election_timeout * 4 } else { election_timeout / 16 },
             config,
