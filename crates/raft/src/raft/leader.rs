@@ -475,6 +475,14 @@ impl<P: Payload> Raft<P> {
         let current = lead.peers.iter().filter(|peer| peer.departing.is_none());
         current.map(|peer| peer.status(now.since(peer.acked_at) <= timeout)).collect()
     }
+
+    /// Returns the removed members that this leader still replicates to, so that they learn of their
+    /// removal.
+    #[doc(hidden)]
+    pub fn departing_members(&self) -> impl Iterator<Item = Member> {
+        let peers = self.lead.iter().flat_map(|lead| &lead.peers);
+        peers.filter(|peer| peer.departing.is_some()).map(|peer| peer.member)
+    }
 }
 
 impl Progress {

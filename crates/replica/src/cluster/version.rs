@@ -48,7 +48,12 @@ impl<'a> VersionView<'a> {
     /// has the newest version already.
     pub(crate) fn group_upgrade(&self, group: GroupId) -> Option<ClusterVersion> {
         let group = self.replicas.get(group)?;
-        (group.cluster_version() < ClusterVersion::NEWEST).then(|| self.promised(group))
+        (group.cluster_version() < ClusterVersion::NEWEST).then(|| {
+            // They would receive the entry too.
+            let departing = group.consensus().departing_members();
+            let versions = departing.map(|it| self.directory_version(it.node, it.incarnation));
+            versions.fold(self.promised(group), Ord::min)
+        })
     }
 
     /// Checks that a node's data directory has the cluster version required for a replica of a

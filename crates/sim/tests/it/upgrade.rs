@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use kontiki_replica::ChangeKind;
 use kontiki_resp::Reply;
 use kontiki_sim::scenarios::{PREVIOUS_VERSION, Upgrade};
 use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
 use kontiki_storage::disk::Crash;
 use kontiki_testkit::form::scaled;
-use kontiki_types::ClusterVersion;
+use kontiki_types::{ClusterVersion, NodeId};
 
 use crate::each_seed;
 
@@ -91,4 +92,25 @@ fn restarted_leader_executes_at_the_current_version() {
         let lowest = followers.iter().filter_map(|&node| cluster.lowest_script_version(node)).min();
         assert_eq!(lowest, Some(ClusterVersion::NEWEST));
     });
+}
+
+/// A leader keeps replicating to a removed member, which must not get an entry that it cannot apply.
+#[test]
+fn version_does_not_rise_while_an_old_member_departs() {
+    const WAIT: Duration = Duration::from_secs(3);
+    let config = StoreConfig { voters: 4, newest: PREVIOUS_VERSION, ..StoreConfig::default() };
+    let (mut cluster, old) = (StoreCluster::new(config, 1), NodeId(4));
+    cluster.run(WAIT).unwrap();
+    cluster.crash(old, Crash::KeepAll);
+    for node in cluster.running() {
+        cluster.crash(node, Crash::KeepAll);
+        cluster.set_version(node, ClusterVersion::NEWEST);
+        cluster.start(node).unwrap();
+    }
+    cluster.run(WAIT).unwrap();
+    cluster.change(cluster.leader().unwrap(), ChangeKind::Remove(old));
+    cluster.run(Duration::from_millis(1200)).unwrap();
+    cluster.start(old).unwrap();
+    cluster.run(WAIT).unwrap();
+    assert!(!cluster.is_member(old));
 }
