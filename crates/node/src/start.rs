@@ -597,7 +597,7 @@ impl ShutdownReason {
 /// The timeout for the gRPC server to exit once all calls are answered.
 const GRPC_EXIT_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Has the driver shut down gracefully. When it starts to drain, the servers stop accepting
+/// Runs a graceful shutdown. When the driver starts to drain, the servers stop accepting
 /// connections, and each connection closes once it is idle.
 async fn drain(node: &Shared, stop: &watch::Sender<bool>) {
     let mut phases = node.control.shutdown.subscribe();

@@ -16,7 +16,7 @@ pub(super) struct CachingClients {
     writer: Link<usize>,
     next_key: usize,
     written: BTreeSet<usize>,
-    /// Those at odd positions use `BCAST`.
+    /// The caches, of which every second one uses `BCAST`.
     caches: [Cache; 4],
 }
 

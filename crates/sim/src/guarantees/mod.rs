@@ -47,7 +47,7 @@ impl GuaranteeClients {
         }
     }
 
-    /// Has only Sentinel clients, which do not delay other requests.
+    /// Creates only Sentinel clients, which do not delay other requests.
     pub(crate) fn sentinel_only(cluster: &mut StoreCluster, random: Random) -> Self {
         Self { sentinel: Some(SentinelClients::default()), ..Self::new(cluster, 0, random) }
     }

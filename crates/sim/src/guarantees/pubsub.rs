@@ -26,7 +26,7 @@ const BULK_BYTES: usize = 200 << 10;
 
 pub(super) struct PubSubClients {
     publishers: [Publisher; 2],
-    /// Those at odd positions get keyspace notifications too, if any are published.
+    /// The subscribers, of which every second one also gets keyspace notifications, if enabled.
     subscribers: [Subscriber; 4],
     messages: Vec<SentMessage>,
     kinds: &'static [MessageKind],

@@ -13,7 +13,7 @@ use crate::store_cluster::{ClientId, StoreCluster, StoreConfig, StreamEvent};
 const SPARE: NodeId = NodeId(4);
 const WRITES: usize = 200;
 
-/// What a subscriber has received, and whether it was disconnected.
+/// A subscriber's received messages, and whether it was disconnected.
 type Received = (Vec<usize>, bool);
 
 /// Writes keys while `change` runs, and returns what a channel's subscriber and one of keyspace
