@@ -28,6 +28,7 @@ pub(crate) fn run(seed: u64) -> Checked {
         ..StoreConfig::default()
     };
     let job_time_max = config.raft.election_timeout * 6;
+    let pause = config.raft.election_timeout * 2;
     let mut cluster = StoreCluster::new(config, seed);
     cluster.set_job_time_max(job_time_max);
     for node in cluster.node_ids() {
@@ -45,9 +46,10 @@ pub(crate) fn run(seed: u64) -> Checked {
         // Most leader changes matter only during an installation.
         cluster.watch_for_installs(true);
         if cluster.run_until(cluster.now() + time, |it| !it.take_installing().is_empty())? {
-            // A leader that is adding a replica refuses to transfer its leadership.
-            cluster.leader().into_iter().try_for_each(|leader| restart(&mut cluster, leader))?;
-            cluster.run(time)?;
+            // A leader that is adding a replica refuses to transfer its leadership, and a restart
+            // would discard its snapshot.
+            cluster.leader().into_iter().for_each(|leader| cluster.pause(leader, pause));
+            cluster.run(pause)?;
         }
     }
     cluster.set_job_time_max(Duration::ZERO);
