@@ -57,6 +57,8 @@ struct SentMessage {
     connection: usize,
     node: NodeId,
     sent_at: Instant,
+    /// For a logged message, the nodes that lacked a replica of some group when it was sent.
+    forwarded_to: Vec<NodeId>,
     is_acknowledged: bool,
 }
 
@@ -136,7 +138,19 @@ impl PubSubClients {
         let (Some(&kind), Some(node)) = (turn.random.pick(self.kinds), link.node()) else { return };
         let (number, sent_at) = (self.messages.len(), turn.cluster.now());
         let connection = *first_message.get_or_insert(number);
-        self.messages.push(SentMessage { kind, connection, node, sent_at, is_acknowledged: false });
+        let forwarded_to = match kind {
+            MessageKind::Logged => nodes_without_some_replica(turn.cluster),
+            _ => Vec::new(),
+        };
+        let is_acknowledged = false;
+        self.messages.push(SentMessage {
+            kind,
+            connection,
+            node,
+            sent_at,
+            forwarded_to,
+            is_acknowledged,
+        });
         let (text, key) = (number.to_string(), format!("event:{number}"));
         let command: &[&str] = match kind {
             MessageKind::Plain => &["PUBLISH", CHANNEL, &text],
@@ -152,8 +166,7 @@ impl PubSubClients {
             for (number, message) in self.messages.iter().enumerate() {
                 // The guide allows a leader's crash to lose these on a node without a replica.
                 let may_be_lost = || {
-                    message.kind == MessageKind::Logged
-                        && cluster.is_disturbed_since(node, message.sent_at)
+                    message.forwarded_to.contains(&node) && cluster.has_crash_since(message.sent_at)
                 };
                 if subscriber.misses(number, message) && !may_be_lost() {
                     let text =
@@ -167,6 +180,12 @@ impl PubSubClients {
         }
         Ok(())
     }
+}
+
+fn nodes_without_some_replica(cluster: &StoreCluster) -> Vec<NodeId> {
+    let (groups, mut nodes) = (cluster.groups(), cluster.node_ids());
+    nodes.retain(|node| !groups.iter().all(|group| cluster.has_replica(*group, *node)));
+    nodes
 }
 
 impl Subscriber {

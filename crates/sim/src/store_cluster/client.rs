@@ -9,9 +9,10 @@ use kontiki_kv::{Body, Proposal};
 use kontiki_resp::Reply;
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
 
-use kontiki_replica::{Answer, Ask, Target};
+use kontiki_replica::{Answer, Ask, Failure, Target};
 
 use super::{Delivery, Event, GROUP, StoreCluster, StreamEvent, describe};
+use crate::invariants::Violation;
 
 /// A simulated client's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -296,6 +297,11 @@ impl StoreCluster {
 
     pub(super) fn send_reply(&mut self, node: NodeId, client: ClientId, reply: Reply) {
         self.log_trace(|| format!("n{node}->c{} {}", client.0, describe::reply(&reply)));
+        // Only a native client can send one write twice at a time.
+        if matches!(&reply, Reply::Error(line) if *line == Failure::Superseded.line()) {
+            let message = format!("node {node} replies {reply:?}");
+            self.check(Err(Violation::new("A connection's write is not superseded", message)));
+        }
         self.deliver(node, client, Delivery::Reply(reply));
     }
 

@@ -175,6 +175,7 @@ impl StoreCluster {
         }
         self.fail_sessions(id);
         if was_running && !is_graceful {
+            self.last_crash = Some(self.now);
             self.nodes.values_mut().for_each(|node| node.disturbed_at = Some(self.now));
         }
         // Peers notice a power loss only by its silence.

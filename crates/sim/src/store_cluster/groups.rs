@@ -83,7 +83,7 @@ impl StoreCluster {
         self.groups().into_iter().any(|group| self.has_replica(group, node))
     }
 
-    pub(super) fn has_replica(&self, group: GroupId, node: NodeId) -> bool {
+    pub(crate) fn has_replica(&self, group: GroupId, node: NodeId) -> bool {
         self.node(node).is_some_and(|node| node.core().replica(group).is_some())
     }
 

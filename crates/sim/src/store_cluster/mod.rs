@@ -252,6 +252,8 @@ pub struct StoreCluster {
     disk_capacity: u64,
     job_times: JobTimes,
     slow_jobs_end: Instant,
+    /// The last time that a node stopped without a graceful shutdown.
+    last_crash: Option<Instant>,
     /// The replicas that a test has deleted on purpose.
     deleted: Vec<(GroupId, Member)>,
     exited: Vec<(NodeId, String)>,
@@ -342,6 +344,7 @@ impl StoreCluster {
             disk_capacity: log_stage::UNLIMITED_CAPACITY,
             job_times,
             slow_jobs_end: Instant(0),
+            last_crash: None,
             deleted: Vec::new(),
             exited: Vec::new(),
             completed_changes: Vec::new(),

@@ -82,6 +82,11 @@ impl StoreCluster {
             || self.node(node).is_none_or(|it| it.shutdown != ShutdownPhase::Running)
     }
 
+    /// Returns whether any node has crashed since `since`.
+    pub(crate) fn has_crash_since(&self, since: Instant) -> bool {
+        self.last_crash >= Some(since)
+    }
+
     /// Returns the time within which a node notices lost messages: gossip reveals the last ones.
     pub(crate) fn gap_detection_time(&self) -> Duration {
         2 * self.config.group.info_interval

@@ -344,12 +344,6 @@ impl Swarm {
         let Some(PendingCall { requests, extra, sent_at: call }) = client.in_flight.take() else {
             return Ok(());
         };
-        // Only a native client can send one write twice at a time.
-        let superseded = Reply::Error(Failure::Superseded.line().into());
-        if completed.replies.contains(&superseded) {
-            let message = format!("node {} replies {superseded:?} to {requests:?}", completed.node);
-            return Err(Violation::new("A connection's write is not superseded", message));
-        }
         self.strings.check_pipeline_order(&requests, &completed.replies)?;
         let last = requests.len() - 1;
         let (mut is_watched, mut read) = (false, None);
