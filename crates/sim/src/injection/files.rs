@@ -50,6 +50,11 @@ fn run(dir: &Path, seed: u64) -> Checked {
     let mut files = Vec::new();
     list(&dir.join("state"), &mut files).map_err(|error| failed(&error))?;
     files.sort();
+    // Opening deletes the obsolete manifests, unread.
+    let is_manifest =
+        |path: &PathBuf| path.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"v"));
+    let current = files.iter().rfind(|path| is_manifest(path)).cloned();
+    files.retain(|path| !is_manifest(path) || Some(path) == current.as_ref());
     let unreadable = &files[usize::try_from(seed).unwrap_or(0) % files.len()];
     let backup = dir.join("kept");
     // Replace the file with a symlink to itself, so that every access fails.
@@ -81,4 +86,12 @@ fn list(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn no_file_is_lost_without_a_bug() {
+        (0..8).for_each(|seed| super::one_is_refused(seed).unwrap());
+    }
 }
