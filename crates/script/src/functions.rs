@@ -145,7 +145,8 @@ impl Engine {
             return Err(convert::error(crate::NOT_READ_ONLY));
         }
         // The call carries its library only in a sharded store.
-        if call.library.is_some() && function.is("no-cluster") {
+        if call.library.is_some() && function.is("no-cluster") && self.watchdog.is_cluster_enabled()
+        {
             let text = b"ERR Can not run script on cluster, 'no-cluster' flag is set.";
             return Err(convert::error(text));
         }

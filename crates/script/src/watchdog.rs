@@ -67,6 +67,12 @@ pub trait Control {
         0
     }
 
+    /// Returns whether a sharded store presents itself as a Redis Cluster, which refuses functions with
+    /// the flag `no-cluster`.
+    fn is_cluster_enabled(&mut self) -> bool {
+        true
+    }
+
     /// Returns the number of followers that have synced each acknowledged write, for `WAIT`.
     fn replicas(&mut self) -> usize {
         0
@@ -193,6 +199,10 @@ impl Watchdog {
 
     pub(crate) fn receivers(&self, message: &Emitted) -> usize {
         self.control.borrow_mut().receivers(message)
+    }
+
+    pub(crate) fn is_cluster_enabled(&self) -> bool {
+        self.control.borrow_mut().is_cluster_enabled()
     }
 
     pub(crate) fn replicas(&self) -> usize {

@@ -200,6 +200,10 @@ impl Control for ScriptControl {
         self.1.pubsub.subscriptions().for_each_match(&message, |_, _| ()) + remote
     }
 
+    fn is_cluster_enabled(&mut self) -> bool {
+        self.1.local.is_cluster_enabled()
+    }
+
     fn replicas(&mut self) -> usize {
         self.1.local.published.voters.load(Ordering::Relaxed) / 2
     }

@@ -81,6 +81,9 @@ fn store_grows_repairs_and_shrinks_under_transactions() {
         (4..=7).for_each(|id| nodes.start(id, 7, &SETTINGS));
         await_groups(&nodes, 7);
         assert!(nodes.client(2).text(&["INFO", "cluster"]).contains("cluster_enabled:0"));
+        let library = "#!lua name=a\nredis.register_function{function_name='f', callback=function() return 7 end, flags={'no-cluster'}}";
+        nodes.client(2).text(&["FUNCTION", "LOAD", library]);
+        assert_eq!(nodes.client(4).text(&["FCALL", "f", "1", "key"]), "7");
 
         nodes.kill(5);
         nodes.await_voters(1, |groups| {
