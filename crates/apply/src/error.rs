@@ -1,9 +1,11 @@
-//! Fatal errors of the apply stage.
+//! The errors of the apply stage.
 
 use std::fmt;
 
 use kontiki_kv::MachineError;
 use kontiki_types::GroupId;
+
+pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A fatal error of the apply stage. The node must exit.
 #[derive(Debug)]

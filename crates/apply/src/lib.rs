@@ -23,6 +23,8 @@ pub mod notes;
 mod offload;
 pub mod scheduler;
 mod snapshot_import;
+mod snapshot_stream;
+mod space_budget;
 mod stage;
 mod startup;
 mod transfers;
@@ -33,6 +35,7 @@ pub use log_driver::{Batches, LogDriver, LogRequest, Receipts, execute_log_reque
 pub use machine::{configuration, machine};
 pub use offload::Offloaded;
 pub use snapshot_import::{FetchedSnapshot, ImportResult, LostReplica, SnapshotImport};
+pub use space_budget::SpaceBudget;
 pub use stage::{BackgroundJob, LongRead, Outputs, Stage, Task};
 pub use startup::{
     OpenOutcome, OpenedReplica, Opener, OpeningError, Replicas, bootstrap_groups, open_log,

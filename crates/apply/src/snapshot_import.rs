@@ -10,8 +10,8 @@ use kontiki_storage::engine::{GroupStore, Persist as _};
 use kontiki_storage::snapshot::{SnapshotReceiver, Snapshots};
 use kontiki_types::{GroupId, Index, Member};
 
+use crate::error::BoxError;
 use crate::machine::machine;
-use crate::transfers::BoxError;
 
 /// The size of each read from the snapshot file.
 const READ_BYTES: usize = 1 << 20;

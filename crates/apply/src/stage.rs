@@ -28,13 +28,13 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, GroupMap, Index, LogId, LogTime, Member, Slot};
 use tracing::{info, warn};
 
-use crate::error::StageError;
+use crate::error::{BoxError, StageError};
 use crate::event::Event;
 use crate::log_driver::LogRequest;
 use crate::machine::{configuration, machine};
 use crate::notes;
 use crate::snapshot_import::{FetchedSnapshot, ImportResult, IncomingSnapshot, SnapshotImport};
-use crate::transfers::{BoxError, SnapshotBuild, Transfers};
+use crate::transfers::{SnapshotBuild, Transfers};
 
 /// An operation on a replica or its snapshots.
 pub enum Task {
@@ -290,6 +290,15 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         })
     }
 
+    /// Removes the snapshots that are no longer needed, and returns whether any remain. Call it once a
+    /// second while they do.
+    #[doc(hidden)]
+    pub fn remove_unused_snapshots(&mut self) -> bool {
+        let applied = |group| Some(self.machines.get(group)?.applied().index);
+        let remains = self.transfers.remove_unused(applied);
+        remains.inspect_err(|error| warn!(%error, "cannot remove a snapshot")).unwrap_or(false)
+    }
+
     /// Returns the state engine.
     pub fn engine(&self) -> &E {
         &self.engine
@@ -452,7 +461,12 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         match task {
             Task::BuildSnapshot { group } => return self.build_snapshot(group, outputs),
             Task::ReadChunk { group, to, meta, offset, max } => {
-                let data = self.transfers.read(group, &meta, offset, max).unwrap_or_else(|error| {
+                let data = self.transfers.read(group, meta.id, offset, max);
+                let data = data.and_then(|(found, data)| match found == *meta {
+                    true => Ok(data),
+                    false => Err("another snapshot has replaced it".into()),
+                });
+                let data = data.unwrap_or_else(|error| {
                     // An empty chunk makes the core request a new snapshot.
                     warn!(%group, %error, "cannot read snapshot chunk");
                     Vec::new()
@@ -520,8 +534,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         let export = self.machines.get(group).map(Machine::export).transpose();
         match (export, self.members.get(&group)) {
             (Ok(Some(export)), Some(members)) => {
-                let (members, files) = (members.clone(), self.transfers.files().clone());
-                let build = SnapshotBuild { group, export, members, files };
+                let build = self.transfers.build(group, export, members.clone());
                 outputs.errands.push(BackgroundJob::Build(Box::new(build)));
                 return Ok(());
             }
@@ -578,6 +591,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         outputs: &mut Outputs<E, D>,
     ) -> Result<(), StageError> {
         let ImportResult { snapshot: IncomingSnapshot { group, meta, lost }, machine } = import;
+        self.transfers.end_import(group, meta.id);
         let installed = machine.and_then(|machine| {
             if !injected(InjectedBug::LogCutEarly) {
                 self.engine.finish_install(group, machine.store())?;

@@ -6,6 +6,7 @@ mod inputs;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_apply::SpaceBudget;
 use kontiki_kv::Limit;
 use kontiki_raft::RestartError;
 use kontiki_replica::health::SyncTotals;
@@ -102,6 +103,9 @@ pub struct Driver {
     housekeeping_at: Instant,
     poll_view_at: Instant,
     has_membership: bool,
+    budget: SpaceBudget,
+    /// Whether the apply stage may have snapshots.
+    has_snapshots: bool,
     routing_version: Option<u64>,
     peer_name_bytes: usize,
     /// The number of local clients' messages that the core has received.
@@ -165,6 +169,8 @@ impl Driver {
             housekeeping_at: now,
             poll_view_at: now,
             has_membership: false,
+            budget: replicas.budget,
+            has_snapshots: true,
             routing_version: None,
             peer_name_bytes: 0,
             sequenced_publishes: 0,
@@ -309,6 +315,9 @@ impl Driver {
             self.housekeeping_at = context.now + HOUSEKEEPING_INTERVAL;
             for group in context.core.enforce_log_retention() {
                 context.submit(StageRequest::Flush { group });
+            }
+            if std::mem::take(&mut self.has_snapshots) {
+                context.submit(StageRequest::RemoveUnusedSnapshots);
             }
             if let Some(group) = context.core.next_group_to_sample() {
                 context.submit(StageRequest::SampleSizes { group });

@@ -113,6 +113,8 @@ pub enum Input {
     /// The live keys of each local replica.
     KeyCounts(BTreeMap<GroupId, KeyCounts>),
     FreeDiskBytes(u64),
+    /// The apply stage still has snapshots, which it may remove later.
+    SnapshotsRemain,
     /// A request to slow the writes of a group whose compaction is behind.
     LimitWriteRate {
         group: GroupId,

@@ -22,6 +22,8 @@ pub enum StageRequest {
     SampleSizes {
         group: GroupId,
     },
+    /// Runs a round of removing the snapshots that are no longer needed.
+    RemoveUnusedSnapshots,
     /// Sets the voters with which the next task bootstraps the group.
     InitialVoters {
         group: GroupId,
@@ -65,6 +67,9 @@ impl StageRequest {
                 .inspect_err(|error| warn!(%group, %error, "cannot estimate the sizes of slots"))
                 .ok()
                 .map(|sizes| Input::SlotSizes(group, sizes)),
+            Self::RemoveUnusedSnapshots => {
+                stage.remove_unused_snapshots().then_some(Input::SnapshotsRemain)
+            }
             Self::InitialVoters { group, voters } => {
                 stage.set_initial_voters(group, voters);
                 None
@@ -111,6 +116,7 @@ impl DriverRequest for StageRequest {
             | Self::Drain { group, .. }
             | Self::TakeView { group, .. }
             | Self::Inspect { group, .. } => *group,
+            Self::RemoveUnusedSnapshots => GroupId(u32::MAX),
         }
     }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use kontiki_apply::{
-    LostReplica, OpenOutcome, Opener, OpeningError, Stage, Transfers, bootstrap_groups, notes,
-    open_log,
+    LostReplica, OpenOutcome, Opener, OpeningError, SpaceBudget, Stage, Transfers,
+    bootstrap_groups, notes, open_log,
 };
 use kontiki_raft::Config;
 use kontiki_replica::Opened;
@@ -39,6 +39,7 @@ pub struct RecoveredReplicas {
     /// The generation of each group that this directory has claimed to bootstrap.
     pub(crate) claims: BTreeMap<GroupId, u64>,
     pub(crate) configuration: Option<Arc<Configuration>>,
+    pub(crate) budget: SpaceBudget,
 }
 
 /// Opens the log and the replicas. `raft` is called in between, with the number of replicas.
@@ -51,6 +52,7 @@ pub fn recover<E: Engine, D: Disk, Error: From<OpeningError> + From<SnapshotErro
     raft: impl FnOnce(usize) -> Config,
     seed: u64,
 ) -> Result<RecoveredStorage<E, D>, Error> {
+    let budget = SpaceBudget::new(log_config.free_bytes_min);
     // Entries that the states claim to have applied need not be read. The claims are validated
     // against the log when the replicas are opened.
     let log::Opened { mut log, groups, bytes_read, reading, writing } =
@@ -66,7 +68,8 @@ pub fn recover<E: Engine, D: Disk, Error: From<OpeningError> + From<SnapshotErro
         directory: &mut directory,
         raft: &raft,
     };
-    let (mut intact, mut replicas) = (Vec::new(), RecoveredReplicas::default());
+    let (mut intact, mut replicas) =
+        (Vec::new(), RecoveredReplicas { budget, ..RecoveredReplicas::default() });
     for (group, replica) in logs {
         match opener.open(group, replica, seed ^ u64::from(group.0))? {
             OpenOutcome::Whole(replica) => intact.push(*replica),
@@ -78,7 +81,7 @@ pub fn recover<E: Engine, D: Disk, Error: From<OpeningError> + From<SnapshotErro
     replicas.claims = notes::claims(&directory);
     let initial_configuration = notes::initial_configuration(&directory);
     let directory = Arc::new(Mutex::new(directory));
-    let transfers = Transfers::new(snapshots.clone());
+    let transfers = Transfers::new(snapshots.clone()).with_budget(budget);
     let mut stage = Stage::new(engine, transfers, Arc::clone(&directory), raft, seed);
     for replica in intact {
         stage.add(replica.opened.group, replica.machine, replica.members);

@@ -96,7 +96,7 @@ pub use outcome::{MachineError, Outcome, QueryAnswer, Verdict};
 pub use ownership::{Gate, OwnershipFactory, SlotOwnership, SlotRows, SlotSums};
 pub use sessions::RETRY_WINDOW_MAX_MS;
 pub use snapshot::key_view::{KeyPage, KeyView};
-pub use snapshot::{Export, Import, SnapshotError};
+pub use snapshot::{Export, Import, SharedView, SnapshotError};
 pub use state::database_keys::{DatabaseKeys, EachDatabase};
 pub use state::expiry_stats::{Expiring, KeyCounts};
 

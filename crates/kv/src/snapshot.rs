@@ -12,7 +12,7 @@ mod import;
 pub(crate) mod key_view;
 mod state_hash;
 
-pub use export::Export;
+pub use export::{Export, SharedView};
 pub use import::{Import, SnapshotError};
 
 use kontiki_values::checksum::hash64;

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tracing::error;
 
 use crate::runtime::mailbox::InboxSender;
+use crate::state_read::StateRead;
 
 /// The only group of an unsharded store.
 pub(crate) const DATA_GROUP: GroupId = FIRST_GROUP;
@@ -32,6 +33,8 @@ pub(crate) enum LoopInput {
     Call(Box<Call>, oneshot::Sender<Completion>),
     /// The scrubber's request for the list of SSTables.
     TableFiles(mpsc::Sender<Vec<(GroupId, TableFile)>>),
+    /// A peer's request for a chunk of a snapshot.
+    ReadState(Box<StateRead>),
     /// A request for the per-slot load, for rebalancing.
     Loads(oneshot::Sender<Loads>),
     /// The console's request for the state of a replica, which is `None` if there is none.

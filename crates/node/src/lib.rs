@@ -44,6 +44,7 @@ mod runtime;
 mod sentinel;
 mod shared;
 mod start;
+mod state_read;
 mod views;
 
 pub use backup::export::{RdbSummary, export_rdb, export_views};

@@ -135,6 +135,22 @@ impl<D: Disk> Snapshots<D> {
         Ok(self.names()?.into_iter().map(|(group, id)| (group, id, path(group, id))).collect())
     }
 
+    /// Returns the free space of the disk, or `u64::MAX` if that is unknown.
+    #[doc(hidden)]
+    pub fn free_space(&self) -> u64 {
+        self.disk.free_space(&self.directory).unwrap_or(u64::MAX)
+    }
+
+    /// Removes a complete snapshot.
+    ///
+    /// # Errors
+    /// Returns [`SnapshotError::Io`] on an I/O error.
+    #[doc(hidden)]
+    pub fn remove(&self, group: GroupId, id: LogId) -> Result<(), SnapshotError> {
+        let path = self.directory.join(file_name(group, id));
+        self.disk.remove(&path).map_err(io_error("remove", &path))
+    }
+
     /// Starts building a local snapshot.
     ///
     /// # Errors
@@ -286,8 +302,7 @@ impl<D: Disk> Snapshots<D> {
     pub fn clean(&self, group: GroupId, keep: LogId) -> Result<(), SnapshotError> {
         for (other, id) in self.names()? {
             if other == group && id.index < keep.index {
-                let path = self.directory.join(file_name(group, id));
-                self.disk.remove(&path).map_err(io_error("remove", &path))?;
+                self.remove(group, id)?;
             }
         }
         self.retain_partial(|other, id| other != group || id.index > keep.index)?;
@@ -356,6 +371,27 @@ impl<D: Disk> SnapshotWriter<D> {
     /// Returns the number of content bytes written.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Removes the file, and returns the metadata that the snapshot would have with the `rest` of its
+    /// content.
+    ///
+    /// # Errors
+    /// Returns the first error of `rest`.
+    #[doc(hidden)]
+    pub fn measure<E>(
+        self,
+        rest: impl Iterator<Item = Result<impl AsRef<[u8]>, E>>,
+    ) -> Result<SnapshotMeta, E> {
+        let SnapshotHead { id, membership, membership_id } = self.head.clone();
+        let (mut bytes, mut hash) = (self.bytes, self.hash.clone());
+        drop(self);
+        for content in rest {
+            let content = content?;
+            hash.update(content.as_ref());
+            bytes += content.as_ref().len() as u64;
+        }
+        Ok(SnapshotMeta { id, membership, membership_id, bytes, hash: hash.digest128() })
     }
 
     /// Completes the snapshot and makes it durable.

@@ -96,7 +96,8 @@ impl Driver {
             }
             Input::SlotSizes(group, sizes) => core.record_slot_sizes(group, sizes),
             Input::KeyCounts(counts) => core.share_key_counts(&counts),
-            Input::FreeDiskBytes(bytes) => core.set_free_disk_bytes(bytes),
+            Input::FreeDiskBytes(bytes) => core.set_free_disk_bytes(self.budget.offered(bytes)),
+            Input::SnapshotsRemain => self.has_snapshots = true,
             Input::LimitWriteRate { group, bytes_per_second } => {
                 core.limit_write_rate(group, bytes_per_second);
             }
@@ -165,7 +166,11 @@ impl Driver {
                 }
             }
             Event::Stewarded { group: CONTROLLER, .. } => self.on_controller_changed(),
-            Event::Opened(opened) => self.clients.add_replica(opened.group),
+            Event::Opened(opened) => {
+                self.has_snapshots = true;
+                self.clients.add_replica(opened.group)
+            }
+            Event::SnapshotBuilt { .. } | Event::ChunkWritten { .. } => self.has_snapshots = true,
             Event::Closed { group, .. } => {
                 let migrator = self.migrations.migrator(&self.context);
                 migrator.role(*group, None);

@@ -1,5 +1,7 @@
 //! Snapshot export.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogId};
@@ -7,7 +9,7 @@ use kontiki_values::encoding::{Cursor, put_blob, put_varint};
 use kontiki_values::layout::{self, Bounds};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{Store, StoreView};
+use kontiki_values::{Row, Store, StoreError, StoreView};
 
 use super::{
     AUXILIARY, CLIENT, END, FRAME_BYTES_MAX, FRAME_HEADER, HEADER, MAGIC, OWNERSHIP, ROW, SLOT,
@@ -57,21 +59,50 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the store cannot provide a view.
     pub fn export(&self) -> Result<Export<S::View>, MachineError> {
-        Ok(Export {
-            view: self.store().view()?,
-            cluster_version: stored_cluster_version(self.store())?.unwrap_or_default(),
-            applied: self.store().applied(),
+        let cluster_version = stored_cluster_version(self.store())?.unwrap_or_default();
+        Ok(Export::new(self.store().view()?, cluster_version, self.store().applied()))
+    }
+}
+
+/// Another handle to a store's view.
+#[doc(hidden)]
+pub struct SharedView(Arc<dyn StoreView + Sync>);
+
+impl StoreView for SharedView {
+    fn share(&self) -> Option<Arc<dyn StoreView + Sync>> {
+        Some(Arc::clone(&self.0))
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
+        self.0.get(key)
+    }
+
+    fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
+        self.0.range(from, to, limit)
+    }
+}
+
+impl<V: StoreView> Export<V> {
+    fn new(view: V, cluster_version: ClusterVersion, applied: LogId) -> Self {
+        Self {
+            view,
+            cluster_version,
+            applied,
             stage: Stage::Tables,
             items: Vec::new(),
             framed: 0,
             frames: 0,
             digest: StateDigest::default(),
             scratch: Vec::new(),
-        })
+        }
     }
-}
 
-impl<V: StoreView> Export<V> {
+    /// Returns an export of the same bytes from their start, if the view can be shared.
+    #[doc(hidden)]
+    pub fn restarted(&self) -> Option<Export<SharedView>> {
+        Some(Export::new(SharedView(self.view.share()?), self.cluster_version, self.applied))
+    }
+
     /// Returns the log id of the last entry included in the snapshot.
     pub fn applied(&self) -> LogId {
         self.applied

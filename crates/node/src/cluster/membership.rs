@@ -17,7 +17,7 @@ use crate::shared::ControlPlane;
 const AUTO_NOTE: &str = "auto-groups";
 
 /// The interval between measurements of the free disk space.
-const DISK_INTERVAL: Duration = Duration::from_secs(5);
+const DISK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Marks the directory of a store that is bootstrapped with `auto`, and returns whether it was.
 /// Must be called before the log is created.

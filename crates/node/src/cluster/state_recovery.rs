@@ -4,8 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use kontiki_apply::LostReplica;
+use kontiki_apply::{LostReplica, SpaceBudget};
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::{ReadStateRequest, ReadStateResponse, StateMember};
 use kontiki_net::{Authenticated, Failure, FailureCode, LiveSecurity};
@@ -14,15 +13,16 @@ use kontiki_replica::NodeInfo;
 use kontiki_storage::disk::RealDisk;
 use kontiki_storage::snapshot::{SnapshotReceiver, Snapshots};
 use kontiki_types::{GroupId, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Term};
+use tokio::sync::oneshot;
 use tonic::Status;
 use tracing::warn;
 
-use crate::input::Input;
+use crate::config::FREE_BYTES_MIN;
+use crate::input::{Input, LoopInput};
 use crate::peer_channel::channel;
 use crate::shared::{ControlPlane, LocalNode};
+use crate::state_read::{CHUNK_BYTES, StateRead};
 
-/// The chunk size, in bytes.
-const CHUNK_BYTES: u32 = 1 << 20;
 /// The timeout for one chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -64,13 +64,13 @@ async fn fetch_from(
         let (group, dir) = (lost.group, dir.to_path_buf());
         // Keep file I/O off the event loop's thread.
         let written = tokio::task::spawn_blocking(move || {
+            let files = Snapshots::existing(RealDisk, &dir.join("snapshots"));
             let mut receiver = match staged {
                 Some(receiver) => receiver,
-                None => Snapshots::existing(RealDisk, &dir.join("snapshots"))
-                    .receive(group, meta.clone())
-                    .map_err(|error| error.to_string())?,
+                None => files.receive(group, meta).map_err(|error| error.to_string())?,
             };
-            let offset = receiver.offset();
+            let (offset, budget) = (receiver.offset(), SpaceBudget::new(FREE_BYTES_MIN));
+            budget.check(files.free_space(), SpaceBudget::remaining(&receiver))?;
             receiver.write_chunk(offset, &response.data).map_err(|error| error.to_string())?;
             match receiver.is_complete() {
                 true => receiver.finish().map(Err),
@@ -134,9 +134,9 @@ pub(crate) async fn serve(
     node: &LocalNode,
     request: ReadStateRequest,
 ) -> Result<ReadStateResponse, Status> {
-    let (group, dir) = (GroupId(request.group), node.settings.dir.join("snapshots"));
-    let result = tokio::task::spawn_blocking(move || read_chunk(&dir, group, &request)).await;
-    match result.map_err(|error| Status::internal(error.to_string()))? {
+    let (group, (reply, result)) = (GroupId(request.group), oneshot::channel());
+    node.events.send(LoopInput::ReadState(Box::new(StateRead { request, reply })));
+    match result.await.map_err(|_| Status::unavailable("the node is stopping"))? {
         Ok(Some(response)) => Ok(response),
         Ok(None) => {
             node.events.send(Input::BuildSnapshot { group });
@@ -148,43 +148,4 @@ pub(crate) async fn serve(
             Err(Failure::may_retry(FailureCode::Internal, error).into())
         }
     }
-}
-
-/// Reads a chunk of the requested snapshot. Returns `None` if no snapshot is recent enough.
-fn read_chunk(
-    dir: &Path,
-    group: GroupId,
-    request: &ReadStateRequest,
-) -> Result<Option<ReadStateResponse>, String> {
-    let snapshots = Snapshots::existing(RealDisk, dir);
-    let wanted = LogId::new(Term(request.term), Index(request.index));
-    let id = match wanted.index.0 {
-        0 => snapshots.list(group).map_err(|error| error.to_string())?.pop().map(|meta| meta.id),
-        _ => Some(wanted),
-    };
-    let Some(id) = id.filter(|id| id.index.0 >= request.index_min) else { return Ok(None) };
-    let mut reader = snapshots.read(group, id).map_err(|error| error.to_string())?;
-    let max = request.bytes_max.min(CHUNK_BYTES) as usize;
-    let data = reader.read_chunk(request.offset, max).map_err(|error| error.to_string())?;
-    let meta = reader.meta();
-    let members = |list: &[Member]| {
-        let convert = |member: &Member| StateMember {
-            node: member.node.0,
-            incarnation: member.incarnation.0,
-            replica: member.replica.0,
-        };
-        list.iter().map(convert).collect()
-    };
-    Ok(Some(ReadStateResponse {
-        term: meta.id.term.0,
-        index: meta.id.index.0,
-        bytes: meta.bytes,
-        hash: Bytes::copy_from_slice(&meta.hash.to_be_bytes()),
-        voters: members(&meta.membership.voters),
-        outgoing: members(&meta.membership.outgoing),
-        learners: members(&meta.membership.learners),
-        membership_term: meta.membership_id.term.0,
-        membership_index: meta.membership_id.index.0,
-        data: data.into(),
-    }))
 }

@@ -9,3 +9,6 @@ pub(crate) mod memory;
 mod memory_loan;
 pub(crate) mod settings;
 pub(crate) mod validation;
+
+/// The free space below which the disk counts as full. The log uses the same threshold.
+pub(crate) const FREE_BYTES_MIN: u64 = 64 << 20;

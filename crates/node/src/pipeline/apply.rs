@@ -304,6 +304,7 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
                     warn!(%error, "cannot remove a peer from peers.json");
                 }
             }
+            StageRequest::ReadState(read) => read.execute(self.stage.transfers_mut()),
             StageRequest::TableFiles(reply) => {
                 // The requester may be gone.
                 drop(reply.send(self.stage.engine().table_files()));

@@ -10,8 +10,7 @@ use kontiki_storage::disk::{Disk, RealDisk};
 use kontiki_storage::reserve::Reserve;
 use tracing::warn;
 
-/// The free space below which the disk counts as full. The log uses the same threshold.
-pub(crate) const FREE_BYTES_MIN: u64 = 64 << 20;
+use crate::config::FREE_BYTES_MIN;
 
 /// The reserve for the compaction that reclaims deleted rows, on top of the unflushed changes.
 const COMPACTION_BYTES: u64 = 64 << 20;

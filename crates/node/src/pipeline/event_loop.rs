@@ -239,6 +239,7 @@ impl EventLoop {
                 return self.drive(Input::Call(ticket, *call));
             }
             LoopInput::TableFiles(reply) => self.apply.request(StageRequest::TableFiles(reply)),
+            LoopInput::ReadState(read) => self.apply.request(StageRequest::ReadState(read)),
             LoopInput::Loads(reply) => drop(reply.send(core.loads())),
             LoopInput::DescribeReplica { group, reply } => {
                 let (traffic, now) = (core.traffic(group), self.iteration_start);

@@ -14,9 +14,10 @@ use kontiki_storage::snapshot::Snapshots;
 use kontiki_types::GroupId;
 use tracing::{error, info, warn};
 
+use crate::config::FREE_BYTES_MIN;
 use crate::input::{FailOnPanic, Input, LoopSender};
 use crate::metrics::{Metrics, slow_log};
-use crate::pipeline::disk_full::{self, FREE_BYTES_MIN};
+use crate::pipeline::disk_full;
 use crate::pipeline::log_meter::LogMeter;
 use crate::runtime::mailbox::Receiver;
 

@@ -11,7 +11,8 @@ use kontiki_storage::log::SparePool;
 use kontiki_storage::reserve::Reserve;
 use tracing::warn;
 
-use crate::pipeline::disk_full::{self, FREE_BYTES_MIN};
+use crate::config::FREE_BYTES_MIN;
+use crate::pipeline::disk_full;
 use crate::runtime::spawn::spawn_thread;
 
 /// The interval between checks of the reserve, and between retries.

@@ -1,14 +1,14 @@
 //! The calls between nodes that a real node makes over gRPC, and the events of its transport.
 
+use std::error::Error;
 use std::time::Duration;
 
-use kontiki_apply::LostReplica;
+use kontiki_apply::{LostReplica, SpaceBudget};
 use kontiki_driver::metadata::EXCHANGE_TIMEOUT;
 use kontiki_driver::{Input, ShutdownPhase};
 use kontiki_net::PeerEvent;
 use kontiki_net::proto::NodeProfile;
 use kontiki_raft::SnapshotMeta;
-use kontiki_storage::snapshot::SnapshotError;
 use kontiki_types::NodeId;
 
 use super::job_times::JobFrequency;
@@ -91,21 +91,27 @@ impl StoreCluster {
     }
 
     fn copy_snapshot(
-        &self,
+        &mut self,
         from: NodeId,
         to: NodeId,
         lost: &LostReplica,
-    ) -> Result<Option<SnapshotMeta>, SnapshotError> {
-        let (from, into) = (startup::snapshots(self.disk(from)), startup::snapshots(self.disk(to)));
-        let Some(meta) = from.list(lost.group)?.pop().filter(|meta| lost.accepts(meta)) else {
+    ) -> Result<Option<SnapshotMeta>, Box<dyn Error + Send + Sync>> {
+        let (files, budget) =
+            (startup::snapshots(self.disk(to)), SpaceBudget::new(self.config.segment_bytes));
+        let peer = self.nodes.get_mut(&from).and_then(|node| node.running.as_mut());
+        let transfers = peer.ok_or("unreachable")?.stage.stage.transfers_mut();
+        let mut read =
+            |id, offset| transfers.read_state(lost.group, (id, lost.base()), offset, CHUNK_BYTES);
+        let Some((meta, _)) = read(None, 0)?.filter(|(meta, _)| lost.accepts(meta)) else {
             return Ok(None);
         };
-        let mut reader = from.read(lost.group, meta.id)?;
-        let mut receiver = into.receive(lost.group, meta)?;
+        let (id, mut receiver) = (meta.id, files.receive(lost.group, meta)?);
+        budget.check(files.free_space(), SpaceBudget::remaining(&receiver))?;
         while !receiver.is_complete() {
             let offset = receiver.offset();
-            receiver.write_chunk(offset, &reader.read_chunk(offset, CHUNK_BYTES)?)?;
+            let (_, chunk) = read(Some(id), offset)?.ok_or("the snapshot is gone")?;
+            receiver.write_chunk(offset, &chunk)?;
         }
-        receiver.finish().map(Some)
+        Ok(Some(receiver.finish()?))
     }
 }

@@ -7,6 +7,8 @@ use kontiki_replica::NodeInfo;
 use kontiki_storage::engine::TableFile;
 use kontiki_types::{GroupId, NodeId};
 
+use crate::state_read::StateRead;
+
 pub(crate) type Work = scheduler::Work<StageRequest>;
 
 /// A request of the driver, or one that only a real node makes.
@@ -17,6 +19,7 @@ pub(crate) enum StageRequest {
     ForgetPeer(NodeId),
     /// Lists the SSTables of all states.
     TableFiles(mpsc::Sender<Vec<(GroupId, TableFile)>>),
+    ReadState(Box<StateRead>),
 }
 
 impl DriverRequest for StageRequest {
@@ -24,6 +27,7 @@ impl DriverRequest for StageRequest {
         match self {
             Self::Driver(request) => request.group(),
             Self::RememberPeer(_) | Self::ForgetPeer(_) | Self::TableFiles(_) => GroupId(u32::MAX),
+            Self::ReadState(read) => GroupId(read.request.group),
         }
     }
 
