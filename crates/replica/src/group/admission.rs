@@ -9,7 +9,7 @@ use kontiki_raft::Reason;
 use kontiki_types::{ClusterVersion, LogTime, NodeId, Slot};
 
 use super::{Group, Node};
-use crate::ownership::is_freeze;
+use crate::ownership::{is_chunk, is_freeze};
 use crate::peer::Refusal;
 use crate::txn::locks::{QueuedWrite, Requester};
 use crate::txn::messages::{LockMessage, LockMessageKind, TxnOutput};
@@ -246,6 +246,16 @@ impl Group {
 /// its own `maxmemory` check.
 fn needs_speculation(proposal: &[u8], node: &Node<'_>) -> bool {
     Proposal::needs_speculation(proposal) || node.is_store_full && Proposal::is_run(proposal)
+}
+
+/// Returns whether a proposal may use a full disk's reserve, because it is part of freeing space: it
+/// deletes data, or it changes the cluster so that data can move away.
+pub(super) fn may_use_reserve(proposal: &Bytes) -> bool {
+    Proposal::only_frees(proposal)
+        || Proposal::is_for_ownership(proposal)
+            && matches!(decode(proposal), Some((_, Write::Steward { call })) if !is_chunk(&call))
+        // A new controller cannot store the roster before its upgrade.
+        || Proposal::decode(proposal).is_ok_and(|it| matches!(it.body, Body::Level(_)))
 }
 
 /// Decodes a proposal that is a write.

@@ -338,9 +338,8 @@ impl Group {
         }
         let entry = Bytes::from(entry);
         let proposed = match self.raft.propose(node.now, entry) {
-            // Deletions may use the disk reserve, or a full disk could never be freed.
             Err(Refused { payload, reason: Reason::StorageFull })
-                if Proposal::only_frees(&payload) =>
+                if super::admission::may_use_reserve(&payload) =>
             {
                 self.raft.propose_freeing(node.now, payload)
             }

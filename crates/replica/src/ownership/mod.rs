@@ -122,6 +122,14 @@ pub(crate) fn is_freeze(call: &Bytes) -> bool {
         )
 }
 
+/// Returns whether an encoded ownership command brings rows into its group.
+pub(crate) fn is_chunk(call: &Bytes) -> bool {
+    matches!(
+        Call::from_bytes(call),
+        Ok(Call::Carry { command: GroupCommand { op: GroupOp::Chunk { .. }, .. } })
+    )
+}
+
 /// The initial ownership state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InitialOwnership {
