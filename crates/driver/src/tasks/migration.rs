@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use kontiki_replica::{Migrator, MigratorLimits, MigratorOutput, NodeInfo, Report, Target};
 use kontiki_types::{ClientId, Instant};
+use tracing::warn;
 
 use crate::context::{Context, Requester};
 use crate::output::Notice;
@@ -58,6 +59,11 @@ impl Migrations {
             }
             MigratorOutput::Look { ticket, group, mut look } => {
                 look.set_clock(context.core.next_timestamp(group));
+                if let Some(node) = context.core.node_without_space(look.target())
+                    && look.cancel()
+                {
+                    warn!(%node, "cancelling a slot migration, because its target is low on disk space");
+                }
                 context.submit(StageRequest::Inspect { group, ticket, look });
             }
             MigratorOutput::Slow { group, slots } => context.core.throttle(group, slots),

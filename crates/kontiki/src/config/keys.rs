@@ -189,8 +189,8 @@ sections! {
         /// that value. A number applies only to a new cluster, and must be the same on all initial
         /// members. With 1, the store is unsharded. SIGHUP reloads the setting.
         groups: Groups = Groups::Fixed(1), "\"auto\"";
-        /// Downtime after which a node's replicas are [rebuilt](../operate/deploy.md#repair) on other
-        /// nodes. `0s` disables that. A value takes effect once all nodes have it, and SIGHUP reloads
+        /// Time without progress after which a node's replicas are
+        /// [rebuilt](../operate/deploy.md#repair) on other nodes. `0s` disables that. A value takes effect once all nodes have it, and SIGHUP reloads
         /// it. Default: 10 minutes with `groups = "auto"`, and otherwise disabled.
         replace_after: Option<OrZero<Duration>> = None, "\"10m\"";
         /// [Replicas per group](../operate/deploy.md#replication-factor), at most one per node. The

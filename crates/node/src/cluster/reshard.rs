@@ -212,7 +212,7 @@ fn migration_to_proto(migration: &Move) -> proto::SlotMove {
 
 pub(super) fn cancel_reason(why: Why) -> String {
     match why {
-        Why::Asked => "cancelled on request".to_owned(),
+        Why::Asked => "cancelled on request, or because the target is low on disk space".to_owned(),
         Why::Late => "timed out".to_owned(),
         Why::SumsDiffer => "checksum mismatch between source and target".to_owned(),
         Why::Unreadable => "the target cannot decode the transferred data".to_owned(),

@@ -6,7 +6,7 @@ use kontiki_shard::Configuration;
 use kontiki_shard::balance::Loads;
 use kontiki_types::{CollectBTree, GroupId, IndirectSort, NodeId, SLOTS, Slot};
 
-use crate::membership::automation::{CapacityReport, GroupSize};
+use crate::membership::automation::{CapacityReport, GroupReport, GroupSize};
 use crate::membership::reshape::slot_counts;
 
 /// The most slots whose size a leader reports individually.
@@ -18,6 +18,8 @@ pub(crate) struct Capacity {
     pub(crate) own: CapacityReport,
     pub(crate) peers: BTreeMap<NodeId, CapacityReport>,
     pub(crate) sizes: BTreeMap<GroupId, GroupSize>,
+    /// The groups' reports, by the leader that sent them.
+    pub(crate) groups: BTreeMap<NodeId, BTreeMap<GroupId, GroupReport>>,
     /// The led group that was sampled last.
     pub(crate) sampled: Option<GroupId>,
 }

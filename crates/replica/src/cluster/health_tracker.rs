@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_session::types::Readiness;
-use kontiki_types::{CollectBTree, Instant, NodeId};
+use kontiki_types::{CollectBTree, Incarnation, Instant, NodeId};
 
 use super::Nodes;
 use crate::health::{
@@ -59,6 +59,32 @@ struct TrackedNode {
     has_broken_link: Hysteresis<bool>,
 }
 
+/// The last time at which a node worked: it ran, and its disk completed syncs or was full.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LastProgress {
+    pub(crate) at: Instant,
+    /// The same, without the boots of a crash loop.
+    pub(crate) lasting_at: Instant,
+    /// The same, counting only the boots that have proved stable.
+    stable_at: Instant,
+    /// The first boot since then. It counts for as long as it runs, so that one restart is no loop.
+    next_boot: Option<(Incarnation, u32)>,
+}
+
+impl LastProgress {
+    fn record(&mut self, report: &HealthReport, received_at: Instant, stable_after: Duration) {
+        let hung = if report.is_full { 0 } else { report.sync.pending };
+        let at = Instant(received_at.0.saturating_sub(hung));
+        let uptime = report.round.saturating_mul(ROUND_INTERVAL.as_micros() as u64);
+        if Duration::from_micros(uptime.saturating_sub(hung)) >= stable_after {
+            (self.stable_at, self.next_boot) = (at, None);
+        }
+        let is_counted =
+            self.stable_at == at || *self.next_boot.get_or_insert(report.boot) == report.boot;
+        (self.at, self.lasting_at) = (at, if is_counted { at } else { self.stable_at });
+    }
+}
+
 /// The reports of all nodes, including the local one.
 #[derive(Debug, Default)]
 pub(crate) struct HealthTracker {
@@ -67,6 +93,7 @@ pub(crate) struct HealthTracker {
     samples: SyncSamples,
     pauses: Pauses,
     tracked: BTreeMap<NodeId, TrackedNode>,
+    progress: BTreeMap<NodeId, LastProgress>,
 }
 
 impl HealthTracker {
@@ -170,6 +197,26 @@ impl HealthTracker {
             .collect_btree()
     }
 
+    /// Records which nodes work. A node that keeps restarting within `stable_after` does not.
+    pub(crate) fn track_progress(&mut self, nodes: &Nodes, stable_after: Duration, now: Instant) {
+        self.progress.retain(|node, _| nodes.get(*node).is_some());
+        for node in nodes.peer_ids().chain([nodes.id()]) {
+            let unknown =
+                LastProgress { at: now, lasting_at: now, stable_at: now, next_boot: None };
+            let progress = self.progress.entry(node).or_insert(unknown);
+            if let Some(it) =
+                self.tracked.get(&node).filter(|it| now.since(it.received_at) < SILENCE_MAX)
+            {
+                progress.record(&it.report, it.received_at, stable_after);
+            }
+        }
+    }
+
+    /// Returns when a node last worked, or `None` before a round has covered it.
+    pub(crate) fn last_progress(&self, node: NodeId) -> Option<LastProgress> {
+        self.progress.get(&node).copied()
+    }
+
     fn reports(&self, now: Instant) -> Reports<'_> {
         let fresh = self.tracked.iter().filter(|(_, it)| now.since(it.received_at) < SILENCE_MAX);
         fresh.map(|(node, it)| (*node, &it.report)).collect_btree()
@@ -209,7 +256,28 @@ fn is_current(report: &HealthReport, nodes: &Nodes) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Hysteresis;
+    use super::*;
+
+    #[test]
+    fn a_restart_is_progress_but_a_crash_loop_and_a_hung_disk_are_not() {
+        let at = |seconds: u64| Instant(seconds * 1_000_000);
+        let mut progress =
+            LastProgress { at: at(0), lasting_at: at(0), stable_at: at(0), next_boot: None };
+        // The time, the boot, its age, the age of a pending sync, a full disk, and the last progress.
+        for (now, boot, uptime, pending, is_full, expected) in [
+            (100, 1, 100, 0, false, 100),
+            (200, 2, 1, 0, false, 200),
+            (300, 3, 1, 0, false, 100),
+            (310, 3, 11, 0, false, 310),
+            (400, 3, 101, 50, false, 350),
+            (500, 3, 201, 150, true, 500),
+        ] {
+            let mut report = HealthReport { round: 4 * uptime, is_full, ..HealthReport::default() };
+            (report.boot.1, report.sync.pending) = (boot, at(pending).0);
+            progress.record(&report, at(now), Duration::from_secs(10));
+            assert_eq!(progress.lasting_at, at(expected), "at {now}");
+        }
+    }
 
     #[test]
     fn a_judgement_changes_only_after_a_streak() {

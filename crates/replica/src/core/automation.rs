@@ -9,9 +9,11 @@ use kontiki_types::{
 };
 
 use super::Core;
-use crate::membership::automation::{Automation, CapacityReport};
+use crate::health::Sickness;
+use crate::membership::automation::CapacityReport;
 use crate::membership::message::MembershipMessage;
-use crate::membership::{AutoGroups, AutomationSettings, MembershipEvent, Observations};
+use crate::membership::space::copy_cost;
+use crate::membership::{AutoGroups, AutomationSettings, MembershipEvent, Observations, Stall};
 
 /// The replica id of the controller's initial voters.
 const INITIAL_REPLICA: ReplicaId = ReplicaId(1);
@@ -23,9 +25,14 @@ impl Core {
         self.gossip.routing_changed();
     }
 
-    /// Reports the free space of the data directory's disk. Without a report, any replica fits.
+    /// Reports the disk space that copies of data may use: the free space, less what the node needs
+    /// itself. Without a report, any replica fits.
     pub fn set_free_disk_bytes(&mut self, bytes: u64) {
-        self.capacity.own.free_bytes = Some(bytes);
+        let before = self.capacity.own.free_bytes.replace(bytes);
+        // The senders must cancel their copies at once.
+        if bytes == 0 && before != Some(0) && self.roster().exists() {
+            self.broadcast_capacity();
+        }
     }
 
     /// Returns the store's properties under `auto`, or `None` if it has not adopted that.
@@ -43,8 +50,7 @@ impl Core {
     /// Returns the led group whose [slot sizes](Core::record_slot_sizes) to sample next, if any are
     /// needed. Call it about once a second.
     pub fn next_group_to_sample(&mut self) -> Option<GroupId> {
-        let is_needed = self.gossip.configuration().is_some()
-            || self.roster().automation != Automation::default();
+        let is_needed = self.gossip.configuration().is_some() || self.roster().exists();
         let led =
             || self.replicas.led().map(|(id, _)| id).filter(|id| is_needed && *id != CONTROLLER);
         self.capacity.sampled =
@@ -60,7 +66,7 @@ impl Core {
             self.capacity.record_slots(group, sizes, owned);
         }
         if let Some(size) = self.capacity.sizes.get(&group).cloned() {
-            self.broadcast_since_version_5(&MembershipMessage::Size { group, size });
+            self.broadcast_since(ClusterVersion::FIFTH, &MembershipMessage::Size { group, size });
         }
     }
 
@@ -77,64 +83,99 @@ impl Core {
         self.capacity
             .sizes
             .retain(|id, _| configuration.map_or(*id == FIRST_GROUP, |it| it.group(*id).is_some()));
+        self.capacity.groups.retain(|id, _| self.nodes.get(*id).is_some());
         self.capacity.peers.retain(|id, _| self.nodes.peer(*id).is_some());
-        self.broadcast_since_version_5(&MembershipMessage::Capacity {
-            report: self.capacity_report(),
-        });
+        self.broadcast_since(
+            ClusterVersion::FIFTH,
+            &MembershipMessage::Capacity { report: self.capacity_report() },
+        );
     }
 
-    fn broadcast_since_version_5(&mut self, message: &MembershipMessage) {
-        for peer in self
-            .nodes
-            .peer_ids()
-            .filter(|peer| self.nodes.has_promised(*peer, ClusterVersion::FIFTH))
-        {
+    pub(super) fn broadcast_since(&mut self, version: ClusterVersion, message: &MembershipMessage) {
+        for peer in self.nodes.peer_ids().filter(|peer| self.nodes.has_promised(*peer, version)) {
             self.frames.to(peer).membership(message);
         }
     }
 
     pub(super) fn on_capacity_report(&mut self, from: NodeId, report: CapacityReport) {
-        if self.capacity.peers.insert(from, report).map(|it| it.settings) != Some(report.settings) {
+        let summary = |it: CapacityReport| (it.settings, it.free_bytes == Some(0));
+        if self.capacity.peers.insert(from, report).map(summary) != Some(summary(report)) {
             self.reconciler.wake(self.now);
+        }
+    }
+
+    /// Returns the space that a node offers for copies, if it is running and has reported that.
+    pub(super) fn offered_space(&self, node: NodeId) -> Option<u64> {
+        match node == self.nodes.id() {
+            true => self.capacity_report().free_bytes,
+            false => {
+                self.capacity
+                    .peers
+                    .get(&node)
+                    .filter(|_| self.nodes.is_alive(node, self.now))?
+                    .free_bytes
+            }
         }
     }
 
     pub(super) fn observations(&self) -> Observations {
         // A dead node's settings hold up a change only while it may be restarting.
-        const RESTART_TIME: Duration = Duration::from_secs(60);
-        let peers = self.capacity.peers.iter().filter(|(id, _)| self.silence(**id) < RESTART_TIME);
-        let reports = peers
-            .map(|(id, it)| (*id, *it))
-            .chain([(self.nodes.id(), self.capacity_report())])
-            .collect_btree();
-        if self.roster().automation == Automation::default() {
-            return Observations { reports, ..Observations::default() };
-        }
-        let health = &self.health.view;
-        Observations {
-            reports,
+        const REPORT_LIFETIME: Duration = Duration::from_secs(60);
+        let (me, health, capacity) = (self.nodes.id(), &self.health.view, &self.capacity);
+        let peers = capacity.peers.iter().filter(|(id, _)| self.silence(**id) < REPORT_LIFETIME);
+        let reports = peers.map(|(id, it)| (*id, *it)).chain([(me, self.capacity_report())]);
+        let reporting = || health.nodes.keys().copied();
+        let mut seen = Observations {
+            reports: reports.collect_btree(),
             groups: self.gossip.group_locations(&self.replicas),
-            group_bytes: self.capacity.sizes.iter().map(|(id, it)| (*id, it.bytes)).collect_btree(),
-            sick: health
+            replica_costs: capacity
+                .sizes
+                .iter()
+                .map(|(id, it)| (*id, copy_cost(it.bytes)))
+                .collect_btree(),
+            sick: reporting().filter(|node| health.should_avoid(*node)).collect_btree(),
+            full: reporting()
+                .filter(|it| health.sickness(*it) == Some(Sickness::FullDisk))
+                .collect_btree(),
+            stalls: self
                 .nodes
-                .keys()
-                .copied()
-                .filter(|node| health.should_avoid(*node))
+                .peer_ids()
+                .chain([me])
+                .map(|id| (id, self.stall(id)))
                 .collect_btree(),
             ..Observations::default()
+        };
+        if self.roster().automation.plan.is_some() {
+            seen.sizes.clone_from(&capacity.sizes);
         }
+        for (&leader, reports) in &capacity.groups {
+            let is_alive = leader == me || self.nodes.is_alive(leader, self.now);
+            let is_led = |id| seen.groups.get(id).is_some_and(|it| it.leader == Some(leader));
+            for (&id, report) in reports.iter().filter(|(id, _)| is_alive && is_led(*id)) {
+                let cost = seen.replica_costs.entry(id).or_default();
+                *cost = report.replica_cost.max(*cost);
+                seen.awaiting_space.extend(report.awaiting_space.map(|node| (id, node)));
+                // A full disk stops a replica, but its node needs space rather than a replacement.
+                for (node, millis) in
+                    report.stalls_ms.iter().filter(|(it, _)| !seen.full.contains(it))
+                {
+                    let stall = seen.stalls.entry(*node).or_default();
+                    *stall = stall.at_least(Duration::from_millis(*millis));
+                }
+            }
+        }
+        seen
     }
 
-    /// Returns the nodes that have been silent for `replace-after`, and that no peer hears either.
-    pub(super) fn overdue_nodes(&self) -> Vec<NodeId> {
-        let delay = Duration::from_millis(self.roster().automation.replace_after_ms);
-        let is_down = |node: &NodeId| {
-            !self.nodes.is_alive(*node, self.now) && !self.health.view.nodes.contains_key(node)
-        };
-        self.nodes
-            .peer_ids()
-            .filter(|node| !delay.is_zero() && self.silence(*node) >= delay && is_down(node))
-            .collect()
+    /// Returns the time for which a node has been down or has hung, by its health reports.
+    fn stall(&self, node: NodeId) -> Stall {
+        match self.health.tracker.last_progress(node) {
+            Some(it) if self.nodes.has_promised(node, ClusterVersion::FIFTH) => {
+                Stall { current: self.now.since(it.at), total: self.now.since(it.lasting_at) }
+            }
+            _ if node == self.nodes.id() => Stall::default(),
+            _ => Stall::default().at_least(self.silence(node)),
+        }
     }
 
     /// Returns the controller's replica that this node has yet to bootstrap, if any.

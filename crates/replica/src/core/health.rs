@@ -19,6 +19,10 @@ use crate::replicas::Replicas;
 /// The pause after transferring leaderships away. A transfer that fails blocks writes for a while.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(1);
 
+/// The bounds of the time for which a node must run to end a crash loop.
+const STABLE_AFTER_MIN: Duration = Duration::from_secs(3);
+const STABLE_AFTER_MAX: Duration = Duration::from_secs(60);
+
 #[derive(Debug, Default)]
 pub(super) struct HealthState {
     pub(super) tracker: HealthTracker,
@@ -46,6 +50,9 @@ impl Core {
             let message = tracker.message(me, peer, now);
             self.frames.to(peer).membership(&MembershipMessage::Health { message });
         }
+        let replace_after = Duration::from_millis(self.gossip.roster().automation.replace_after_ms);
+        let stable_after = (replace_after / 4).clamp(STABLE_AFTER_MIN, STABLE_AFTER_MAX);
+        tracker.track_progress(&self.nodes, stable_after, now);
         let view = ClusterHealth {
             nodes: tracker.conclude(|| voter_sets(&self.gossip, &self.replicas), &self.nodes, now),
             cordoned: self.gossip.roster().cordoned().collect_btree(),

@@ -15,7 +15,8 @@ use crate::membership::evidence::{Attestation, Evidence};
 use crate::membership::message::{MemberSummary, MembershipMessage};
 use crate::membership::removal::Rejections;
 use crate::membership::{
-    BootTokens, ClusterSettings, MembershipEvent, Planner, Roster, RosterChange, RosterEntry,
+    BootTokens, ClusterSettings, MembershipEvent, Planner, RESTART_TIME, Roster, RosterChange,
+    RosterEntry,
 };
 
 /// The version of the encoding of [`MembershipEvent::Save`].
@@ -23,9 +24,6 @@ const SAVED_FORMAT: u8 = 1;
 
 /// The minimum interval between saves that only update log positions.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The time after which an unreachable node beyond `cluster-size` loses its replicas.
-const RETIRE_AFTER: Duration = Duration::from_secs(10);
 
 /// The core's state for membership, besides the roster and the fence.
 #[derive(Debug, Default)]
@@ -103,7 +101,7 @@ impl Core {
         let (mut voters, leader) =
             (local.or_else(gossiped).unwrap_or_default(), self.metadata_leader());
         voters.sort_indirect_by_key(|voter| Some(*voter) != leader);
-        let is_long_down = |node| node != self.nodes.id() && self.silence(node) >= RETIRE_AFTER;
+        let is_long_down = |node| node != self.nodes.id() && self.silence(node) >= RESTART_TIME;
         let planner = Planner {
             roster: Arc::clone(self.gossip.roster()),
             configuration: self.gossip.shared_configuration(),
@@ -164,6 +162,7 @@ impl Core {
             Message::Removed { group, member } => self.remove(group, member),
             Message::Capacity { report } => self.on_capacity_report(from, report),
             Message::Size { group, size } => drop(self.capacity.sizes.insert(group, size)),
+            Message::Groups { reports } => self.on_group_reports(from, reports),
             Message::Health { message } => {
                 self.health.tracker.receive(from, message, &self.nodes, self.now)
             }
@@ -188,6 +187,7 @@ impl Core {
             return self.query_removals();
         }
         self.broadcast_member_summary();
+        self.report_groups();
         for peer in self.nodes.peer_ids().collect::<Vec<_>>() {
             self.request_evidence(peer);
         }

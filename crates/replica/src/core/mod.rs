@@ -9,6 +9,7 @@ mod blocking;
 mod change_feed;
 mod cluster;
 mod cluster_view;
+mod copies;
 mod evidence;
 mod fence;
 mod forwarding;
@@ -28,6 +29,7 @@ mod routing;
 mod tests;
 mod txn;
 
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
 #[cfg(feature = "plants")]
 use std::time::Duration;
@@ -115,6 +117,8 @@ pub struct Core {
     remote_keys: RemoteKeys,
     load: LoadStats,
     capacity: Capacity,
+    /// For the led groups.
+    copies: BTreeMap<GroupId, copies::Copies>,
     catch_up: CatchUp,
     drain: Drain,
     duplicates: Duplicates,
@@ -192,6 +196,7 @@ impl Core {
             remote_keys: RemoteKeys::default(),
             load: LoadStats::default(),
             capacity: Capacity::default(),
+            copies: BTreeMap::new(),
             catch_up: CatchUp::default(),
             drain: Drain::default(),
             duplicates: Duplicates::default(),

@@ -74,6 +74,11 @@ impl Reconciler {
         (self.run_at, self.backoff) = (self.run_at.min(now + DEBOUNCE), Duration::ZERO);
     }
 
+    /// Ends a long wait, for a condition that lasts.
+    pub(super) fn hasten(&mut self, now: Instant) {
+        self.run_at = self.run_at.min(now + RETRY_MAX);
+    }
+
     /// Schedules a pass if the node's view has changed.
     pub(super) fn follow(&mut self, routing_version: u64, now: Instant) {
         if std::mem::replace(&mut self.routing_version, routing_version) != routing_version {
@@ -114,7 +119,7 @@ impl Core {
         let (mut planner, mut pass) = (self.planner(), Pass::default());
         self.reconciler.led.retain(|group, _| self.replicas.leads(*group));
         if self.replicas.leads(planner.metadata_group()) {
-            let overdue = self.overdue_nodes();
+            let overdue = planner.overdue_nodes();
             planner.seen.overdue = self.reconciler.pacing.confirm_overdue(overdue, self.now);
             self.plan_roster(&planner, &mut pass);
             plan_placements(&planner, &mut pass);
@@ -146,8 +151,7 @@ impl Core {
     }
 
     fn plan_roster(&mut self, planner: &Planner, pass: &mut Pass) {
-        // A node that is down may be retired by the passage of time alone.
-        pass.is_waiting |= planner.is_draining() || planner.nodes.iter().any(|(_, alive)| !alive);
+        pass.is_waiting |= planner.may_change_with_time();
         let id = planner.metadata_group();
         let Some(group) = self.replicas.get(id) else { return };
         let is_superseded = id != CONTROLLER && planner.roster.group() == Some(CONTROLLER);
@@ -247,7 +251,14 @@ impl Core {
         leader: Option<NodeId>,
         planner: &Planner,
     ) -> bool {
-        let Some(desired) = planner.desired(id) else { return true };
+        if let Some(node) = self.overflowing_learner((id, status), planner) {
+            self.start_change((id, status), ChangeKind::Remove(node));
+            return false;
+        }
+        let Some(desired) = planner.desired(id) else {
+            self.admit_copy((id, status), None, planner);
+            return status.membership.learners.is_empty();
+        };
         // Both sides must have opted in to readmission without an operator.
         let settings = &self.membership.settings;
         let readmissible = planner.nodes.iter().filter(|(info, _)| {
@@ -265,6 +276,17 @@ impl Core {
         }
         let next = readmission
             .map_or_else(|| place(status, &desired, leader, &planner.nodes), Placing::Change);
+        let next = match next {
+            Placing::Change(ChangeKind::Remove(node)) => planner
+                .next_removal(&status.membership, &desired, node)
+                .map_or(Placing::Wait, |node| Placing::Change(ChangeKind::Remove(node))),
+            next => next,
+        };
+        let target = match next {
+            Placing::Change(ChangeKind::Add(node, _)) => Some(node),
+            _ => None,
+        };
+        let has_space = self.admit_copy((id, status), target, planner);
 
         let is_obsolete = |running: ChangeKind| match (running, next) {
             (ChangeKind::Transfer(_), _) => false,
@@ -282,7 +304,7 @@ impl Core {
         match kind {
             ChangeKind::Add(node, incarnation) => {
                 let is_supported = self.versions().check_join(id, node, incarnation).is_ok();
-                if !is_supported || !self.knows_all_members(id, node) {
+                if !is_supported || !has_space || !self.knows_all_members(id, node) {
                     return false;
                 }
             }
@@ -296,12 +318,16 @@ impl Core {
             }
             ChangeKind::Remove(_) => {}
         }
+        self.start_change((id, status), kind);
+        false
+    }
+
+    fn start_change(&mut self, (id, status): (GroupId, &Status), kind: ChangeKind) {
         self.reconciler.led.insert(id, (status.term, self.now));
         self.membership.events.push(MembershipEvent::ChangeStarted(id, kind));
         let call = InternalCaller::Reconciler(ReconcilerCall::Change(id, kind));
         let caller = self.internal.register(call);
         self.with_group(id, |group, node| group.begin_change(caller, kind, node));
-        false
     }
 
     /// Returns the change that replaces a member whose replica was deleted by a new one on the same

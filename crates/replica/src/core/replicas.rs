@@ -122,7 +122,8 @@ impl Core {
     fn check_change(&self, group: GroupId, kind: ChangeKind) -> Result<(), ChangeFailure> {
         let refusal = match kind {
             ChangeKind::Add(node, incarnation) => {
-                return self.versions().check_join(group, node, incarnation);
+                self.versions().check_join(group, node, incarnation)?;
+                return self.check_copy(group, node);
             }
             _ if !self.replicas.leads(group) => None,
             ChangeKind::Transfer(node) if self.health.view.should_avoid(node) => {

@@ -65,7 +65,7 @@ pub(crate) struct Automation {
     pub(crate) is_paused: bool,
     /// The members' zones, since a dead node cannot be asked for its own.
     pub(crate) zones: BTreeMap<NodeId, String>,
-    /// The nodes that were down for `replace-after`, each with the groups that it had then.
+    /// The nodes that have made no progress for `replace-after`, each with the groups that it had then.
     pub(crate) lost: BTreeMap<NodeId, Vec<GroupId>>,
     /// The initial voters of the controller, until it has taken over the roster.
     pub(crate) controller: Vec<(NodeId, Incarnation)>,
@@ -93,7 +93,7 @@ pub(crate) enum Cause {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CapacityReport {
     pub(crate) settings: AutomationSettings,
-    /// The free disk space, if the driver measures it.
+    /// The disk space that the node offers for copies, if the driver measures it.
     pub(crate) free_bytes: Option<u64>,
 }
 
@@ -104,6 +104,17 @@ pub(crate) struct GroupSize {
     pub(crate) largest_slots: Vec<(Slot, u64)>,
 }
 
+/// A leader's periodic report on its group's replicas.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GroupReport {
+    /// The disk space that a new replica needs.
+    pub(crate) replica_cost: u64,
+    /// The node to which the leader would copy the group, if that had the space.
+    pub(crate) awaiting_space: Option<NodeId>,
+    /// The time for which each member has been behind without advancing.
+    pub(crate) stalls_ms: BTreeMap<NodeId, u64>,
+}
+
 wire!(struct AutomationSettings { has_auto_groups, replace_after_ms, was_always_auto });
 wire!(struct AutoGroups { replicas, was_sharded });
 wire!(struct Automation { groups, replace_after_ms, is_paused, zones, lost, controller, last_group, plan });
@@ -111,3 +122,4 @@ wire!(struct SlotPlan { cause, parts });
 wire!(enum Cause { 1 => Growth {}, 2 => Shrinkage {}, 3 => Skew {} });
 wire!(struct CapacityReport { settings, free_bytes });
 wire!(struct GroupSize { bytes, largest_slots });
+wire!(struct GroupReport { replica_cost, awaiting_space, stalls_ms });

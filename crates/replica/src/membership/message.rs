@@ -1,9 +1,11 @@
 //! The peer messages about membership. They are sent only to nodes with cluster version 4.
 
+use std::collections::BTreeMap;
+
 use kontiki_shard::wire;
 use kontiki_types::{GroupId, Incarnation, Member, NodeId, Term};
 
-use super::automation::{CapacityReport, GroupSize};
+use super::automation::{CapacityReport, GroupReport, GroupSize};
 use super::evidence::{Attestation, DurablePosition};
 use super::roster::{Roster, RosterChange};
 use crate::health::HealthMessage;
@@ -72,6 +74,10 @@ pub(crate) enum MembershipMessage {
         group: GroupId,
         size: GroupSize,
     },
+    /// The reports of all groups that the sender leads. Only for nodes with cluster version 6.
+    Groups {
+        reports: BTreeMap<GroupId, GroupReport>,
+    },
 }
 
 wire!(struct MemberSummary { incarnation, roster, has_replicas });
@@ -87,4 +93,5 @@ wire!(enum MembershipMessage {
     9 => Health { message },
     10 => Capacity { report },
     11 => Size { group, size },
+    12 => Groups { reports },
 });

@@ -23,6 +23,7 @@ mod repair;
 mod requests;
 pub(crate) mod reshape;
 mod roster;
+pub(crate) mod space;
 #[cfg(test)]
 mod tests;
 
@@ -31,8 +32,9 @@ use kontiki_types::{GroupId, Member, NodeId};
 
 pub use automation::{AutoGroups, AutomationSettings, auto_group_count};
 pub use evidence::BootTokens;
-pub(crate) use planner::Observations;
 pub use planner::{ClusterSettings, NodeSettings, Planner, SHARDED_REPLICAS};
+pub(crate) use planner::{Observations, RESTART_TIME, Stall};
+pub use progress::BlockedMoves;
 pub(crate) use progress::describe_changes;
 pub(crate) use roster::RosterEntry;
 pub use roster::{NodeState, Roster, RosterChange};

@@ -7,6 +7,7 @@ use kontiki_shard::balance::{Loads, Skew};
 use kontiki_shard::{Observed, Op};
 use kontiki_types::{CollectBTree, Epoch, GroupId, Instant, NodeId};
 
+use super::automation::Cause;
 use super::planner::{Planner, are_same_nodes};
 use super::reshape::{Need, ReshapeStep};
 
@@ -80,7 +81,7 @@ impl Pacing {
             return self.sample_skew(planner, loads, now);
         };
         self.skew = None;
-        if planner.blocker().is_some() {
+        if planner.blocker(need).is_some() {
             self.due_since = None;
             return Paced::Waiting;
         }
@@ -90,21 +91,26 @@ impl Pacing {
             return Paced::Idle(since + SETTLE_TIME);
         }
         if let Some(configuration) = &planner.configuration {
-            let Some(ControllerState { is_migrating, observed }) = controller else {
+            let Some(ControllerState { is_migrating, .. }) = controller else {
                 return Paced::ReadController;
             };
-            // Gossip may show voters that are not committed yet.
-            let is_replicated = configuration.groups().all(|(id, group)| {
-                observed.get(&id).is_some_and(|it| are_same_nodes(&it.nodes, &group.nodes))
-            });
             let has_failed = self.last_round.is_some_and(|(epoch, at)| {
                 epoch == configuration.epoch() && now < at + RETRY_DELAY
             });
-            if is_migrating || !is_replicated || has_failed {
+            if is_migrating || has_failed {
                 return Paced::Waiting;
             }
         }
-        let step = planner.step(need, &loads());
+        // Gossip may show voters that are not committed yet.
+        let is_replicated = |id| {
+            let observed = controller.as_ref().and_then(|it| it.observed.get(&id));
+            observed
+                .zip(planner.desired(id))
+                .is_some_and(|(it, nodes)| are_same_nodes(&it.nodes, &nodes))
+        };
+        let Some(step) = planner.step(need, &loads(), &is_replicated) else {
+            return Paced::Waiting;
+        };
         if let ReshapeStep::Decide(Op::Plan { at: Some(epoch), .. }) = step {
             self.last_round = Some((epoch, now));
         }
@@ -130,7 +136,7 @@ impl Pacing {
         let lasting = self
             .skew
             .take_if(|(_, samples)| *samples >= SKEW_SAMPLES)
-            .filter(|_| planner.blocker().is_none());
+            .filter(|_| planner.blocker(Need::Plan(Cause::Skew)).is_none());
         lasting
             .and_then(|(skew, _)| planner.step_for_skew(&skew))
             .map_or(Paced::Idle(self.sample_at), Paced::Step)

@@ -2,19 +2,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
+use kontiki_raft::Membership;
 use kontiki_session::routing_table::GroupPlacement;
 use kontiki_session::types::{CONTROLLER, FIRST_GROUP, NodeInfo, Readiness};
 use kontiki_shard::balance::{PlacementPolicy, Placements};
 use kontiki_shard::{Configuration, REMOVED_NODES_MAX};
 use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId};
 
-use super::automation::CapacityReport;
+use super::automation::{Automation, CapacityReport, GroupSize};
 use super::roster::{NodeState, Roster, RosterChange, RosterEntry};
 use crate::placement::controller_nodes_in_zones;
 
 /// The default replication factor of a sharded store.
 pub const SHARDED_REPLICAS: usize = 3;
+
+/// The time after which a node that is down is presumed to be stopped, and not to be restarting.
+pub(crate) const RESTART_TIME: Duration = Duration::from_secs(10);
+
+/// The time without progress from which a node counts as failing. Its reports are fresher than that.
+const STALL_MIN: Duration = Duration::from_secs(2);
+
+/// The desired placements, as one pass changes them.
+pub(super) type Draft = BTreeMap<GroupId, Vec<NodeId>>;
 
 /// A node's settings that affect placement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,16 +72,37 @@ pub struct Planner {
     pub(crate) seen: Observations,
 }
 
-/// The part of a node's view that only automatic moves need.
+/// The measurements in a node's view.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Observations {
     /// The groups' leaders and voters.
     pub(crate) groups: BTreeMap<GroupId, GroupPlacement>,
-    pub(crate) group_bytes: BTreeMap<GroupId, u64>,
+    /// The groups' sizes, while slots are being moved.
+    pub(crate) sizes: BTreeMap<GroupId, GroupSize>,
+    pub(crate) replica_costs: BTreeMap<GroupId, u64>,
+    /// The groups whose leaders wait for space on a node.
+    pub(crate) awaiting_space: BTreeMap<GroupId, NodeId>,
     pub(crate) reports: BTreeMap<NodeId, CapacityReport>,
+    /// The nodes that are sick while others are not.
     pub(crate) sick: BTreeSet<NodeId>,
-    /// The nodes that have been down for `replace-after`.
+    pub(crate) full: BTreeSet<NodeId>,
+    pub(crate) stalls: BTreeMap<NodeId, Stall>,
+    /// The nodes whose stall is confirmed to exceed `replace-after`.
     pub(crate) overdue: BTreeSet<NodeId>,
+}
+
+/// The time for which a node has neither kept up nor advanced in catching up.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Stall {
+    pub(crate) current: Duration,
+    /// The same, where the short runs of a crash loop do not count as progress.
+    pub(crate) total: Duration,
+}
+
+impl Stall {
+    pub(crate) fn at_least(self, time: Duration) -> Self {
+        Self { current: self.current.max(time), total: self.total.max(time) }
+    }
 }
 
 impl Planner {
@@ -83,7 +115,8 @@ impl Planner {
     ) -> Self {
         self.has_cluster_size = settings.is_automatic(me);
         let available = self.nodes.iter().filter_map(|(info, is_alive)| {
-            let is_available = *is_alive && info.readiness != Readiness::Stopping;
+            let is_available =
+                *is_alive && info.readiness != Readiness::Stopping && !self.is_lost(info.id);
             Some((info.id, settings.of(info).filter(|_| is_available)?))
         });
         let inactive = self.roster.nodes.iter().filter(|(id, entry)| {
@@ -100,7 +133,12 @@ impl Planner {
             // While the setting changes node by node, the larger size holds.
             let size = available.map(|(_, it)| it.cluster_size).max().unwrap_or(u64::MAX);
             let ids = self.nodes.iter().map(|(info, _)| info.id);
-            policy.retired.extend(ids.filter(|id| id.0 > size && is_long_down(*id)));
+            let members: BTreeSet<NodeId> =
+                ids.filter(|id| !policy.retired.contains(id)).collect_btree();
+            // After a removal the ids have a gap, and one above the size is no surplus.
+            let surplus = (members.len() as u64).saturating_sub(size) as usize;
+            let stopped = members.into_iter().rev().filter(|id| id.0 > size && is_long_down(*id));
+            policy.retired.extend(stopped.take(if self.roster.is_paused() { 0 } else { surplus }));
             let default = if self.configuration.is_some() { SHARDED_REPLICAS } else { usize::MAX };
             policy.replicas.get_or_insert(default);
         }
@@ -182,7 +220,7 @@ impl Planner {
 
     /// Returns the data groups of a sharded store whose desired placement must change.
     pub(crate) fn plan_data_groups(&self) -> Placements {
-        self.plan(&self.data_placements())
+        self.plan(&self.data_placements(), true)
     }
 
     /// Returns the next roster, if it differs. `has_replica` must err on the side of `true`.
@@ -244,6 +282,63 @@ impl Planner {
         self.staying().count() < self.nodes.len()
     }
 
+    /// Returns whether the plans may change without a change of the routing table: a node may be retired
+    /// or lost, or a move may be waiting for space.
+    pub(crate) fn may_change_with_time(&self) -> bool {
+        self.is_draining()
+            || self.staying().any(|node| self.is_unreliable(node) || self.seen.sick.contains(&node))
+            || !self.seen.full.is_empty()
+            || !self.roster.automation.lost.is_empty()
+    }
+
+    /// Returns the member to remove next, of which `node` is one, or `None` if the removal must wait.
+    /// A group keeps a working voter that it needs in place of a failing one, unless its node is leaving.
+    pub(crate) fn next_removal(
+        &self,
+        membership: &Membership,
+        desired: &[NodeId],
+        node: NodeId,
+    ) -> Option<NodeId> {
+        let voters = || membership.voters.iter().map(|voter| voter.node);
+        let is_needed = voters().count() % 2 == 1
+            && voters().any(|voter| voter == node)
+            && voters().any(|voter| self.is_failing(voter))
+            && !self.policy.retired.contains(&node);
+        let mut unwanted = [node].into_iter().chain(voters().filter(|it| !desired.contains(it)));
+        unwanted.find(|it| self.is_failing(*it)).or((!is_needed).then_some(node))
+    }
+
+    pub(super) fn is_automated(&self) -> bool {
+        self.roster.automation != Automation::default()
+    }
+
+    pub(super) fn stall(&self, node: NodeId) -> Stall {
+        self.seen.stalls.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Returns whether a node is down or stalled.
+    pub(super) fn is_failing(&self, node: NodeId) -> bool {
+        !self.is_alive(node) || self.stall(node).current >= STALL_MIN
+    }
+
+    /// Returns whether a node is failing, or has yet to prove stable after repeated restarts.
+    pub(super) fn is_unreliable(&self, node: NodeId) -> bool {
+        !self.is_alive(node) || self.stall(node).total >= STALL_MIN
+    }
+
+    /// Returns whether the roster lists a node as lost, and it has not recovered.
+    pub(super) fn is_lost(&self, node: NodeId) -> bool {
+        self.roster.automation.lost.contains_key(&node) && self.is_unreliable(node)
+    }
+
+    pub(super) fn is_voter(&self, group: GroupId, node: NodeId) -> bool {
+        self.seen.groups.get(&group).is_some_and(|it| it.nodes.contains(&node))
+    }
+
+    pub(super) fn draft(&self) -> Draft {
+        self.placements().into_iter().collect_btree()
+    }
+
     pub(super) fn is_alive(&self, node: NodeId) -> bool {
         self.nodes.iter().any(|(info, is_alive)| info.id == node && *is_alive)
     }
@@ -289,38 +384,56 @@ impl Planner {
             return controller_nodes_in_zones(configuration, &voters, &self.policy);
         }
         let is_manual = self.policy.replicas.is_none() && !self.is_draining();
-        if is_manual && self.roster.automation.lost.is_empty() {
+        let may_repair = !self.roster.automation.lost.is_empty()
+            || self.is_automated()
+                && !(self.seen.full.is_empty() && self.roster.placement.is_empty());
+        if is_manual && !may_repair {
             return Vec::new();
         }
         let mut current = self.placements();
-        let changes =
-            if is_manual { self.plan_repairs(&current, Vec::new()) } else { self.plan(&current) };
-        current.extend(changes);
+        current.extend(self.plan(&current, !is_manual));
         let planned = current.pop().map(|(_, nodes)| nodes).unwrap_or_default();
         // After a repair, operators change such a group directly again.
         if is_manual && are_same_nodes(&planned, &self.voters) { Vec::new() } else { planned }
     }
 
-    fn plan(&self, current: &Placements) -> Placements {
-        self.plan_repairs(current, self.apply_policy(current))
+    /// Returns the placements that must change. Repairs go first, and so get the space first.
+    fn plan(&self, current: &Placements, has_policy: bool) -> Placements {
+        let mut draft: Draft = current.iter().cloned().collect_btree();
+        self.plan_repairs(&mut draft);
+        if has_policy && self.policy.is_active() {
+            self.apply_policy(&mut draft);
+        }
+        let changed =
+            |(id, before): &(GroupId, _)| draft.remove_entry(id).filter(|(_, it)| it != before);
+        current.iter().filter_map(changed).collect()
     }
 
-    /// Applies the policy. A replica stays on a leaving node while its replacement is down.
-    fn apply_policy(&self, current: &Placements) -> Placements {
-        if !self.policy.is_active() {
-            return Vec::new();
-        }
+    /// Applies the policy. A replica stays on a leaving node until another can take it.
+    fn apply_policy(&self, draft: &mut Draft) {
         // Only an unsharded store without a replication factor shrinks with its nodes.
         let floor = match self.fixed_replicas() {
             Some(replicas) => replicas,
             None if self.configuration.is_some() => usize::MAX,
             None => self.staying().count(),
         };
-        let sizes: BTreeMap<_, _> =
-            current.iter().map(|(id, nodes)| (*id, nodes.len())).collect_btree();
-        let mut changes = self.policy.plan(current);
-        changes.retain(|(id, nodes)| nodes.len() >= sizes[id].min(floor));
-        changes
+        let current = draft.iter().map(|(id, nodes)| (*id, nodes.clone())).collect();
+        let changes =
+            self.policy.plan_with(&current, &|id, node| self.suitability(draft, id, node));
+        for (id, nodes) in changes {
+            let before = &draft[&id];
+            let is_ordered = before.len() != nodes.len()
+                || before.iter().any(|it| self.policy.retired.contains(it));
+            // The earlier changes of this pass may have taken the space.
+            let fits =
+                |node: &NodeId| before.contains(node) || self.has_space_for(draft, id, *node);
+            if nodes.len() >= before.len().min(floor)
+                && (is_ordered || !self.roster.is_paused() && !self.has_lost_voter(id))
+                && nodes.iter().all(fits)
+            {
+                draft.insert(id, nodes);
+            }
+        }
     }
 }
 

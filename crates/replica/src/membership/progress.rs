@@ -1,57 +1,144 @@
 //! Descriptions of automatic moves for operators: what is moving, why, and how far it is.
 
-use kontiki_types::{CollectBTree, GroupId, NodeId};
+use std::time::Duration;
+
+use kontiki_types::{GroupId, NodeId};
 
 use super::automation::{Automation, Cause};
-use super::planner::{Planner, are_same_nodes};
-use super::repair::{Draft, Obstacle};
+use super::planner::{Draft, Planner, are_same_nodes};
+use super::repair::Obstacle;
 use super::reshape::{Blocker, Need};
 
 /// The most ids in a list.
 const LISTED_MAX: usize = 8;
 
+/// The kinds of moves that wait for an operator, other than for the end of a pause.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BlockedMoves {
+    /// A replica cannot move to where it should be.
+    pub has_repair: bool,
+    /// Resharding cannot take its next step.
+    pub has_reshard: bool,
+}
+
 impl Planner {
-    /// Returns a sentence for each automatic move that is in progress or waiting.
+    /// Returns a sentence for each automatic move that is due, in progress or waiting.
     pub fn progress(&self) -> Vec<String> {
-        let automation = &self.roster.automation;
+        let (automation, draft) = (&self.roster.automation, self.draft());
         let pause = automation.is_paused.then(|| {
             "Automatic moves are paused. Run `kontiki cluster resume` to allow them.".to_owned()
         });
-        let repairs =
-            automation.lost.iter().filter_map(|(node, groups)| self.describe_repair(*node, groups));
-        let moves =
-            [self.describe_replica_moves(), self.describe_reshaping(), self.describe_settings()];
-        pause.into_iter().chain(repairs).chain(moves.into_iter().flatten()).collect()
+        let nodes = self.nodes.iter().map(|(info, _)| info.id);
+        let repairs = nodes.filter_map(|node| self.describe_node(&draft, node));
+        let copies = self
+            .waiting_copies(&draft)
+            .take(LISTED_MAX)
+            .map(|(id, node)| format!("A copy is waiting: {}.", self.describe_shortage(id, node)));
+        let moves = [
+            self.describe_low_space(),
+            self.describe_replica_moves(),
+            self.describe_reshaping(),
+            self.describe_settings(),
+        ];
+        pause.into_iter().chain(repairs).chain(copies).chain(moves.into_iter().flatten()).collect()
     }
 
-    fn describe_repair(&self, node: NodeId, groups: &[GroupId]) -> Option<String> {
-        let draft: Draft =
-            (!self.is_alive(node)).then(|| self.placements())?.into_iter().collect_btree();
-        let is_voter = |id| self.seen.groups.get(id).is_some_and(|it| it.nodes.contains(&node));
-        let left = draft.keys().filter(|id| is_voter(*id)).count();
-        if left == 0 {
-            return Some(format!(
-                "No group depends on node {node} any more. If it is gone for good, run `kontiki cluster remove-node --node {node}`."
-            ));
+    /// Returns which moves are blocked.
+    #[doc(hidden)]
+    pub fn blocked_moves(&self) -> BlockedMoves {
+        let draft = self.draft();
+        let must_go = |node: &NodeId| {
+            self.policy.retired.contains(node)
+                || self.is_lost(*node) && self.replace_after().is_some()
+        };
+        let mut sources = self.nodes.iter().map(|(info, _)| info.id).filter(must_go);
+        let blocker = self.need().and_then(|need| self.blocker(need));
+        BlockedMoves {
+            has_repair: sources.any(|node| self.obstacle(&draft, node).is_some())
+                || self.waiting_copies(&draft).next().is_some(),
+            has_reshard: blocker.is_some_and(|it| it != Blocker::Pause),
         }
+    }
+
+    /// Says why a node cannot take a replica of a group.
+    pub(crate) fn describe_shortage(&self, group: GroupId, node: NodeId) -> String {
+        format!(
+            "group {group} needs {} MiB of disk space on node {node}, which can spare {} MiB",
+            self.replica_cost(group).div_ceil(1 << 20),
+            self.unclaimed_space(&self.draft(), node, |other| other != group) >> 20
+        )
+    }
+
+    /// Returns the groups that should get another replica, each with a node that lacks the space.
+    fn waiting_copies(&self, draft: &Draft) -> impl Iterator<Item = (GroupId, NodeId)> {
+        let short = draft.iter().filter(|(_, nodes)| Some(nodes.len()) < self.policy.replicas);
+        let unplaced = short.filter_map(|(id, nodes)| {
+            let is_free = |it: &&NodeId| !nodes.contains(it) && !self.policy.retired.contains(it);
+            let roomiest = self
+                .policy
+                .nodes
+                .keys()
+                .filter(is_free)
+                .max_by_key(|it| self.offered_space(**it))?;
+            (self.replica_cost(*id) > self.offered_space(*roomiest)).then_some((*id, *roomiest))
+        });
+        self.seen.awaiting_space.iter().map(|(id, node)| (*id, *node)).chain(unplaced)
+    }
+
+    /// Says why some replica cannot move off a node, if that is so.
+    fn obstacle(&self, draft: &Draft, node: NodeId) -> Option<String> {
         let mut waiting = draft.iter().filter(|(_, nodes)| nodes.contains(&node));
-        let obstacle = waiting.find_map(|(id, _)| {
-            Some(match self.replacement(&draft, *id, node).err()? {
+        waiting.find_map(|(id, _)| {
+            Some(match self.replacement(draft, *id, node).err()? {
                 Obstacle::NoLeader => format!(" Group {id} has no leader."),
                 Obstacle::NoNode => format!(" Group {id} needs another node."),
                 Obstacle::Zones => format!(" Group {id} needs a node in another zone."),
                 Obstacle::DiskSpace => format!(" Group {id} needs a node with more disk space."),
             })
-        });
+        })
+    }
+
+    /// Describes the repair or removal of a node.
+    fn describe_node(&self, draft: &Draft, node: NodeId) -> Option<String> {
+        let left = draft.keys().filter(|id| self.is_voter(**id, node)).count();
+        if self.policy.retired.contains(&node) {
+            let obstacle = self.obstacle(draft, node).filter(|_| left > 0)?;
+            return Some(format!("The removal of node {node} is waiting.{obstacle}"));
+        }
+        let fault = if self.is_alive(node) { "does not keep up" } else { "is down" };
+        let delay = || match self.roster.is_paused() {
+            true => " The repair is paused.".to_owned(),
+            false => self.obstacle(draft, node).unwrap_or_default(),
+        };
+        let Some(groups) = self.roster.automation.lost.get(&node) else {
+            let wait = self.replace_after().filter(|_| left > 0 && self.is_failing(node))?;
+            return Some(format!(
+                "Node {node} {fault}. Its repair is due in {} (`replace-after`).{}",
+                duration(wait.saturating_sub(self.stall(node).total)),
+                delay()
+            ));
+        };
         let total = groups.len().max(left);
+        self.is_lost(node).then(|| match left {
+            0 => format!(
+                "No group depends on node {node} any more. If it is gone for good, run `kontiki cluster remove-node --node {node}`."
+            ),
+            _ => format!(
+                "Replacing node {node}, which {fault}: {} of {total} replicas rebuilt.{}",
+                total - left,
+                delay()
+            ),
+        })
+    }
+
+    fn describe_low_space(&self) -> Option<String> {
+        let is_low =
+            |node: &NodeId| self.offered_space(*node) == 0 && !self.seen.full.contains(node);
+        let nodes = self.staying().filter(|node| self.is_alive(*node) && is_low(node));
         Some(format!(
-            "Replacing node {node}, which has been down for `replace-after`: {} of {total} replicas rebuilt.{}",
-            total - left,
-            if self.roster.is_paused() {
-                " The repair is paused.".to_owned()
-            } else {
-                obstacle.unwrap_or_default()
-            }
+            "Disk space is low on {}, so no data moves there.",
+            list("node", nodes.map(|it| it.0))?
         ))
     }
 
@@ -65,11 +152,15 @@ impl Planner {
                     .get(id)
                     .is_some_and(|it| !it.nodes.is_empty() && !are_same_nodes(&it.nodes, nodes))
         };
-        let moving = placements.iter().filter(|(id, nodes)| is_moving(id, nodes));
+        let moving =
+            placements.iter().filter(|(id, nodes)| self.is_automated() && is_moving(id, nodes));
         let cause = match () {
             () if self.is_draining() => "off a leaving node",
-            () if self.roster.automation.lost.keys().any(|node| !self.is_alive(*node)) => {
+            () if self.roster.automation.lost.keys().any(|node| self.is_lost(*node)) => {
                 "to the running nodes"
+            }
+            () if self.seen.groups.values().any(|it| self.lacks_space(&it.nodes)) => {
+                "off full disks"
             }
             () => "to spread them over the nodes",
         };
@@ -84,7 +175,7 @@ impl Planner {
         let goal = format!(
             "Resharding to {} for {}",
             count(self.wanted_groups(), "group"),
-            count(self.member_count(), "node")
+            count(self.members().count(), "node")
         );
         let text = match (need, &self.roster.automation.plan, &self.configuration) {
             (Need::Migrations, Some(plan), Some(configuration)) => {
@@ -102,7 +193,7 @@ impl Planner {
             (Need::Controller, ..) => format!("{goal}: starting the controller"),
             _ => format!("{goal}: preparing the groups"),
         };
-        Some(match self.blocker() {
+        Some(match self.blocker(need) {
             None => format!("{text}."),
             Some(Blocker::Pause) => format!("{text}; paused."),
             Some(Blocker::Upgrade) => format!("{text}; waiting for the upgrade to finish."),
@@ -133,7 +224,9 @@ impl Planner {
 /// Returns a sentence for each decision that a new roster records.
 pub(crate) fn describe_changes(before: &Automation, after: &Automation) -> Vec<String> {
     let lost = after.lost.keys().filter(|node| !before.lost.contains_key(node));
-    let mut lines: Vec<String> = lost.map(|node| format!("Node {node} has been down for replace-after, so its replicas are due for replacement.")).collect();
+    let mut lines: Vec<String> = lost
+        .map(|node| format!("Node {node} counts as lost, so its replicas are due for replacement."))
+        .collect();
     if before.groups.is_some() != after.groups.is_some() {
         lines.push(format!(
             "Automatic sharding is {}.",
@@ -155,6 +248,14 @@ pub(crate) fn describe_changes(before: &Automation, after: &Automation) -> Vec<S
         }));
     }
     lines
+}
+
+/// Returns text such as "45 s" or "10 min", rounded up.
+fn duration(time: Duration) -> String {
+    match time.as_millis().div_ceil(1000) {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds => format!("{} min", seconds.div_ceil(60)),
+    }
 }
 
 fn count(number: usize, noun: &str) -> String {

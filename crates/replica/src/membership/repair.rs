@@ -1,17 +1,16 @@
-//! The replacement of a dead node's replicas (`replace-after`), and their return.
+//! The replacement of the replicas on lost nodes (`replace-after`) and on full disks, and their return.
 //!
 //! A lost node stays a member. Only the desired placements change, so a repair is as safe as any
 //! other membership change, even if the node is merely out of reach.
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
-use kontiki_shard::balance::Placements;
-use kontiki_types::{CollectBTree, GroupId, NodeId};
+use kontiki_types::{GroupId, NodeId};
 
 use super::automation::Automation;
-use super::planner::Planner;
+use super::planner::{Draft, Planner, RESTART_TIME};
 
-/// The reason why a lost replica stays where it is.
+/// The reason why a replica stays where it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
     NoLeader,
@@ -20,10 +19,37 @@ pub(super) enum Obstacle {
     DiskSpace,
 }
 
-/// The desired placements, as one pass changes them.
-pub(super) type Draft = BTreeMap<GroupId, Vec<NodeId>>;
-
 impl Planner {
+    pub(super) fn replace_after(&self) -> Option<Duration> {
+        Some(Duration::from_millis(self.roster.automation.replace_after_ms))
+            .filter(|it| !it.is_zero())
+    }
+
+    /// Returns the nodes that have been stalled for `replace-after`.
+    pub(crate) fn overdue_nodes(&self) -> Vec<NodeId> {
+        let is_overdue =
+            |node: &NodeId| self.replace_after().is_some_and(|it| self.stall(*node).total >= it);
+        self.staying().filter(|node| self.is_unreliable(*node) && is_overdue(node)).collect()
+    }
+
+    /// Returns the stopped nodes whose place a new node takes. Under `auto`, that one would get replicas
+    /// anyway, so it need not wait for `replace-after`.
+    fn superseded_nodes(&self, draft: &Draft) -> Vec<NodeId> {
+        let is_stopped =
+            |node: &NodeId| !self.is_alive(*node) && self.stall(*node).total >= RESTART_TIME;
+        let is_new =
+            |node: &NodeId| replica_count(draft, *node) == 0 && !self.policy.retired.contains(node);
+        let applies = self.roster.has_auto_groups()
+            && self.replace_after().is_some()
+            && !self.roster.is_paused();
+        let stopped = self.staying().filter(|node| applies && is_stopped(node));
+        stopped.filter(|_| self.policy.nodes.keys().any(is_new)).collect()
+    }
+
+    pub(super) fn has_lost_voter(&self, group: GroupId) -> bool {
+        self.roster.automation.lost.keys().any(|it| self.is_voter(group, *it) && self.is_lost(*it))
+    }
+
     /// Adds the overdue nodes to the lost ones, and removes those that have their replicas back.
     pub(super) fn update_lost_nodes(&self, next: &mut Automation) {
         if next.replace_after_ms == 0 && next.lost.is_empty() {
@@ -33,7 +59,7 @@ impl Planner {
         next.zones.extend(self.policy.nodes.clone());
         next.zones.retain(|node, zone| !zone.is_empty() && is_member(node));
 
-        let draft: Draft = self.placements().into_iter().collect_btree();
+        let draft = self.draft();
         let is_restored = |node: NodeId, groups: &[GroupId]| {
             self.is_ready(node)
                 && self.policy.nodes.contains_key(&node)
@@ -46,52 +72,70 @@ impl Planner {
         next.lost.retain(|node, groups| {
             is_member(node) && !is_restored(*node, if self.is_balanced() { &[] } else { groups })
         });
-        for node in self.seen.overdue.iter().filter(|node| is_member(node)) {
+        for node in self
+            .seen
+            .overdue
+            .iter()
+            .chain(&self.superseded_nodes(&draft))
+            .filter(|node| is_member(node))
+        {
             let groups = draft.iter().filter(|(_, nodes)| nodes.contains(node)).map(|(id, _)| *id);
             next.lost.entry(*node).or_insert_with(|| groups.collect());
         }
     }
 
-    /// Adds the repairs to the policy's `changes`, and drops those that must wait.
-    pub(super) fn plan_repairs(&self, current: &Placements, changes: Placements) -> Placements {
+    /// Moves replicas off lost nodes and full disks, and redirects the copies that wait for space.
+    pub(super) fn plan_repairs(&self, draft: &mut Draft) {
         let automation = &self.roster.automation;
-        if *automation == Automation::default() {
-            return changes;
-        }
-        let mut draft: Draft = current.iter().cloned().collect_btree();
-        for (id, nodes) in changes {
-            let before = &draft[&id];
-            let is_requested = before.len() != nodes.len()
-                || before.iter().any(|it| self.policy.retired.contains(it));
-            let fits = || {
-                nodes
-                    .iter()
-                    .all(|node| before.contains(node) || self.has_room_for(&draft, id, *node))
-            };
-            if is_requested || !automation.is_paused && fits() {
-                draft.insert(id, nodes);
+        for (&id, &node) in
+            self.seen.awaiting_space.iter().filter(|_| self.policy.balances || self.is_automated())
+        {
+            if !self.is_voter(id, node) {
+                self.replace(draft, id, node);
             }
         }
-        for (&lost, groups) in automation.lost.iter().filter(|_| !automation.is_paused) {
-            for (id, _) in current {
-                let swap = match self.is_alive(lost) {
-                    false if automation.replace_after_ms > 0 && draft[id].contains(&lost) => {
-                        self.replacement(&draft, *id, lost).ok().map(|new| (lost, new))
-                    }
-                    true if groups.contains(id) && !self.is_balanced() => {
-                        self.stand_in(&draft, *id, lost).map(|old| (old, lost))
-                    }
-                    _ => None,
-                };
-                if let Some(((old, new), nodes)) = swap.zip(draft.get_mut(id)) {
-                    nodes.iter_mut().filter(|node| **node == old).for_each(|node| *node = new);
+        if automation.is_paused || !self.is_automated() {
+            return;
+        }
+        let ids: Vec<GroupId> = draft.keys().copied().collect();
+        let lost = automation.lost.keys().copied().filter(|it| self.is_lost(*it));
+        for node in
+            lost.chain(self.superseded_nodes(draft)).filter(|_| self.replace_after().is_some())
+        {
+            ids.iter().for_each(|id| self.replace(draft, *id, node));
+        }
+        for &id in
+            ids.iter().filter(|_| self.roster.has_auto_groups() || self.replace_after().is_some())
+        {
+            if self.lacks_space(&draft[&id]) {
+                self.seen.full.iter().for_each(|node| self.replace(draft, id, *node));
+            }
+        }
+        for (&node, groups) in
+            automation.lost.iter().filter(|(it, _)| !self.is_lost(**it) && !self.is_balanced())
+        {
+            for &id in groups {
+                if let Some(old) = self.stand_in(draft, id, node) {
+                    swap(draft, id, (old, node));
                 }
             }
         }
-        current
-            .iter()
-            .filter_map(|(id, before)| draft.remove_entry(id).filter(|(_, after)| after != before))
-            .collect()
+    }
+
+    /// Returns whether a group on these nodes refuses writes, because every majority has a full disk.
+    pub(super) fn lacks_space(&self, nodes: &[NodeId]) -> bool {
+        let is_full = |node: &NodeId| self.seen.full.contains(node);
+        let writable = nodes.iter().filter(|node| self.is_alive(**node) && !is_full(node));
+        2 * writable.count() <= nodes.len() && nodes.iter().any(is_full)
+    }
+
+    /// Moves a group's replica off a node, if it has one there, and another node can take it.
+    fn replace(&self, draft: &mut Draft, group: GroupId, old: NodeId) {
+        if draft.get(&group).is_some_and(|nodes| nodes.contains(&old))
+            && let Ok(new) = self.replacement(draft, group, old)
+        {
+            swap(draft, group, (old, new));
+        }
     }
 
     /// Returns whether the policy gives a returning node its share.
@@ -99,7 +143,7 @@ impl Planner {
         self.policy.balances && self.configuration.as_ref().is_some_and(|it| it.groups().len() > 1)
     }
 
-    /// Returns the node that should take over a lost node's replica.
+    /// Returns the node that should take over the replica of `lost`.
     pub(super) fn replacement(
         &self,
         draft: &Draft,
@@ -123,9 +167,17 @@ impl Planner {
             !nodes.contains(&node) && !self.policy.retired.contains(&node)
         })?;
         require(Obstacle::Zones, &|node| neighbours(node) <= neighbours_max)?;
-        require(Obstacle::DiskSpace, &|node| self.has_room_for(draft, group, node))?;
+        require(Obstacle::DiskSpace, &|node| {
+            self.has_space_for(draft, group, node) && !self.seen.full.contains(&node)
+        })?;
         let cost = |node: &NodeId| {
-            (neighbours(*node), self.seen.sick.contains(node), replica_count(draft, *node))
+            let is_unhealthy = self.seen.sick.contains(node) || self.is_unreliable(*node);
+            (
+                neighbours(*node),
+                is_unhealthy,
+                !self.is_voter(group, *node),
+                replica_count(draft, *node),
+            )
         };
         candidates.into_iter().min_by_key(cost).ok_or(Obstacle::NoNode)
     }
@@ -135,7 +187,7 @@ impl Planner {
         let nodes = draft.get(&group).filter(|nodes| !nodes.contains(&returned))?;
         let is_eligible = self.is_ready(returned)
             && !self.policy.retired.contains(&returned)
-            && self.has_room_for(draft, group, returned);
+            && self.has_space_for(draft, group, returned);
         let keeps_spread = |old: &NodeId| {
             self.zone_neighbours(nodes, *old, returned) <= self.zone_neighbours(nodes, *old, *old)
         };
@@ -166,23 +218,11 @@ impl Planner {
             })
             .count()
     }
+}
 
-    /// Returns whether a node's disk can take a group, besides those that are on their way to it.
-    fn has_room_for(&self, draft: &Draft, group: GroupId, node: NodeId) -> bool {
-        let is_voter = |id| self.seen.groups.get(id).is_some_and(|it| it.nodes.contains(&node));
-        let incoming = draft
-            .iter()
-            .filter(|(id, nodes)| **id == group || nodes.contains(&node) && !is_voter(*id));
-        self.has_room(node, incoming.filter_map(|(id, _)| self.seen.group_bytes.get(id)).sum())
-    }
-
-    /// Returns whether a node's disk can take `bytes` twice: as a snapshot or log, and as state.
-    pub(super) fn has_room(&self, node: NodeId, bytes: u64) -> bool {
-        self.seen
-            .reports
-            .get(&node)
-            .is_some_and(|it| it.free_bytes.is_none_or(|free| free / 2 > bytes))
-    }
+fn swap(draft: &mut Draft, group: GroupId, (old, new): (NodeId, NodeId)) {
+    let nodes = draft.get_mut(&group).into_iter().flatten();
+    nodes.filter(|node| **node == old).for_each(|node| *node = new);
 }
 
 fn replica_count(draft: &Draft, node: NodeId) -> usize {

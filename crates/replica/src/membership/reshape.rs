@@ -2,15 +2,17 @@
 //!
 //! Each step is derived from replicated state alone, so any leader of the metadata group resumes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use kontiki_shard::balance::{self, BatchLimits, Loads, Placements, Skew};
+use kontiki_session::types::FIRST_GROUP;
+use kontiki_shard::balance::{self, BatchLimits, Loads, Placements, Skew, Suitability};
 use kontiki_shard::{Configuration, Op, SlotSet};
 use kontiki_types::{CollectBTree, GroupId, NodeId, Slot};
 
 use super::automation::{Automation, Cause, SlotPlan, auto_group_count};
-use super::planner::{Planner, SHARDED_REPLICAS, are_same_nodes};
+use super::planner::{Draft, Planner, SHARDED_REPLICAS, are_same_nodes};
 use super::roster::NodeState;
+use super::space::copy_cost;
 
 /// The most groups that are created at once.
 const JOINS_MAX: usize = 16;
@@ -22,6 +24,9 @@ const SWAPS_MAX: usize = 16;
 /// between rounds.
 const ROUND_BATCHES_MAX: usize = 16;
 const ROUND_BYTES_MAX: u64 = 256 << 20;
+
+/// The source and the target of a migration.
+type Pair = (Option<GroupId>, GroupId);
 
 /// The next thing that a store lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +47,7 @@ pub(crate) enum Blocker {
     Removal,
     /// The group has not reached its desired placement, or lacks a leader.
     Group(GroupId),
-    /// The node has replicas, but is not healthy.
+    /// The step needs the node, which is not healthy.
     Node(NodeId),
     DiskSpace(NodeId),
 }
@@ -66,17 +71,19 @@ impl SlotPlan {
 }
 
 impl Planner {
-    /// Returns the number of members that stay, whether they run or not.
-    pub(super) fn member_count(&self) -> usize {
-        let members =
-            self.roster.nodes.iter().filter(|(id, it)| {
-                it.state == NodeState::Active && !self.policy.retired.contains(id)
-            });
-        members.count()
+    /// Returns the members that stay, whether they run or not.
+    pub(super) fn members(&self) -> impl Iterator<Item = NodeId> {
+        let active = self.roster.nodes.iter().filter(|(_, it)| it.state == NodeState::Active);
+        active.map(|(id, _)| *id).filter(|id| !self.policy.retired.contains(id))
     }
 
+    /// Returns the number of data groups. A member that is down neither adds one nor removes one.
     pub(super) fn wanted_groups(&self) -> usize {
-        auto_group_count(self.member_count(), self.fixed_replicas().unwrap_or(SHARDED_REPLICAS))
+        let count =
+            |nodes| auto_group_count(nodes, self.fixed_replicas().unwrap_or(SHARDED_REPLICAS));
+        let running = self.members().filter(|id| self.is_alive(*id) && !self.is_lost(*id));
+        let current = self.configuration.as_ref().map_or(1, |it| staying_groups(it).len());
+        current.clamp(count(running.count()), count(self.members().count()))
     }
 
     /// Returns what the store needs next, or `None` if it has its shape or does not use `auto`.
@@ -109,8 +116,8 @@ impl Planner {
         }
     }
 
-    /// Returns why no group or slot may change now, if that is so.
-    pub(crate) fn blocker(&self) -> Option<Blocker> {
+    /// Returns why a need must wait, if it must. Migrations wait only if each of them must.
+    pub(crate) fn blocker(&self, need: Need) -> Option<Blocker> {
         let versions = self
             .nodes
             .iter()
@@ -124,41 +131,91 @@ impl Planner {
             return Some(Blocker::Removal);
         }
         let planned = self.planned();
-        let hosts: BTreeSet<NodeId> = planned.values().flatten().copied().collect_btree();
-        let unhealthy =
-            hosts.into_iter().find(|node| !self.is_ready(*node) || self.seen.sick.contains(node));
-        let incomplete = || {
-            planned
-                .iter()
-                .find(|(id, nodes)| !self.has_reached(**id, nodes))
-                .map(|(id, _)| Blocker::Group(*id))
+        // The controller and new groups need no space, and full disks need them.
+        let is_unfit = |node: &NodeId| {
+            !self.is_healthy(*node) && (!self.seen.full.contains(node) || self.is_failing(*node))
         };
-        unhealthy
-            .map(Blocker::Node)
-            .or_else(incomplete)
-            .or_else(|| self.full_target().map(Blocker::DiskSpace))
+        let forming = || self.forming_groups().first().copied().map(Blocker::Group);
+        match need {
+            Need::Controller => {
+                let nodes = planned.get(&FIRST_GROUP).unwrap_or(&self.voters);
+                let incomplete = || {
+                    (!self.has_reached(FIRST_GROUP, nodes)).then_some(Blocker::Group(FIRST_GROUP))
+                };
+                nodes.iter().copied().find(is_unfit).map(Blocker::Node).or_else(incomplete)
+            }
+            Need::Groups(_) => {
+                let (unfit, fit): (Vec<_>, Vec<_>) = self.members().partition(is_unfit);
+                let replicas = self.fixed_replicas().unwrap_or(SHARDED_REPLICAS);
+                let mut repairs = planned.iter().filter(|(id, nodes)| {
+                    self.has_lost_voter(**id) && !nodes.iter().any(|node| self.is_lost(*node))
+                });
+                (unfit.first().filter(|_| fit.len() < replicas).copied().map(Blocker::Node))
+                    .or_else(|| repairs.next().map(|(id, _)| Blocker::Group(*id)))
+                    .or_else(forming)
+            }
+            Need::Plan(Cause::Growth | Cause::Shrinkage) => forming(),
+            // Skew can wait, so no plan starts that could not finish.
+            Need::Plan(Cause::Skew) => {
+                planned.keys().find_map(|id| self.target_blocker(&planned, *id, 0))
+            }
+            Need::Migrations => {
+                let mut blockers = self
+                    .remaining_moves()
+                    .into_iter()
+                    .map(|((from, to), slots)| self.move_blocker(&planned, (from, to), slots[0]));
+                let first = blockers.next()??;
+                blockers.all(|it| it.is_some()).then_some(first)
+            }
+        }
     }
 
-    /// Returns a node that lacks the disk space for the plan's next round.
-    fn full_target(&self) -> Option<NodeId> {
-        let (plan, configuration) =
-            self.roster.automation.plan.as_ref().zip(self.configuration.as_ref())?;
-        let bytes = ROUND_BYTES_MAX.min(self.seen.group_bytes.values().sum());
-        let targets: BTreeSet<GroupId> =
-            plan.remaining(configuration).map(|(_, to)| to).collect_btree();
-        let nodes =
-            targets.into_iter().filter_map(|id| configuration.group(id)).flat_map(|it| &it.nodes);
-        // More nodes are the remedy for full disks, so they must not wait for an outdated plan.
-        nodes
-            .copied()
-            .find(|node| !self.has_room(*node, bytes))
-            .filter(|_| self.need() == Some(Need::Migrations))
+    /// Returns why the next `slot` must wait before it moves between two groups, if it must.
+    fn move_blocker(&self, planned: &Draft, (from, to): Pair, slot: Slot) -> Option<Blocker> {
+        let size = from.and_then(|id| self.seen.sizes.get(&id));
+        let largest = size.and_then(|it| it.largest_slots.iter().find(|(other, _)| *other == slot));
+        let source = || from.filter(|id| !self.has_live_leader(*id)).map(Blocker::Group);
+        self.target_blocker(planned, to, largest.map_or(0, |(_, bytes)| *bytes)).or_else(source)
+    }
+
+    /// Returns why a group cannot take `bytes` more. Keys move only to a group with all its replicas,
+    /// so that they tolerate no fewer failures than before.
+    fn target_blocker(&self, planned: &Draft, group: GroupId, bytes: u64) -> Option<Blocker> {
+        let nodes = planned.get(&group).map_or(&[][..], Vec::as_slice);
+        let lacks_space =
+            |node: &&NodeId| self.unclaimed_space(planned, **node, |_| true) <= copy_cost(bytes);
+        (nodes.iter().find(lacks_space).copied().map(Blocker::DiskSpace))
+            .or_else(|| nodes.iter().copied().find(|it| !self.is_healthy(*it)).map(Blocker::Node))
+            .or_else(|| (!self.has_reached(group, nodes)).then_some(Blocker::Group(group)))
+    }
+
+    fn is_healthy(&self, node: NodeId) -> bool {
+        self.is_ready(node) && !self.is_failing(node) && !self.seen.sick.contains(&node)
+    }
+
+    /// Returns the plan's slots that have yet to move, by source and target.
+    fn remaining_moves(&self) -> BTreeMap<Pair, Vec<Slot>> {
+        let mut pairs: BTreeMap<Pair, Vec<Slot>> = BTreeMap::new();
+        if let Some((plan, configuration)) =
+            self.roster.automation.plan.as_ref().zip(self.configuration.as_ref())
+        {
+            for (slot, to) in plan.remaining(configuration) {
+                pairs.entry((configuration.owner(slot), to)).or_default().push(slot);
+            }
+        }
+        pairs
     }
 
     /// Returns whether a group has a leader, and exactly these voters.
     pub(super) fn has_reached(&self, group: GroupId, nodes: &[NodeId]) -> bool {
         self.has_live_leader(group)
             && self.seen.groups.get(&group).is_some_and(|it| are_same_nodes(&it.nodes, nodes))
+    }
+
+    /// Returns whether a store under `auto` has no controller yet that it depends on.
+    #[doc(hidden)]
+    pub fn is_controller_forming(&self) -> bool {
+        self.roster.has_auto_groups() && self.roster.group() == Some(FIRST_GROUP)
     }
 
     /// Returns the new groups of a store under `auto` that are not fully replicated. They have no
@@ -179,34 +236,56 @@ impl Planner {
         groups.filter(|(id, it)| !self.has_reached(*id, &it.nodes)).map(|(id, _)| id).collect()
     }
 
-    /// Returns the write that meets a need. Requires that nothing blocks it, and no slot is migrating.
-    pub(crate) fn step(&self, need: Need, loads: &Loads) -> ReshapeStep {
+    /// Returns the write that meets a need, unless it must wait for a group that is not `is_replicated`.
+    /// Requires that nothing blocks the need, and no slot is migrating.
+    pub(crate) fn step(
+        &self,
+        need: Need,
+        loads: &Loads,
+        is_replicated: &dyn Fn(GroupId) -> bool,
+    ) -> Option<ReshapeStep> {
         let Some(configuration) = &self.configuration else {
             let voters = self.roster.nodes.iter().filter(|(id, _)| self.voters.contains(id));
             let controller = voters.map(|(id, it)| (*id, it.incarnation)).collect();
-            return ReshapeStep::Store(Automation { controller, ..self.roster.automation.clone() });
+            return Some(ReshapeStep::Store(Automation {
+                controller,
+                ..self.roster.automation.clone()
+            }));
         };
         let staying = staying_groups(configuration);
-        match need {
+        Some(match need {
             Need::Groups(wanted) if wanted < staying.len() => {
                 ReshapeStep::Decide(Op::Leave { groups: staying[wanted..].to_vec() })
             }
             Need::Groups(wanted) => {
                 let ids = (self.roster.automation.last_group..).skip(1).map(GroupId);
-                ReshapeStep::Decide(Op::Join {
-                    groups: self.place_new_groups(ids.take(JOINS_MAX.min(wanted - staying.len()))),
-                })
+                let groups =
+                    self.place_new_groups(ids.take(JOINS_MAX.min(wanted - staying.len())))?;
+                ReshapeStep::Decide(Op::Join { groups })
             }
             Need::Plan(cause) => {
-                self.store_plan(cause, balance::plan_weighted(configuration, &[], loads, SWAPS_MAX))
+                // A planned group is no longer replaced if it fails to form.
+                let owners = slot_counts(configuration);
+                staying.iter().all(|id| owners.contains_key(id) || is_replicated(*id)).then(
+                    || {
+                        self.store_plan(
+                            cause,
+                            balance::plan_weighted(configuration, &[], loads, SWAPS_MAX),
+                        )
+                    },
+                )?
             }
-            Need::Controller | Need::Migrations => match self.next_round(configuration, loads) {
-                parts if parts.is_empty() => {
+            Need::Controller | Need::Migrations => match self.remaining_moves() {
+                moves if moves.is_empty() => {
                     ReshapeStep::Store(Automation { plan: None, ..self.roster.automation.clone() })
                 }
-                parts => ReshapeStep::Decide(Op::Plan { at: Some(configuration.epoch()), parts }),
+                mut moves => {
+                    moves.retain(|(_, to), _| is_replicated(*to));
+                    let parts = Some(self.next_round(moves, loads)).filter(|it| !it.is_empty())?;
+                    ReshapeStep::Decide(Op::Plan { at: Some(configuration.epoch()), parts })
+                }
             },
-        }
+        })
     }
 
     /// Returns the write that starts to even out a lasting skew, if that is worthwhile.
@@ -222,28 +301,45 @@ impl Planner {
         })
     }
 
-    fn place_new_groups(&self, ids: impl Iterator<Item = GroupId>) -> Placements {
+    /// Places new groups, unless too few nodes can take them.
+    fn place_new_groups(&self, ids: impl Iterator<Item = GroupId>) -> Option<Placements> {
         let mut groups: Placements = ids.map(|id| (id, Vec::new())).collect();
-        let count = groups.len();
+        let (count, draft) = (groups.len(), self.draft());
         groups.extend(self.placements());
-        self.policy.plan(&groups).into_iter().take(count).collect()
+        let rate = |id, node| match self.suitability(&draft, id, node) {
+            _ if self.is_failing(node) => Suitability::Unsuitable,
+            Suitability::Suitable if self.offered_space(node) == 0 => Suitability::LastResort,
+            rating => rating,
+        };
+        let mut groups = self.policy.plan_with(&groups, &rate);
+        groups.retain(|(id, nodes)| {
+            !draft.contains_key(id) && Some(nodes.len()) >= self.fixed_replicas()
+        });
+        (groups.len() == count).then_some(groups)
     }
 
-    /// Returns the plan's next batches, spread over its pairs of groups.
-    fn next_round(&self, configuration: &Configuration, loads: &Loads) -> Vec<(SlotSet, GroupId)> {
-        let mut pairs: BTreeMap<(Option<GroupId>, GroupId), Vec<Slot>> = BTreeMap::new();
-        for (slot, to) in
-            self.roster.automation.plan.iter().flat_map(|plan| plan.remaining(configuration))
-        {
-            pairs.entry((configuration.owner(slot), to)).or_default().push(slot);
-        }
+    /// Returns the next batches of the moves that need not wait, within the space of their targets.
+    fn next_round(
+        &self,
+        moves: BTreeMap<Pair, Vec<Slot>>,
+        loads: &Loads,
+    ) -> Vec<(SlotSet, GroupId)> {
+        let planned = self.planned();
+        let hosts = |group: GroupId| planned.get(&group).into_iter().flatten().copied();
+        let unclaimed = |node| (node, self.unclaimed_space(&planned, node, |_| true));
+        let mut space: BTreeMap<NodeId, u64> = self.staying().map(unclaimed).collect_btree();
+        let least = |space: &BTreeMap<NodeId, u64>, group| {
+            hosts(group).map(|node| space.get(&node).copied().unwrap_or(0)).min().unwrap_or(0)
+        };
         let mut batches = BTreeMap::new();
-        for ((from, to), slots) in pairs {
-            let split = balance::split_into_batches(
-                &[(slots.into_iter().collect(), to)],
-                loads,
-                BatchLimits::default(),
-            );
+        for ((from, to), slots) in moves {
+            if self.move_blocker(&planned, (from, to), slots[0]).is_some() {
+                continue;
+            }
+            let mut limits = BatchLimits::default();
+            limits.bytes_max = limits.bytes_max.min(least(&space, to) / copy_cost(1));
+            let split =
+                balance::split_into_batches(&[(slots.into_iter().collect(), to)], loads, limits);
             batches.extend(
                 split
                     .into_iter()
@@ -258,13 +354,17 @@ impl Planner {
                     *count < ROUND_BATCHES_MAX && *bytes < ROUND_BYTES_MAX
                 })
             };
-            if has_budget(from) && has_budget(Some(to)) {
-                let bytes: u64 =
-                    slots.iter().filter_map(|slot| loads.get(&slot)).map(|it| it.bytes).sum();
+            if !has_budget(from) || !has_budget(Some(to)) {
+                continue;
+            }
+            let bytes: u64 =
+                slots.iter().filter_map(|slot| loads.get(&slot)).map(|it| it.bytes).sum();
+            if copy_cost(bytes) <= least(&space, to) {
                 for id in [from, Some(to)] {
                     let used = used.entry(id).or_default();
                     *used = (used.0 + 1, used.1 + bytes);
                 }
+                hosts(to).for_each(|node| *space.entry(node).or_default() -= copy_cost(bytes));
                 round.push((slots, to));
             }
         }

@@ -32,7 +32,7 @@ use kontiki_kv::{Machine, MachineError, SizeEstimate, SizeEstimator, Store};
 use kontiki_session::types::{Answer, Ask, SessionWrite};
 use kontiki_shard::{
     Answer as ShardAnswer, Call, GroupOp, ImportStatus, Limits, Move, MoveId, Op, Phase, Query,
-    Side, SlotSet, Source, Stage, Step, Tag, Told, Verdict, source_stage, source_step,
+    Side, SlotSet, Source, Stage, Step, Tag, Then, Told, Verdict, Why, source_stage, source_step,
     target_stage, target_step,
 };
 use kontiki_types::injection::{InjectedBug, injected};
@@ -214,6 +214,7 @@ pub struct Inspection {
     term: Term,
     side: InspectedSide,
     is_urgent: bool,
+    is_cancelled: bool,
 }
 
 #[derive(Debug)]
@@ -247,6 +248,21 @@ impl Inspection {
         self.is_urgent
     }
 
+    /// Returns the group that receives the slots.
+    #[doc(hidden)]
+    pub fn target(&self) -> GroupId {
+        self.migration.to.id
+    }
+
+    /// Makes the source cancel the migration, unless it has copied the slots. Returns whether it will.
+    #[doc(hidden)]
+    pub fn cancel(&mut self) -> bool {
+        self.is_cancelled = matches!(self.side, InspectedSide::Source { .. })
+            && self.migration.phase == Phase::Planned
+            && !self.is_urgent;
+        self.is_cancelled
+    }
+
     /// Sets the timestamp that the group's leader would assign to an entry now. It must be the
     /// group's own estimate, unaffected by other groups' log times.
     pub fn set_clock(&mut self, timestamp: LogTime) {
@@ -272,6 +288,11 @@ impl Inspection {
         let owned_slots = owned_slots_of(ownership)?;
         let migration = &self.migration;
         match &self.side {
+            _ if self.is_cancelled => {
+                let abort = Op::Abort { tag: migration.tag, then: Then::Cancel, why: Why::Asked };
+                let steps = vec![Step::Tell(abort)];
+                Ok(Some(InspectionResult { steps, stage: None, estimator: None }))
+            }
             InspectedSide::Target => {
                 let stage = target_stage(&owned_slots, migration);
                 let steps = vec![target_step(&owned_slots, migration)];

@@ -245,7 +245,8 @@ impl Migrator {
             InspectedSide::Target
         };
         let (migration, is_urgent) = (task.migration.clone(), task.frozen_at.is_some());
-        let inspection = Box::new(Inspection { migration, term, side, is_urgent });
+        let inspection =
+            Box::new(Inspection { migration, term, side, is_urgent, is_cancelled: false });
         let ticket = self.ticket(Purpose::Inspection(id), None);
         self.outputs.push(MigratorOutput::Look { ticket, group: id.group, look: inspection });
     }

@@ -24,7 +24,7 @@ pub use by_load::balance_leaders_by_load;
 pub use concurrency::runnable_moves;
 pub use leaders::leaders;
 pub use placement::{Placements, choose, drain, spread};
-pub use policy::PlacementPolicy;
+pub use policy::{PlacementPolicy, Suitability};
 pub use skew::{Skew, plan_weighted};
 
 use crate::SlotSet;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_types::NodeId;
+use kontiki_types::{GroupId, NodeId};
 
 use super::placement::Placements;
 use crate::controller::NODES_PER_GROUP_MAX;
@@ -24,6 +24,19 @@ pub struct PlacementPolicy {
     pub balances: bool,
 }
 
+/// A node's rating for a new replica of some group.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Suitability {
+    /// It may get the replica.
+    Suitable,
+    /// It gets the replica only if the group lacks one, and no other node is better.
+    LastResort,
+    /// It must not get the replica.
+    Unsuitable,
+}
+
 impl PlacementPolicy {
     /// Returns whether the policy can change a placement.
     pub fn is_active(&self) -> bool {
@@ -32,13 +45,23 @@ impl PlacementPolicy {
 
     /// Returns the placements that must change, given those of all groups.
     pub fn plan(&self, groups: &Placements) -> Placements {
+        self.plan_with(groups, &|_, _| Suitability::Suitable)
+    }
+
+    /// Like [`PlacementPolicy::plan`], with a rating of the nodes that a group does not have yet.
+    #[doc(hidden)]
+    pub fn plan_with(
+        &self,
+        groups: &Placements,
+        rate: &dyn Fn(GroupId, NodeId) -> Suitability,
+    ) -> Placements {
         let mut planner =
             Planner { policy: self, has_zones: self.has_zones(), load: BTreeMap::new() };
         for node in groups.iter().flat_map(|(_, nodes)| nodes) {
             *planner.load.entry(*node).or_default() += 1;
         }
         let changed = groups.iter().filter_map(|(id, nodes)| {
-            let planned = planner.place(nodes);
+            let planned = planner.place(nodes, &|node| rate(*id, node));
             (planned != *nodes).then_some((*id, planned))
         });
         changed.collect()
@@ -57,13 +80,13 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn place(&mut self, current: &[NodeId]) -> Vec<NodeId> {
+    fn place(&mut self, current: &[NodeId], rate: &dyn Fn(NodeId) -> Suitability) -> Vec<NodeId> {
         let policy = self.policy;
         let target = policy.replicas.unwrap_or(current.len()).clamp(1, NODES_PER_GROUP_MAX);
         let mut group: Vec<NodeId> =
             current.iter().copied().filter(|node| !policy.retired.contains(node)).collect();
         while group.len() < target
-            && let Some(node) = self.best_addition(&group)
+            && let Some(node) = self.best_addition(&group, rate)
         {
             group.push(node);
         }
@@ -74,7 +97,7 @@ impl Planner<'_> {
             {
                 group.remove(at);
             }
-            if let Some((at, node)) = self.best_swap(&group) {
+            if let Some((at, node)) = self.best_swap(&group, rate) {
                 group[at] = node;
             }
         }
@@ -95,9 +118,21 @@ impl Planner<'_> {
         (group.iter().filter(is_neighbour).count(), self.load.get(&node).copied().unwrap_or(0))
     }
 
-    fn best_addition(&self, group: &[NodeId]) -> Option<NodeId> {
+    fn best_addition(
+        &self,
+        group: &[NodeId],
+        rate: &dyn Fn(NodeId) -> Suitability,
+    ) -> Option<NodeId> {
         let is_free = |node: &NodeId| !group.contains(node) && !self.policy.retired.contains(node);
-        self.policy.nodes.keys().copied().filter(is_free).min_by_key(|it| self.cost(group, *it))
+        let free = self.policy.nodes.keys().copied().filter(is_free);
+        let mut free: Vec<_> = free.map(|node| (self.cost(group, node), node)).collect();
+        free.sort_unstable();
+        // Rating is costly, so it stops at the first suitable node in the best zone that has any.
+        free.chunk_by(|one, other| one.0.0 == other.0.0).find_map(|peers| {
+            let find =
+                |wanted| peers.iter().map(|(_, node)| *node).find(|node| rate(*node) == wanted);
+            find(Suitability::Suitable).or_else(|| find(Suitability::LastResort))
+        })
     }
 
     /// Returns the position of the costliest replica. Ties spare the preferred leader.
@@ -106,11 +141,19 @@ impl Planner<'_> {
     }
 
     /// Returns the position of a replica that is worth moving, and its new node.
-    fn best_swap(&self, group: &[NodeId]) -> Option<(usize, NodeId)> {
+    fn best_swap(
+        &self,
+        group: &[NodeId],
+        rate: &dyn Fn(NodeId) -> Suitability,
+    ) -> Option<(usize, NodeId)> {
         let swaps = (0..group.len()).filter_map(|at| {
             let mut rest = group.to_vec();
             let old = rest.remove(at);
-            let new = self.best_addition(&rest).filter(|new| *new != old)?;
+            let rate = |node| match node == old || rate(node) == Suitability::Suitable {
+                true => Suitability::Suitable,
+                false => Suitability::Unsuitable,
+            };
+            let new = self.best_addition(&rest, &rate).filter(|new| *new != old)?;
             let (before, after) = (self.cost(&rest, old), self.cost(&rest, new));
             let evens_load = self.policy.balances && after.0 == before.0 && after.1 + 1 < before.1;
             (after.0 < before.0 || evens_load).then_some((before, at, new))
@@ -121,7 +164,7 @@ impl Planner<'_> {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_types::{GroupId, SplitMix64};
+    use kontiki_types::SplitMix64;
 
     use super::*;
 

@@ -19,6 +19,8 @@ struct Store {
     zones: u64,
     /// The nodes that have been down for `replace-after`.
     down: BTreeSet<u64>,
+    full: BTreeSet<u64>,
+    slow: BTreeSet<u64>,
     /// A node whose `cluster-version-max` is lower.
     old: u64,
     /// Whether new groups fail to get a leader.
@@ -79,7 +81,9 @@ impl Store {
             voters: self.voters.values().next().unwrap().clone(),
             seen: Observations {
                 groups: self.voters.iter().map(|(id, nodes)| (*id, placement(nodes))).collect(),
-                group_bytes: self.voters.keys().map(|id| (*id, 100)).collect(),
+                replica_costs: self.voters.range(FIRST_GROUP..).map(|(id, _)| (*id, 200)).collect(),
+                full: self.full.iter().copied().map(NodeId).collect(),
+                sick: self.full.iter().chain(&self.slow).copied().map(NodeId).collect(),
                 reports: up().map(|(id, it)| (NodeId(*id), *it)).collect(),
                 overdue: self.down.iter().copied().map(NodeId).collect(),
                 ..Observations::default()
@@ -219,7 +223,7 @@ fn adoption_needs_all_nodes_and_keeps_the_replication_factor() {
 }
 
 #[test]
-fn growth_waits_for_an_upgrade_a_pause_and_a_degraded_group() {
+fn growth_waits_for_an_upgrade_a_pause_and_a_dead_node() {
     let mut store = Store { old: 2, ..Store::new(3, 4, 3) };
     assert!(store.settle().contains("waiting for the upgrade"));
     store.pass(Some((1, RosterChange::Pause)));
@@ -227,7 +231,7 @@ fn growth_waits_for_an_upgrade_a_pause_and_a_degraded_group() {
     assert!(store.settle().contains("; paused"));
     store.down = [2].into();
     store.pass(Some((1, RosterChange::Resume)));
-    assert!(store.settle().contains("waiting for node 2"));
+    assert!(!store.settle().contains("Resharding"));
     store.assert_shape(1, 3);
     store.down.clear();
     store.settled().assert_shape(4, 3);
@@ -292,4 +296,57 @@ fn only_lasting_skew_is_rebalanced() {
     store.settle();
     store.assert_shape(4, 3);
     assert_eq!(store.slots_moved, 2 * 9);
+}
+
+#[test]
+fn dead_node_causes_no_merge() {
+    let mut store = Store { down: [4].into(), ..Store::new(3, 4, 0).settled() };
+    store.settle();
+    store.assert_shape(4, 3);
+}
+
+#[test]
+fn sick_or_tight_node_holds_up_only_its_own_moves() {
+    for is_tight in [false, true] {
+        let mut store = Store::new(3, 5, 0).settled();
+        match is_tight {
+            true => store.nodes.get_mut(&5).unwrap().free_bytes = Some(0),
+            false => store.slow = [5].into(),
+        }
+        let before = store.replicas_on(5);
+        store.grow(7);
+        store.settle();
+        store.assert_shape(7, 3);
+        assert!(store.replicas_on(5) <= before);
+    }
+}
+
+#[test]
+fn removal_waits_for_space_and_says_so() {
+    let mut store = Store::new(3, 4, 0).settled();
+    store.nodes.values_mut().for_each(|it| it.free_bytes = Some(199));
+    store.pass(Some((4, RosterChange::Decommission)));
+    let status = store.settle();
+    assert!(
+        status.contains("removal of node 4 is waiting") && status.contains("disk space"),
+        "{status}"
+    );
+    assert!(store.replicas_on(4) == 3 && store.planner().blocked_moves().has_repair);
+    store.nodes.values_mut().for_each(|it| it.free_bytes = Some(200));
+    assert_eq!(store.settle(), "");
+    store.assert_shape(1, 3);
+}
+
+#[test]
+fn only_a_group_that_refuses_writes_leaves_full_disks() {
+    let mut store = Store::new(3, 5, 0);
+    store
+        .nodes
+        .values_mut()
+        .for_each(|it| it.settings = AutomationSettings::new(false, Some(Duration::from_secs(1))));
+    for (full, left) in [(&[1][..], 3), (&[1, 2], 1)] {
+        store.full = full.iter().copied().collect();
+        store.settle();
+        assert_eq!((1..=3).map(|node| store.replicas_on(node)).sum::<usize>(), left);
+    }
 }
