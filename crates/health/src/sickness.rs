@@ -1,6 +1,6 @@
 //! The part of the verdict that concerns sick, cordoned and duplicate nodes.
 
-use kontiki_net::proto::{Condition, HealthResponse, ReplicaHealth};
+use kontiki_net::proto::{Condition, GroupHealth, HealthResponse, ReplicaHealth};
 use kontiki_replica::health::{ClusterHealth, Sickness};
 use kontiki_types::NodeId;
 
@@ -48,6 +48,14 @@ pub(crate) fn mark_replicas(health: &ClusterHealth, replicas: &mut [ReplicaHealt
     {
         replica.set_condition(refined(replica));
     }
+}
+
+/// Returns whether a group refuses writes, because every majority of its voters has a full disk.
+pub(crate) fn lacks_space(health: &ClusterHealth, group: &GroupHealth) -> bool {
+    let voters = || group.replicas.iter().filter(|replica| replica.voter);
+    let is_full = |it: &ReplicaHealth| health.sickness(NodeId(it.node)) == Some(Sickness::FullDisk);
+    let writable = voters().filter(|it| it.condition() != Condition::Down && !is_full(it));
+    2 * writable.count() <= voters().count() && voters().any(is_full)
 }
 
 /// Adds the causes of sickness, the cordons and the duplicates to a verdict.

@@ -48,6 +48,9 @@ impl Survey {
                 groups.entry(group).or_default();
             }
         }
+        if planner.is_controller_forming() {
+            groups.remove(&CONTROLLER.0);
+        }
         let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| node.0).collect();
         Self {
             nodes: routing.nodes.keys().map(|node| node.0).collect_btree(),

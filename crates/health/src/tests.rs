@@ -266,12 +266,7 @@ fn sick_nodes_are_named_and_count_as_failed_where_others_serve() {
             "One more failure stops group 1: node 3 has a broken link",
             1,
         ),
-        (
-            Sickness::FullDisk,
-            1..=3,
-            "Degraded, but any one more node can fail: node 1 has a full disk,",
-            3,
-        ),
+        (Sickness::FullDisk, 1..=3, "Writes fail for all keys: node 1 has a full disk,", 3),
     ] {
         let mut survey = healthy(3);
         for node in sick.map(NodeId) {

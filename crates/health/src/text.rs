@@ -9,16 +9,27 @@ pub(crate) const POSSIBLY_LOST_QUORUM: &str = "If the data directories of the no
 
 /// Returns the verdict while this many slots are unavailable, given one of the groups that are.
 pub(crate) fn outage(slots: u32, group: &GroupHealth) -> String {
-    let all = u32::from(SLOTS);
     let extent = match slots {
         0 => "All keys are still served.".to_owned(),
-        _ if slots == all => "No key is served.".to_owned(),
-        _ => {
-            let percent = ((100 * slots + all / 2) / all).clamp(1, 99);
-            format!("About {percent}% of the keys are not served.")
-        }
+        _ if slots == u32::from(SLOTS) => "No key is served.".to_owned(),
+        _ => format!("About {}% of the keys are not served.", percent(slots)),
     };
     format!("{extent} Group {} is unavailable: {}", group.id, cause(group, "it"))
+}
+
+/// Returns the verdict while the groups of this many slots refuse writes.
+pub(crate) fn write_outage(slots: u32, nodes: &[NodeHealth]) -> String {
+    let faults = list_faults(nodes.iter().map(|node| (node.id, node.condition())));
+    let keys = match slots == u32::from(SLOTS) {
+        true => "all keys".to_owned(),
+        false => format!("about {}% of the keys", percent(slots)),
+    };
+    format!("Writes fail for {keys}: {}", faults.unwrap_or_default())
+}
+
+fn percent(slots: u32) -> u32 {
+    let all = u32::from(SLOTS);
+    ((100 * slots + all / 2) / all).clamp(1, 99)
 }
 
 /// Returns the verdict without an outage, given the group that tolerates the fewest failures.

@@ -94,9 +94,14 @@ impl Survey {
         let unavailable = groups.iter().filter(|group| group.failures_tolerated < 0);
         let slots = |group: &GroupHealth| self.slots.get(&group.id).copied().unwrap_or(0);
         let worst = unavailable.clone().min_by_key(|it| (slots(it) == 0, it.failures_tolerated));
+        let full: Vec<_> = groups
+            .iter()
+            .filter(|it| slots(it) > 0 && sickness::lacks_space(&self.health, it))
+            .collect();
         let summary = match worst {
             Some(group) => text::outage(unavailable.clone().map(slots).sum(), group),
-            None => text::summary(weakest, &groups, &nodes),
+            None if full.is_empty() => text::summary(weakest, &groups, &nodes),
+            None => text::write_outage(full.into_iter().map(slots).sum(), &nodes),
         };
         // Readmission needs the majority that an outage lacks.
         let actionable =
