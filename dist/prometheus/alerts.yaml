@@ -80,6 +80,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node }} is sick: {{ $labels.cause }}. See `kontiki cluster status`."
+      - alert: KontikiMovesPaused
+        expr: max by (job) (kontiki_moves_paused) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Automatic moves are paused, so no lost node is replaced. Run `kontiki cluster resume`."
+      - alert: KontikiMoveBlocked
+        expr: max by (job, kind) (kontiki_moves_blocked) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A {{ $labels.kind }} waits for a node or for disk space. See `kontiki cluster status`."
       - alert: KontikiSlowDisk
         expr: histogram_quantile(0.99, rate(kontiki_log_sync_seconds_bucket[5m])) > 0.25
         for: 10m

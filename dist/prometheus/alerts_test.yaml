@@ -254,3 +254,23 @@ tests:
           - exp_labels: {job: "kontiki", severity: "warning"}
             exp_annotations:
               summary: "The store is read-only, and its import makes no progress. Check `kontiki import --follow` and its source."
+  - interval: 1m
+    input_series:
+      - {series: 'kontiki_moves_paused{job="kontiki",instance="a"}', values: '1x90'}
+      - {series: 'kontiki_moves_blocked{job="kontiki",instance="a",kind="repair"}', values: '1x90'}
+      - {series: 'kontiki_moves_blocked{job="kontiki",instance="a",kind="reshard"}', values: '1x5 0x85'}
+    alert_rule_test:
+      - {alertname: KontikiMovesPaused, eval_time: 30m}
+      - alertname: KontikiMovesPaused
+        eval_time: 90m
+        exp_alerts:
+          - exp_labels: {job: "kontiki", severity: "warning"}
+            exp_annotations:
+              summary: "Automatic moves are paused, so no lost node is replaced. Run `kontiki cluster resume`."
+      - {alertname: KontikiMoveBlocked, eval_time: 5m}
+      - alertname: KontikiMoveBlocked
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: "kontiki", kind: "repair", severity: "warning"}
+            exp_annotations:
+              summary: "A repair waits for a node or for disk space. See `kontiki cluster status`."

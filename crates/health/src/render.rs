@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use kontiki_net::proto::{Condition, HealthResponse};
+use kontiki_replica::membership::Planner;
 use serde_json::{Value, json};
 
 use crate::{sickness, text};
@@ -59,17 +60,29 @@ pub fn fault(health: &HealthResponse, id: u64) -> Option<String> {
         .then(|| format!("the node {}", text::predicate(condition)))
 }
 
+/// Renders the metrics of automatic moves in the OpenMetrics text format.
+#[doc(hidden)]
+pub fn move_metrics(planner: &Planner) -> String {
+    let (mut page, blocked) = (String::new(), planner.blocked_moves());
+    let mut gauge = |name, help, series| write_gauge(&mut page, name, help, series);
+    gauge(
+        "moves_paused",
+        "1 if an operator has paused the automatic moves",
+        single(planner.roster().is_paused().into()),
+    );
+    let kinds = [("repair", blocked.has_repair), ("reshard", blocked.has_reshard)];
+    gauge(
+        "moves_blocked",
+        "1 if a repair or resharding waits for a node or for disk space",
+        kinds.map(|(kind, value)| (format!("{{kind=\"{kind}\"}}"), value.into())).into(),
+    );
+    page
+}
+
 /// Renders the metrics of the node `id` in the OpenMetrics text format.
 pub fn metrics(health: &HealthResponse, id: u64) -> String {
     let mut page = String::new();
-    let mut gauge = |name: &str, help: &str, series: Vec<(String, i64)>| {
-        // Writing to a string cannot fail.
-        let _ = writeln!(page, "# HELP kontiki_{name} {help}\n# TYPE kontiki_{name} gauge");
-        for (labels, value) in series {
-            let _ = writeln!(page, "kontiki_{name}{labels} {value}");
-        }
-    };
-    let single = |value: i64| vec![(String::new(), value)];
+    let mut gauge = |name, help, series| write_gauge(&mut page, name, help, series);
     gauge(
         "failures_tolerated",
         "Further node failures that every group survives; negative if a group is unavailable",
@@ -115,4 +128,16 @@ pub fn metrics(health: &HealthResponse, id: u64) -> String {
         lags.collect(),
     );
     page
+}
+
+fn write_gauge(page: &mut String, name: &str, help: &str, series: Vec<(String, i64)>) {
+    // Writing to a string cannot fail.
+    let _ = writeln!(page, "# HELP kontiki_{name} {help}\n# TYPE kontiki_{name} gauge");
+    for (labels, value) in series {
+        let _ = writeln!(page, "kontiki_{name}{labels} {value}");
+    }
+}
+
+fn single(value: i64) -> Vec<(String, i64)> {
+    vec![(String::new(), value)]
 }

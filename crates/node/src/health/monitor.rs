@@ -45,13 +45,21 @@ pub(crate) struct HealthMonitor {
     latest: Arc<Mutex<Option<TimedVerdict>>>,
     /// Held during a poll, so that concurrent callers share the next one.
     polling: Arc<tokio::sync::Mutex<()>>,
+    /// The metrics of automatic moves, as of the last poll.
+    move_metrics: Arc<Mutex<String>>,
     /// Whether the node has ever had all the replicas that it should have.
     was_complete: Arc<AtomicBool>,
 }
 
 impl HealthMonitor {
     pub(crate) fn new(node: Arc<Shared>) -> Self {
-        Self { node, latest: Arc::default(), polling: Arc::default(), was_complete: Arc::default() }
+        Self {
+            node,
+            latest: Arc::default(),
+            polling: Arc::default(),
+            move_metrics: Arc::default(),
+            was_complete: Arc::default(),
+        }
     }
 
     /// Returns the verdict of a poll that began after this call.
@@ -70,6 +78,12 @@ impl HealthMonitor {
             (Err(_), None) => poll.await,
         };
         polled.unwrap_or_default()
+    }
+
+    /// Renders the metrics of a recent poll.
+    pub(crate) async fn metrics(&self) -> String {
+        let verdict = render::metrics(&*self.recent().await, self.node.local.id.0);
+        verdict + &self.move_metrics.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns why this node is not ready, if it is not.
@@ -145,6 +159,8 @@ impl HealthMonitor {
         let own = node.local.status_report().await;
         let peers = calls.join_all().await.into_iter().filter_map(|status| status.ok().flatten());
         let planner = own.as_ref().map(|report| report.planner.clone()).unwrap_or_default();
+        *self.move_metrics.lock().unwrap_or_else(PoisonError::into_inner) =
+            render::move_metrics(&planner);
         let own = own.map(|report| inspect((node.control.cluster, node.local.id), report));
         let survey = Survey::new(&node.local.routing_table(), &planner, peers.chain(own));
         let metadata = node.control.metadata.view();

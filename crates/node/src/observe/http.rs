@@ -103,7 +103,7 @@ pub(crate) async fn serve(listener: HttpListener, routes: Router, stop: watch::R
 
 /// Handles `/metrics`, in OpenMetrics if the client accepts it and in Prometheus' format otherwise.
 async fn metrics(Running(node, health): Running, headers: HeaderMap) -> impl IntoResponse {
-    let health = render::metrics(&*health.recent().await, node.local.id.0);
+    let health = health.metrics().await;
     let (open, ..) = node.local.registry.counts();
     node.local.metrics.connections.set(open as i64);
     node.local.metrics.keys.set(node.local.keys().keys.cast_signed());
