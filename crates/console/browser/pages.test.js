@@ -158,7 +158,7 @@ test("events include elections, migrations and the audit log", () =>
       .getByText(/^Node \d became the leader of group 1/)
       .first()
       .waitFor();
-    await page
+    await cardOf(page, "Slot migrations")
       .getByText(/^Slot migration \d+ completed/)
       .first()
       .waitFor();

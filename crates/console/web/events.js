@@ -48,23 +48,39 @@ export function eventsPage(context) {
     context.redraw();
   };
 
-  /** @type {(snapshot: EventsSnapshot) => Content} */
-  function eventList({ events }) {
+  /** @type {(title: string, events: JournalEntry[]) => Content} */
+  function eventList(title, events) {
     const rows = events
-      .filter(({ kind }) => !filter || kind === filter)
       .slice(0, ROWS_MAX)
       .map(({ time, kind, text }) => [
         clock(time),
         badge(kind === "election" ? "accent" : "plain", capitalize(kind)),
         h("span.wrap", null, text),
       ]);
-    return rows.length ? table("Events", ["Time", "Kind", "Event"], rows) : empty("No such event has occurred.");
+    return rows.length ? table(title, ["Time", "Kind", "Event"], rows) : empty("No such event has occurred.");
   }
+
+  // One decision causes dozens of migrations, which would bury it.
+  /** @type {(snapshot: EventsSnapshot) => Content} */
+  const clusterEvents = ({ events }) =>
+    eventList(
+      "Events",
+      events.filter(({ kind }) => (filter ? kind === filter : kind !== "migration")),
+    );
+  /** @type {(snapshot: EventsSnapshot) => Content} */
+  const migrations = ({ events }) =>
+    eventList(
+      "Slot migrations",
+      events.filter(({ kind }) => kind === "migration"),
+    );
 
   return () => [
     heading("Events", select("Kind of event", KINDS, filter, choose)),
     missingNodes(journal.data?.missing),
-    card("Cluster", note("Since each node started"), loaded(journal, eventList)),
+    card("Cluster", note("Since each node started"), loaded(journal, clusterEvents)),
+    !filter &&
+      journal.data?.events.some(({ kind }) => kind === "migration") &&
+      card("Slot migrations", null, loaded(journal, migrations)),
     card("Audit log", null, audit ? loaded(audit, auditLog) : empty("This needs a user with the @admin category.")),
   ];
 }
