@@ -10,6 +10,7 @@
 //! - The cluster converges on its nodes and its replication factor without further help.
 
 pub(crate) mod churn;
+mod harmlessness;
 mod operator;
 mod simulated;
 #[cfg(test)]
@@ -39,7 +40,7 @@ pub const SCENARIOS: &[Lab] = &[
     },
     Lab {
         name: "operations-auto",
-        about: "automatic sharding and repair converge, despite flapping nodes and a lost zone",
+        about: "automatic sharding and repair converge, despite useless nodes, tight disks and a lost zone",
         run: simulated::run_automatic,
     },
     Lab {
@@ -69,6 +70,19 @@ pub trait Fleet {
     /// Pauses or resumes automatic moves. Returns whether that was accepted.
     fn set_paused(&mut self, via: NodeId, is_paused: bool) -> bool {
         let _ = (via, is_paused);
+        false
+    }
+    /// Leaves all disks enough space for the workload but little for copies, or ends that. Returns
+    /// whether the fleet can do so.
+    #[doc(hidden)]
+    fn set_disks_tight(&mut self, are_tight: bool) -> Result<bool, Violation> {
+        let _ = are_tight;
+        Ok(false)
+    }
+    /// Hangs a running node's disk, or ends that by killing the node. Returns whether the fleet can.
+    #[doc(hidden)]
+    fn set_disk_hung(&mut self, node: NodeId, is_hung: bool) -> bool {
+        let _ = (node, is_hung);
         false
     }
 

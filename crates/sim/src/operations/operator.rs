@@ -1,5 +1,6 @@
 //! The generator of operator actions.
 
+mod incidents;
 mod outages;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -169,14 +170,18 @@ impl<F: Fleet> Operator<F> {
         self.remove(fleet, node)
     }
 
-    fn remove(&mut self, fleet: &mut F, node: NodeId) -> Checked {
+    pub(super) fn remove(&mut self, fleet: &mut F, node: NodeId) -> Checked {
+        self.request_removal(fleet, node)?;
+        self.await_if_fragile(fleet)
+    }
+
+    fn request_removal(&mut self, fleet: &mut F, node: NodeId) -> Checked {
         self.record(fleet, format!("remove node {node}"));
         self.members.remove(&node);
         self.leaving.insert(node);
         self.removed_disks.remove(&node);
         self.copies.remove(&node);
-        self.retry(fleet, "A node can be removed", |fleet, via| Ok(fleet.decommission(via, node)))?;
-        self.await_if_fragile(fleet)
+        self.retry(fleet, "A node can be removed", |fleet, via| Ok(fleet.decommission(via, node)))
     }
 
     fn change_replicas(&mut self, fleet: &mut F) -> Checked {

@@ -8,8 +8,9 @@ use kontiki_net::proto::HealthResponse;
 use kontiki_replica::membership::AutomationSettings;
 use kontiki_replica::{GroupConfig, RoutingTable};
 use kontiki_resp::Reply;
-use kontiki_types::{Instant, NodeId};
+use kontiki_types::{CollectBTree, Instant, NodeId};
 
+use super::harmlessness::Harmlessness;
 use super::{AutomaticMoves, Fleet, Operator};
 use crate::guarantees::{GuaranteeClients, SETTLE_WITHIN};
 use crate::history::{Outcome, Request};
@@ -32,11 +33,20 @@ const SHUTDOWN_WITHIN: Duration = Duration::from_secs(5);
 const JOB_TIME_MAX: Duration = Duration::from_millis(600);
 /// Many times what a run needs, so it catches leaks.
 const DISK_CAPACITY: u64 = 1 << 30;
+/// The data that makes copies matter on tight disks: this many values, and their size.
+const BULK_KEYS: usize = 48;
+const BULK_VALUE_BYTES: usize = 16 << 10;
+/// The range of a tight disk's free space. It counts as full below 128 KiB.
+const TIGHT_BYTES: (u64, u64) = (500 << 10, 1400 << 10);
 
 pub(crate) struct SimulatedFleet {
     pub(crate) cluster: StoreCluster,
     pub(crate) workload: ListAppend,
     pub(crate) guarantees: GuaranteeClients,
+    /// The invariant of automatic moves, in a store that has them.
+    harmlessness: Option<Harmlessness>,
+    /// Whether the workload is suspended, because writes are expected to fail.
+    pub(super) is_suspended: bool,
     /// The share of the kills that are graceful shutdowns instead, per thousand.
     graceful_permille: u64,
     /// A violation during a shutdown, for the next run to report.
@@ -65,18 +75,7 @@ pub(super) fn run_automatic(seed: u64) -> Checked {
         shards == 0 || random.chance(500),
         if random.chance(400) { 3 } else { 0 },
     );
-    let config = StoreConfig {
-        voters,
-        spares: NODES_MAX - voters,
-        shards,
-        may_share: shards == 0,
-        ..Default::default()
-    };
-    let mut fleet = SimulatedFleet::with_config(config, &mut random)?;
-    fleet.cluster.automate(
-        AutomationSettings::new(moves.has_auto_groups, Some(moves.replace_after)),
-        moves.zones,
-    );
+    let fleet = SimulatedFleet::automatic(voters, shards, moves, &mut random)?;
     operate_with_log(Operator::new(voters, NODES_MAX, 3, random).expecting(moves), fleet)
 }
 
@@ -104,6 +103,38 @@ impl SimulatedFleet {
         Self::with_config(StoreConfig { voters, spares, shards, ..Default::default() }, random)
     }
 
+    /// Creates a fleet with automatic moves, of which the first `voters` nodes run.
+    pub(super) fn automatic(
+        voters: u64,
+        shards: u32,
+        moves: AutomaticMoves,
+        random: &mut Random,
+    ) -> Result<Self, Violation> {
+        let (spares, may_share) = (NODES_MAX - voters, shards == 0);
+        let config = StoreConfig { voters, spares, shards, may_share, ..Default::default() };
+        let mut fleet = Self::with_config(config, random)?;
+        let settings = AutomationSettings::new(moves.has_auto_groups, Some(moves.replace_after));
+        fleet.cluster.automate(settings, moves.zones);
+        fleet.cluster.set_disk_capacity(DISK_CAPACITY);
+        fleet.harmlessness = Some(Harmlessness::default());
+        Ok(fleet)
+    }
+
+    /// Writes enough data that its copies take a noticeable part of a tight disk.
+    pub(super) fn write_bulk(&mut self) -> Checked {
+        let (value, Some(&node)) =
+            (vec![b'x'; BULK_VALUE_BYTES], self.cluster.serving_nodes().first())
+        else {
+            return Ok(());
+        };
+        for number in 0..BULK_KEYS {
+            let words = ["SET".into(), format!("bulk{number}").into(), value.clone().into()];
+            self.call(node, Request::Command(words.into()))?;
+        }
+        // The leaders sample and report the sizes.
+        self.run(Duration::from_secs(3))
+    }
+
     fn with_config(mut config: StoreConfig, random: &mut Random) -> Result<Self, Violation> {
         // With a long log, new replicas replay it instead of installing a snapshot.
         let log_keep_bytes = if random.chance(250) { 4 << 20 } else { 16 << 10 };
@@ -114,6 +145,8 @@ impl SimulatedFleet {
         Ok(Self {
             workload: ListAppend::new(random.fork()),
             guarantees: GuaranteeClients::sentinel_only(&mut cluster, random.fork()),
+            harmlessness: None,
+            is_suspended: false,
             graceful_permille: 0,
             violation: None,
             clients: (0..CLIENTS).map(|_| cluster.client(NodeId(1))).collect(),
@@ -235,11 +268,13 @@ impl Fleet for SimulatedFleet {
     }
 
     fn replace_disk(&mut self, node: NodeId, image: Option<DiskImage>) -> Checked {
+        self.harmlessness.iter_mut().for_each(|it| _ = it.leaving.remove(&node));
         self.cluster.replace_disk(node, image);
         Ok(())
     }
 
     fn decommission(&mut self, via: NodeId, node: NodeId) -> bool {
+        self.harmlessness.iter_mut().for_each(|it| _ = it.leaving.insert(node));
         self.cluster.decommission(via, node)
     }
 
@@ -250,6 +285,35 @@ impl Fleet for SimulatedFleet {
 
     fn set_paused(&mut self, via: NodeId, is_paused: bool) -> bool {
         self.cluster.set_paused(via, is_paused)
+    }
+
+    fn set_disks_tight(&mut self, are_tight: bool) -> Result<bool, Violation> {
+        self.cluster.set_disk_capacity(DISK_CAPACITY);
+        if are_tight {
+            self.write_bulk()?;
+        }
+        let nodes = if are_tight { self.cluster.serving_nodes() } else { Vec::new() };
+        for &node in &nodes {
+            let free = self.cluster.random().between(TIGHT_BYTES.0, TIGHT_BYTES.1);
+            self.cluster.set_free_space(node, free);
+        }
+        self.harmlessness
+            .iter_mut()
+            .for_each(|it| it.tight = nodes.iter().copied().collect_btree());
+        // No plan can account for space that has only just gone.
+        self.run(Duration::from_millis(1200)).map(|()| true)
+    }
+
+    fn set_disk_hung(&mut self, node: NodeId, is_hung: bool) -> bool {
+        let Some(hung) = self.harmlessness.as_mut().map(|it| &mut it.hung) else { return false };
+        if is_hung {
+            hung.insert(node);
+            self.cluster.stall_disk(node, Duration::from_secs(3600));
+        } else {
+            hung.remove(&node);
+            self.cluster.kill_managed(node);
+        }
+        true
     }
 
     fn verdict(&mut self, via: NodeId) -> Result<Option<HealthResponse>, Violation> {
@@ -275,8 +339,11 @@ impl Fleet for SimulatedFleet {
             if self.tick_at <= self.cluster.now() {
                 self.tick_at = self.cluster.now() + TICK;
                 self.cluster.run_management_tasks()?;
-                self.send_transaction();
-                self.guarantees.tick(&mut self.cluster)?;
+                if !self.is_suspended {
+                    self.send_transaction();
+                    self.guarantees.tick(&mut self.cluster)?;
+                }
+                self.harmlessness.iter_mut().try_for_each(|it| it.check(&self.cluster))?;
             }
             self.cluster.run_until(end.min(self.tick_at), |_| false)?;
             for call in self.cluster.take_completed() {

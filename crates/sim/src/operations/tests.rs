@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use kontiki_testkit::form::scaled;
+use kontiki_types::NodeId;
 
-use super::{Fleet, Operator, SimulatedFleet};
+use super::{AutomaticMoves, Fleet, Operator, SimulatedFleet};
 use crate::invariants::Checked;
 use crate::random::Random;
 use crate::seeds::each_seed;
@@ -42,4 +43,88 @@ fn readmit(seed: u64) -> Checked {
         assert!(status.me.replica > member.replica && status.membership.is_voter(status.me));
     }
     fleet.finish(&nodes)
+}
+
+/// Runs an incident on a converged store with `groups = "auto"`.
+fn each_incident(
+    name: &str,
+    (nodes, replace_after): (u64, u64),
+    incident: impl Fn(&mut Operator<SimulatedFleet>, &mut SimulatedFleet, AutomaticMoves) -> Checked,
+) {
+    each_seed(name, scaled(20, 1), |seed| {
+        let mut random = Random::new(seed);
+        let mut moves = AutomaticMoves::new(true, 0);
+        moves.replace_after = Duration::from_secs(replace_after);
+        let shards = if nodes > 3 { nodes as u32 } else { 0 };
+        let mut fleet = SimulatedFleet::automatic(nodes, shards, moves, &mut random).unwrap();
+        let mut operator = Operator::new(nodes, 6, 3, random).expecting(moves);
+        let result = operator.await_convergence(&mut fleet);
+        let result = result.and_then(|_| incident(&mut operator, &mut fleet, moves));
+        result.unwrap_or_else(|violation| panic!("{violation}\n{:#?}", operator.log()));
+    });
+}
+
+#[test]
+fn repair_fills_no_disk() {
+    each_incident("repair_fills_no_disk", (4, 3), |operator, fleet, moves| {
+        operator.lose_node_on_tight_disks(fleet, NodeId(4), moves)
+    });
+}
+
+#[test]
+fn new_nodes_rescue_a_full_store() {
+    each_incident("new_nodes_rescue_a_full_store", (3, 600), |_, fleet, _| {
+        fleet.write_bulk()?;
+        fleet.is_suspended = true;
+        fleet.run(Duration::from_millis(100))?;
+        (1..=3).for_each(|id| fleet.cluster.set_free_space(NodeId(id), 100 << 10));
+        fleet.run(Duration::from_secs(3))?;
+        assert!(!fleet.serves_all_keys(NodeId(1))?);
+        let summary = fleet.verdict(NodeId(1))?.unwrap().summary;
+        assert!(
+            summary.starts_with("Writes fail for all keys: node 1 has a full disk"),
+            "{summary}"
+        );
+        (4..=6).try_for_each(|id| fleet.start(NodeId(id), 6))?;
+        fleet.run(Duration::from_secs(12))?;
+        let health = fleet.verdict(NodeId(1))?.unwrap();
+        assert!(fleet.serves_all_keys(NodeId(1))? && health.groups.len() == 7, "{health:#?}");
+        fleet.is_suspended = false;
+        fleet.finish(&[NodeId(1), NodeId(4)])
+    });
+}
+
+#[test]
+fn reboot_after_shrinking_drops_no_node() {
+    each_incident("reboot_after_shrinking_drops_no_node", (5, 600), |operator, fleet, _| {
+        operator.remove(fleet, NodeId(2))?;
+        operator.reboot_beyond_size(fleet)
+    });
+}
+
+#[test]
+fn hung_disk_and_crash_loop_are_replaced() {
+    each_incident("hung_disk_and_crash_loop_are_replaced", (4, 3), |operator, fleet, moves| {
+        operator.disable_node(fleet, NodeId(2), moves, true)?;
+        operator.disable_node(fleet, NodeId(3), moves, false)?;
+        assert_eq!(operator.log().len(), 2);
+        Ok(())
+    });
+}
+
+#[test]
+fn replacement_of_a_dead_node_does_not_shard() {
+    each_incident("replacement_of_a_dead_node_does_not_shard", (3, 600), |_, fleet, _| {
+        fleet.kill(NodeId(3));
+        fleet.run(Duration::from_secs(4))?;
+        let advice = fleet.verdict(NodeId(1))?.unwrap().advice.concat();
+        assert!(advice.contains("Node 3 is down. Its repair is due in 10 min"), "{advice}");
+        fleet.start(NodeId(4), 4)?;
+        fleet.run(Duration::from_secs(16))?;
+        let groups = fleet.verdict(NodeId(1))?.unwrap().groups;
+        let nodes: Vec<Vec<u64>> =
+            groups.iter().map(|it| it.replicas.iter().map(|it| it.node).collect()).collect();
+        assert_eq!(nodes, [[1, 2, 4]]);
+        Ok(())
+    });
 }

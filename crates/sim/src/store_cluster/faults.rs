@@ -258,6 +258,17 @@ impl StoreCluster {
         self.nodes.values().for_each(|node| node.disk.set_capacity(bytes));
     }
 
+    /// Shrinks a node's disk, as if another program had taken all but `bytes` of its free space.
+    pub(crate) fn set_free_space(&mut self, node: NodeId, bytes: u64) {
+        self.disk(node).set_capacity(self.disk(node).usage().0 + bytes);
+    }
+
+    /// Returns whether a node's disk has less free space than its log demands.
+    pub(crate) fn is_disk_full(&self, node: NodeId) -> bool {
+        let (used, capacity) = self.disk(node).usage();
+        capacity.saturating_sub(used) < self.config.segment_bytes
+    }
+
     pub(crate) fn disk_capacity(&self) -> u64 {
         self.disk_capacity
     }

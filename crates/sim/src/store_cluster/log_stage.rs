@@ -188,16 +188,21 @@ impl LogStage {
         Ok(())
     }
 
+    /// Charges the states, which are in memory, to the disk.
+    pub(super) fn charge_states(&self, state_bytes: impl FnOnce() -> u64) {
+        // Measuring the states is slow, and pointless on a disk that they cannot fill.
+        if self.disk.usage().1 < UNLIMITED_CAPACITY {
+            self.disk.set_external_bytes(state_bytes());
+        }
+    }
+
     /// Preallocates segments and refreshes the free disk space. Called periodically. Returns the
     /// space status if it changed, and the free bytes.
     pub(super) fn refresh_space(
         &mut self,
         state_bytes: impl FnOnce() -> u64,
     ) -> (Option<StorageSpace>, u64) {
-        // Measuring the states is slow, and pointless on a disk that they cannot fill.
-        if self.disk.usage().1 < UNLIMITED_CAPACITY {
-            self.disk.set_external_bytes(state_bytes());
-        }
+        self.charge_states(state_bytes);
         let spares = self.log.spares();
         if spares.needs_fill() {
             // As on a real node, errors are ignored: the log allocates missing segments on demand.

@@ -11,7 +11,7 @@ use crate::invariants::{Checked, Violation};
 use crate::operations::Fleet;
 
 /// The time beyond `replace-after` in which a repair would begin.
-const DETECTION_TIME: Duration = Duration::from_secs(7);
+pub(super) const DETECTION_TIME: Duration = Duration::from_secs(7);
 
 /// The settings with which a fleet's nodes run.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +45,9 @@ impl<F: Fleet> Operator<F> {
 
     pub(super) fn have_moves_ended(&self, health: &HealthResponse) -> bool {
         let is_moving = |line: &String| {
-            ["Resharding", "Rebalancing", "Moving"].iter().any(|it| line.starts_with(it))
+            ["Resharding", "Rebalancing", "Moving", "No group depends"]
+                .iter()
+                .any(|it| line.starts_with(it))
         };
         let has_shape =
             || data_groups(health).count() == auto_group_count(self.members.len(), self.replicas);
@@ -60,11 +62,14 @@ impl<F: Fleet> Operator<F> {
         node: NodeId,
         moves: AutomaticMoves,
     ) -> Checked {
-        match self.random.below(6) {
+        match self.random.below(10) {
             _ if self.members.len() <= 3 => self.grow(fleet).and_then(|()| self.pause(fleet)),
             0 | 1 => self.flap(fleet, node, moves),
             2 => self.stop_while_paused(fleet, node, moves),
             3 | 4 if moves.zones > 0 => self.lose_zone(fleet, node, moves),
+            6 => self.lose_node_on_tight_disks(fleet, node, moves),
+            choice @ (7 | 8) => self.disable_node(fleet, node, moves, choice == 7),
+            9 => self.reboot_beyond_size(fleet),
             _ => self.lose_node(fleet, node, moves),
         }
     }
@@ -83,16 +88,26 @@ impl<F: Fleet> Operator<F> {
         Ok(())
     }
 
-    /// Stops a node until its replicas are rebuilt. Then removes it, or lets it return.
-    fn lose_node(&mut self, fleet: &mut F, node: NodeId, moves: AutomaticMoves) -> Checked {
-        let before = self.await_convergence(fleet)?;
+    /// Returns whether a node has replicas, and another in its zone can take each.
+    pub(super) fn can_replace(
+        &self,
+        health: &HealthResponse,
+        node: NodeId,
+        moves: AutomaticMoves,
+    ) -> bool {
         let has_spare = |group| {
             self.members
                 .keys()
                 .any(|other| moves.share_zone(node, *other) && !has_replica(group, *other))
         };
-        let mut groups = data_groups(&before).filter(|group| has_replica(group, node)).peekable();
-        if groups.peek().is_none() || !groups.all(has_spare) || !self.stop_if_safe(fleet, node)? {
+        let mut groups = data_groups(health).filter(|group| has_replica(group, node)).peekable();
+        groups.peek().is_some() && groups.all(has_spare)
+    }
+
+    /// Stops a node until its replicas are rebuilt. Then removes it, or lets it return.
+    fn lose_node(&mut self, fleet: &mut F, node: NodeId, moves: AutomaticMoves) -> Checked {
+        let before = self.await_convergence(fleet)?;
+        if !self.can_replace(&before, node, moves) || !self.stop_if_safe(fleet, node)? {
             return Ok(());
         }
         self.record(fleet, format!("wait for the replacement of node {node}"));
@@ -164,6 +179,6 @@ fn data_groups(health: &HealthResponse) -> impl Iterator<Item = &GroupHealth> {
     health.groups.iter().filter(|group| group.id != 0)
 }
 
-fn has_replica(group: &GroupHealth, node: NodeId) -> bool {
+pub(super) fn has_replica(group: &GroupHealth, node: NodeId) -> bool {
     group.replicas.iter().any(|replica| replica.node == node.0)
 }

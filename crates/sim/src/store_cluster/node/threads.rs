@@ -202,6 +202,7 @@ impl Running {
             _ => None,
         }));
         for (group, is_migrating) in output.installs {
+            self.log.charge_states(|| self.stage.stage.engine().stored_bytes());
             self.outputs.push(NodeOutput::Installed { group, is_migrating });
         }
         for group in output.flushes {
