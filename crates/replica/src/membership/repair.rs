@@ -3,9 +3,10 @@
 //! A lost node stays a member. Only the desired placements change, so a repair is as safe as any
 //! other membership change, even if the node is merely out of reach.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kontiki_types::{GroupId, NodeId};
+use kontiki_types::{CollectBTree, GroupId, NodeId};
 
 use super::automation::Automation;
 use super::planner::{Draft, Planner, RESTART_TIME};
@@ -111,6 +112,7 @@ impl Planner {
                 self.seen.full.iter().for_each(|node| self.replace(draft, id, *node));
             }
         }
+        self.relieve_targets(draft);
         for (&node, groups) in
             automation.lost.iter().filter(|(it, _)| !self.is_lost(**it) && !self.is_balanced())
         {
@@ -119,6 +121,19 @@ impl Planner {
                     swap(draft, id, (old, node));
                 }
             }
+        }
+    }
+
+    /// Moves the groups that are to receive slots off the nodes without space. Those may get space only
+    /// by giving away these slots.
+    fn relieve_targets(&self, draft: &mut Draft) {
+        let tight: Vec<NodeId> = self.staying().filter(|it| self.offered_space(*it) == 0).collect();
+        let plan = self.roster.automation.plan.as_ref().filter(|_| !tight.is_empty());
+        let remaining = plan.zip(self.configuration.as_ref()).map(|(plan, it)| plan.remaining(it));
+        let targets: BTreeSet<GroupId> =
+            remaining.into_iter().flatten().map(|(_, to)| to).collect_btree();
+        for id in targets {
+            tight.iter().for_each(|node| self.replace(draft, id, *node));
         }
     }
 
@@ -168,7 +183,9 @@ impl Planner {
         })?;
         require(Obstacle::Zones, &|node| neighbours(node) <= neighbours_max)?;
         require(Obstacle::DiskSpace, &|node| {
-            self.has_space_for(draft, group, node) && !self.seen.full.contains(&node)
+            self.has_space_for(draft, group, node)
+                && self.offered_space(node) > 0
+                && !self.seen.full.contains(&node)
         })?;
         let cost = |node: &NodeId| {
             let is_unhealthy = self.seen.sick.contains(node) || self.is_unreliable(*node);

@@ -306,10 +306,9 @@ impl Planner {
         let mut groups: Placements = ids.map(|id| (id, Vec::new())).collect();
         let (count, draft) = (groups.len(), self.draft());
         groups.extend(self.placements());
-        let rate = |id, node| match self.suitability(&draft, id, node) {
-            _ if self.is_failing(node) => Suitability::Unsuitable,
-            Suitability::Suitable if self.offered_space(node) == 0 => Suitability::LastResort,
-            rating => rating,
+        let rate = |id, node| match self.is_failing(node) {
+            true => Suitability::Unsuitable,
+            false => self.suitability(&draft, id, node),
         };
         let mut groups = self.policy.plan_with(&groups, &rate);
         groups.retain(|(id, nodes)| {

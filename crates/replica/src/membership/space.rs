@@ -61,7 +61,7 @@ impl Planner {
     pub(super) fn suitability(&self, draft: &Draft, group: GroupId, node: NodeId) -> Suitability {
         if !self.has_space_for(draft, group, node) {
             Suitability::Unsuitable
-        } else if self.seen.sick.contains(&node) {
+        } else if self.seen.sick.contains(&node) || self.offered_space(node) == 0 {
             Suitability::LastResort
         } else {
             Suitability::Suitable

@@ -132,7 +132,8 @@ impl Store {
             planner.next_roster(change.map(|(id, it)| (NodeId(id), it)), has_replica)
         {
             self.roster = Roster::from_bytes(&next.to_bytes()).unwrap();
-        } else {
+        } else if planner.plan_data_groups().is_empty() {
+            // Otherwise the epoch has changed, and the controller would refuse a plan.
             let observed = &self
                 .voters
                 .iter()
@@ -348,5 +349,21 @@ fn only_a_group_that_refuses_writes_leaves_full_disks() {
         store.full = full.iter().copied().collect();
         store.settle();
         assert_eq!((1..=3).map(|node| store.replicas_on(node)).sum::<usize>(), left);
+    }
+}
+
+#[test]
+fn growth_avoids_the_nodes_without_space() {
+    // The space runs out before the new groups are placed, or once their slots are planned.
+    for is_late in [false, true] {
+        let mut store = Store::new(3, 3, 0).settled();
+        store.grow(6);
+        assert!(
+            !is_late || (0..50).any(|_| store.pass(None) && store.roster.automation.plan.is_some())
+        );
+        (1..=3).for_each(|id| store.nodes.get_mut(&id).unwrap().free_bytes = Some(0));
+        assert_eq!(store.settle(), "Disk space is low on nodes 1, 2, 3, so no data moves there.");
+        store.assert_shape(6, 3);
+        assert!((1..=3).all(|node| store.replicas_on(node) <= 1));
     }
 }
