@@ -65,8 +65,9 @@ pub(crate) struct LastProgress {
     pub(crate) at: Instant,
     /// The same, without the boots of a crash loop.
     pub(crate) lasting_at: Instant,
-    /// The same, counting only the boots that have proved stable.
+    /// The same, counting only the boots that have proved stable, and the first one that was seen.
     stable_at: Instant,
+    stable_boot: Option<(Incarnation, u32)>,
     /// The first boot since then. It counts for as long as it runs, so that one restart is no loop.
     next_boot: Option<(Incarnation, u32)>,
 }
@@ -76,11 +77,12 @@ impl LastProgress {
         let hung = if report.is_full { 0 } else { report.sync.pending };
         let at = Instant(received_at.0.saturating_sub(hung));
         let uptime = report.round.saturating_mul(ROUND_INTERVAL.as_micros() as u64);
-        if Duration::from_micros(uptime.saturating_sub(hung)) >= stable_after {
-            (self.stable_at, self.next_boot) = (at, None);
+        let is_stable = Duration::from_micros(uptime.saturating_sub(hung)) >= stable_after
+            || self.stable_boot.is_none_or(|it| it == report.boot);
+        if is_stable {
+            (self.stable_at, self.stable_boot, self.next_boot) = (at, Some(report.boot), None);
         }
-        let is_counted =
-            self.stable_at == at || *self.next_boot.get_or_insert(report.boot) == report.boot;
+        let is_counted = is_stable || *self.next_boot.get_or_insert(report.boot) == report.boot;
         (self.at, self.lasting_at) = (at, if is_counted { at } else { self.stable_at });
     }
 }
@@ -201,8 +203,13 @@ impl HealthTracker {
     pub(crate) fn track_progress(&mut self, nodes: &Nodes, stable_after: Duration, now: Instant) {
         self.progress.retain(|node, _| nodes.get(*node).is_some());
         for node in nodes.peer_ids().chain([nodes.id()]) {
-            let unknown =
-                LastProgress { at: now, lasting_at: now, stable_at: now, next_boot: None };
+            let unknown = LastProgress {
+                at: now,
+                lasting_at: now,
+                stable_at: now,
+                stable_boot: None,
+                next_boot: None,
+            };
             let progress = self.progress.entry(node).or_insert(unknown);
             if let Some(it) =
                 self.tracked.get(&node).filter(|it| now.since(it.received_at) < SILENCE_MAX)
@@ -261,11 +268,16 @@ mod tests {
     #[test]
     fn a_restart_is_progress_but_a_crash_loop_and_a_hung_disk_are_not() {
         let at = |seconds: u64| Instant(seconds * 1_000_000);
-        let mut progress =
-            LastProgress { at: at(0), lasting_at: at(0), stable_at: at(0), next_boot: None };
+        let mut progress = LastProgress {
+            at: at(0),
+            lasting_at: at(0),
+            stable_at: at(0),
+            stable_boot: None,
+            next_boot: None,
+        };
         // The time, the boot, its age, the age of a pending sync, a full disk, and the last progress.
         for (now, boot, uptime, pending, is_full, expected) in [
-            (100, 1, 100, 0, false, 100),
+            (100, 1, 1, 0, false, 100),
             (200, 2, 1, 0, false, 200),
             (300, 3, 1, 0, false, 100),
             (310, 3, 11, 0, false, 310),
