@@ -42,7 +42,9 @@ pub(super) async fn decommission(node: &LocalNode, id: NodeId) -> Result<(), Sta
             let groups = routing.groups.values().filter(|group| group.nodes.contains(&id)).count();
             let down = routing.nodes.iter().filter(|(other, (_, alive))| **other != id && !alive);
             let down: Vec<_> = down.map(|(other, _)| format!("; node {other} is down")).collect();
-            let down = down.concat();
+            let obstacle = planner.removal_obstacle(id).map(|it| format!(". {it}"));
+            let down =
+                down.concat() + obstacle.as_deref().unwrap_or_default().trim_end_matches('.');
             let message = format!("node {id} is leaving, and still votes in {groups} groups{down}");
             return Err(Failure::unknown(FailureCode::Timeout, message).into());
         }

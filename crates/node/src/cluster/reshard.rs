@@ -460,6 +460,8 @@ async fn start_migrations(
     if parts.is_empty() {
         return Ok(reshape_response(at, [], []));
     }
+    let planner = planner(&node.local).await?;
+    parts.iter().try_for_each(|(_, to)| planner.check_target(*to)).map_err(conflict)?;
     let count = parts.len() as u64;
     let reply = submit_op(&node.local, Op::Plan { at: Some(at), parts }).await?;
     let Reply::Planned { first, epoch } = reply else { return Err(rejection_status(reply)) };

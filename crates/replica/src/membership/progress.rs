@@ -8,6 +8,7 @@ use super::automation::{Automation, Cause};
 use super::planner::{Draft, Planner, are_same_nodes};
 use super::repair::Obstacle;
 use super::reshape::{Blocker, Need};
+use super::roster::NodeState;
 
 /// The most ids in a list.
 const LISTED_MAX: usize = 8;
@@ -36,6 +37,11 @@ impl Planner {
             .take(LISTED_MAX)
             .map(|(id, node)| format!("A copy is waiting: {}.", self.describe_shortage(id, node)));
         let moves = [
+            self.unrescued_group(&draft).map(|id| {
+                format!(
+                    "No node has space for the replicas of group {id}. Add nodes, or free up space."
+                )
+            }),
             self.describe_low_space(),
             self.describe_replica_moves(),
             self.describe_reshaping(),
@@ -56,15 +62,39 @@ impl Planner {
         let blocker = self.need().and_then(|need| self.blocker(need));
         BlockedMoves {
             has_repair: sources.any(|node| self.obstacle(&draft, node).is_some())
-                || self.waiting_copies(&draft).next().is_some(),
+                || self.waiting_copies(&draft).next().is_some()
+                || self.unrescued_group(&draft).is_some(),
             has_reshard: blocker.is_some_and(|it| it != Blocker::Pause),
         }
+    }
+
+    /// Says why the removal of a node is waiting, if it is.
+    #[doc(hidden)]
+    pub fn removal_obstacle(&self, node: NodeId) -> Option<String> {
+        Some(self.obstacle(&self.draft(), node)?.trim().to_owned())
+    }
+
+    /// Checks that an operator may move slots to a group.
+    ///
+    /// # Errors
+    /// Returns the reason for an operator.
+    #[doc(hidden)]
+    pub fn check_target(&self, group: GroupId) -> Result<(), String> {
+        let mut voters = self.seen.groups.get(&group).into_iter().flat_map(|it| &it.nodes);
+        voters.find(|it| self.is_alive(**it) && self.offered_space(**it) == 0).map_or(
+            Ok(()),
+            |node| {
+                Err(format!(
+                    "group {group} cannot take slots, because node {node} is low on disk space"
+                ))
+            },
+        )
     }
 
     /// Says why a node cannot take a replica of a group.
     pub(crate) fn describe_shortage(&self, group: GroupId, node: NodeId) -> String {
         format!(
-            "group {group} needs {} MiB of disk space on node {node}, which can spare {} MiB",
+            "group {group} needs {} MiB of disk space on node {node}, which offers {} MiB for copies",
             self.replica_cost(group).div_ceil(1 << 20),
             self.unclaimed_space(&self.draft(), node, |other| other != group) >> 20
         )
@@ -86,6 +116,13 @@ impl Planner {
         self.seen.awaiting_space.iter().map(|(id, node)| (*id, *node)).chain(unplaced)
     }
 
+    /// Returns a group that refuses writes, and whose replicas would move if another node had space.
+    fn unrescued_group(&self, draft: &Draft) -> Option<GroupId> {
+        let mut groups =
+            draft.iter().filter(|_| self.rescues_full_groups() && !self.roster.is_paused());
+        groups.find(|(_, nodes)| self.lacks_space(nodes)).map(|(id, _)| *id)
+    }
+
     /// Says why some replica cannot move off a node, if that is so.
     fn obstacle(&self, draft: &Draft, node: NodeId) -> Option<String> {
         let mut waiting = draft.iter().filter(|(_, nodes)| nodes.contains(&node));
@@ -104,7 +141,10 @@ impl Planner {
         let left = draft.keys().filter(|id| self.is_voter(**id, node)).count();
         if self.policy.retired.contains(&node) {
             let obstacle = self.obstacle(draft, node).filter(|_| left > 0)?;
-            return Some(format!("The removal of node {node} is waiting.{obstacle}"));
+            let is_ordered = self.roster.state(node) == Some(NodeState::Leaving);
+            let cause =
+                if is_ordered { "" } else { ", which is stopped and beyond `cluster-size`," };
+            return Some(format!("The removal of node {node}{cause} is waiting.{obstacle}"));
         }
         let fault = if self.is_alive(node) { "does not keep up" } else { "is down" };
         let delay = || match self.roster.is_paused() {

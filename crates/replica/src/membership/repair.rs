@@ -47,6 +47,10 @@ impl Planner {
         stopped.filter(|_| self.policy.nodes.keys().any(is_new)).collect()
     }
 
+    pub(super) fn rescues_full_groups(&self) -> bool {
+        self.roster.has_auto_groups() || self.replace_after().is_some()
+    }
+
     pub(super) fn has_lost_voter(&self, group: GroupId) -> bool {
         self.roster.automation.lost.keys().any(|it| self.is_voter(group, *it) && self.is_lost(*it))
     }
@@ -105,10 +109,10 @@ impl Planner {
         {
             ids.iter().for_each(|id| self.replace(draft, *id, node));
         }
-        for &id in
-            ids.iter().filter(|_| self.roster.has_auto_groups() || self.replace_after().is_some())
-        {
-            if self.lacks_space(&draft[&id]) {
+        for &id in ids.iter().filter(|_| self.rescues_full_groups()) {
+            // Nodes that join during the move still get their share of it.
+            let voters = self.seen.groups.get(&id).map_or(&[][..], |it| &it.nodes);
+            if self.lacks_space(&draft[&id]) || self.lacks_space(voters) {
                 self.seen.full.iter().for_each(|node| self.replace(draft, id, *node));
             }
         }
