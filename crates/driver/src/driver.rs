@@ -138,6 +138,8 @@ impl Driver {
         }
         core.init_limit(settings.limit);
         core.set_automation(settings.automation);
+        // A first report without the free space would offer any amount.
+        core.set_free_disk_bytes(replicas.budget.offered(replicas.free_bytes));
         core.init_events(settings.events);
         clients.set_events(settings.events.flags);
         core.set_messages_before_restart(settings.messages_before_restart);

@@ -40,6 +40,7 @@ pub struct RecoveredReplicas {
     pub(crate) claims: BTreeMap<GroupId, u64>,
     pub(crate) configuration: Option<Arc<Configuration>>,
     pub(crate) budget: SpaceBudget,
+    pub(crate) free_bytes: u64,
 }
 
 /// Opens the log and the replicas. `raft` is called in between, with the number of replicas.
@@ -78,6 +79,7 @@ pub fn recover<E: Engine, D: Disk, Error: From<OpeningError> + From<SnapshotErro
         }
     }
     replicas.tombstones = directory.removed().collect();
+    replicas.free_bytes = snapshots.free_space();
     replicas.claims = notes::claims(&directory);
     let initial_configuration = notes::initial_configuration(&directory);
     let directory = Arc::new(Mutex::new(directory));
