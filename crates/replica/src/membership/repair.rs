@@ -97,6 +97,7 @@ impl Planner {
         {
             if !self.is_voter(id, node) {
                 self.replace(draft, id, node);
+                self.withdraw(draft, id, node);
             }
         }
         if automation.is_paused || !self.is_automated() {
@@ -154,6 +155,21 @@ impl Planner {
             && let Ok(new) = self.replacement(draft, group, old)
         {
             swap(draft, group, (old, new));
+        }
+    }
+
+    /// Leaves a replica with the voter that has it, in place of a node that cannot take it. Slots may
+    /// then move instead, which they cannot while their group waits for a copy.
+    fn withdraw(&self, draft: &mut Draft, group: GroupId, new: NodeId) {
+        let can_stay = |node: &&NodeId| {
+            self.policy.nodes.contains_key(node)
+                && !self.policy.retired.contains(node)
+                && draft.get(&group).is_some_and(|nodes| !nodes.contains(node))
+        };
+        if let Some(&old) =
+            self.seen.groups.get(&group).and_then(|it| it.nodes.iter().find(can_stay))
+        {
+            swap(draft, group, (new, old));
         }
     }
 

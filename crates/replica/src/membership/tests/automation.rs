@@ -367,3 +367,15 @@ fn growth_avoids_the_nodes_without_space() {
         assert!((1..=3).all(|node| store.replicas_on(node) <= 1));
     }
 }
+
+#[test]
+fn copy_that_fits_nowhere_is_withdrawn() {
+    let mut store = Store::new(3, 3, 0).settled();
+    store.grow(4);
+    store.full = [1, 2, 3].into();
+    store.nodes.get_mut(&4).unwrap().free_bytes = Some(199);
+    store.roster.placement = ids(&[4, 2, 3]);
+    let mut planner = store.planner();
+    planner.seen.awaiting_space.insert(FIRST_GROUP, NodeId(4));
+    assert_eq!(planner.planned()[&FIRST_GROUP], ids(&[1, 2, 3]));
+}
