@@ -260,6 +260,13 @@ pub trait AccessMut: Access {
         false
     }
 
+    /// Copies a paged collection without decoding its pages, and returns whether that was possible.
+    #[doc(hidden)]
+    fn copy_pages(&mut self, from: &[u8], to: &[u8]) -> bool {
+        let _ = (from, to);
+        false
+    }
+
     /// Sets `key` to a string. See [`AccessMut::put_value`].
     fn put(&mut self, key: &[u8], value: Bytes, expires: Option<LogTime>) {
         self.put_value(key, Value::String(value), expires);

@@ -574,6 +574,11 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         self.cluster_version >= ClusterVersion::FIFTH && self.move_trunk(from, to).is_some()
     }
 
+    fn copy_pages(&mut self, from: &[u8], to: &[u8]) -> bool {
+        // Earlier versions rebuild the tree, which gives other pages.
+        self.cluster_version >= ClusterVersion::SIXTH && self.copy_paged(from, to).is_some()
+    }
+
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
         let position = ScanPosition::of(key);
         if let Some((header, row)) = self.row(position, key)

@@ -14,7 +14,7 @@ use kontiki_values::layer::KeyedRow;
 use kontiki_values::layout::{self, ExpiryKey, Header, successor};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{Kind, Row, Store, Value};
+use kontiki_values::{KeyMeta, Kind, Row, Store, Value};
 
 use super::{Batch, dirty_keys};
 use crate::MachineError;
@@ -87,25 +87,82 @@ impl<S: Store> Batch<'_, S> {
             return None;
         }
         let (source, target) = (ScanPosition::of(from), ScanPosition::of(to));
-        let slot = Some(source.slot()).filter(|slot| *slot == target.slot())?;
+        if source.slot() != target.slot() {
+            return None;
+        }
         let (meta, row) = self.row(source, from).filter(|(meta, _)| meta.location.is_some())?;
         let trunk = layout::value(&row.to_row()?.into_bytes());
         let written = self.overlay.write_pages(row.key());
         self.check(written)?;
         self.delete_field_rows_of(from, &meta);
         self.remove_row(from, meta.expires, None);
-        let old = self.header(target, to);
-        if old.is_some_and(|old| !old.is_expired(self.now)) {
-            self.tell(EventClass::New, "new", to);
-        }
-        self.write(target, to, (meta.expires, meta.fields), old, |batch, row_key, version| {
-            batch.tombstone_pages((slot, row_key), old.and_then(|old| old.location), None);
-            KeyedRow::new(
-                row_key,
-                Some(layout::data_row(Header { version, ..meta.header() }, &trunk).into()),
-            )
+        self.put_trunk((target, to), (meta, &trunk), |_, _| meta.location);
+        Some(())
+    }
+
+    /// Copies a live, paged collection row by row. Decoded, short elements would take many times
+    /// their size.
+    pub(super) fn copy_paged(&mut self, from: &[u8], to: &[u8]) -> Option<()> {
+        let (source, target) = (ScanPosition::of(from), ScanPosition::of(to));
+        let (meta, row) = self.row(source, from).filter(|_| from != to)?;
+        let generation = meta.location?.generation;
+        let trunk = layout::value(&row.to_row()?.into_bytes());
+        let written = self.overlay.write_pages(row.key());
+        self.check(written)?;
+        self.put_trunk((target, to), (meta, &trunk), |batch, version| {
+            let copied =
+                batch.copy_generation((source.slot(), generation), (target.slot(), version));
+            batch.check(copied);
+            Some(PageLocation::first(version))
         });
         Some(())
+    }
+
+    /// Copies the pages of one slot and generation to another.
+    fn copy_generation(
+        &mut self,
+        (slot, generation): (Slot, u64),
+        target: (Slot, u64),
+    ) -> Result<(), MachineError> {
+        let incarnation = self.tables.slots.get(slot).incarnation;
+        let (mut from, to) = layout::pages_of(slot, incarnation, generation);
+        let mut pacer = ReadPacer::START;
+        loop {
+            let limit = pacer.rows();
+            let rows =
+                Merged { store: self.store, overlay: self.overlay }.range(&from, &to, limit)?;
+            pacer.observe(&rows);
+            for (row_key, row) in &rows {
+                let (_, _, key) = layout::read_data_key(row_key)?;
+                if let Some(page) = PageKey::read(&key).filter(|it| it.generation == generation) {
+                    let copy = PageKey { slot: target.0, generation: target.1, ..page };
+                    self.put_page(copy, Some(row.to_bytes().into()), true);
+                }
+            }
+            match rows.last() {
+                Some((last, _)) if rows.len() == limit => from = successor(last),
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Gives a key the trunk of another. `locate` returns its pages, given its new version.
+    fn put_trunk(
+        &mut self,
+        (position, key): (ScanPosition, &[u8]),
+        (meta, trunk): (KeyMeta, &[u8]),
+        locate: impl FnOnce(&mut Self, u64) -> Option<PageLocation>,
+    ) {
+        let old = self.header(position, key);
+        if old.is_some_and(|old| !old.is_expired(self.now)) {
+            self.tell(EventClass::New, "new", key);
+        }
+        self.write(position, key, (meta.expires, meta.fields), old, |batch, row_key, version| {
+            let old_location = old.and_then(|old| old.location);
+            batch.tombstone_pages((position.slot(), row_key), old_location, None);
+            let header = Header { version, location: locate(batch, version), ..meta.header() };
+            KeyedRow::new(row_key, Some(layout::data_row(header, trunk).into()))
+        });
     }
 
     /// Writes a tombstone for the page generation `old`, unless the collection under `row_key`

@@ -49,7 +49,9 @@ impl WriteCommand for Copy {
             return Ok(Reply::Integer(0));
         }
         state.meter().copy(to, &record.value)?;
-        put_as_new(state, to, record);
+        if !state.copy_pages(from, to) {
+            put_as_new(state, to, record);
+        }
         state.tell(EventClass::Generic, "copy_to", to);
         Ok(Reply::Integer(1))
     }
@@ -306,8 +308,11 @@ impl WriteCommand for Rename {
         if from != to {
             if !state.relink(from, to) {
                 state.meter().copy(to, &record.value)?;
+                let is_copied = state.copy_pages(from, to);
                 state.remove(from);
-                put_as_new(state, to, record);
+                if !is_copied {
+                    put_as_new(state, to, record);
+                }
             }
             state.tell(EventClass::Generic, "rename_from", from);
             state.tell(EventClass::Generic, "rename_to", to);
