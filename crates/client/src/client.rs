@@ -437,7 +437,7 @@ impl Client {
     /// once.
     ///
     /// Blocking commands return immediately. Scripts, connection commands and server commands
-    /// require a Redis client. Replies to reads are limited to 8 MiB, so read larger collections
+    /// require a Redis client. Replies to reads are limited to 44 MiB by default, so read larger collections
     /// incrementally, for example with `HSCAN` or `ZRANGE`.
     ///
     /// # Errors

@@ -69,7 +69,7 @@ pub struct DriverSettings {
     pub automation: AutomationSettings,
     pub limit: Limit,
     pub events: EventSetting,
-    /// The size of the parts in which large values are staged.
+    /// The size of the chunks in which large writes are sent and staged.
     pub chunk_bytes: usize,
     /// The limit on outgoing snapshots in bytes per second, or 0 for none.
     pub snapshot_rate: u64,
@@ -127,8 +127,11 @@ impl Driver {
         clients: Arc<ClientTables>,
         (now, wall): (Instant, LogTime),
     ) -> Result<Self, (GroupId, RestartError)> {
-        let migrations =
-            Migrations::new(&settings.me, settings.migrations, settings.has_failpoints);
+        let migrations = Migrations::new(
+            &settings.me,
+            (settings.migrations, settings.chunk_bytes),
+            settings.has_failpoints,
+        );
         let barriers = Barriers::new(settings.group.request_timeout);
         let mut core = Core::new(settings.me, settings.group, settings.peers, replicas.tombstones);
         core.set_time(now, wall);

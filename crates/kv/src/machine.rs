@@ -16,6 +16,7 @@ mod register;
 mod run;
 mod savepoint;
 mod sizes;
+mod staged_write;
 mod tick;
 mod write;
 mod write_back;
@@ -33,6 +34,7 @@ use bytes::Bytes;
 use kontiki_commands::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage};
 use kontiki_commands::command::run::StaleVersions;
 use kontiki_commands::command::txn::encoding::encode_field;
+use kontiki_commands::command::txn::staged_write::StagedWrite;
 use kontiki_commands::command::{Read, Write, not_sharded_error};
 use kontiki_commands::notifications::Events;
 use kontiki_commands::proposal::consistency_check::ChecksumHistory;
@@ -715,7 +717,11 @@ impl<S: Store> Machine<S> {
             }
             Body::Write(request) => {
                 let WriteRequest { client, seq, slot, .. } = request;
-                let verdict = self.write(index, request, Proposal::budget(payload))?;
+                let budget = Proposal::budget(payload);
+                let verdict = match StagedWrite::is_encoded(&request.command) {
+                    true => self.write_staged(index, request, budget)?,
+                    false => self.write(index, request, budget)?,
+                };
                 outcomes.push(Outcome { client, seq, slot, index, verdict });
                 Ok(())
             }

@@ -27,6 +27,9 @@ use crate::security::SecurityError;
 /// The number of maximum-size messages that the calls of a store's server may hold.
 const MESSAGES_IN_FLIGHT: usize = 8;
 
+/// The size of the largest write that spans log entries, with its envelope.
+const STAGED_BYTES_MAX: usize = 61 << 20;
+
 /// The maximum size of an incoming HTTP/2 frame, which any connection may leave incomplete.
 const FRAME_BYTES: u32 = 64 << 10;
 
@@ -108,11 +111,12 @@ pub async fn serve<K: Kv, A: Admin>(
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    let routes = store_routes(kv, admin, peers, limits);
+    let routes = store_routes((kv, limits.message_bytes_max), admin, peers, limits);
     run(listener, (routes, Some(peers.clone())), security.into(), limits, shutdown).await
 }
 
-/// Like [`serve`], but also serves `monitor` and `metadata`.
+/// Like [`serve`], but also serves `monitor` and `metadata`. A key/value request may have up to
+/// 61 MiB, since a node checks the size of writes itself.
 ///
 /// # Errors
 /// See [`serve`].
@@ -127,15 +131,22 @@ pub async fn serve_node(
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    let routes = store_routes(kv, admin, peers, limits)
+    let memory = limits.message_bytes_max.saturating_mul(MESSAGES_IN_FLIGHT);
+    let write_bytes_max = limits.message_bytes_max.max(STAGED_BYTES_MAX).min(memory);
+    let routes = store_routes((kv, write_bytes_max), admin, peers, limits)
         .add_service(MonitorServer::new(monitor))
         .add_service(MetadataServer::new(metadata));
     run(listener, (routes, Some(peers.clone())), security.into(), limits, shutdown).await
 }
 
-fn store_routes(kv: impl Kv, admin: impl Admin, peers: &PeerTransport, limits: &Limits) -> Routes {
+fn store_routes(
+    (kv, kv_bytes_max): (impl Kv, usize),
+    admin: impl Admin,
+    peers: &PeerTransport,
+    limits: &Limits,
+) -> Routes {
     let bytes_max = limits.message_bytes_max;
-    let kv = KvServer::new(kv).max_decoding_message_size(bytes_max);
+    let kv = KvServer::new(kv).max_decoding_message_size(kv_bytes_max);
     let admin = AdminServer::new(admin)
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(bytes_max);

@@ -43,6 +43,8 @@ pub use self::core::{Core, Opened};
 pub use change_feed::FeedOutput;
 pub use effect::{Effect, Pace, ScriptTrace};
 pub use group::{GroupConfig, GroupStatus, Speculation, required_version};
+#[doc(hidden)]
+pub use kontiki_session::RequestLimit;
 pub use kontiki_session::cluster_view::ClusterView;
 pub use kontiki_session::connection::{
     COMPATIBLE_WITH, Connection, ConnectionLimits, NativeTxn, Port, QueueBudget, audited_args,

@@ -23,7 +23,7 @@ use kontiki_kv::EventFlags;
 use kontiki_session::subscriptions::Message;
 use kontiki_types::{Instant, NodeId};
 
-use crate::peer::{BootId, EventSetting, Frames};
+use crate::peer::{BootId, EventSetting, Frames, Subject};
 
 /// Maximum bytes buffered for a peer whose first gossip has not arrived. On overflow the peer will
 /// detect a gap.
@@ -97,7 +97,10 @@ impl PubSub {
         let channel = self.channels.entry(to).or_default();
         channel.sent += 1;
         if channel.is_open {
-            frames.to(to).published(self.boot_id, channel.sent, message);
+            let subject = (Subject::Message, message.channel.len() + message.payload.len());
+            frames.send_in_order(to, subject, now, |frame| {
+                frame.published(self.boot_id, channel.sent, message);
+            });
         } else {
             channel.backlog.push(message, now);
         }

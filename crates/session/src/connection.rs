@@ -310,6 +310,18 @@ impl Connection {
         self
     }
 
+    /// Accepts requests as large as a reply of `bytes_max`, from cluster version 6.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_large_requests(mut self, bytes_max: usize) -> Self {
+        self.request_ids.reply_bytes_max = bytes_max;
+        self
+    }
+
+    fn request_limit(&self, host: &dyn Host) -> crate::RequestLimit {
+        self.request_ids.limit(host.routing_table().cluster_version())
+    }
+
     /// Returns the connection's id, as reported by `CLIENT ID`.
     pub fn id(&self) -> u64 {
         self.client.id()

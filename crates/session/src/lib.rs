@@ -24,6 +24,7 @@ pub mod cluster_view;
 pub mod compat;
 pub mod connection;
 pub mod host;
+mod request_limit;
 pub mod routing_table;
 pub mod subscriptions;
 pub mod tracking;
@@ -37,6 +38,8 @@ pub use host::{
     ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, AclDenial, Call, CrossSlot, Description, KillFilter, Pause,
     Redirect, RedisMode, SlowCall,
 };
+#[doc(hidden)]
+pub use request_limit::RequestLimit;
 pub use routing_table::{GroupPlacement, Laggard, RoutingTable, Unserved};
 pub use subscriptions::{Message, Push, Subscriptions, Topic};
 pub use tracking::{Invalidations, Tracking, TrackingOptions};

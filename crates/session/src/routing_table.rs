@@ -132,8 +132,7 @@ impl RoutingTable {
     /// # Errors
     /// Returns the error reply if the command needs a higher version.
     pub fn adapt_to_cluster_version(&self, command: Parsed) -> Result<Parsed, Reply> {
-        let laggard = self.laggard.filter(|it| it.level < ClusterVersion::ALL_COMMANDS);
-        let Some(laggard) = laggard.filter(|_| !injected(InjectedBug::LevelIgnored)) else {
+        let Some(laggard) = self.laggard.filter(|_| !injected(InjectedBug::LevelIgnored)) else {
             return Ok(command);
         };
         let command = command.downgrade_to(laggard.level);

@@ -36,7 +36,7 @@
 //!   ([`Access::now`](crate::Access::now)), and RANDOMKEY carries its random number.
 //! - Decoding is safe on arbitrary bytes: it returns a typed error, and allocates only for data
 //!   that is actually present.
-//! - A small command cannot grow a value beyond [`MAX_VALUE_BYTES`].
+//! - A small command cannot grow a value beyond 32 MiB.
 //!
 //! Connection and server commands (HELLO, CLIENT, MULTI, …) have only an entry; the node handles
 //! them itself.
@@ -376,6 +376,18 @@ const TABLES: &[&[&table::Entry]] = &[
 ];
 
 /// The longest value that a command may grow from a shorter one (APPEND, SETRANGE, SETBIT,
-/// BITFIELD). It is 8 MiB, the default maximum size of a log entry. Redis calls this limit
-/// `proto-max-bulk-len`.
+/// BITFIELD) before cluster version 6. It is 8 MiB, the default maximum size of a log entry.
 pub const MAX_VALUE_BYTES: usize = 8 << 20;
+
+/// The same from cluster version 6. It is fixed, since all replicas must agree.
+const GROWN_BYTES_MAX: usize = 32 << 20;
+
+/// The largest request from cluster version 6, unless `entry-bytes-max` is higher. A pop counts
+/// its reply twice, which must stay within the [budget](crate::budget::Budget::STANDARD).
+#[doc(hidden)]
+pub const REQUEST_BYTES_MAX: usize = 60 << 20;
+
+/// Returns the length to which a string can grow in place.
+pub(crate) fn grown_bytes_max(version: kontiki_types::ClusterVersion) -> usize {
+    if version < kontiki_types::ClusterVersion::SIXTH { MAX_VALUE_BYTES } else { GROWN_BYTES_MAX }
+}

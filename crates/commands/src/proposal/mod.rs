@@ -15,6 +15,7 @@ use crate::command::run::WriteRun;
 use crate::command::scripting::scripts;
 use crate::command::txn::legacy_v2::TxnStep;
 use crate::command::txn::protocol::Commit;
+use crate::command::txn::staged_write::StagedWrite;
 use crate::command::{LARGE, Write};
 use crate::proposal::consistency_check::Check;
 use crate::write_request::WriteRequest;
@@ -236,7 +237,25 @@ impl Proposal {
     pub fn is_large(encoded: &[u8]) -> bool {
         let has_effects = matches!(encoded.get(1), Some(&(SCRIPT_EFFECTS | COMMIT)));
         let bytes_max = if has_effects { LARGE / 8 } else { LARGE };
-        encoded.len() >= bytes_max
+        encoded.len() >= bytes_max || Self::is_staged_write(encoded)
+    }
+
+    /// Returns whether an encoded proposal is a [`StagedWrite`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_staged_write(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&WRITE)
+            && encoded.get(COMMAND..).is_some_and(StagedWrite::is_encoded)
+    }
+
+    /// Returns whether an encoded proposal is a client's write or a migration step, whose command
+    /// has more than `bytes`.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_command_above(encoded: &[u8], bytes: usize) -> bool {
+        encoded.len().saturating_sub(COMMAND) > bytes
+            && encoded.get(1) == Some(&WRITE)
+            && (Self::is_client_write(encoded) || Self::is_for_ownership(encoded))
     }
 
     /// Returns the writes of an encoded proposal, or `None` if none of them can be a long write.

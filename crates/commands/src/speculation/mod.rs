@@ -524,7 +524,12 @@ impl<'a> Speculation<'a> {
             run.commands = decision.map(Decision::without_effects).into_iter().collect();
             self.messages.clear();
             let cause = match checked {
-                Ok(_) => format!("needs {bytes} bytes in the log, more than an entry takes"),
+                Ok(_) => match self.source.level < ClusterVersion::SIXTH {
+                    true => format!("needs {bytes} bytes in the log, more than an entry takes"),
+                    false => {
+                        format!("needs {bytes} bytes in the log, more than a request may have")
+                    }
+                },
                 Err(error) => format!("cannot be logged: {error}"),
             };
             run.reply =
@@ -728,6 +733,11 @@ impl<'a> Speculation<'a> {
                 return self.call(&restore.downgraded());
             }
             return error::cluster_version(write.min_cluster_version(), version);
+        }
+        if version < ClusterVersion::SIXTH
+            && let Some(refusal) = write.bit_offset_refusal(version)
+        {
+            return refusal;
         }
         if effects::needs_all_groups(write)
             && self.first_unserved(Slot::default(), Slot::LAST).is_some()

@@ -28,7 +28,7 @@ impl Speculation<'_> {
                 self.stop_on_shortage();
                 return Reply::Nil;
             }
-            match restore.decode(budget, usize::MAX) {
+            match restore.decode(budget, usize::MAX, self.source.level) {
                 Some(Ok(Parsed::Write(write))) => {
                     drop(charge);
                     return self.write(&write);

@@ -23,9 +23,14 @@ pub(crate) struct Migrations {
 }
 
 impl Migrations {
-    pub(crate) fn new(me: &NodeInfo, limits: MigratorLimits, has_failpoints: bool) -> Self {
+    pub(crate) fn new(
+        me: &NodeInfo,
+        (limits, chunk_bytes): (MigratorLimits, usize),
+        has_failpoints: bool,
+    ) -> Self {
         let client = ClientId { incarnation: me.incarnation, boot: me.boot, connection: SESSION };
-        let migrator = Migrator::new(client, limits);
+        let mut migrator = Migrator::new(client, limits);
+        migrator.set_chunk_bytes(chunk_bytes);
         Self { migrator, has_failpoints, suspended_at: None, outputs: VecDeque::new() }
     }
 

@@ -71,6 +71,14 @@ impl<S: Store> Machine<S> {
             Write::Txn { step } if matches!(*step, Step::Resolve { .. }) => {
                 return self.participate(*step).map(Verdict::Done);
             }
+            // Nor does a chunk of a staged write, which its leader proposes only once. It is the
+            // only step that has the id of its transaction.
+            Write::Txn { step }
+                if matches!(*step, Step::Stage { txn, .. } if txn.id.client == request.client)
+                    && self.cluster_version >= ClusterVersion::SIXTH =>
+            {
+                return self.participate(*step).map(Verdict::Done);
+            }
             write => write,
         };
         // Check ownership before deduplication: the completion record may have migrated with its
@@ -274,7 +282,7 @@ impl<S: Store> Machine<S> {
     }
 }
 
-fn decode_command(index: Index, command: &Bytes) -> Result<Write, MachineError> {
+pub(super) fn decode_command(index: Index, command: &Bytes) -> Result<Write, MachineError> {
     Write::decode(command).map_err(|error| {
         let source = BadBytes::new(format!("command: {error}"));
         MachineError::Entry { index, source }

@@ -23,6 +23,7 @@ mod replay;
 mod runs;
 mod speculation;
 mod staged_load;
+mod staged_write;
 mod storage;
 mod support;
 mod time;

@@ -160,7 +160,8 @@ impl Core {
             keys: self.remote_keys.outgoing(to),
             ..self.gossip.summary(to, self.nodes.boot_id(), self.now)
         };
-        self.frames.to(to).gossip(&summary);
+        // The count of published messages must not overtake them.
+        self.frames.in_order(to).gossip(&summary);
     }
 
     /// Sends gossip to all peers.

@@ -371,8 +371,9 @@ impl Core {
         self.transfer_leaderships();
         self.reconcile();
         self.check_consistency();
+        let may_fragment = self.supported_version() >= ClusterVersion::SIXTH;
+        self.frames.tick(self.chunk_bytes, may_fragment, now);
         if self.nodes.announce_if_due(now, self.config.info_interval, &mut self.frames) {
-            self.frames.expire_transfers(now);
             self.forget_removed_nodes();
             self.gossip_periodically();
             self.gossip_membership();
@@ -477,19 +478,26 @@ impl Core {
         Some(result)
     }
 
+    /// Returns the cluster version that all nodes are known to support.
+    #[inline]
+    fn supported_version(&self) -> ClusterVersion {
+        self.nodes.me().level.max(self.next_version)
+    }
+
     /// Runs `action` on a local replica without marking the group as dirty.
     fn with_group_clean<R>(
         &mut self,
         group: GroupId,
         action: impl FnOnce(&mut Group, &mut Node<'_>) -> R,
     ) -> Option<R> {
+        let supported_version = self.supported_version();
         let replica = self.replicas.get_mut(group)?;
         if self.gossip.configuration().is_some() {
             replica.follow_log_time(self.now, self.clock.estimate(self.now));
         }
         let mut node = Node {
             configuration: self.gossip.configuration(),
-            supported_version: self.nodes.me().level.max(self.next_version),
+            supported_version,
             chunk_bytes: self.chunk_bytes,
             wait_queues: &self.wait_queues,
             contention: &mut self.contention,

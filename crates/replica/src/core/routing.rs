@@ -32,7 +32,7 @@ use super::Core;
 use super::internal::InternalCaller;
 use crate::effect::Effect;
 use crate::group::{Group, SCRIPT_TIMEOUT, staging_time};
-use crate::peer::{ForwardedAnswer, REPLY_BYTES_MAX};
+use crate::peer::{ForwardedAnswer, REPLY_BYTES_MAX, Subject};
 use crate::routed_request::{ReturnReason, Returned, Routed, needs_leader, timeout_failure};
 use crate::routing::forwarding::InFlight;
 use crate::txn::messages::StepResult;
@@ -70,6 +70,7 @@ impl Core {
             Ask::Write(write) if Proposal::needs_speculation(&write.proposal) => {
                 SCRIPT_TIMEOUT.max(staging_time(&request))
             }
+            Ask::Write(write) if write.proposal.len() >> 20 > 0 => staging_time(&request),
             _ => Duration::ZERO,
         };
         let deadline = self.now + self.config.request_timeout + execution_time;
@@ -235,10 +236,13 @@ impl Core {
                     Answer::Reply(reply) => ForwardedAnswer::Reply(reply),
                     Answer::Failed(failure) => ForwardedAnswer::Failed(failure),
                 };
-                match self.nodes.has_promised(node, ClusterVersion::FIFTH) {
-                    true => self.frames.to(node).answer_within(asker, &answer, REPLY_BYTES_MAX),
-                    false => self.frames.to(node).answer(asker, &answer),
-                }
+                let accepts_large = self.nodes.has_promised(node, ClusterVersion::FIFTH);
+                // A later answer that overtook this one would make the gateway repeat its read.
+                let subject = (Subject::Answer(asker), answer.bytes_max());
+                self.frames.send_in_order(node, subject, self.now, |frame| match accepts_large {
+                    true => frame.answer_within(asker, &answer, REPLY_BYTES_MAX),
+                    false => frame.answer(asker, &answer),
+                });
             }
             Some(InternalCaller::Probe(caller, to)) => {
                 let is_served = matches!(answer, Answer::Reply(_));

@@ -44,8 +44,8 @@ impl Core {
         self.batch_executed(group, id, speculation.into_execution(), ScriptTrace::default());
     }
 
-    /// Sets the size of the chunks in which a large transaction is logged. Default 1 MiB. Must not be
-    /// called while transactions are in progress.
+    /// Sets the size of the chunks in which a large write is sent and logged. Default 1 MiB. Must not
+    /// be called while writes are in progress.
     pub fn set_chunk_bytes(&mut self, bytes: usize) {
         self.chunk_bytes = bytes.max(1);
     }

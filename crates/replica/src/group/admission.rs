@@ -31,7 +31,9 @@ impl Group {
     /// Decides what to do with a write.
     pub(super) fn admit(&mut self, queued: QueuedWrite, node: &mut Node<'_>) -> Admission {
         let is_script = needs_speculation(&queued.proposal, node);
-        let is_plain = !is_script && node.configuration.is_none() && !self.has_transactions();
+        let is_large = node.is_large(&queued.proposal);
+        let is_plain =
+            !is_script && !is_large && node.configuration.is_none() && !self.has_transactions();
         let has_blocked_clients = self.has_blocked_clients(node);
         if is_plain && !has_blocked_clients || !self.is_leader() {
             return Admission::Propose(queued.proposal, None);
@@ -39,6 +41,7 @@ impl Group {
         if self.coordinator.queue.contains(queued.id)
             || self.locks.is_queued(queued.id)
             || self.handoffs.holds(queued.id)
+            || self.staging.is_pending(queued.id)
         {
             return Admission::StillQueued;
         }
@@ -47,6 +50,17 @@ impl Group {
         };
         if let Write::Txn { step } = write {
             return self.admit_step(*step, request, queued.proposal, node);
+        }
+        if request.after.is_some_and(|after| self.staging.is_pending((request.client, after))) {
+            return Admission::Later;
+        }
+        // The coordinator stages the effects of its requests instead.
+        if is_large
+            && !is_script
+            && !(self.may_span(node) && self.spans_groups(&write, request.slot, node))
+            && let Some(admission) = self.stage(&queued, &request, node)
+        {
+            return admission;
         }
         if has_blocked_clients && self.hold_for_handoffs(&queued, (&write, request.after), node) {
             return Admission::Queued;
@@ -57,9 +71,20 @@ impl Group {
     /// Admits a write that was held for a hand-off.
     pub(super) fn readmit(&mut self, queued: QueuedWrite, node: &mut Node<'_>) {
         let Some((request, write)) = decode(&queued.proposal) else { return };
-        match self.admit_write(queued.clone(), &request, write, node) {
-            Admission::Propose(..) => self.propose_queued(&queued, node),
-            Admission::Later => self.refuse(&queued, Refusal::Overloaded, node),
+        let admission = self.admit_write(queued.clone(), &request, write, node);
+        self.finish_admission(&queued, admission, node);
+    }
+
+    /// Executes the decision about a write that the leader had queued.
+    pub(super) fn finish_admission(
+        &mut self,
+        queued: &QueuedWrite,
+        admission: Admission,
+        node: &mut Node<'_>,
+    ) {
+        match admission {
+            Admission::Propose(..) => self.propose_queued(queued, node),
+            Admission::Later => self.refuse(queued, Refusal::Overloaded, node),
             Admission::Queued | Admission::StillQueued => {}
         }
     }
@@ -238,7 +263,10 @@ impl Group {
 
     /// Returns whether the leader has any locks, batches, hand-offs or queued writes.
     pub(super) fn has_transactions(&self) -> bool {
-        !self.locks.is_idle() || !self.coordinator.is_idle() || self.has_handoffs()
+        !self.locks.is_idle()
+            || !self.coordinator.is_idle()
+            || self.has_handoffs()
+            || !self.staging.is_empty()
     }
 }
 

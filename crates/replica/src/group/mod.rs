@@ -19,6 +19,7 @@ mod outbox;
 mod participants;
 mod publications;
 mod reads;
+mod staging;
 mod throttle;
 mod write_table;
 mod writes;
@@ -228,6 +229,7 @@ pub(crate) struct Group {
     throttle: Throttle,
     locks: LockTable,
     coordinator: Coordinator,
+    staging: staging::Staging,
     handoffs: Handoffs,
     held_reads: HeldReads,
     outbox: Outbox,
@@ -318,6 +320,7 @@ impl Group {
             throttle: Throttle::default(),
             locks: LockTable::default(),
             coordinator: Coordinator::default(),
+            staging: staging::Staging::default(),
             handoffs: Handoffs::default(),
             held_reads: HeldReads::default(),
             participants: BTreeMap::new(),
@@ -657,6 +660,7 @@ impl Group {
         self.poll_handoffs(node);
         self.poll_publications(node.now, node);
         self.begin_reads(node);
+        self.advance_staging(node);
         self.wake_waiters(node);
         self.begin_batches(node);
         self.forget_if_due(node);
@@ -796,6 +800,7 @@ impl Group {
     ) {
         let has_new_leader = leader != self.leader || term != self.term;
         if has_new_leader {
+            self.end_staging(node);
             self.end_transactions(node);
             self.handoffs = Handoffs::default();
         }

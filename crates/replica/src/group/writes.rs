@@ -31,6 +31,9 @@ const OVERLOAD_BACKOFF_DIVISOR: u32 = 4;
 /// Bytes of pending writes that extend the resend timeout by one more `retry_after`.
 pub(crate) const BYTES_PER_RETRY_EXTENSION: usize = 1 << 20;
 
+/// The time that each MiB of a write adds to its timeout.
+const STAGING_TIME_PER_MIB: Duration = Duration::from_millis(500);
+
 /// Maximum number of rejected writes remembered. All are forgotten when it is reached.
 const REFUSED_MAX: usize = 4096;
 
@@ -270,6 +273,7 @@ impl Group {
         }
         if !self.raft.has_room_for(pending.proposal.len())
             && !Proposal::is_large_restore(&pending.proposal)
+            && !self.must_stage(&pending.proposal, node)
         {
             pending.backoff_until = Some(node.now);
             return Dispatch::Later;
@@ -315,7 +319,7 @@ impl Group {
     /// Timestamps a proposal and appends it to the log, if this node is the leader.
     pub(super) fn propose(
         &mut self,
-        proposal: &[u8],
+        proposal: &Bytes,
         node: &mut Node<'_>,
     ) -> Result<LogId, Reason> {
         self.propose_at(proposal, None, node)
@@ -324,7 +328,7 @@ impl Group {
     /// Like [`Group::propose`], with the timestamp `stamp` if there is one.
     pub(super) fn propose_at(
         &mut self,
-        proposal: &[u8],
+        proposal: &Bytes,
         stamp: Option<LogTime>,
         node: &mut Node<'_>,
     ) -> Result<LogId, Reason> {
@@ -332,7 +336,13 @@ impl Group {
             Some(stamp) => stamp,
             None => self.next_timestamp(node.now, node.wall, node.id, node.clocks),
         };
-        let mut entry = Proposal::for_log(proposal, self.cluster_version);
+        let staged = match self.must_stage(proposal, node) {
+            // Its staging has expired, or it was expected to span groups. The gateway retries.
+            true => Some(self.staged_entry(proposal).ok_or(Reason::Full)?),
+            false => None,
+        };
+        let logged = staged.as_ref().map_or(proposal, |(_, entry)| entry);
+        let mut entry = Proposal::for_log(logged, self.cluster_version);
         if Proposal::restamp(&mut entry, timestamp).is_err() {
             return Err(Reason::TooLarge);
         }
@@ -353,10 +363,18 @@ impl Group {
         };
         let id = proposed.map_err(|refused| refused.reason)?;
         self.handoffs.proposed = id.index;
+        if let Some((write, _)) = staged {
+            self.finish_staging(write);
+        }
         if node.is_store_full {
             self.note_flush(proposal, id.index);
         }
         Ok(id)
+    }
+
+    #[inline]
+    fn must_stage(&self, proposal: &[u8], node: &Node<'_>) -> bool {
+        node.is_large(proposal) && self.cluster_version >= ClusterVersion::SIXTH
     }
 
     /// Admits the writes that have waited for a flush, once it is applied.
@@ -691,15 +709,18 @@ impl Group {
 pub(crate) fn staging_time(request: &Ask) -> Duration {
     match request {
         Ask::Write(write) if Proposal::is_large_restore(&write.proposal) => QUEUED_MAX,
-        _ => Duration::ZERO,
+        Ask::Write(write) => {
+            let mebibytes = (write.proposal.len() >> 20) as u32;
+            STAGING_TIME_PER_MIB.saturating_mul(mebibytes).min(QUEUED_MAX)
+        }
+        Ask::Read(_) => Duration::ZERO,
     }
 }
 
-/// Returns the bytes by which a pending write delays resends. The weight of a large `RESTORE` is
-/// capped, or no write would be resent before its deadline.
+/// Returns the bytes by which a pending write delays resends. The weight of a large one is capped, or
+/// no write would be resent before its deadline.
 pub(crate) fn retry_weight(proposal: &[u8]) -> usize {
-    const CAP: usize = 8 * BYTES_PER_RETRY_EXTENSION;
-    if proposal.len() > CAP && Proposal::is_large_restore(proposal) { CAP } else { proposal.len() }
+    proposal.len().min(8 * BYTES_PER_RETRY_EXTENSION)
 }
 
 /// Returns whether this release can apply a proposal as a write.

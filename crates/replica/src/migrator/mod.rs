@@ -28,6 +28,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_kv::command::Read;
+use kontiki_kv::command::txn::staged_write::large_bytes;
 use kontiki_kv::{Machine, MachineError, SizeEstimate, SizeEstimator, Store};
 use kontiki_session::types::{Answer, Ask, SessionWrite};
 use kontiki_shard::{
@@ -412,6 +413,8 @@ enum Purpose {
 #[derive(Debug)]
 pub struct Migrator {
     limits: MigratorLimits,
+    /// See [`Migrator::set_chunk_bytes`].
+    large_bytes: usize,
     client: ClientId,
     next_seq: u64,
     /// Sequence numbers of the unanswered writes.
@@ -439,6 +442,7 @@ impl Migrator {
     pub fn new(client: ClientId, limits: MigratorLimits) -> Self {
         Self {
             limits,
+            large_bytes: large_bytes(1 << 20),
             client,
             next_seq: 1,
             unanswered: BTreeSet::new(),
@@ -454,6 +458,12 @@ impl Migrator {
             log_time: LogTime(0),
             outputs: Vec::new(),
         }
+    }
+
+    /// Sets the value of [`Core::set_chunk_bytes`](crate::Core::set_chunk_bytes).
+    #[doc(hidden)]
+    pub fn set_chunk_bytes(&mut self, bytes: usize) {
+        self.large_bytes = large_bytes(bytes);
     }
 
     /// Sets the monotonic time, and the log time that the node gives its clients, for subsequent
@@ -567,7 +577,7 @@ impl Migrator {
     }
 
     /// Sends an exactly-once ownership command to a group.
-    fn send_command(&mut self, to: GroupId, call: &Call, purpose: Purpose) {
+    fn send_command(&mut self, to: GroupId, call: &Call, purpose: Purpose) -> usize {
         let seq = self.next_seq;
         self.next_seq += 1;
         self.unanswered.insert(seq);
@@ -575,7 +585,9 @@ impl Migrator {
         let ticket = self.ticket(purpose, Some(seq));
         let (write, slot) = (encode_command(call), Slot::default());
         let write = SessionWrite::new(&write, self.client, Seq(seq), Seq(low), slot, self.log_time);
+        let bytes = write.proposal.len();
         self.outputs.push(MigratorOutput::Ask { ticket, to, ask: Ask::Write(write) });
+        bytes
     }
 
     /// Sends an ownership query to a group.

@@ -71,6 +71,8 @@ pub(super) struct Task {
     in_flight: usize,
     /// Whether a chunk failed. The target is queried once the other chunks are answered.
     has_failed_chunk: bool,
+    /// Whether the last chunk takes several entries, so that the next one would overtake it.
+    has_large_chunk: bool,
     /// Whether inspections are suspended until the chunks in flight are answered.
     is_draining: bool,
     is_inspecting: bool,
@@ -100,6 +102,7 @@ impl Task {
             target: None,
             in_flight: 0,
             has_failed_chunk: false,
+            has_large_chunk: false,
             is_draining: false,
             is_inspecting: false,
             is_waiting: false,
@@ -162,8 +165,11 @@ impl Task {
 
     /// Returns whether the task can be inspected once its time has come.
     pub(super) fn is_idle(&self, limits: &MigratorLimits) -> bool {
-        let max =
-            if self.is_draining || self.has_failed_chunk { 1 } else { limits.chunks_in_flight };
+        let max = if self.is_draining || self.has_failed_chunk || self.has_large_chunk {
+            1
+        } else {
+            limits.chunks_in_flight
+        };
         !self.is_finished && !self.is_inspecting && !self.is_waiting && self.in_flight < max.max(1)
     }
 }
@@ -399,7 +405,10 @@ impl Migrator {
             self.copy_at = self.copy_at.max(self.now) + cost;
         }
         self.outputs.push(MigratorOutput::Report(Report::Sent { id: id.id, bytes }));
-        self.send_command(to, &Call::Carry { command }, Purpose::Chunk(id));
+        let bytes = self.send_command(to, &Call::Carry { command }, Purpose::Chunk(id));
+        if let Some(task) = self.tasks.get_mut(&id) {
+            task.has_large_chunk = bytes > self.large_bytes;
+        }
     }
 
     pub(super) fn on_chunk_answer(&mut self, id: TaskId, result: Option<(Verdict, ImportStatus)>) {

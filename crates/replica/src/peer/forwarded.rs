@@ -80,12 +80,14 @@ impl ForwardedAnswer {
     /// Returns whether the answer is so large that the gateway should read from its own replica
     /// instead.
     pub(crate) fn is_large(&self) -> bool {
+        self.bytes_max() > LARGE_REPLY_BYTES || matches!(self, Self::Failed(Failure::ReplyTooLarge))
+    }
+
+    /// Returns an upper bound on the encoded size of the reply, if there is one.
+    pub(crate) fn bytes_max(&self) -> usize {
         match self {
-            Self::Reply(reply) | Self::Numbered(_, reply) => {
-                encoded_size_max(reply) > LARGE_REPLY_BYTES
-            }
-            Self::Failed(failure) => *failure == Failure::ReplyTooLarge,
-            _ => false,
+            Self::Reply(reply) | Self::Numbered(_, reply) => encoded_size_max(reply),
+            _ => 0,
         }
     }
 }

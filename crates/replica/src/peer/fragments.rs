@@ -1,27 +1,38 @@
-//! Fragmentation of frames that exceed the transport's limit, such as a forwarded large `RESTORE`.
+//! Fragmentation of large frames: forwarded writes, their replies, and pub/sub messages.
 //!
 //! The sender waits for each fragment's acknowledgement, so heartbeats never queue behind more than
-//! one. It never retransmits: a transfer that stalls is a lost frame, and the request is retried like
-//! any other. A frame is thus delivered no more often than the network would deliver it.
+//! one. A transfer that stalls despite retransmissions is a lost frame.
 //!
-//! Only commands of cluster version 4 are fragmented, so older nodes never get these messages.
+//! Other messages overtake a transfer, except for those that must keep their order with a reply or a
+//! pub/sub message. These *followers* are sent behind its last fragment.
+//!
+//! Nothing is fragmented before cluster version 4, so older nodes never get these messages.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::command::dump::PAYLOAD_BYTES_MAX;
+use kontiki_kv::command::txn::staged_write::large_bytes;
 use kontiki_shard::wire;
 use kontiki_types::{ClientId, Instant, LogTime, NodeId, Seq};
 
-use super::{FRAGMENT, Frame, FrameBuilder, FrameError};
+use super::{Asker, FRAGMENT, Frame, FrameBuilder, FrameError};
 
 const FORMAT: u8 = 1;
 
+/// The default size of a fragment.
 const FRAGMENT_BYTES: usize = 1 << 20;
 
-/// The most frames that wait for one peer. Further ones are dropped.
-const QUEUE_MAX: usize = 4;
+/// The bytes that wait for one peer, from which further frames are dropped.
+const QUEUE_BYTES_MAX: usize = 64 << 20;
+
+/// The most frames that follow one transfer. Further messages overtake it.
+const FOLLOWERS_MAX: usize = 64;
+
+/// The time after which an unacknowledged fragment is sent again.
+const RETRANSMIT_AFTER: Duration = Duration::from_secs(1);
 
 /// The time without progress after which both sides drop a transfer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +42,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum Fragment {
     /// The bytes at `offset` of a frame of `total` bytes.
     Data { id: u64, total: u64, offset: u64, bytes: Bytes },
-    /// The acknowledgement of the bytes up to `end`.
+    /// The acknowledgement of the bytes up to `end`. Zero means that the receiver has no such
+    /// transfer: it has completed it, or has restarted.
     Ack { id: u64, end: u64 },
 }
 
@@ -40,21 +52,43 @@ wire!(enum Fragment {
     2 => Ack { id, end },
 });
 
+/// The content of a fragmented frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Write((ClientId, Seq)),
+    Answer(Asker),
+    Message,
+}
+
+/// Something to send to a peer.
+#[derive(Debug)]
+pub(super) enum Output {
+    Fragment(Fragment),
+    Followers(Vec<FrameBuilder>),
+}
+
 #[derive(Debug)]
 struct Outgoing {
     id: u64,
-    request: (ClientId, Seq),
+    subject: Subject,
     frame: Bytes,
-    sent: usize,
-    sent_at: Instant,
+    /// The bytes of the fragment in flight.
+    in_flight: Range<usize>,
+    /// The times at which it was first and last sent.
+    sent_at: (Instant, Instant),
+    /// `None` for a write, and once they are sent.
+    followers: Option<Vec<FrameBuilder>>,
 }
 
 impl Outgoing {
-    fn next_fragment(&mut self, now: Instant) -> Fragment {
-        let (offset, total) = (self.sent, self.frame.len());
-        (self.sent, self.sent_at) = (total.min(offset + FRAGMENT_BYTES), now);
-        let bytes = self.frame.slice(offset..self.sent);
-        Fragment::Data { id: self.id, total: total as u64, offset: offset as u64, bytes }
+    fn fragment(&self) -> Output {
+        let (total, offset) = (self.frame.len() as u64, self.in_flight.start as u64);
+        let bytes = self.frame.slice(self.in_flight.clone());
+        Output::Fragment(Fragment::Data { id: self.id, total, offset, bytes })
+    }
+
+    fn take_followers(&mut self) -> Option<Output> {
+        self.followers.take().filter(|it| !it.is_empty()).map(Output::Followers)
     }
 }
 
@@ -66,13 +100,20 @@ struct Incoming {
 }
 
 /// The transfers in progress: at most one per peer in each direction.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Transfers {
+    fragment_bytes: usize,
     last_id: u64,
     outgoing: BTreeMap<NodeId, VecDeque<Outgoing>>,
     incoming: BTreeMap<NodeId, Incoming>,
-    /// The messages to send.
-    pub(super) output: Vec<(NodeId, Fragment)>,
+    pub(super) output: Vec<(NodeId, Output)>,
+}
+
+impl Default for Transfers {
+    fn default() -> Self {
+        let (outgoing, incoming, output) = Default::default();
+        Self { fragment_bytes: FRAGMENT_BYTES, last_id: 0, outgoing, incoming, output }
+    }
 }
 
 impl Transfers {
@@ -80,12 +121,16 @@ impl Transfers {
     pub(super) fn send(
         &mut self,
         to: NodeId,
-        request: (ClientId, Seq),
+        subject: Subject,
         now: Instant,
         build: impl FnOnce(&mut FrameBuilder),
     ) {
         let queue = self.outgoing.entry(to).or_default();
-        if queue.len() == QUEUE_MAX || queue.iter().any(|queued| queued.request == request) {
+        // The frame may have arrived once its last fragment is in flight, so this may be a retry.
+        let is_queued = |it: &Outgoing| it.subject == subject && it.in_flight.end < it.frame.len();
+        if queue.iter().map(|it| it.frame.len()).sum::<usize>() >= QUEUE_BYTES_MAX
+            || subject != Subject::Message && queue.iter().any(is_queued)
+        {
             return;
         }
         let mut builder = FrameBuilder::default();
@@ -93,9 +138,34 @@ impl Transfers {
         self.last_id += 1;
         // The id takes the place of the wall clock, which distinguishes a retry from a duplicate.
         let Some(frame) = builder.take(LogTime(self.last_id)) else { return };
-        queue.push_back(Outgoing { id: self.last_id, request, frame, sent: 0, sent_at: now });
+        let followers = (!matches!(subject, Subject::Write(_))).then(Vec::new);
+        let (id, in_flight, sent_at) = (self.last_id, 0..0, (now, now));
+        queue.push_back(Outgoing { id, subject, frame, in_flight, sent_at, followers });
         if queue.len() == 1 {
-            self.output.push((to, queue[0].next_fragment(now)));
+            self.send_next(to, now);
+        }
+    }
+
+    /// Returns the frames that wait for the last ordered transfer to a peer, if there is one.
+    #[inline]
+    pub(super) fn followers(&mut self, to: NodeId) -> Option<&mut Vec<FrameBuilder>> {
+        let last =
+            self.outgoing.get_mut(&to)?.iter_mut().rev().find_map(|it| it.followers.as_mut());
+        last.filter(|followers| followers.len() < FOLLOWERS_MAX)
+    }
+
+    /// Sends the next fragment of a peer's first transfer.
+    fn send_next(&mut self, to: NodeId, now: Instant) {
+        let Some(transfer) = self.outgoing.get_mut(&to).and_then(VecDeque::front_mut) else {
+            return drop(self.outgoing.remove(&to));
+        };
+        let (start, total) = (transfer.in_flight.end, transfer.frame.len());
+        let is_last = total - start <= large_bytes(self.fragment_bytes);
+        transfer.in_flight = start..if is_last { total } else { start + self.fragment_bytes };
+        transfer.sent_at = (now, now);
+        self.output.push((to, transfer.fragment()));
+        if is_last {
+            self.output.extend(transfer.take_followers().map(|followers| (to, followers)));
         }
     }
 
@@ -108,39 +178,61 @@ impl Transfers {
     ) -> Option<Bytes> {
         match message {
             Fragment::Data { id, total, offset, bytes } => {
+                if total > (PAYLOAD_BYTES_MAX + FRAGMENT_BYTES) as u64 {
+                    return None;
+                }
                 if offset == 0 && self.incoming.get(&from).is_none_or(|it| it.id != id) {
                     self.incoming
                         .insert(from, Incoming { id, frame: Vec::new(), received_at: now });
                 }
-                let transfer = self.incoming.get_mut(&from)?;
-                let is_next = (transfer.id, transfer.frame.len() as u64) == (id, offset);
-                if !is_next || total > (PAYLOAD_BYTES_MAX + FRAGMENT_BYTES) as u64 {
-                    return None;
+                let mut end = 0;
+                if let Some(transfer) = self.incoming.get_mut(&from).filter(|it| it.id == id) {
+                    if transfer.frame.len() as u64 == offset {
+                        transfer.frame.reserve_exact(total.saturating_sub(offset) as usize);
+                        transfer.frame.extend_from_slice(&bytes);
+                        transfer.received_at = now;
+                    }
+                    end = transfer.frame.len() as u64;
                 }
-                transfer.frame.reserve_exact(total.saturating_sub(offset) as usize);
-                transfer.frame.extend_from_slice(&bytes);
-                transfer.received_at = now;
-                let end = transfer.frame.len() as u64;
-                self.output.push((from, Fragment::Ack { id, end }));
-                (end >= total).then(|| self.incoming.remove(&from))?.map(|it| it.frame.into())
+                self.output.push((from, Output::Fragment(Fragment::Ack { id, end })));
+                let is_complete = end >= total.max(1);
+                is_complete.then(|| self.incoming.remove(&from))?.map(|it| it.frame.into())
             }
             Fragment::Ack { id, end } => {
                 let queue = self.outgoing.get_mut(&from)?;
-                let transfer = queue.front().filter(|it| (it.id, it.sent as u64) == (id, end))?;
-                if transfer.sent == transfer.frame.len() {
+                let is_current = |it: &&mut Outgoing| {
+                    it.id == id && (end == 0 || end == it.in_flight.end as u64)
+                };
+                let transfer = queue.front_mut().filter(is_current)?;
+                if end == 0 || transfer.in_flight.end == transfer.frame.len() {
+                    self.output.extend(transfer.take_followers().map(|it| (from, it)));
                     queue.pop_front();
                 }
-                self.output.push((from, queue.front_mut()?.next_fragment(now)));
+                self.send_next(from, now);
                 None
             }
         }
     }
 
-    /// Drops the stalled transfers, with the frames that wait behind them.
-    pub(super) fn expire(&mut self, now: Instant) {
-        let is_recent = |at| now.since(at) < STALL_TIMEOUT;
-        self.incoming.retain(|_, transfer| is_recent(transfer.received_at));
-        self.outgoing.retain(|_, queue| queue.front().is_some_and(|it| is_recent(it.sent_at)));
+    /// Retransmits overdue fragments. Drops the stalled transfers, with the frames that wait behind
+    /// them.
+    pub(super) fn tick(&mut self, fragment_bytes: usize, now: Instant) {
+        self.fragment_bytes = fragment_bytes;
+        self.incoming.retain(|_, transfer| now.since(transfer.received_at) < STALL_TIMEOUT);
+        self.outgoing.retain(|&to, queue| {
+            let Some(first) = queue.front_mut() else { return false };
+            let (first_sent, last_sent) = first.sent_at;
+            if now.since(first_sent) >= STALL_TIMEOUT {
+                let followers = queue.iter_mut().filter_map(Outgoing::take_followers);
+                self.output.extend(followers.map(|it| (to, it)));
+                return false;
+            }
+            if now.since(last_sent) >= RETRANSMIT_AFTER {
+                first.sent_at.1 = now;
+                self.output.push((to, first.fragment()));
+            }
+            true
+        });
     }
 }
 
@@ -170,55 +262,91 @@ mod tests {
     use kontiki_types::GroupId;
 
     use super::*;
-    use crate::peer::PeerMessage;
+    use crate::peer::{Frames, PeerMessage};
 
     const PEER: NodeId = NodeId(2);
+    const BYTES: usize = 100;
 
-    fn send(transfers: &mut Transfers, seq: u64) {
-        let (client, write) = (ClientId::from_bytes(&[1; 20]), vec![7; 2 * FRAGMENT_BYTES]);
-        transfers.send(PEER, (client, Seq(seq)), Instant(0), |frame| {
-            frame.forward(GroupId(1), client, Seq(seq), &write);
+    fn frames() -> Frames {
+        let mut frames = Frames::default();
+        frames.tick(BYTES, true, Instant(0));
+        frames
+    }
+
+    fn send(frames: &mut Frames, seq: u64, bytes: usize) {
+        frames.send_in_order(PEER, (Subject::Message, bytes), Instant(0), |frame| {
+            frame.forward(GroupId(1), ClientId::default(), Seq(seq), &vec![7; bytes]);
         });
     }
 
-    /// Delivers the n-th message to its own sender `copies(n)` times. Returns the sequence numbers
-    /// of the writes that arrive.
-    fn deliver(transfers: &mut Transfers, copies: impl Fn(usize) -> usize) -> Vec<u64> {
+    /// Delivers the n-th frame to its own sender `copies(n)` times, for `seconds`. Returns the
+    /// sequence numbers of the messages that arrive.
+    fn deliver(frames: &mut Frames, seconds: u64, copies: impl Fn(usize) -> usize) -> Vec<u64> {
         let (mut arrived, mut nth) = (Vec::new(), 0);
-        while let Some((_, message)) = transfers.output.pop() {
-            assert!(transfers.output.is_empty(), "more than one message is in flight");
-            for message in vec![message; copies(nth)] {
-                let Some(frame) = transfers.receive(PEER, message, Instant(0)) else { continue };
-                match Frame::open(frame).unwrap().1.next_message().unwrap() {
-                    Some(PeerMessage::Forward(_, _, seq, _)) => arrived.push(seq.0),
-                    _ => panic!("not a write"),
+        for now in (0..=seconds).map(|second| Instant(0) + Duration::from_secs(second)) {
+            frames.tick(BYTES, true, now);
+            while let batch @ [_, ..] = &frames.take(LogTime(0))[..] {
+                for (_, frame) in batch {
+                    assert!(frame.len() < 4 * BYTES);
+                    let mut queue = VecDeque::from(vec![frame.clone(); copies(nth)]);
+                    while let Some(bytes) = queue.pop_front() {
+                        let mut frame = Frame::open(bytes).unwrap().1;
+                        loop {
+                            if let Some(fragment) = frame.next_fragment().unwrap() {
+                                queue.extend(frames.on_fragment(PEER, fragment, now));
+                            } else if let Some(message) = frame.next_message().unwrap() {
+                                let PeerMessage::Forward(_, _, seq, _) = message else { panic!() };
+                                arrived.push(seq.0);
+                            } else {
+                                break;
+                            }
+                        }
+                    }
+                    nth += 1;
                 }
             }
-            nth += 1;
         }
         arrived
     }
 
     #[test]
-    fn frames_arrive_once_and_the_queue_is_bounded() {
-        let mut transfers = Transfers::default();
-        for seq in [1, 2, 1, 3, 4, 5] {
-            send(&mut transfers, seq);
+    fn ordered_messages_keep_their_order_and_others_overtake() {
+        let mut frames = frames();
+        for (seq, bytes) in [(1, 1), (2, 5 * BYTES), (3, 1), (4, 2 * BYTES), (5, 1)] {
+            send(&mut frames, seq, bytes);
         }
-        assert_eq!(deliver(&mut transfers, |_| 2), [1, 2, 3, 4]);
+        frames.to(PEER).forward(GroupId(1), ClientId::default(), Seq(6), &[]);
+        assert_eq!(deliver(&mut frames, 0, |_| 1), [1, 6, 2, 3, 4, 5]);
     }
 
     #[test]
-    fn retry_succeeds_after_any_loss() {
-        for lost in 0..6 {
-            let mut transfers = Transfers::default();
-            send(&mut transfers, 1);
-            let arrived = deliver(&mut transfers, |nth| usize::from(nth != lost));
-            assert_eq!(arrived.len(), usize::from(lost == 5));
-            transfers.expire(Instant(0) + STALL_TIMEOUT);
-            assert!(transfers.incoming.is_empty() && transfers.outgoing.is_empty());
-            send(&mut transfers, 1);
-            assert_eq!(deliver(&mut transfers, |_| 1), [1]);
+    fn frames_arrive_once_despite_a_loss_or_a_duplicate() {
+        for (faulty, copies) in (0..12).flat_map(|nth| [(nth, 0), (nth, 2)]) {
+            let mut frames = frames();
+            (1..=2).for_each(|seq| send(&mut frames, seq, 2 * BYTES));
+            let arrived = deliver(&mut frames, 2, |nth| if nth == faulty { copies } else { 1 });
+            assert_eq!(arrived, [1, 2], "{copies} copies of frame {faulty}");
         }
+    }
+
+    #[test]
+    fn stalled_transfer_releases_its_followers() {
+        let mut frames = frames();
+        send(&mut frames, 1, 2 * BYTES);
+        send(&mut frames, 2, 1);
+        assert_eq!(deliver(&mut frames, 5, |nth| usize::from(nth >= 5)), [2]);
+    }
+
+    #[test]
+    fn queue_is_bounded_and_has_each_write_once() {
+        let mut transfers = Transfers::default();
+        for seq in [1, 1, 2, 3] {
+            let id = (ClientId::default(), Seq(seq));
+            transfers.send(PEER, Subject::Write(id), Instant(0), |frame| {
+                frame.forward(GroupId(1), id.0, id.1, &vec![0; QUEUE_BYTES_MAX / 2]);
+            });
+        }
+        let queued = transfers.outgoing[&PEER].iter().map(|it| it.subject).collect::<Vec<_>>();
+        assert_eq!(queued, [1, 2].map(|seq| Subject::Write((ClientId::default(), Seq(seq)))));
     }
 }

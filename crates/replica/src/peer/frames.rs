@@ -4,24 +4,34 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_kv::Proposal;
+use kontiki_kv::command::txn::staged_write::large_bytes;
 use kontiki_types::{ClientId, Instant, LogTime, NodeId, Seq};
 
 use super::FrameBuilder;
-use super::fragments::{Fragment, Transfers};
+use super::fragments::{Fragment, Output, Subject, Transfers};
 
 /// Size at which a frame is closed and another started. Even with the largest message (one
 /// maximum-size entry) on top, it stays within the transport's limit.
 const FRAME_BYTES: usize = 256 << 10;
 
-/// The size above which a write that `entry-bytes-max` does not bound is sent in fragments.
+/// The size above which a `RESTORE` is sent in fragments before cluster version 6.
 const UNFRAGMENTED_BYTES_MAX: usize = 4 << 20;
 
 /// The frames being built, by recipient.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Frames {
     builders: BTreeMap<NodeId, FrameBuilder>,
     full: Vec<(NodeId, FrameBuilder)>,
     transfers: Transfers,
+    /// The size above which any message is sent in fragments.
+    large_bytes: usize,
+}
+
+impl Default for Frames {
+    fn default() -> Self {
+        let (builders, full, transfers) = Default::default();
+        Self { builders, full, transfers, large_bytes: usize::MAX }
+    }
 }
 
 impl Frames {
@@ -34,6 +44,35 @@ impl Frames {
         builder
     }
 
+    /// Like [`Frames::to`], for a message that must follow those of [`Frames::send_in_order`].
+    #[inline]
+    pub(crate) fn in_order(&mut self, node: NodeId) -> &mut FrameBuilder {
+        if self.transfers.followers(node).is_none() {
+            return self.to(node);
+        }
+        let followers = self.transfers.followers(node).expect("it was just found");
+        if followers.last().is_none_or(|last| last.len() >= FRAME_BYTES) {
+            followers.push(FrameBuilder::default());
+        }
+        followers.last_mut().expect("one was just added")
+    }
+
+    /// Sends the message of about `bytes` that `build` adds, behind earlier ones of this kind.
+    #[inline]
+    pub(crate) fn send_in_order(
+        &mut self,
+        to: NodeId,
+        (subject, bytes): (Subject, usize),
+        now: Instant,
+        build: impl FnOnce(&mut FrameBuilder),
+    ) {
+        if bytes <= self.large_bytes {
+            return build(self.in_order(to));
+        }
+        self.transfers.send(to, subject, now, build);
+        self.send_fragments();
+    }
+
     /// Sends the message that `build` adds, which forwards the write `id`.
     #[inline]
     pub(crate) fn forward_write(
@@ -43,10 +82,12 @@ impl Frames {
         now: Instant,
         build: impl FnOnce(&mut FrameBuilder),
     ) {
-        if proposal.len() <= UNFRAGMENTED_BYTES_MAX || !Proposal::is_large_restore(proposal) {
+        let is_restore =
+            proposal.len() > UNFRAGMENTED_BYTES_MAX && Proposal::is_large_restore(proposal);
+        if !is_restore && !Proposal::has_command_above(proposal, self.large_bytes) {
             return build(self.to(to));
         }
-        self.transfers.send(to, id, now, build);
+        self.transfers.send(to, Subject::Write(id), now, build);
         self.send_fragments();
     }
 
@@ -62,14 +103,25 @@ impl Frames {
         frame
     }
 
-    /// Drops the fragmented frames whose transfer has stalled.
-    pub(crate) fn expire_transfers(&mut self, now: Instant) {
-        self.transfers.expire(now);
+    /// Retransmits fragments, and drops stalled transfers. `may_fragment` means that all nodes
+    /// support cluster version 6.
+    pub(crate) fn tick(&mut self, fragment_bytes: usize, may_fragment: bool, now: Instant) {
+        self.large_bytes = if may_fragment { large_bytes(fragment_bytes) } else { usize::MAX };
+        self.transfers.tick(fragment_bytes, now);
+        self.send_fragments();
     }
 
     fn send_fragments(&mut self) {
-        for (to, fragment) in std::mem::take(&mut self.transfers.output) {
-            self.to(to).fragment(&fragment);
+        for (to, output) in std::mem::take(&mut self.transfers.output) {
+            match output {
+                Output::Fragment(fragment) => self.to(to).fragment(&fragment),
+                // They need frames of their own, since a reassembled frame is handled after the
+                // one with its last fragment.
+                Output::Followers(followers) => {
+                    let frames = [std::mem::take(self.to(to))].into_iter().chain(followers);
+                    self.full.extend(frames.map(|frame| (to, frame)));
+                }
+            }
         }
     }
 

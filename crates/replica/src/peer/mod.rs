@@ -37,6 +37,7 @@ use crate::txn::messages::LockMessage;
 pub(crate) use feed::{ChangeReport, FeedMessage};
 pub(crate) use forwarded::REPLY_BYTES_MAX;
 pub use forwarded::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
+pub(crate) use fragments::Subject;
 pub(crate) use frames::Frames;
 pub use gossip::{BootId, EventSetting, Gossip, Led, LedGroup, LimitSetting};
 pub(crate) use notice::Notice;

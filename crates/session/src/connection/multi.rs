@@ -21,6 +21,7 @@ use kontiki_kv::table::Entry;
 use super::args::may_write;
 use super::client::auth::AclContext;
 use super::{ExecMessage, MonitorLine, SideEffects, error};
+use crate::RequestLimit;
 use crate::subscriptions::{Message, Topic};
 use acl_check::QueuedRequests;
 use queue_budget::{QueueBudget, Reservation};
@@ -222,13 +223,13 @@ impl MultiState {
         &mut self,
         keys: &[Bytes],
         versions: Vec<Reply>,
-        entry_bytes_max: usize,
+        limit: RequestLimit,
     ) -> Option<Reply> {
         for (key, version) in keys.iter().zip(versions) {
             let Reply::Integer(version) = version else { continue };
             self.watched.insert(key, version.cast_unsigned());
         }
-        let refusal = self.check_limits(entry_bytes_max);
+        let refusal = self.check_limits(limit);
         if refusal.is_some() {
             // Watching only some of the keys would not protect the transaction.
             self.unwatch();
@@ -251,7 +252,7 @@ impl MultiState {
 
     /// Checks the transaction and the watched keys against the limits. Returns the error if one is
     /// exceeded.
-    pub(crate) fn check_limits(&mut self, entry_bytes_max: usize) -> Option<Reply> {
+    pub(crate) fn check_limits(&mut self, limit: RequestLimit) -> Option<Reply> {
         let transaction = self.transaction.as_ref();
         if transaction.is_some_and(|transaction| transaction.commands.len() > COMMANDS_MAX) {
             return Some(error(&format!(
@@ -259,10 +260,10 @@ impl MultiState {
             )));
         }
         let entry_bytes = transaction.map_or(0, Transaction::entry_bytes) + self.watched.bytes;
-        if entry_bytes > entry_bytes_max {
+        if entry_bytes > limit.bytes {
             return Some(error(&format!(
-                "ERR the transaction needs {entry_bytes} bytes in the log, more than entry-bytes-max \
-                 {entry_bytes_max}; nothing was written"
+                "ERR the transaction needs {entry_bytes} bytes in the log, more than {limit}; \
+                 nothing was written"
             )));
         }
         let fits = self.reserve_memory();

@@ -10,15 +10,18 @@ use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::collection::stream::PENDING_PARTS;
 use kontiki_values::{Kind, Reply};
 
+use crate::command::framework::error;
 use crate::command::generic::dump::LargeRestore;
 use crate::command::generic::dump::Restore;
 use crate::command::generic::keys::{Exists, ObjectUse, Touch};
 use crate::command::generic::keyspace::ScanRequest;
 use crate::command::scripting::scripts::ExecScripts;
 use crate::command::table::tags;
+use crate::command::types::bit_fields::BitField;
+use crate::command::types::bits::SetBit;
 use crate::command::types::lcs::RefusedLcs;
 use crate::command::types::streams::XRead;
-use crate::command::{Parsed, Read, Write};
+use crate::command::{Parsed, Read, Write, grown_bytes_max};
 
 impl Parsed {
     /// Returns the cluster version that a group needs to execute the command.
@@ -40,11 +43,27 @@ impl Parsed {
         {
             return restore.downgraded().downgrade_to(version);
         }
+        if let Self::Write(write) = &self
+            && let Some(refusal) = write.bit_offset_refusal(version)
+        {
+            return Self::Read(Read::Answer(refusal));
+        }
         if version == ClusterVersion::FIRST { downgrade_to_version_1(self) } else { self }
     }
 }
 
 impl Write {
+    /// Returns the error for a bit offset beyond the strings of `version`. Replicas do not check
+    /// offsets, and the parser knows only the newest limit.
+    pub(crate) fn bit_offset_refusal(&self, version: ClusterVersion) -> Option<Reply> {
+        let offset = match (self.data(), self.data()) {
+            (Some(SetBit { offset, .. }), _) => *offset,
+            (_, Some(BitField { ops, .. })) => ops.iter().map(|op| op.offset).max()?,
+            _ => return None,
+        };
+        (offset / 8 >= grown_bytes_max(version) as u64).then(|| error::fixed(error::BIT_OFFSET))
+    }
+
     /// Returns the cluster version that a group needs to execute the command. Slot ownership
     /// commands are opaque here, so only the ownership component knows their real requirement.
     pub fn min_cluster_version(&self) -> ClusterVersion {

@@ -1,6 +1,7 @@
 //! DUMP and RESTORE, which use Redis' RDB serialisation format.
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_values::collection::{BYTES_MAX, Collection};
 use kontiki_values::rdb::{self, Decoded};
 use kontiki_values::{Kind, Reply, Value};
@@ -13,7 +14,7 @@ use crate::command::framework::declare::{Declared, LARGE, ReadCommand, WriteComm
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::no_touch::command_tag;
-use crate::command::{MAX_VALUE_BYTES, Parsed, Read};
+use crate::command::{MAX_VALUE_BYTES, Parsed, REQUEST_BYTES_MAX, Read};
 use crate::{Access, AccessMut, EventClass, Record};
 
 /// The longest payload, whatever the node's settings.
@@ -138,9 +139,9 @@ fn parse_restore(args: &Args<'_>) -> Result<Parsed, Reply> {
     };
     let restore = LargeRestore { key, payload: args.at(3), ends, replaces };
     match restore.payload.len() {
-        ..LARGE => {
-            restore.decode(GATEWAY_BUDGET_BYTES, LARGE).unwrap_or_else(|| Ok(restore.into()))
-        }
+        ..LARGE => restore
+            .decode(GATEWAY_BUDGET_BYTES, LARGE, ClusterVersion::NEWEST)
+            .unwrap_or_else(|| Ok(restore.into())),
         LARGE..=PAYLOAD_BYTES_MAX => Ok(restore.into()),
         _ => refuse(restore.key, replaces, error::fixed(error::VALUE_TOO_LARGE)),
     }
@@ -162,13 +163,18 @@ impl LargeRestore {
 
     /// Converts the payload to a [`Restore`] or a refusal. Returns `None` if that needs more memory
     /// than `budget`, or yields a row of more than `bytes_max`.
-    pub(crate) fn decode(&self, budget: usize, bytes_max: usize) -> Option<Result<Parsed, Reply>> {
+    pub(crate) fn decode(
+        &self,
+        budget: usize,
+        bytes_max: usize,
+        version: ClusterVersion,
+    ) -> Option<Result<Parsed, Reply>> {
         let (key, ends, replaces) = (self.key.clone(), self.ends, self.replaces);
         let Some(mut reader) = rdb::open(&self.payload) else {
             return Some(refuse(key, replaces, error::fixed(error::PAYLOAD)));
         };
         reader.set_budget(budget);
-        match decode_value(&mut reader) {
+        match decode_value(&mut reader, version) {
             Ok(value) => {
                 let (kind, form) = (value.kind(), value.to_bytes());
                 (form.len() <= bytes_max)
@@ -183,7 +189,9 @@ impl LargeRestore {
     pub(crate) fn downgraded(&self) -> Parsed {
         let too_large =
             || refuse(self.key.clone(), self.replaces, error::fixed(error::VALUE_TOO_LARGE));
-        let decoded = self.decode(LEGACY_BUDGET_BYTES, MAX_VALUE_BYTES).unwrap_or_else(too_large);
+        let decoded = self
+            .decode(LEGACY_BUDGET_BYTES, MAX_VALUE_BYTES, ClusterVersion::THIRD)
+            .unwrap_or_else(too_large);
         decoded.unwrap_or_else(|error| Parsed::Read(Read::Answer(error)))
     }
 }
@@ -204,8 +212,12 @@ fn parse_bounded(argument: &Bytes, max: i64, message: &'static str) -> Result<i6
     if (0..=max).contains(&number) { Ok(number) } else { Err(error::fixed(message)) }
 }
 
-/// Decodes the value in a DUMP payload.
-fn decode_value(reader: &mut rdb::Reader) -> Result<Value, Reply> {
+/// Decodes the value in a DUMP payload. A string or an element may be as large as a request.
+fn decode_value(reader: &mut rdb::Reader, version: ClusterVersion) -> Result<Value, Reply> {
+    let bytes_max =
+        if version < ClusterVersion::SIXTH { MAX_VALUE_BYTES } else { REQUEST_BYTES_MAX };
+    let too_large =
+        |subject: &str| Reply::Error(format!("ERR {subject} {} MiB", bytes_max >> 20).into());
     let value = match reader.payload() {
         Ok(Decoded::Value(value)) => value,
         Ok(Decoded::Unsupported(unsupported)) => {
@@ -216,28 +228,26 @@ fn decode_value(reader: &mut rdb::Reader) -> Result<Value, Reply> {
     };
     let Value::Held(collection) = &value else {
         // A stream counts as small however long the names of its consumers are.
-        let fits = value.to_bytes().len() <= MAX_VALUE_BYTES;
-        return if fits { Ok(value) } else { Err(error::fixed(error::VALUE_TOO_LARGE)) };
+        let fits = value.to_bytes().len() <= bytes_max;
+        return if fits { Ok(value) } else { Err(too_large("a value may have at most")) };
     };
     if !matches!(value.kind(), Kind::List | Kind::Stream) && collection.bytes() > BYTES_MAX {
         return Err(error::fixed("ERR the payload has a collection of more than 128 MiB"));
     }
-    if has_oversized_part(&**collection) {
-        return Err(error::fixed(
-            "ERR the payload has an element, or consumer groups, of more than 8 MiB",
-        ));
+    if has_oversized_part(&**collection, bytes_max) {
+        return Err(too_large("the payload has an element, or consumer groups, of more than"));
     }
     Ok(value)
 }
 
 /// Returns whether a collection has a part that a migration or a backup could not move in one
 /// message.
-fn has_oversized_part(collection: &dyn Collection) -> bool {
+fn has_oversized_part(collection: &dyn Collection, bytes_max: usize) -> bool {
     let (mut next, mut part) = (Some(0), Vec::new());
     while let Some(before) = next {
         part.clear();
         next = collection.put_part(before, MAX_VALUE_BYTES / 8, &mut part);
-        if part.len() > MAX_VALUE_BYTES + PART_OVERHEAD_BYTES {
+        if part.len() > bytes_max + PART_OVERHEAD_BYTES {
             return true;
         }
     }

@@ -9,7 +9,7 @@ use super::index::str_eq;
 use super::{CommandId, Entry, Flag};
 use crate::command::framework::declare::{CommandEncoding, Declared, Decoder};
 use crate::command::framework::no_touch;
-use crate::command::txn::{barrier, resolved};
+use crate::command::txn::{barrier, resolved, staged_write};
 use crate::command::{Read, TABLES, Write, import, run, staging};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
@@ -86,6 +86,7 @@ pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 25
     add_all(&mut encodings, &no_touch::ENCODINGS);
     add_all(&mut encodings, &barrier::ENCODINGS);
     add_all(&mut encodings, &resolved::ENCODINGS);
+    add_all(&mut encodings, &staged_write::ENCODINGS);
     encodings
 }
 

@@ -11,6 +11,8 @@ pub mod publish;
 pub(crate) mod record_access;
 pub mod resolved;
 pub(crate) mod shipped_values;
+#[doc(hidden)]
+pub mod staged_write;
 pub mod swap_db;
 pub(crate) mod values;
 pub mod watch;

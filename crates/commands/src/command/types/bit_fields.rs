@@ -29,7 +29,7 @@ const BITFIELD: Entry = Entry::new("bitfield", -2, Group::Bitmap, "3.2.0")
         "O(N) in the number of operations",
         "Reads, sets and increments integers of any width in a string.",
     )
-    .differs("Strings are limited to 8 MiB.");
+    .differs("Strings grow to at most 32 MiB.");
 
 command! {
     /// BITFIELD with a SET or an INCRBY.

@@ -12,7 +12,7 @@ use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::framework::typed::{look_up_string, partial_string};
 use crate::command::numeric::text;
-use crate::command::{MAX_VALUE_BYTES, Parsed};
+use crate::command::{GROWN_BYTES_MAX, Parsed};
 use crate::{Access, AccessMut, EventClass, Lookup};
 
 pub(crate) const COMMANDS: &[&Entry] = &[&BITCOUNT, &BITOP, &BITPOS, &GETBIT, &SETBIT];
@@ -64,7 +64,7 @@ fn mask(offset: u64) -> u8 {
 /// maximum value size.
 pub(crate) fn parse_scaled_offset(argument: &[u8], scale: u64) -> Option<u64> {
     let position = u64::try_from(text::parse_i64(argument)?).ok()?.checked_mul(scale)?;
-    (position >> 3 < MAX_VALUE_BYTES as u64).then_some(position)
+    (position >> 3 < GROWN_BYTES_MAX as u64).then_some(position)
 }
 
 fn parse_bit_offset(argument: &Bytes) -> Result<u64, Reply> {
@@ -78,7 +78,7 @@ const SETBIT: Entry = Entry::new("setbit", 4, Group::Bitmap, "2.2.0")
     .syntax("key offset value#")
     .parses_to::<SetBit>(parse_setbit)
     .doc("O(1)", "Sets or clears the bit at an offset.")
-    .differs("Strings are limited to 8 MiB.");
+    .differs("Strings grow to at most 32 MiB.");
 
 command! {
     /// SETBIT.

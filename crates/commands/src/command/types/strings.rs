@@ -18,7 +18,7 @@ use crate::command::generic::deadline::{
     Expiry, ExpiryOption, ExpiryOptions, ResolvedExpiry, parse_deadline,
 };
 use crate::command::generic::expiry::apply_deadline;
-use crate::command::{MAX_VALUE_BYTES, Parsed};
+use crate::command::{Parsed, grown_bytes_max};
 use crate::{Access, AccessMut, EventClass, Lookup};
 
 pub(crate) const COMMANDS: &[&Entry] = &[
@@ -33,7 +33,7 @@ const APPEND: Entry = Entry::new("append", 3, Group::String, "2.0.0")
     .syntax("key value")
     .parses_to::<Append>(|args| Ok(Append { key: args.at(1), value: args.at(2) }.into()))
     .doc("O(N) in the length of the value", "Appends to a string.")
-    .differs("Strings are limited to 8 MiB.");
+    .differs("Strings grow to at most 32 MiB.");
 
 command! {
     /// APPEND.
@@ -45,7 +45,9 @@ impl WriteCommand for Append {
         let Self { key, value } = self;
         let (mut string, expires) = partial_string(state, key, Lookup::UNCOUNTED)?;
         let total = string.len() + value.len();
-        if total > MAX_VALUE_BYTES && (!string.is_empty() || state.get(key).is_some()) {
+        if total > grown_bytes_max(state.level())
+            && (!string.is_empty() || state.get(key).is_some())
+        {
             return Err(error::fixed(error::TOO_LONG));
         }
         string.write(string.len(), value);
@@ -616,7 +618,7 @@ const SETRANGE: Entry = Entry::new("setrange", 4, Group::String, "2.2.0")
     .syntax("key offset value")
     .parses_to::<SetRange>(parse_setrange)
     .doc("O(N) in the length of the value", "Overwrites a string from an offset.")
-    .differs("Strings are limited to 8 MiB.");
+    .differs("Strings grow to at most 32 MiB.");
 
 command! {
     /// SETRANGE.
@@ -636,7 +638,7 @@ impl WriteCommand for SetRange {
             return Ok(length(string.len()));
         }
         let end = usize::try_from(*offset).ok().and_then(|offset| offset.checked_add(value.len()));
-        let Some(end) = end.filter(|&end| end <= MAX_VALUE_BYTES) else {
+        let Some(end) = end.filter(|&end| end <= grown_bytes_max(state.level())) else {
             return Err(error::fixed(error::TOO_LONG));
         };
         string.write(end - value.len(), value);

@@ -275,7 +275,7 @@ impl Group {
     }
 
     /// Sends a decision to `groups` once. Recovery makes up for a lost one.
-    pub(super) fn resolve(
+    pub(in crate::group) fn resolve(
         &mut self,
         id: TxnId,
         groups: &BTreeSet<GroupId>,

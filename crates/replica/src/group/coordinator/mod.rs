@@ -301,12 +301,8 @@ impl Group {
         if is_pessimistic {
             requests.iter().for_each(|request| locks.extend(&request.locks()));
         }
-        self.coordinator.last_batch += 1;
         Batch {
-            id: TxnId {
-                client: self.client(TXN_CONNECTION),
-                seq: Seq(self.coordinator.last_batch),
-            },
+            id: self.next_txn_id(),
             lane,
             requests,
             footprint,
@@ -318,6 +314,16 @@ impl Group {
             setback: None,
             was_full: false,
         }
+    }
+
+    fn next_txn_id(&mut self) -> TxnId {
+        self.coordinator.last_batch += 1;
+        TxnId { client: self.client(TXN_CONNECTION), seq: Seq(self.coordinator.last_batch) }
+    }
+
+    /// Returns a transaction that holds only chunks, and never commits.
+    pub(super) fn new_txn(&mut self, home: Slot, node: &Node<'_>) -> Txn {
+        Txn { id: self.next_txn_id(), home, deadline: self.retry_deadline(node) }
     }
 
     /// Returns a client id that only this group's leader uses, and only in this term.

@@ -12,6 +12,7 @@ use kontiki_kv::command::users::{self, Denied, User};
 use kontiki_kv::command::{Parsed, Read};
 use kontiki_kv::{Reply, table};
 
+use crate::RequestLimit;
 use crate::connection::client::ClientState;
 use crate::connection::client::auth::AclContext;
 use crate::connection::error;
@@ -96,9 +97,13 @@ impl Verdict {
     }
 
     /// Replaces denied commands by their errors, and attaches the current rules to scripts. Fails
-    /// if the commands then need more than `entry_bytes` in the log: each script carries its own
+    /// if the commands then need more than `limit` in the log: each script carries its own
     /// copy of the rules.
-    pub(crate) fn enforce(&self, commands: &mut [Parsed], entry_bytes: usize) -> Result<(), Reply> {
+    pub(crate) fn enforce(
+        &self,
+        commands: &mut [Parsed],
+        limit: RequestLimit,
+    ) -> Result<(), Reply> {
         let Some(user) = &self.user else { return Ok(()) };
         let (mut bytes, mut encoded) = (0, Vec::new());
         for (index, command) in commands.iter_mut().enumerate() {
@@ -111,9 +116,9 @@ impl Verdict {
                 write.encode(&mut encoded);
                 bytes += encoded.len();
             }
-            if bytes > entry_bytes {
+            if bytes > limit.bytes {
                 return Err(error(&format!(
-                    "ERR the transaction needs more than entry-bytes-max {entry_bytes} bytes in the log; \
+                    "ERR the transaction needs more than {limit} bytes in the log; \
                      nothing was written"
                 )));
             }

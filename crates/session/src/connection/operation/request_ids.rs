@@ -7,10 +7,11 @@ use kontiki_kv::command::dump::LargeRestore;
 use kontiki_kv::command::run::WriteRun;
 use kontiki_kv::command::{Parsed, Write};
 use kontiki_kv::{Proposal, Reply, WriteRequest};
-use kontiki_types::{ClientId, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, ClusterVersion, LogTime, Seq, Slot};
 
 use crate::connection::error;
-use crate::host::Clock;
+use crate::host::{Clock, Host};
+use crate::request_limit::RequestLimit;
 use crate::types::{RETENTION_MILLIS, SessionWrite};
 
 /// The capacity up to which a connection keeps its encoding buffer.
@@ -21,15 +22,22 @@ const BUFFER_BYTES_KEPT: usize = 4 << 10;
 pub(crate) struct RequestIds {
     client: ClientId,
     sequence: Sequence,
-    /// Maximum encoded size of a write.
+    /// The arguments of [`RequestLimit::new`].
     entry_bytes_max: usize,
+    pub(crate) reply_bytes_max: usize,
     /// The encoding of the write that is being assigned an id. The buffer is reused.
     command: Vec<u8>,
 }
 
 impl RequestIds {
     pub(crate) fn new(client: ClientId, entry_bytes_max: usize) -> Self {
-        Self { client, sequence: Sequence::default(), entry_bytes_max, command: Vec::new() }
+        Self {
+            client,
+            sequence: Sequence::default(),
+            entry_bytes_max,
+            reply_bytes_max: 0,
+            command: Vec::new(),
+        }
     }
 
     pub(crate) fn client(&self) -> ClientId {
@@ -41,11 +49,12 @@ impl RequestIds {
         &mut self,
         write: &Write,
         (slot, after): (Slot, Option<Seq>),
-        clock: &dyn Clock,
+        host: &dyn Host,
     ) -> Result<SessionWrite, Reply> {
-        self.encode(write)?;
+        write.encode(&mut self.command);
+        self.check_size(|| host.routing_table().cluster_version())?;
         let seq = self.sequence.next();
-        Ok(self.session_write((seq, after), retry_deadline(clock), slot))
+        Ok(self.session_write((seq, after), retry_deadline(host), slot))
     }
 
     /// Assigns a request id to a write that has no predecessor.
@@ -53,9 +62,9 @@ impl RequestIds {
         &mut self,
         write: &Write,
         slot: Slot,
-        clock: &dyn Clock,
+        host: &dyn Host,
     ) -> Result<SessionWrite, Reply> {
-        self.assign_after(write, (slot, None), clock)
+        self.assign_after(write, (slot, None), host)
     }
 
     /// Like [`Self::assign`], for the run of these commands.
@@ -63,12 +72,12 @@ impl RequestIds {
         &mut self,
         commands: impl ExactSizeIterator<Item = &'a Parsed>,
         slot: Slot,
-        clock: &dyn Clock,
+        host: &dyn Host,
     ) -> Result<SessionWrite, Reply> {
         WriteRun::encode(commands, &mut self.command);
-        self.check_size()?;
+        self.check_size(|| host.routing_table().cluster_version())?;
         let seq = self.sequence.next();
-        Ok(self.session_write((seq, None), retry_deadline(clock), slot))
+        Ok(self.session_write((seq, None), retry_deadline(host), slot))
     }
 
     /// Reserves a sequence number for [`Self::assign_reserved`].
@@ -84,7 +93,8 @@ impl RequestIds {
         deadline: LogTime,
         slot: Slot,
     ) -> Result<SessionWrite, Reply> {
-        self.encode(write)?;
+        write.encode(&mut self.command);
+        self.check_size(|| ClusterVersion::SECOND)?;
         Ok(self.session_write((seq, None), deadline, slot))
     }
 
@@ -93,18 +103,21 @@ impl RequestIds {
         self.sequence.complete(seq);
     }
 
-    /// Encodes a write for the log. Fails if it exceeds `entry-bytes-max`.
-    fn encode(&mut self, write: &Write) -> Result<(), Reply> {
-        write.encode(&mut self.command);
-        self.check_size()
+    pub(crate) fn limit(&self, version: ClusterVersion) -> RequestLimit {
+        RequestLimit::new(self.entry_bytes_max, self.reply_bytes_max, version)
     }
 
-    fn check_size(&mut self) -> Result<(), Reply> {
-        if self.command.len() > self.entry_bytes_max && !LargeRestore::is_encoded(&self.command) {
+    /// Fails if the encoded write exceeds the limit.
+    #[inline]
+    fn check_size(&mut self, version: impl FnOnce() -> ClusterVersion) -> Result<(), Reply> {
+        if self.command.len() <= self.entry_bytes_max || LargeRestore::is_encoded(&self.command) {
+            return Ok(());
+        }
+        let (bytes, limit) = (self.command.len(), self.limit(version()));
+        if bytes > limit.bytes {
+            self.command = Vec::new();
             return Err(error(&format!(
-                "ERR the command needs {} bytes in the log, more than entry-bytes-max {}",
-                std::mem::take(&mut self.command).len(),
-                self.entry_bytes_max
+                "ERR the command needs {bytes} bytes in the log, more than {limit}"
             )));
         }
         Ok(())

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::{Parsed, Read};
 use kontiki_kv::table::{self, Flag};
+use kontiki_types::ClusterVersion;
 
 use crate::connection::args::parse_command;
 use crate::connection::cluster::slot_map;
@@ -79,7 +80,7 @@ impl Connection {
         if self.multi.push(entry, args, command, self.client.user()) {
             self.client.description_mut().queued += 1;
         }
-        match self.multi.check_limits(self.limits.entry_bytes) {
+        match self.multi.check_limits(self.request_limit(host)) {
             Some(refusal) => self.reject(refusal),
             None => Step::Reply(Reply::Simple("QUEUED")),
         }
@@ -104,7 +105,7 @@ impl Connection {
         let Ok(mut commands) = transaction.commands.into_commands() else {
             return Step::Reply(error("ERR Command not allowed inside a transaction"));
         };
-        if let Err(refusal) = verdict.enforce(&mut commands, self.limits.entry_bytes) {
+        if let Err(refusal) = verdict.enforce(&mut commands, self.request_limit(host)) {
             self.multi.unwatch();
             return Step::Reply(refusal);
         }
@@ -207,9 +208,10 @@ impl Connection {
         self.client.description_mut().queued = -1;
     }
 
-    /// Stores the versions read by a `WATCH`, and returns its reply.
+    /// Stores the versions read by a `WATCH`, and returns its reply. The keys must fit into one entry.
     pub(crate) fn on_watch_reply(&mut self, keys: &[Bytes], reply: Reply) -> Reply {
         let Reply::Array(versions) = reply else { return reply };
-        self.multi.watch(keys, versions, self.limits.entry_bytes).unwrap_or(Reply::Ok)
+        let limit = self.request_ids.limit(ClusterVersion::FIRST);
+        self.multi.watch(keys, versions, limit).unwrap_or(Reply::Ok)
     }
 }

@@ -10,7 +10,7 @@ use crate::connection::args::to_lowercase;
 use crate::connection::peer_calls::with_view;
 use crate::connection::pubsub::deferred::DeferredAction;
 use crate::connection::{Connection, Step, error};
-use crate::host::PubSub;
+use crate::host::{Host, PubSub};
 use crate::subscriptions::{Message, Topic};
 
 impl Connection {
@@ -23,12 +23,18 @@ impl Connection {
         Step::Deferred(DeferredAction::Change(changes))
     }
 
-    pub(crate) fn publish(&self, topic: Topic, channel: &[u8], payload: &[u8]) -> Step {
+    pub(crate) fn publish(
+        &self,
+        topic: Topic,
+        channel: &[u8],
+        payload: &[u8],
+        host: &dyn Host,
+    ) -> Step {
         let bytes = channel.len() + payload.len();
-        if bytes > self.limits.entry_bytes {
+        if bytes > self.limits.entry_bytes && bytes > self.request_limit(host).bytes {
+            let limit = self.request_limit(host);
             return Step::Reply(error(&format!(
-                "ERR the message has {bytes} bytes, more than entry-bytes-max {}",
-                self.limits.entry_bytes
+                "ERR the message has {bytes} bytes, more than {limit}"
             )));
         }
         // Copy, since slices would keep the whole socket buffer alive.
