@@ -287,7 +287,8 @@ sections! {
         /// order sent, like one Redis. `slot` keeps it only within each slot, like Redis Cluster,
         /// so that the groups of a sharded store take a bulk load independently.
         pipeline_order: PipelineOrder = PipelineOrder::Connection, "\"connection\"";
-        /// Maximum size of one write in the Raft log.
+        /// Maximum size of one write before cluster version 6. From then on, a write may be as large
+        /// as this or as a reply ([details](../reference/limits.md#longer-strings)).
         entry_bytes_max: Size = mib(8), "\"8MiB\"";
         /// Maximum time that a command waits for a quorum.
         request_timeout: Duration = Duration::from_secs(5), "\"5s\"";

@@ -9,7 +9,9 @@ use kontiki_kv::{EventFlags, Limit};
 use kontiki_net::{ClientCertificates, Limits, LiveSecurity, PeerConfig, Security};
 use kontiki_raft::{Config, Lease};
 use kontiki_replica::host::PipelineOrder;
-use kontiki_replica::{ConnectionLimits, CrossSlot, GroupConfig, Redirect, RedisMode};
+use kontiki_replica::{
+    ConnectionLimits, CrossSlot, GroupConfig, Redirect, RedisMode, RequestLimit,
+};
 use kontiki_resp::RequestLimits;
 use kontiki_types::{ClusterVersion, Incarnation, Member, NodeId, ReplicaId};
 
@@ -366,6 +368,10 @@ impl LiveSettings {
         self.tcp_keepalive_seconds.store(seconds, Ordering::Relaxed);
     }
 
+    pub(crate) fn request_limit(&self, version: ClusterVersion) -> RequestLimit {
+        RequestLimit::new(self.entry_bytes_max, self.output_bytes_max, version)
+    }
+
     pub(crate) fn entry_bytes_max(&self) -> usize {
         self.entry_bytes_max
     }
@@ -374,14 +380,17 @@ impl LiveSettings {
         ConnectionLimits { pipeline: self.pipeline_max, entry_bytes: self.entry_bytes_max }
     }
 
-    /// Returns the parser's limits. They exceed the entry size, so that an oversized write gets the
-    /// error that names the entry limit. A request also fits the longest reply to `DUMP`, and a key.
+    /// Returns the parser's limits. They exceed the request limit, so that an oversized write gets the
+    /// error that names it. A request also fits the longest reply to `DUMP`, and a key.
     pub(crate) fn request_limits(&self) -> RequestLimits {
-        let bulk_bytes_max = self.entry_bytes_max.saturating_mul(2);
+        let default = RequestLimits::default().request_bytes_max;
+        let bulk_bytes_max = self.entry_bytes_max.saturating_mul(2).max(default);
         RequestLimits {
             bulk_bytes_max,
-            request_bytes_max: bulk_bytes_max
-                .saturating_mul(4)
+            request_bytes_max: self
+                .entry_bytes_max
+                .saturating_mul(8)
+                .max(default)
                 .max(self.output_bytes_max.saturating_add(128 << 10)),
             ..RequestLimits::default()
         }

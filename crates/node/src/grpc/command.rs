@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use kontiki_kv::command::{Parsed, scripts};
+use kontiki_kv::command::{MAX_VALUE_BYTES, Parsed, scripts};
 use kontiki_kv::{Reply, hash64, table};
 use kontiki_net::proto::{
     CommandReplies, CommandReply, CommandRequest, CommandResponse, command_reply,
@@ -13,10 +13,6 @@ use tonic::Status;
 
 use crate::audit::Actor;
 use crate::grpc::service::{KvService, error_reply_status, invalid, unexpected};
-
-/// The maximum size of a read's reply. That of a write may be the only copy of popped elements, so
-/// only the write's budget bounds it.
-const REPLY_BYTES_MAX: usize = 8 << 20;
 
 impl KvService {
     /// Executes a command.
@@ -48,10 +44,12 @@ impl KvService {
         if let Reply::Error(line) = &reply {
             return Err(invalid(&String::from_utf8_lossy(line)));
         }
+        // A write's reply may be the only copy of popped elements, so only its budget bounds it.
+        let bytes_max = self.0.local.settings.output_bytes_max.max(MAX_VALUE_BYTES);
         let bytes = reply_bytes(&reply);
-        if is_read && bytes > REPLY_BYTES_MAX {
+        if is_read && bytes > bytes_max {
             let message = format!(
-                "the reply has {bytes} bytes, which exceeds the limit of {REPLY_BYTES_MAX}: \
+                "the reply has {bytes} bytes, which exceeds the limit of {bytes_max}: \
                  request a smaller range"
             );
             return Err(Failure::not_applied(FailureCode::TooLarge, message).into());

@@ -7,7 +7,7 @@ use kontiki_driver::{Call, Completion, answer_to_reply, to_net_failure};
 use kontiki_kv::command::import::{ImportFence, is_import};
 use kontiki_kv::command::keys::{Del, Exists};
 use kontiki_kv::command::strings::Append;
-use kontiki_kv::command::{Parsed, Read, Write};
+use kontiki_kv::command::{MAX_VALUE_BYTES, Parsed, Read, Write};
 use kontiki_kv::{Proposal, Reply, RequestId, WriteRequest, check_client_key, check_existing_key};
 use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::{self, op};
@@ -121,12 +121,9 @@ impl KvService {
         }
         let mut command = Vec::new();
         write.encode(&mut command);
-        let max = self.0.local.settings.entry_bytes_max();
-        if command.len() > max.saturating_add(load::allowance(&write)) {
-            let message = format!(
-                "the write has {} bytes, which exceeds entry-bytes-max ({max})",
-                command.len()
-            );
+        if command.len() > self.request_bytes_max().saturating_add(load::allowance(&write)) {
+            let (bytes, limit) = (command.len(), self.0.local.request_limit());
+            let message = format!("the write has {bytes} bytes, which exceeds {limit}");
             return Err(NetFailure::not_applied(FailureCode::TooLarge, message).into());
         }
         let routing = self.0.local.routing_table();
@@ -161,6 +158,14 @@ impl KvService {
         };
         let proposal = Proposal::write(LogTime(0), request).to_bytes();
         self.ask(to, Ask::Write(SessionWrite { client, seq, proposal })).await
+    }
+
+    /// Returns the limit on a write. A margin lets a backup restore the longest string that a Redis
+    /// client can set, since a load takes more bytes in the log.
+    fn request_bytes_max(&self) -> usize {
+        const MARGIN_BYTES: usize = 1 << 10;
+        let limit = self.0.local.request_limit().bytes;
+        limit + if limit > self.0.local.settings.entry_bytes_max() { MARGIN_BYTES } else { 0 }
     }
 
     /// Fails during the restore at bootstrap, which itself uses only stored keys.
@@ -201,7 +206,7 @@ impl Kv for KvService {
         Ok(Response::new(proto::OpenSessionResponse {
             log_time_ms: self.now(),
             retention_ms: RETENTION_MILLIS,
-            entry_bytes_max: self.0.local.settings.entry_bytes_max() as u64,
+            entry_bytes_max: self.request_bytes_max() as u64,
         }))
     }
 
@@ -229,7 +234,13 @@ impl Kv for KvService {
         self.check_loaded()?;
         let proto::SetRequest { session, key, value } = request.into_inner();
         check_client_key(&key).map_err(error_reply_status)?;
-        let commands = vec![Parsed::Write(set(key.clone(), value, 0)), read_version(key)];
+        // Reading the value back would store it again, in the completion record. Older releases do,
+        // and a retry through one of them must log the same command.
+        let version = match value.len() > MAX_VALUE_BYTES {
+            true => Parsed::Read(Read::Versions { keys: vec![key.clone()] }),
+            false => read_version(key.clone()),
+        };
+        let commands = vec![Parsed::Write(set(key, value, 0)), version];
         let mut replies =
             self.transaction(session, None, Vec::new(), commands).await?.unwrap_or_default();
         let (_, version) = parse_versioned(replies.pop().unwrap_or(Reply::Nil));

@@ -291,7 +291,7 @@ impl Runner {
         });
         limits.borrow_mut().begin_batch(pace, time_left);
         let state = GroupState { groups, is_full, is_quick: pace != Pace::Slow };
-        let bytes_max = self.node.local.settings.entry_bytes_max();
+        let bytes_max = self.node.local.request_limit().bytes;
         let mut execution =
             engine.batch(|engine| execute_batch(&state, engine, log_time, bytes_max, writes));
         let trace = limits.borrow_mut().trace.take();

@@ -64,7 +64,7 @@ fn immutable_settings(node: &Shared) -> Vec<Setting> {
         setting("port", &node.control.addresses.resp.port().to_string(), NUMBER),
         setting(
             "proto-max-bulk-len",
-            &node.local.settings.entry_bytes_max().to_string(),
+            &node.local.request_limit().bytes.to_string(),
             ValueType::Memory,
         ),
         setting("replicaof", "", ValueType::Text),

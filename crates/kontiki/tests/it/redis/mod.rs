@@ -11,6 +11,7 @@ mod cross_group;
 mod disconnects;
 mod functions;
 mod http_requests;
+mod large_values;
 mod later_commands;
 mod long_writes;
 mod maxmemory;
