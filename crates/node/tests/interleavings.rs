@@ -55,13 +55,12 @@ fn semaphore_grants_in_fifo_order() {
         let pool = Pool::new(10);
         let [mut first, second, third] = [8, 5, 1].map(|amount| request(&pool, amount));
         // There is enough capacity for the third, but another request is ahead.
-        assert!(second.is_pending() && third.is_pending() && pool.has_waiters());
+        assert!(second.is_pending() && third.is_pending());
         first.shrink(5);
         let second = granted(second);
         assert_eq!((first.amount(), second.amount()), (5, 5));
         thread::spawn(move || drop(first));
         assert_eq!(granted(third).amount(), 1);
-        assert!(!pool.has_waiters());
     });
 }
 

@@ -1,4 +1,4 @@
-//! Client backpressure: bounds the bytes in flight at a node by pausing socket reads.
+//! Congestion control for writes: bounds the bytes in flight at a node by pausing socket reads.
 //!
 //! Each connection has a small private allowance, so small requests never wait behind large ones.
 //! Anything beyond it is taken from a node-wide pool. A connection that needs more than the pool
@@ -10,7 +10,6 @@
 //! the queueing delay well below the request timeout.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -28,26 +27,12 @@ const WRITES_BYTES_MIN: usize = 256 << 10;
 /// The latency target. Slower writes shrink the pool, and writes under half of it grow the pool.
 const LATENCY_TARGET: Duration = Duration::from_millis(200);
 
-/// The unread reply bytes at which a connection stops being read, unless it holds a large-output
-/// permit.
-const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
-
-/// The same threshold while the node's total of unread replies is high.
-const OUTPUT_PAUSE_BYTES_MIN: usize = 64 << 10;
-
 /// A node's flow control state.
 pub(crate) struct FlowControl {
     /// The pool of in-flight write bytes.
     writes: Arc<Pool>,
     writes_max: usize,
     pool_size: Mutex<PoolSize>,
-    /// One permit for each connection that may exceed [`FlowControl::output_pause`] unread bytes.
-    large_outputs: Arc<Pool>,
-    output_max: usize,
-    /// The unread reply bytes of all connections. Above `unread_max`, each connection gets only the
-    /// minimum allowance.
-    unread: AtomicUsize,
-    unread_max: usize,
 }
 
 /// The adaptive size of the write pool.
@@ -59,19 +44,13 @@ struct PoolSize {
 
 impl FlowControl {
     /// Creates the flow control state. `writes_max` limits the in-flight write bytes of all
-    /// connections, `output_max` limits one connection's unread replies, and `outputs` is the
-    /// memory budget for all unread replies.
-    pub(crate) fn new(writes_max: usize, output_max: usize, outputs: u64) -> Self {
-        let outputs = usize::try_from(outputs).unwrap_or(usize::MAX);
+    /// connections.
+    pub(crate) fn new(writes_max: usize) -> Self {
         let limit = WRITES_BYTES_MIN.min(writes_max);
         Self {
             writes: Pool::new(limit),
             writes_max,
             pool_size: Mutex::new(PoolSize { limit, decreased_at: Instant(0) }),
-            large_outputs: Pool::new((outputs / output_max.max(1)).max(1)),
-            output_max,
-            unread: AtomicUsize::new(0),
-            unread_max: outputs / 4,
         }
     }
 
@@ -89,29 +68,6 @@ impl FlowControl {
         if size.limit != before {
             self.writes.set_limit(size.limit);
         }
-    }
-
-    /// Returns the unread reply bytes at which a connection without a large-output permit stops
-    /// being read.
-    pub(crate) fn output_pause(&self) -> usize {
-        let is_high = self.unread.load(Ordering::Relaxed) > self.unread_max;
-        let pause = if is_high { OUTPUT_PAUSE_BYTES_MIN } else { OUTPUT_PAUSE_BYTES };
-        pause.min(self.output_max)
-    }
-
-    /// Returns the hard limit on a connection's unread reply bytes.
-    pub(crate) fn output_max(&self) -> usize {
-        self.output_max
-    }
-
-    /// Records that a connection's unread reply bytes changed from `before` to `after`.
-    pub(crate) fn unread_changed(&self, before: usize, after: usize) {
-        self.unread.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
-    }
-
-    /// Returns the pool of large-output permits.
-    pub(crate) fn large_outputs(&self) -> &Arc<Pool> {
-        &self.large_outputs
     }
 }
 
@@ -227,7 +183,7 @@ mod tests {
 
     #[tokio::test]
     async fn large_writes_queue_and_small_writes_bypass() {
-        let flow = FlowControl::new(1 << 20, 1 << 20, 1 << 20);
+        let flow = FlowControl::new(1 << 20);
         let now = Instant(1_000_000);
         let (mut first, mut second) = (WriteTracker::default(), WriteTracker::default());
         for ticket in 0..3 {
@@ -256,7 +212,7 @@ mod tests {
 
     #[test]
     fn write_pool_adapts_to_latency() {
-        let flow = FlowControl::new(8 << 20, 1 << 20, 1 << 20);
+        let flow = FlowControl::new(8 << 20);
         let limit = || flow.pool_size.lock().expect("no panic").limit;
         let at = |millis: u64| Instant(millis * 1000);
         for step in 0..100 {
@@ -270,15 +226,5 @@ mod tests {
             flow.record_latency(1 << 20, at(step * 1000), at(step * 1000 + 900));
         }
         assert_eq!(limit(), WRITES_BYTES_MIN);
-    }
-
-    #[test]
-    fn high_unread_total_lowers_allowance() {
-        let flow = FlowControl::new(1 << 20, 8 << 20, 16 << 20);
-        assert_eq!(flow.output_pause(), OUTPUT_PAUSE_BYTES);
-        flow.unread_changed(0, 5 << 20);
-        assert_eq!(flow.output_pause(), OUTPUT_PAUSE_BYTES_MIN);
-        flow.unread_changed(5 << 20, 1 << 20);
-        assert_eq!(flow.output_pause(), OUTPUT_PAUSE_BYTES);
     }
 }

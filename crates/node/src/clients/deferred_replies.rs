@@ -16,7 +16,7 @@ use kontiki_kv::command::Read;
 use kontiki_replica::{Ask, Request};
 use kontiki_types::SlidingMap;
 
-use super::memory::SMALL_BYTES;
+use super::ledger::SMALL_BYTES;
 
 /// Bytes of replies that are fetched at a time.
 const FETCH_BYTES: usize = 8 << 20;

@@ -1,129 +1,150 @@
-//! The node-wide total of the requests and replies that Redis connections hold.
-//!
-//! Small ones always proceed. A large request is read, and a large reply accepted, only while there
-//! is room. If anybody has to wait, the clients that hold memory without making progress are
-//! disconnected.
+//! The node's [`Ledger`], shared between threads, and each connection's account in it.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::runtime::clock;
+use tokio::sync::Notify;
 
-/// The size below which a request or a reply never waits.
-pub(crate) const SMALL_BYTES: usize = 16 << 10;
+use super::ledger::{Ledger, Need, Purpose};
 
-/// The size up to which a reply may exceed the limit by a quarter, so that it passes larger ones.
-const MEDIUM_BYTES: usize = 1 << 20;
+/// A connection in the ledger's queue.
+#[derive(Clone, Default)]
+pub(crate) struct Waiter(Arc<WaiterState>);
 
-/// The interval at which a waiting connection checks for room.
-pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(25);
-
-/// The time without progress after which a client loses its memory to those that wait.
-pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The use of some memory.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Purpose {
-    Input,
-    /// Replies that are being fetched, or are not encoded yet.
-    Answers,
-    /// Encoded bytes that a client has not read.
-    Output,
+#[derive(Default)]
+struct WaiterState {
+    /// A bit for each [class](Need::class) in which it was refused, and has not been woken since.
+    asleep: AtomicU8,
+    woken: Notify,
 }
 
-#[derive(Debug)]
+impl PartialEq for Waiter {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
 pub(crate) struct ClientMemory {
-    limit: usize,
-    /// The bytes in use, by purpose.
-    used: [AtomicUsize; 3],
-    /// The time until which somebody counts as waiting.
-    contended_until: AtomicU64,
+    ledger: Mutex<Ledger<Waiter>>,
+    /// A copy of [`Ledger::allowance`], which is checked for every command.
+    allowance: AtomicUsize,
 }
 
 impl ClientMemory {
-    pub(crate) fn new(limit: usize) -> Arc<Self> {
-        Arc::new(Self { limit, used: Default::default(), contended_until: AtomicU64::new(0) })
+    pub(crate) fn new(capacity: usize, output_max: usize) -> Arc<Self> {
+        let ledger = Ledger::new(capacity, output_max);
+        Arc::new(Self { allowance: ledger.allowance().into(), ledger: Mutex::new(ledger) })
     }
 
-    fn total(&self) -> usize {
-        self.used.iter().map(|used| used.load(Relaxed)).sum()
+    pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger<Waiter>> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn admits(&self, has_room: bool) -> bool {
-        if !has_room {
-            self.contended_until.store((clock::now() + Duration::from_secs(1)).0, Relaxed);
+    pub(crate) fn allowance(&self) -> usize {
+        self.allowance.load(Relaxed)
+    }
+
+    /// Changes the ledger, and wakes the connections that may then proceed.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Ledger<Waiter>) -> T) -> T {
+        let mut ledger = self.ledger();
+        let result = change(&mut ledger);
+        self.allowance.store(ledger.allowance(), Relaxed);
+        for (Waiter(waiter), need) in ledger.admissible() {
+            let bit = 1 << need.class();
+            if waiter.asleep.fetch_and(!bit, Relaxed) & bit != 0 {
+                waiter.woken.notify_one();
+            }
         }
-        has_room
-    }
-
-    /// Returns whether a large request may be read. Unread replies cannot take all the room.
-    pub(crate) fn admits_request(&self) -> bool {
-        let input = self.used[Purpose::Input as usize].load(Relaxed);
-        self.admits(input < self.limit / 8 || self.total() < self.limit / 4 * 3)
-    }
-
-    /// Returns whether a client that has not authenticated may send a large request.
-    pub(crate) fn admits_anonymous_request(&self) -> bool {
-        self.total() < self.limit / 4
-    }
-
-    /// Returns whether there is room for a reply. Requests are freed only by their replies, so they
-    /// cannot take all of it.
-    #[inline]
-    pub(crate) fn admits_reply(&self, bytes: usize) -> bool {
-        bytes < SMALL_BYTES || {
-            let [input, answers, output] = self.used.each_ref().map(|used| used.load(Relaxed));
-            let reserve = if bytes <= MEDIUM_BYTES { self.limit / 4 } else { 0 };
-            self.admits(input.min(self.limit / 4 * 3) + answers + output < self.limit + reserve)
-        }
-    }
-
-    /// Returns whether stalled clients must be disconnected.
-    pub(crate) fn is_contended(&self) -> bool {
-        self.is_overloaded() || clock::now().0 < self.contended_until.load(Relaxed)
-    }
-
-    /// Returns whether unread output alone exceeds the limit. Pushes cannot wait, and so cause that.
-    pub(crate) fn is_overloaded(&self) -> bool {
-        self.used[Purpose::Output as usize].load(Relaxed) > self.limit
-    }
-
-    /// Returns whether no backlog may stay, since small replies have piled up far beyond the limit.
-    pub(crate) fn is_exhausted(&self) -> bool {
-        self.used[Purpose::Output as usize].load(Relaxed) > self.limit / 2 * 3
-    }
-
-    pub(crate) fn charge(self: &Arc<Self>, purpose: Purpose) -> Charge {
-        Charge { memory: Arc::clone(self), purpose, bytes: 0 }
+        result
     }
 }
 
-/// A part of the total, returned on drop.
-#[derive(Debug)]
-pub(crate) struct Charge {
+/// One connection's charges and places in the queue, released on drop. The connection's task and its
+/// outbox use different purposes.
+pub(crate) struct Account {
     pub(crate) memory: Arc<ClientMemory>,
-    purpose: Purpose,
-    bytes: usize,
+    /// The bytes charged, by purpose.
+    charged: [AtomicUsize; 3],
+    /// A bit for each [class](Need::class) in which the connection is queued.
+    queued: AtomicU8,
+    waiter: Waiter,
 }
 
-impl Charge {
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+impl Account {
+    pub(crate) fn new(memory: Arc<ClientMemory>) -> Self {
+        Self { memory, charged: Default::default(), queued: 0.into(), waiter: Waiter::default() }
+    }
+
+    /// Sets a charge, without admission.
+    #[inline]
+    pub(crate) fn set(&self, purpose: Purpose, bytes: usize) {
+        if self.charged[purpose as usize].load(Relaxed) != bytes {
+            self.memory.update(|ledger| self.charge(ledger, purpose, bytes));
+        }
+    }
+
+    fn charge(&self, ledger: &mut Ledger<Waiter>, purpose: Purpose, bytes: usize) {
+        ledger.charge(purpose, self.charged[purpose as usize].swap(bytes, Relaxed), bytes);
+    }
+
+    /// Sets a charge if `need` is admitted now. Returns whether it is.
+    pub(crate) fn try_acquire(&self, need: Need, (purpose, bytes): (Purpose, usize)) -> bool {
+        self.memory.update(|ledger| {
+            let is_admitted = ledger.admits(&self.waiter, need);
+            is_admitted.then(|| self.charge(ledger, purpose, bytes)).is_some()
+        })
+    }
+
+    /// Requests admission, and on success sets a charge in the same step. Otherwise the connection
+    /// awaits [`Account::woken`] and asks again, or withdraws.
+    pub(crate) fn acquire(&self, need: Need, charge: Option<(Purpose, usize)>) -> bool {
+        let bit = 1 << need.class();
+        self.memory.update(|ledger| {
+            let is_admitted = ledger.request(&self.waiter, need);
+            if !is_admitted {
+                self.waiter.0.asleep.fetch_or(bit, Relaxed);
+            } else if let Some((purpose, bytes)) = charge {
+                self.charge(ledger, purpose, bytes);
+            }
+            match is_admitted && need != Need::Turn {
+                true => self.queued.fetch_and(!bit, Relaxed),
+                false => self.queued.fetch_or(bit, Relaxed),
+            };
+            is_admitted
+        })
+    }
+
+    /// Leaves the queue of `need`'s class, or ends a turn.
+    #[inline]
+    pub(crate) fn withdraw(&self, need: Need) {
+        self.withdraw_class(need.class());
     }
 
     #[inline]
-    pub(crate) fn set(&mut self, bytes: usize) {
-        if bytes != self.bytes {
-            self.memory.used[self.purpose as usize]
-                .fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
-            self.bytes = bytes;
+    fn withdraw_class(&self, class: usize) {
+        if self.queued.load(Relaxed) & 1 << class != 0 {
+            self.queued.fetch_and(!(1 << class), Relaxed);
+            self.memory.update(|ledger| ledger.withdraw(&self.waiter, class));
         }
+    }
+
+    /// Returns whether the connection waits or has a turn.
+    #[inline]
+    pub(crate) fn is_queued(&self) -> bool {
+        self.queued.load(Relaxed) != 0
+    }
+
+    /// Waits until a refused request may succeed. Cancel safe.
+    pub(crate) async fn woken(&self) {
+        self.waiter.0.woken.notified().await;
     }
 }
 
-impl Drop for Charge {
+impl Drop for Account {
     fn drop(&mut self) {
-        self.set(0);
+        (0..4).for_each(|class| self.withdraw_class(class));
+        for purpose in [Purpose::Input, Purpose::Answers, Purpose::Output] {
+            self.set(purpose, 0);
+        }
     }
 }

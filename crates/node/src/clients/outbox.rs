@@ -15,7 +15,8 @@ use kontiki_types::Instant;
 use tokio::sync::Notify;
 use tokio::task::coop;
 
-use super::memory::{Charge, ClientMemory, Purpose, SMALL_BYTES};
+use super::ledger::{Need, Purpose, SMALL_BYTES};
+use super::memory::{Account, ClientMemory};
 use crate::clients::gauges::Gauges;
 use crate::clients::output_limits::OutputLimit;
 use crate::runtime::clock;
@@ -32,6 +33,8 @@ pub(crate) struct Outbox {
     is_signalled: AtomicBool,
     /// The node-wide count of full outboxes.
     full_count: Arc<AtomicUsize>,
+    /// The connection's memory. The outbox charges it for the large answers.
+    pub(crate) account: Arc<Account>,
     /// The connection's `CLIENT LIST` statistics.
     pub(crate) gauges: Gauges,
     /// Notified by `CLIENT KILL`. Clients of the Sentinel port await this, and ignore
@@ -58,10 +61,10 @@ struct OutboxState {
     message_bytes: usize,
     /// The time at which unread output first exceeded the soft limit.
     over_soft_limit_since: Option<Instant>,
-    /// The charge for the large answers.
-    charge: Charge,
+    /// The size of the large answers.
+    large_bytes: usize,
     /// The room for discarded replies that are being fetched again.
-    reserved: Charge,
+    reserved: usize,
     /// The total size of `answers`.
     bytes: usize,
     /// The time at which the oldest answer was queued.
@@ -94,11 +97,14 @@ pub(crate) struct Drained {
 
 impl OutboxState {
     /// Charges a large answer, if there is room for it.
-    fn charge_answer(&mut self, bytes: usize) -> bool {
-        let fits = self.reserved.bytes() > 0 || self.charge.memory.admits_reply(bytes);
+    fn charge_answer(&mut self, bytes: usize, account: &Account) -> bool {
+        let (large_bytes, reserved) =
+            (self.large_bytes + bytes, self.reserved.saturating_sub(bytes));
+        let fits = self.reserved > 0
+            || account.try_acquire(Need::Reply(bytes), (Purpose::Answers, large_bytes));
         if fits {
-            self.reserved.set(self.reserved.bytes().saturating_sub(bytes));
-            self.charge.set(self.charge.bytes() + bytes);
+            (self.large_bytes, self.reserved) = (large_bytes, reserved);
+            account.set(Purpose::Answers, large_bytes + reserved);
         }
         fits
     }
@@ -118,8 +124,8 @@ impl Outbox {
             monitor_output: Vec::new(),
             message_bytes: 0,
             over_soft_limit_since: None,
-            charge: memory.charge(Purpose::Answers),
-            reserved: memory.charge(Purpose::Answers),
+            large_bytes: 0,
+            reserved: 0,
             bytes: 0,
             oldest_at: None,
             killed: false,
@@ -135,6 +141,7 @@ impl Outbox {
             client_kill: Notify::new(),
             is_signalled: AtomicBool::new(false),
             full_count,
+            account: Arc::new(Account::new(Arc::clone(memory))),
             gauges: Gauges::default(),
         }
     }
@@ -174,8 +181,8 @@ impl Outbox {
             return;
         }
         let delivery = if state.bytes.saturating_add(bytes) > bytes_max
-            && state.reserved.bytes() < bytes_max
-            || bytes >= SMALL_BYTES && !state.charge_answer(bytes)
+            && state.reserved < bytes_max
+            || bytes >= SMALL_BYTES && !state.charge_answer(bytes, &self.account)
         {
             Delivery::Discarded(bytes)
         } else {
@@ -193,7 +200,9 @@ impl Outbox {
 
     /// Reserves room for the next large answers. Reserving the whole limit admits one of any size.
     pub(crate) fn reserve(&self, bytes: usize) {
-        self.lock().reserved.set(bytes);
+        let mut state = self.lock();
+        state.reserved = bytes;
+        self.account.set(Purpose::Answers, state.large_bytes + bytes);
     }
 
     /// Queues a pub/sub message. Returns `false` if this exceeds the output limit, which closes the
@@ -292,8 +301,8 @@ impl Outbox {
         std::mem::swap(messages, &mut state.messages);
         // These messages count as unread until the connection's task reports a new number.
         state.unread += std::mem::take(&mut state.message_bytes);
-        state.bytes = 0;
-        state.charge.set(0);
+        (state.bytes, state.large_bytes) = (0, 0);
+        self.account.set(Purpose::Answers, state.reserved);
         if state.is_full {
             self.update_full_count(&mut state);
         }
@@ -366,7 +375,7 @@ mod tests {
     #[test]
     fn oversized_reply_is_discarded() {
         let (outbox, mut answers) =
-            (Outbox::new(Arc::default(), &ClientMemory::new(1 << 30)), Vec::new());
+            (Outbox::new(Arc::default(), &ClientMemory::new(1 << 30, 1 << 20)), Vec::new());
         outbox.push_answer(1, bulk(600), 1000);
         outbox.push_answer(2, bulk(2000), 1000);
         outbox.push_answer(3, bulk(400), 1000);
@@ -386,8 +395,10 @@ mod tests {
                 self.0.fetch_add(1, Ordering::Relaxed);
             }
         }
-        let (outbox, wakeups) =
-            (Outbox::new(Arc::default(), &ClientMemory::new(1 << 30)), Arc::new(Wakeups(0.into())));
+        let (outbox, wakeups) = (
+            Outbox::new(Arc::default(), &ClientMemory::new(1 << 30, 1 << 20)),
+            Arc::new(Wakeups(0.into())),
+        );
         outbox.wake();
         outbox.set_waker(Arc::clone(&wakeups).into());
         assert!(outbox.is_signalled(), "a signal from before the registration is kept");
@@ -407,8 +418,8 @@ mod tests {
     fn counts_full_outboxes() {
         let full_count = Arc::new(AtomicUsize::new(0));
         let (first, second) = (
-            Outbox::new(Arc::clone(&full_count), &ClientMemory::new(1 << 30)),
-            Outbox::new(Arc::clone(&full_count), &ClientMemory::new(1 << 30)),
+            Outbox::new(Arc::clone(&full_count), &ClientMemory::new(1 << 30, 1 << 20)),
+            Outbox::new(Arc::clone(&full_count), &ClientMemory::new(1 << 30, 1 << 20)),
         );
         first.push_answer(1, bulk(2 << 20), 8 << 20);
         second.push_answer(1, bulk(2 << 20), 8 << 20);

@@ -40,7 +40,7 @@ pub(crate) struct ClientSummary {
 
 /// All open connections of a node.
 pub(crate) struct Registry {
-    pub(crate) memory: Arc<ClientMemory>,
+    memory: Arc<ClientMemory>,
     pub(crate) chunks: Arc<SharedChunks>,
     /// The limit on the queued answers of one connection, in bytes.
     output_bytes_max: usize,
@@ -63,7 +63,7 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn new(output_bytes_max: usize, client_bytes_max: usize) -> Self {
-        let memory = ClientMemory::new(client_bytes_max);
+        let memory = ClientMemory::new(client_bytes_max, output_bytes_max);
         Self {
             chunks: SharedChunks::new(Arc::clone(&memory)),
             memory,

@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use bytes::Bytes;
 use kontiki_kv::hash64;
 
-use super::memory::{Charge, ClientMemory, Purpose};
+use super::ledger::Purpose;
+use super::memory::ClientMemory;
 
 /// The length of the samples that make up a fingerprint.
 const SAMPLE_BYTES: usize = 512;
@@ -24,7 +25,6 @@ struct Chunk {
     bytes: Bytes,
     fingerprint: u64,
     table: Arc<SharedChunks>,
-    _charge: Charge,
 }
 
 struct Handle(Arc<Chunk>);
@@ -44,10 +44,8 @@ impl SharedChunks {
         let fingerprint = samples.fold(bytes.len() as u64, hash64);
         let known = self.lock().get(&fingerprint).and_then(Weak::upgrade);
         let chunk = known.filter(|known| known.bytes == bytes).unwrap_or_else(|| {
-            let mut charge = self.memory.charge(Purpose::Output);
-            charge.set(bytes.len());
-            let chunk =
-                Arc::new(Chunk { bytes, fingerprint, table: Arc::clone(self), _charge: charge });
+            self.memory.update(|ledger| ledger.charge(Purpose::Output, 0, bytes.len()));
+            let chunk = Arc::new(Chunk { bytes, fingerprint, table: Arc::clone(self) });
             self.lock().insert(fingerprint, Arc::downgrade(&chunk));
             chunk
         });
@@ -63,6 +61,7 @@ impl AsRef<[u8]> for Handle {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
+        self.table.memory.update(|ledger| ledger.charge(Purpose::Output, self.bytes.len(), 0));
         let mut table = self.table.lock();
         if table.get(&self.fingerprint).is_some_and(|chunk| chunk.strong_count() == 0) {
             table.remove(&self.fingerprint);
@@ -76,14 +75,15 @@ mod tests {
 
     #[test]
     fn only_equal_chunks_are_shared() {
-        let chunks = SharedChunks::new(ClientMemory::new(150_000));
+        let chunks = SharedChunks::new(ClientMemory::new(600_000, 150_000));
+        let is_low = || chunks.memory.ledger().admits_anonymous();
         let mut bytes = vec![1; 100_000];
         let equal = [(); 3].map(|()| chunks.share(bytes.clone().into()));
-        assert!(!chunks.memory.is_overloaded());
+        assert!(is_low());
         bytes[SAMPLE_BYTES] = 2;
         let other = chunks.share(bytes.clone().into());
-        assert!(other == bytes && chunks.memory.is_overloaded());
+        assert!(other == bytes && !is_low());
         drop((equal, other));
-        assert!(chunks.lock().is_empty() && chunks.memory.admits_anonymous_request());
+        assert!(chunks.lock().is_empty() && is_low());
     }
 }

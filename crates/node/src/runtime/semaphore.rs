@@ -32,11 +32,6 @@ impl Pool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether any request is waiting.
-    pub(crate) fn has_waiters(&self) -> bool {
-        self.lock().queue.iter().any(|(_, waiter)| !waiter.is_closed())
-    }
-
     pub(crate) fn set_limit(self: &Arc<Self>, limit: usize) {
         self.lock().limit = limit;
         self.release(0);

@@ -8,12 +8,10 @@ use kontiki_replica::{ClusterView, QueueBudget, Tracking};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::clients::backpressure::FlowControl;
-use crate::clients::large_requests::RequestBudget;
 use crate::clients::monitors::Monitors;
 use crate::clients::output_limits::OutputLimits;
 use crate::clients::pause::Pauses;
 use crate::clients::publish_counts::PublishCounts;
-use crate::clients::read_ahead::ReadAheadBudget;
 use crate::clients::users::UserCache;
 use crate::config::memory::Budgets;
 use crate::config::settings::LiveSettings;
@@ -22,9 +20,6 @@ use crate::runtime::clock;
 
 /// The tracking table gets 1/`TRACKING_SHARE` of the connection memory.
 const TRACKING_SHARE: usize = 8;
-
-/// Input behind blocked commands gets 1/`READ_AHEAD_SHARE` of the connection memory.
-const READ_AHEAD_SHARE: usize = 2;
 
 /// Subscriptions may use `SUBSCRIPTION_FACTOR` times as much as transactions. A server that fans out
 /// messages has one or more for each of its users.
@@ -99,33 +94,21 @@ impl ClientServices {
 pub(crate) struct ConnectionBudgets {
     /// The permit for `SYNC`. Each download holds a whole value in memory.
     pub(crate) rdb_downloads: Semaphore,
-    /// Flow control for in-flight writes and unread replies.
-    pub(crate) flow: Arc<FlowControl>,
+    /// Flow control for in-flight writes.
+    pub(crate) flow: FlowControl,
     /// The memory budget for all connections' queued transactions and watched keys.
     pub(crate) transactions: QueueBudget,
     /// The memory budget for all connections' subscriptions and tracking prefixes.
     pub(crate) subscriptions: QueueBudget,
-    /// The memory budget for incomplete requests.
-    pub(crate) large_requests: RequestBudget,
-    /// The memory budget for input behind blocked commands.
-    pub(crate) read_ahead: Arc<ReadAheadBudget>,
 }
 
 impl ConnectionBudgets {
     pub(super) fn new(settings: &LiveSettings, budgets: &Budgets) -> Self {
-        let connections = usize::try_from(budgets.connections).unwrap_or(usize::MAX);
-        let transactions = transaction_bytes(settings, budgets);
         Self {
             rdb_downloads: Semaphore::new(1),
-            flow: Arc::new(FlowControl::new(
-                settings.writes_bytes_max,
-                settings.output_bytes_max,
-                budgets.connections,
-            )),
-            transactions: QueueBudget::new(transactions),
+            flow: FlowControl::new(settings.writes_bytes_max),
+            transactions: QueueBudget::new(transaction_bytes(settings, budgets)),
             subscriptions: QueueBudget::new(subscription_bytes(settings, budgets)),
-            large_requests: RequestBudget::new(transactions),
-            read_ahead: Arc::new(ReadAheadBudget::new(connections / READ_AHEAD_SHARE)),
         }
     }
 }

@@ -11,7 +11,7 @@ use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::membership::AutoGroups;
 use kontiki_replica::{
-    Answer, Ask, Caller, Coordination, Failure, RedisMode, RoutingTable, Target,
+    Answer, Ask, Caller, Coordination, Failure, RedisMode, RequestLimit, RoutingTable, Target,
 };
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, SplitMix64};
 use tokio::sync::{Notify, oneshot, watch};
@@ -143,6 +143,10 @@ impl LocalNode {
 
     pub(crate) fn routing_table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.routing.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn request_limit(&self) -> RequestLimit {
+        self.settings.request_limit(self.routing_table().cluster_version())
     }
 
     pub(crate) fn health(&self) -> Arc<ClusterHealth> {

@@ -52,10 +52,10 @@ fn input_overflow_unblocks_without_losing_commands() {
     let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_MEMORY", "64MiB")]);
     let mut client = cluster.client(0);
     let filler = format!("EXISTS {}\r\n", "k".repeat(32 << 10));
-    client.send(format!("BLPOP list 0\r\n{}", filler.repeat(256)).as_bytes()).expect("sent");
+    client.send(format!("BLPOP list 0\r\n{}", filler.repeat(320)).as_bytes()).expect("sent");
     let error = client.run(&["ECHO", "last"]).expect_err("the reply to BLPOP");
     assert!(error.starts_with("UNBLOCKED too much input"), "{error}");
-    (0..256).for_each(|_| assert_eq!(client.receive(), "0"));
+    (0..320).for_each(|_| assert_eq!(client.receive(), "0"));
     assert_eq!(client.receive(), "last");
 }
 

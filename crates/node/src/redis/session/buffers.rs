@@ -1,9 +1,7 @@
 //! The growth and trimming of a session's buffers.
 
 use super::{READ_BYTES, Session};
-
-/// The maximum buffer space reserved for a read, whatever length the client announces.
-const READ_BYTES_MAX: usize = 256 << 10;
+use crate::clients::ledger::STEP_BYTES;
 
 /// The maximum number of arguments for which a connection keeps space between requests.
 const ARGS_CAPACITY_MAX: usize = 1024;
@@ -13,7 +11,7 @@ impl Session {
     /// allocates a new one. Small requests therefore use up half of it first.
     #[inline]
     pub(super) fn reserve_input(&mut self) {
-        let missing = self.parser.bytes_missing(&self.input).min(READ_BYTES_MAX);
+        let missing = self.parser.bytes_missing(&self.input).min(STEP_BYTES);
         if self.input.capacity() - self.input.len() < missing.max(READ_BYTES / 2) {
             self.input.reserve(missing.max(READ_BYTES));
         }

@@ -8,6 +8,7 @@
 
 mod buffers;
 mod closing;
+mod input;
 mod replies;
 mod requests;
 mod slow_path;
@@ -28,16 +29,15 @@ use tracing::debug;
 use crate::clients::backpressure::WriteTracker;
 use crate::clients::buffer_trim::{BufferPeak, TrimTimer};
 use crate::clients::deferred_replies::DeferredReplies;
-use crate::clients::input_charge::InputCharge;
-use crate::clients::large_requests::RequestQuota;
+use crate::clients::ledger::Need;
 use crate::clients::outbox::{Delivery, Outbox};
-use crate::clients::read_ahead::ReadAhead;
 use crate::input::Input;
 use crate::metrics::stages::Sampler;
 use crate::redis::output::Output;
 use crate::redis::stream::{ClientStream, Ready};
 use crate::runtime::clock;
 use crate::shared::Shared;
+use input::InputCharge;
 
 /// The minimum buffer space reserved for a read.
 const READ_BYTES: usize = 8 << 10;
@@ -69,9 +69,7 @@ pub(super) struct Session {
     /// Whether the socket has no more input.
     is_at_eof: bool,
     input_peak: BufferPeak,
-    request_quota: RequestQuota,
     input_charge: InputCharge,
-    read_ahead: ReadAhead,
     output: Output,
     output_peak: BufferPeak,
     trim_timer: TrimTimer,
@@ -82,6 +80,8 @@ pub(super) struct Session {
     requests: Vec<Request>,
     writes: WriteTracker,
     deferred: DeferredReplies,
+    /// The last request for room for a deferred reply.
+    reply_need: Option<Need>,
     answers: Vec<(u64, Delivery)>,
     messages: Vec<Push>,
     /// Whether reads are deferred until there is space for their replies.
@@ -93,8 +93,6 @@ pub(super) struct Session {
     closing: Option<(Instant, Instant)>,
     /// The time of the last socket read or write.
     active_at: kontiki_types::Instant,
-    /// The time since which requests have held memory without waiting for the node.
-    awaits_client_since: Option<kontiki_types::Instant>,
     /// The result of [`Session::check_steady`] before the last wait.
     is_steady: bool,
     /// Whether the last event came from the outbox, so that the socket is polled first.
@@ -121,6 +119,7 @@ impl Session {
             .with_budget(node.connections.transactions.clone())
             .with_subscription_budget(node.connections.subscriptions.clone())
             .with_reply_max(node.local.settings.output_bytes_max)
+            .with_large_requests(node.local.settings.output_bytes_max)
             .with_port(kind.port);
         Self {
             socket,
@@ -129,10 +128,12 @@ impl Session {
             input: BytesMut::new(),
             is_at_eof: false,
             input_peak: BufferPeak::default(),
-            request_quota: RequestQuota::new(&node.connections.large_requests),
-            read_ahead: ReadAhead::new(Arc::clone(&node.connections.read_ahead)),
-            input_charge: InputCharge::new(&node.local.registry.memory),
-            output: Output::new(Arc::clone(&node.connections.flow), &node.local.registry),
+            input_charge: InputCharge::default(),
+            output: Output::new(
+                Arc::clone(&outbox.account),
+                Arc::clone(&node.local.registry.chunks),
+                node.local.settings.output_bytes_max,
+            ),
             output_peak: BufferPeak::default(),
             trim_timer: TrimTimer::default(),
             outbox,
@@ -141,13 +142,13 @@ impl Session {
             requests: Vec::new(),
             writes: WriteTracker::default(),
             deferred: DeferredReplies::default(),
+            reply_need: None,
             answers: Vec::new(),
             messages: Vec::new(),
             has_deferred_reads: false,
             has_messages: false,
             closing: None,
             active_at: clock::now(),
-            awaits_client_since: None,
             is_steady: false,
             prefers_socket: false,
             queue_sampler: Sampler::default(),
@@ -205,10 +206,9 @@ impl Session {
         self.input.is_empty()
             && !self.is_at_eof
             && self.unread() == 0
-            && self.output.is_idle()
-            && self.request_quota.is_idle()
+            && !self.output.is_broken()
             && self.input_charge.is_idle()
-            && !self.read_ahead.is_used()
+            && !self.outbox.account.is_queued()
             && !self.writes.reservation.is_pending()
             && self.deferred.is_empty()
             && self.connection.accepts()

@@ -4,6 +4,7 @@ use kontiki_replica::{Answer, reply_too_large};
 use tracing::warn;
 
 use super::Session;
+use crate::clients::ledger::Need;
 use crate::clients::outbox::{Delivery, answer_bytes};
 use crate::input::Input;
 use crate::redis::output::CHUNK_BYTES;
@@ -17,7 +18,7 @@ impl Session {
             return false;
         }
         let has_pushes = !self.messages.is_empty() || !drained.monitor_output.is_empty();
-        if has_pushes && self.output.adds_to_overload() {
+        if has_pushes && self.output.is_stalled(true) {
             let (id, unread) = (self.connection.id(), self.unread());
             warn!(id, unread, "subscriber disconnected: too much unread output on the node");
             return false;
@@ -114,15 +115,20 @@ impl Session {
 
     /// Retries the requests whose replies were deferred, once the client has read enough.
     pub(super) fn fetch_deferred(&mut self) {
-        if self.deferred.is_empty() || self.unread() >= self.output.allowance() {
+        if self.deferred.is_empty() {
             return;
         }
-        let free_bytes = self.free_reply_bytes();
-        if !self
-            .deferred
-            .next_bytes()
-            .is_some_and(|bytes| self.node.local.registry.memory.admits_reply(bytes))
+        let (free_bytes, has_room) =
+            (self.free_reply_bytes(), self.unread() < self.output.allowance());
+        let next = self.deferred.next_bytes().filter(|bytes| has_room && *bytes <= free_bytes);
+        // A connection that no longer asks must not hold up the queue.
+        let (need, account) = (next.map(Need::Reply), &self.outbox.account);
+        if let Some(old) =
+            std::mem::replace(&mut self.reply_need, need).filter(|it| Some(*it) != need)
         {
+            account.withdraw(old);
+        }
+        if !need.is_some_and(|need| account.acquire(need, None)) {
             return;
         }
         let waiting = self.deferred.waiting_bytes();

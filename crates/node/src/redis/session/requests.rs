@@ -34,7 +34,8 @@ impl Session {
             match self.parser.parse(&mut self.input, &mut self.args) {
                 RequestParse::Incomplete => return true,
                 RequestParse::Request => {
-                    self.input_charge.add_request(buffered - self.input.len());
+                    self.input_charge
+                        .add_request(buffered - self.input.len(), &self.outbox.account);
                     let hot_keys = &self.node.local.recorder.hot_keys;
                     if hot_keys.is_sampling() && self.connection.is_authenticated() {
                         hot_keys.observe(self.connection.description().database, &self.args);

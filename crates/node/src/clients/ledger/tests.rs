@@ -1,0 +1,185 @@
+//! Property tests: generated clients compete for a ledger, and retry only when it names them.
+
+use kontiki_types::SplitMix64;
+
+use super::*;
+
+const MIB: usize = 1 << 20;
+const CAPACITY: usize = 16 * MIB;
+const REQUEST_MAX: usize = 6 * MIB;
+const REPLY_MAX: usize = 4 * MIB;
+const TICK: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Behavior {
+    /// Sends three requests, and reads their replies.
+    Finite,
+    /// Does so forever.
+    Greedy,
+    StopsSending,
+    StopsReading,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Phase {
+    Sending { total: usize },
+    Fetching { bytes: usize },
+    Reading,
+    Finished,
+    Disconnected,
+}
+
+#[derive(Debug)]
+struct Client {
+    behavior: Behavior,
+    phase: Phase,
+    input: usize,
+    output: usize,
+    answered: usize,
+    is_waiting: bool,
+    waited: Duration,
+}
+
+struct World {
+    ledger: Ledger<usize>,
+    clients: Vec<Client>,
+    random: SplitMix64,
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let ledger = Ledger::new(CAPACITY, REPLY_MAX);
+        let mut world = Self { ledger, clients: Vec::new(), random: SplitMix64::new(seed) };
+        for _ in 0..2 + world.random.below(24) {
+            use Behavior::*;
+            let behavior = [Finite, Finite, Greedy, StopsSending, StopsReading]
+                [world.random.below(5) as usize];
+            let phase = Phase::Sending { total: world.size(REQUEST_MAX) };
+            let (is_waiting, waited) = (false, Duration::ZERO);
+            let client =
+                Client { behavior, phase, input: 0, output: 0, answered: 0, is_waiting, waited };
+            world.clients.push(client);
+        }
+        world
+    }
+
+    fn size(&mut self, max: usize) -> usize {
+        let max = if self.random.below(3) == 0 { MEDIUM_BYTES } else { max };
+        SMALL_BYTES + self.random.below((max - SMALL_BYTES) as u64) as usize
+    }
+
+    fn set(&mut self, id: usize, input: usize, output: usize) {
+        let client = &mut self.clients[id];
+        self.ledger.charge(Purpose::Input, std::mem::replace(&mut client.input, input), input);
+        self.ledger.charge(Purpose::Output, std::mem::replace(&mut client.output, output), output);
+    }
+
+    fn request(&mut self, id: usize, need: Need) -> bool {
+        let is_admitted = self.ledger.request(&id, need);
+        self.clients[id].is_waiting = !is_admitted;
+        is_admitted
+    }
+
+    fn stall(&mut self, id: usize, awaited: Awaited) {
+        self.clients[id].waited += TICK;
+        if self.ledger.is_stalled(awaited, self.clients[id].waited) {
+            self.set(id, 0, 0);
+            self.clients[id].phase = Phase::Disconnected;
+        }
+    }
+
+    fn step(&mut self, id: usize) {
+        let Client { behavior, phase, input, output, is_waiting, .. } = self.clients[id];
+        if is_waiting && !self.ledger.admissible().any(|(it, _)| *it == id) {
+            return;
+        }
+        match phase {
+            Phase::Sending { total } if behavior == Behavior::StopsSending && input > total / 2 => {
+                self.stall(id, Awaited::Input);
+            }
+            Phase::Sending { total } if input >= total => {
+                self.clients[id].phase = Phase::Fetching { bytes: self.size(REPLY_MAX) };
+            }
+            Phase::Sending { .. } if self.request(id, Need::Input(input)) => {
+                self.set(id, input + STEP_BYTES, 0);
+            }
+            Phase::Fetching { bytes } if self.request(id, Need::Reply(bytes)) => {
+                self.set(id, 0, bytes);
+                self.clients[id].phase = Phase::Reading;
+            }
+            Phase::Reading if behavior == Behavior::StopsReading => {
+                self.stall(id, Awaited::Output { is_pushed: false });
+            }
+            Phase::Reading if output > 0 => self.set(id, 0, output.saturating_sub(STEP_BYTES)),
+            Phase::Reading => {
+                let total = self.size(REQUEST_MAX);
+                let client = &mut self.clients[id];
+                client.answered += 1;
+                let is_finished = behavior == Behavior::Finite && client.answered == 3;
+                client.phase = if is_finished { Phase::Finished } else { Phase::Sending { total } };
+            }
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn total_is_bounded_and_no_client_starves() {
+    let mut peak = 0;
+    for seed in 0..150 {
+        let mut world = World::new(seed);
+        let is_served =
+            |it: &Client| it.behavior != Behavior::Finite || it.phase == Phase::Finished;
+        for steps in 0.. {
+            if world.clients.iter().all(is_served) {
+                break;
+            }
+            assert!(steps < 200_000, "seed {seed}: {:#?}", world.clients);
+            let id = world.random.below(world.clients.len() as u64) as usize;
+            world.step(id);
+            let [input, _, output] = world.ledger.used;
+            let request_max = REQUEST_MAX + STEP_BYTES;
+            assert!(input <= CAPACITY / 4 * 3 + request_max, "seed {seed}");
+            assert!(output <= CAPACITY / 4 * 5 + MEDIUM_BYTES, "seed {seed}");
+            assert!(
+                input + output <= CAPACITY / 8 * 11 + MEDIUM_BYTES + request_max,
+                "seed {seed}"
+            );
+            peak = peak.max(input + output);
+        }
+    }
+    assert!(peak > CAPACITY, "the pool was never exhausted");
+}
+
+#[test]
+fn turns_are_granted_in_order() {
+    let mut ledger = Ledger::new(2 * CAPACITY, REPLY_MAX);
+    assert_eq!([1, 2, 3, 4].map(|id| ledger.request(&id, Need::Turn)), [true, true, false, false]);
+    let is_stalled =
+        |it: &Ledger<u8>, waited| it.is_stalled(Awaited::OutputInTurn { is_full: false }, waited);
+    assert!(is_stalled(&ledger, SLOW_TIMEOUT) && !is_stalled(&ledger, SLOW_TIMEOUT / 2));
+    assert!(!ledger.is_stalled(Awaited::Output { is_pushed: true }, SLOW_TIMEOUT));
+    ledger.withdraw(&2, Need::Turn.class());
+    assert_eq!(ledger.admissible().map(|(id, _)| *id).collect::<Vec<_>>(), [1, 3]);
+    ledger.withdraw(&4, Need::Turn.class());
+    assert!(!is_stalled(&ledger, SLOW_TIMEOUT));
+}
+
+#[test]
+fn clients_stall_only_while_memory_is_short() {
+    let mut ledger = Ledger::new(CAPACITY, REPLY_MAX);
+    let all = [Awaited::Input, Awaited::InputStep, Awaited::Output { is_pushed: true }];
+    let stalled = |ledger: &Ledger<u8>, waited| all.map(|it| ledger.is_stalled(it, waited));
+    ledger.charge(Purpose::Input, 0, CAPACITY);
+    assert_eq!(stalled(&ledger, SLOW_TIMEOUT), [false; 3]);
+    assert!(!ledger.request(&1, Need::Input(0)));
+    assert_eq!(stalled(&ledger, STALL_TIMEOUT / 2), [false; 3]);
+    assert_eq!(stalled(&ledger, STALL_TIMEOUT), [true, false, true]);
+    assert_eq!(stalled(&ledger, SLOW_TIMEOUT), [true; 3]);
+
+    ledger.charge(Purpose::Output, 0, CAPACITY + 1);
+    assert_eq!(stalled(&ledger, Duration::ZERO), [false, false, true]);
+    assert!(!ledger.is_stalled(Awaited::Output { is_pushed: false }, Duration::ZERO));
+    ledger.charge(Purpose::Output, 0, CAPACITY);
+    assert!(ledger.is_stalled(Awaited::Output { is_pushed: false }, Duration::ZERO));
+}
