@@ -252,11 +252,14 @@ impl ImportSummary {
             AnyRow { row: Row { key: row.key, value, expires_at_ms: expires_at }, kind }
         });
         let rows: Vec<AnyRow> = rows.collect();
+        let element_bytes_max = MAX_VALUE_BYTES.max(self.entry_bytes_max as usize);
         let part_bytes_max =
-            MAX_VALUE_BYTES + LOAD_ALLOWANCE_BYTES - stored_key.len() - ENTRY_OVERHEAD_BYTES;
+            element_bytes_max + LOAD_ALLOWANCE_BYTES - stored_key.len() - ENTRY_OVERHEAD_BYTES;
         if rows.iter().any(|any_row| any_row.kind != 0 && any_row.row.value.len() > part_bytes_max)
         {
-            let reason = "an element, or the consumer groups of a stream, of more than 8 MiB";
+            let mib = element_bytes_max >> 20;
+            let reason =
+                &format!("an element, or the consumer groups of a stream, of more than {mib} MiB");
             self.skip_key(database, key, reason);
             return Vec::new();
         }

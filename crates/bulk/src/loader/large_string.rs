@@ -7,8 +7,7 @@ use kontiki_types::split_key;
 
 use super::{ENTRY_OVERHEAD_BYTES, describe_key};
 
-/// A string that must be loaded in one log entry. A store has such strings only if its
-/// `entry-bytes-max` was raised.
+/// A string that must be loaded in one request.
 pub(crate) struct LargeString {
     key: Vec<u8>,
     bytes: usize,

@@ -9,6 +9,7 @@ mod in_place;
 mod key_difference;
 mod large_string;
 mod slot_owners;
+mod sorted_set;
 mod staged;
 mod writer;
 

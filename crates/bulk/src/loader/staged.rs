@@ -17,6 +17,7 @@ use kontiki_types::LogTime;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::sorted_set::Regrouper;
 use super::writer::{Loaded, Part, STRING_BYTES, Writer, retry};
 
 /// The time without a part after which the lease is renewed. The rest of it outlasts the retries.
@@ -67,15 +68,25 @@ struct Upload {
 
 impl Upload {
     async fn send_all(&mut self, parts: &mut mpsc::Receiver<Part>) -> Result<Loaded> {
+        let mut regrouper = Regrouper::default();
         loop {
             let Ok(part) = timeout(RENEWAL_INTERVAL, parts.recv()).await else {
-                self.execute(&self.lease(false)).await?;
+                if self.sent > 0 {
+                    self.execute(&self.lease(false)).await?;
+                }
                 continue;
             };
             let Part { row: AnyRow { mut row, kind }, is_last } =
                 part.context("the source ended before the value's last part")?;
             let expires = row.expires_at_ms.map(LogTime);
             let pieces = match KeyRow::unpacked(&row.key, kind, &row.value, 0) {
+                Some(Write::PutForm { kind: kind @ Kind::SortedSet, form, .. }) => {
+                    let ready = regrouper.push(form, is_last)?;
+                    let (count, ready) = (ready.len(), (1..).zip(ready));
+                    ready
+                        .map(|(nth, (before, form))| (kind, before, form, is_last && nth == count))
+                        .collect()
+                }
                 Some(Write::PutForm { kind, form, before, .. }) => {
                     vec![(kind, before, form, is_last)]
                 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kontiki_types::ClusterVersion;
 
 use super::blob::Blob;
-use super::members::{LargeMap, MemberValue, SMALL_ENTRIES_MAX, SMALL_LENGTH_MAX};
+use super::members::{LargeMap, MemberValue, SMALL_ENTRIES_MAX, SMALL_LENGTH_MAX, name_hash};
 use super::pages::{Paged, Pages, Stored, TreeItem};
 use super::tree::Tree;
 use super::{Collection, FormLimits, Typed, count_fitting, is_in_small_form};
@@ -51,6 +51,20 @@ fn rank(score: f64) -> u64 {
 pub fn sort_members(mut members: Vec<Scored>) -> Vec<Scored> {
     members.sort_by(|a, b| a.compare(b.score, &b.name));
     members
+}
+
+/// Splits members of a large set into `count` parts that each cover a range of its index by name.
+/// Returns their encodings and numbers of members.
+#[doc(hidden)]
+pub fn split_by_index(mut members: Vec<Scored>, count: usize) -> Vec<(Bytes, usize)> {
+    members.sort_by_cached_key(|member| name_hash(&member.name));
+    let encode = |part: &[Scored]| {
+        let mut form = vec![1];
+        put_varint(&mut form, part.len() as u64);
+        sort_members(part.to_vec()).iter().for_each(|member| Stored::put(member, &mut form));
+        (form.into(), part.len())
+    };
+    members.chunks(members.len().div_ceil(count.max(1)).max(1)).map(encode).collect()
 }
 
 /// Normalizes -0 to 0. As in Redis, only large sets preserve the sign of zero.

@@ -38,6 +38,14 @@ pub struct PageLocation {
     pub(crate) edition: u64,
 }
 
+impl PageLocation {
+    /// Returns the location of the pages that a key first gets at `version`.
+    #[doc(hidden)]
+    pub fn first(version: u64) -> Self {
+        Self { generation: version, edition: version }
+    }
+}
+
 /// An item of a tree.
 pub trait TreeItem: Clone {
     /// Returns the item's approximate size in a page.
