@@ -118,7 +118,7 @@ fn below_10_mib(service: &mut Service) -> Checked {
     Ok(())
 }
 
-/// `APPEND` limits values to 8 MiB, so each append is 4 MiB, a third of the memory bound.
+/// `APPEND` limits values to 32 MiB, so each append is 4 MiB, a third of the memory bound.
 fn mem_append(seed: u64) -> Checked {
     let mut service = Service::new(large_value_config(), seed);
     let clerks = [service.clerk(), service.clerk()];

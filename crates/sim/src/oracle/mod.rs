@@ -175,7 +175,7 @@ pub fn run(seed: u64, config: &OracleConfig) -> Result<Coverage, Violation> {
     if config.is_spread {
         (store.voters, store.nodes_of_group) = (u64::from(shards) + 1, 1);
     }
-    let cluster = StoreCluster::new(store, seed);
+    let cluster = StoreCluster::with_small_chunks(store, seed, &[64, 512]);
     let mut upgrades = cluster.node_ids().into_iter().filter(|_| config.is_upgrading);
     let mut store = simulated::SimulatedStore::new(cluster);
     let mut oracle = Oracle::new(&mut store)?;

@@ -224,10 +224,15 @@ enum Delivery {
     Closed,
 }
 
+/// The default size of fragments and chunks, at which modest values are staged.
+const CHUNK_BYTES: usize = 4 << 10;
+
 /// A simulated cluster of complete nodes.
 pub struct StoreCluster {
     config: StoreConfig,
     pipeline_order: PipelineOrder,
+    /// The size of fragments and of staged chunks.
+    chunk_bytes: usize,
     /// The true virtual time.
     now: Instant,
     schedule: Schedule<Event>,
@@ -284,6 +289,18 @@ pub struct StoreCluster {
 impl StoreCluster {
     /// Creates a cluster, formats its disks and starts all nodes.
     pub fn new(config: StoreConfig, seed: u64) -> Self {
+        Self::with_chunk_bytes(config, seed, CHUNK_BYTES)
+    }
+
+    /// Like [`StoreCluster::new`]. One seed in five gets one of `sizes` for its fragments and chunks,
+    /// so that ordinary values take the path of large ones.
+    pub(crate) fn with_small_chunks(config: StoreConfig, seed: u64, sizes: &[usize]) -> Self {
+        let small = sizes[(seed / 5 % sizes.len() as u64) as usize];
+        Self::with_chunk_bytes(config, seed, if seed % 5 == 4 { small } else { CHUNK_BYTES })
+    }
+
+    /// Like [`StoreCluster::new`], with this size of fragments and chunks.
+    pub(crate) fn with_chunk_bytes(config: StoreConfig, seed: u64, chunk_bytes: usize) -> Self {
         let mut random = Random::new(seed);
         let mut network = Network::new(config.network.clone(), random.fork());
         network.set_bandwidth(USUAL_BANDWIDTH);
@@ -325,6 +342,7 @@ impl StoreCluster {
             } else {
                 PipelineOrder::Connection
             },
+            chunk_bytes,
             now: observe::START,
             schedule: Schedule::default(),
             network,

@@ -159,8 +159,7 @@ impl StoreCluster {
             automation: self.automation.settings,
             limit: config.limit,
             events: node.events,
-            // Small chunks, so that modest values are staged.
-            chunk_bytes: 4 << 10,
+            chunk_bytes: self.chunk_bytes,
             snapshot_rate: self.network.bandwidth() / 2,
             messages_before_restart: node.message_counts.clone(),
             has_failpoints: false,

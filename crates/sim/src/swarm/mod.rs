@@ -294,7 +294,8 @@ pub fn shards(seed: u64) -> Checked {
 
 impl Swarm {
     fn new(plan: Plan, config: &SwarmConfig) -> Self {
-        let mut cluster = StoreCluster::new(plan.config.clone(), plan.seed);
+        let mut cluster =
+            StoreCluster::with_small_chunks(plan.config.clone(), plan.seed, &[16, 32, 128]);
         if config.keep_trace {
             cluster.keep_trace();
         }

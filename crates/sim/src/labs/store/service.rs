@@ -86,7 +86,7 @@ struct Call {
 impl Service {
     pub(in crate::labs) fn new(config: StoreConfig, seed: u64) -> Self {
         Self {
-            cluster: StoreCluster::new(config, seed),
+            cluster: StoreCluster::with_chunk_bytes(config, seed, 1 << 20),
             clerks: Vec::new(),
             tickets: BTreeMap::new(),
             done: VecDeque::new(),
