@@ -10,6 +10,10 @@ from .systems import connect
 Command = Sequence[object]
 
 
+def to_bytes(word: object) -> bytes:
+    return word if isinstance(word, bytes) else str(word).encode()
+
+
 class Client:
     """Minimal Redis client that parses only the reply types used here."""
 
@@ -23,7 +27,7 @@ class Client:
             b"".join(
                 b"*%d\r\n" % len(words)
                 + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
-                for words in ([str(word).encode() for word in command] for command in commands)
+                for words in (list(map(to_bytes, command)) for command in commands)
             )
         )
 

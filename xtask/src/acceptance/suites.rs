@@ -325,7 +325,7 @@ static MOVES: [Item; 11] = [
     },
 ];
 
-static DISKS: [Item; 12] = [
+static DISKS: [Item; 14] = [
     Item {
         name: "power-loss",
         title: "all nodes lose power at once 500 times, unsynced bytes of log and state lost",
@@ -357,6 +357,18 @@ static DISKS: [Item; 12] = [
         name: "large-collections",
         title: "collections of 400 MB migrated, backed up and restored within 1.5 x 128 MiB",
         timeout: minutes(40),
+        tests: &[],
+    },
+    Item {
+        name: "large-values",
+        title: "32 MiB values cause no elections, and keep nodes within 1.5 x their memory",
+        timeout: minutes(20),
+        tests: &[],
+    },
+    Item {
+        name: "restore-sorted-set",
+        title: "a sorted set of a million members restored within 1.5 x 128 MiB",
+        timeout: minutes(10),
         tests: &[],
     },
     Item {
