@@ -35,6 +35,15 @@ impl Blob {
         }
     }
 
+    /// Converts the element without sharing its buffer, which would take another allocation.
+    #[doc(hidden)]
+    pub fn into_bytes(self) -> Bytes {
+        match self {
+            Self::Inline(..) => Bytes::from(&self),
+            Self::Heap(bytes) => bytes,
+        }
+    }
+
     /// Reads a varint length and that many bytes. `cursor` must be over `encoded`, of which the
     /// result may be a slice.
     pub(crate) fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {

@@ -58,6 +58,12 @@ impl List {
         self.elements.range(range)
     }
 
+    /// Like [`List::iter`], but retains few of the pages that it loads.
+    #[doc(hidden)]
+    pub fn cloned(&self) -> impl Iterator<Item = Blob> {
+        self.elements.cloned(0..self.len())
+    }
+
     /// Inserts an element at index `at`, which may equal the length.
     pub fn insert(&mut self, at: usize, element: &Bytes) {
         self.add_with(element, |elements, element| elements.insert(at, element));

@@ -141,7 +141,8 @@ impl<V: MemberValue> Members<V> {
         if pairs.len() <= SMALL_ENTRIES_MAX && pairs.iter().all(is_short) {
             Self::Small(pairs)
         } else {
-            Self::Large(LargeMap::from_pairs(&pairs))
+            let own = |(name, value): (Blob, V)| (name.detached(), value.copied());
+            Self::Large(LargeMap::from_owned(pairs.into_iter().map(own)))
         }
     }
 
@@ -208,6 +209,16 @@ impl<V: MemberValue> Members<V> {
         match self {
             Self::Small(entries) => Box::new(entries.iter().map(|(name, value)| (name, value))),
             Self::Large(tree_map) => Box::new(tree_map.tree.iter().map(Element::pair)),
+        }
+    }
+
+    /// Like [`Members::iter`], but retains few of the pages that it loads.
+    pub(crate) fn cloned(&self) -> Box<dyn Iterator<Item = (Blob, V)> + '_> {
+        match self {
+            Self::Small(entries) => Box::new(entries.iter().cloned()),
+            Self::Large(LargeMap { tree, .. }) => {
+                Box::new(tree.cloned(0..tree.len()).map(|element| (element.name, element.value)))
+            }
         }
     }
 
@@ -369,9 +380,7 @@ impl<V> Element<V> {
 
 impl<V: MemberValue> LargeMap<V> {
     fn from_pairs(pairs: &[(Blob, V)]) -> Self {
-        Self::from_owned(
-            pairs.iter().map(|(name, value)| (name.detached(), value.copied())).collect(),
-        )
+        Self::from_owned(pairs.iter().map(|(name, value)| (name.detached(), value.copied())))
     }
 
     /// See [`Tree::beside`].
@@ -380,12 +389,12 @@ impl<V: MemberValue> LargeMap<V> {
     }
 
     /// Builds a tree from pairs that own their buffers.
-    pub(super) fn from_owned(pairs: Vec<(Blob, V)>) -> Self {
+    pub(super) fn from_owned(pairs: impl IntoIterator<Item = (Blob, V)>) -> Self {
         let element = |(name, value): (Blob, V)| Element { hash: name_hash(&name), name, value };
         let mut elements: Vec<_> = pairs.into_iter().map(element).collect();
         elements.sort_by(|item, other| (item.hash, &item.name).cmp(&(other.hash, &other.name)));
         let bytes = elements.iter().map(|item| item.name.len() + item.value.len()).sum();
-        Self { tree: elements.into_iter().collect(), bytes }
+        Self { tree: Tree::packed(elements.into_iter()), bytes }
     }
 
     pub(super) fn each_tree(&mut self, visit: &mut dyn FnMut(&mut dyn Paged)) {

@@ -107,7 +107,7 @@ pub trait Paged {
 const SHARED_ITEM_BYTES_MIN: usize = 256;
 
 #[derive(Debug)]
-struct EncodedPage(Vec<u8>);
+struct EncodedPage(Bytes);
 
 impl Page for EncodedPage {
     fn put(&self, out: &mut Vec<u8>) {
@@ -147,6 +147,17 @@ impl<T: Stored> Page for Node<T> {
     }
 }
 
+/// Encodes a node, unless it is a leaf of large items, which are cheaper to share.
+pub(super) fn encode_if_smaller<T: Stored>(node: &Node<T>) -> Option<Bytes> {
+    let bytes = node.weight();
+    if matches!(node, Node::Leaf(items) if bytes >= SHARED_ITEM_BYTES_MIN * items.len()) {
+        return None;
+    }
+    let mut encoded = Vec::with_capacity(bytes + 2);
+    node.put(&mut encoded);
+    Some(encoded.into())
+}
+
 impl<T> Child<T> {
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.count as u64);
@@ -166,7 +177,7 @@ impl<T: Stored> Child<T> {
 
     /// Unshares an interior node, and returns its children. A leaf stays shared.
     fn children_mut(&mut self) -> &mut [Self] {
-        match matches!(&**self.node.get(), Node::Inner(_)).then(|| self.node.make_mut()) {
+        match (!self.node.children().is_empty()).then(|| self.node.make_mut()) {
             Some(Node::Inner(children)) => children,
             _ => &mut [],
         }
@@ -204,11 +215,9 @@ impl<T: Stored> Child<T> {
         if !all && !self.mark.is_dirty() {
             return;
         }
-        let current = self.node.get();
-        let is_inner = matches!(&**current, Node::Inner(_));
-        if let Node::Inner(children) = &**current {
-            children.iter().for_each(|child| child.write(all, next, put));
-        }
+        let children = self.node.children();
+        children.iter().for_each(|child| child.write(all, next, put));
+        let is_inner = !children.is_empty();
         let existing_page = self.mark.page();
         let page = existing_page.unwrap_or(*next);
         *next = (*next).max(page + 1);
@@ -218,23 +227,17 @@ impl<T: Stored> Child<T> {
         }
         // A row is charged by its encoded size. It must not keep a subtree alive, or short items,
         // which take many times that size.
-        let node: Arc<dyn Page> = match current.weight() {
-            bytes if !is_inner && bytes >= SHARED_ITEM_BYTES_MIN * self.count => current.clone(),
-            bytes => {
-                let mut encoded = Vec::with_capacity(bytes + 2);
-                current.put(&mut encoded);
-                Arc::new(EncodedPage(encoded))
-            }
+        let packed = self.node.packed().cloned();
+        let node: Arc<dyn Page> = match packed.or_else(|| encode_if_smaller(self.node.get())) {
+            Some(encoded) => Arc::new(EncodedPage(encoded)),
+            None => self.node.get().clone(),
         };
         put(PageChange { page, node: Some(node), is_new: all || existing_page.is_none() });
     }
 
     /// Returns the highest page number in this subtree.
     fn max_page(&self) -> u64 {
-        let below = match &**self.node.get() {
-            Node::Inner(children) => children.iter().map(Self::max_page).max(),
-            Node::Leaf(_) => None,
-        };
+        let below = self.node.children().iter().map(Self::max_page).max();
         self.mark.page().max(below).unwrap_or_default()
     }
 
@@ -298,7 +301,7 @@ impl<T: Stored> Paged for Tree<T> {
     fn write_whole(&mut self, put: &mut dyn FnMut(PageChange)) {
         if self.location.is_none() && !injected(InjectedBug::NodesAsInMemory) {
             // Rebuild the tree, because its shape may depend on what this replica had in memory.
-            *self = self.iter().cloned().collect();
+            *self = Self::packed(self.cloned(0..self.len()));
         }
         self.unwritten = Unwritten::default();
         self.next_page = self.root.max_page() + 1;
@@ -470,6 +473,14 @@ fn load_subtree<T: Stored>(
         rows.remove(&page_number(tree, node_ref.page)).ok_or_else(|| corrupt_page("missing"))?;
     let node = read_node(&encoded, node_ref, &mut |node_ref| load_subtree(rows, tree, node_ref))?;
     Ok(Link::Loaded(Arc::new(node)))
+}
+
+/// Decodes a node that has no children.
+pub(super) fn decode_leaf<T: Stored>(
+    encoded: &Bytes,
+    node_ref: NodeRef,
+) -> Result<Node<T>, BadBytes> {
+    read_node(encoded, node_ref, &mut |_| Err(corrupt_page("not a leaf")))
 }
 
 /// Decodes a node, using `link` to resolve its children.

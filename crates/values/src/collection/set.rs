@@ -114,6 +114,9 @@ impl Set {
     pub fn iter(&self) -> Box<dyn Iterator<Item = Bytes> + '_> {
         match self {
             Self::Integers(integers) => Box::new(integers.iter().copied().map(format_i64)),
+            Self::Names(names) if names.is_large() => {
+                Box::new(names.cloned().map(|(name, ())| name.into_bytes()))
+            }
             Self::Names(names) => Box::new(names.iter().map(|(name, ())| name.into())),
         }
     }

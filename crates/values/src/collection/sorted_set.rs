@@ -1,7 +1,7 @@
 //! The Redis sorted set type.
 
 use std::cmp::Ordering;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -85,22 +85,17 @@ impl SortedSet {
     }
 
     fn from_sorted(members: Vec<Scored>, is_large: bool) -> Self {
-        let mut set = Self { order: members.into_iter().collect(), scores: None };
-        if is_large {
-            set.build_index();
+        match is_large {
+            true => Self::large(members.into_iter()),
+            false => Self { order: members.into_iter().collect(), scores: None },
         }
-        set
     }
 
-    /// Converts a small set to a large one by building the score index.
-    fn build_index(&mut self) {
-        self.order = self
-            .order
-            .iter()
-            .map(|member| Scored { name: member.name.detached(), ..*member })
-            .collect();
-        let pairs = self.order.iter().map(|member| (member.name.clone(), member.score));
-        self.scores = Some(LargeMap::from_owned(pairs.collect()));
+    /// Builds a set with a score index from sorted members.
+    fn large(members: impl Iterator<Item = Scored>) -> Self {
+        let order = Tree::packed(members.map(|it| Scored { name: it.name.detached(), ..it }));
+        let pairs = order.cloned(0..order.len()).map(|member| (member.name, member.score));
+        Self { scores: Some(LargeMap::from_owned(pairs)), order }
     }
 
     /// Returns the number of members.
@@ -147,7 +142,7 @@ impl SortedSet {
                 if self.scores.is_none()
                     && (self.len() >= SMALL_ENTRIES_MAX || name.len() > SMALL_LENGTH_MAX)
                 {
-                    self.build_index();
+                    *self = Self::large(self.order.iter().cloned());
                 }
                 let name = Blob::from(name);
                 if self.is_large() { name.detached() } else { name }
@@ -219,6 +214,20 @@ impl SortedSet {
     /// Iterates over the members with the given ranks, which must be in bounds.
     pub fn range(&self, ranks: Range<usize>) -> impl DoubleEndedIterator<Item = &Scored> {
         self.order.range(ranks)
+    }
+
+    /// Like [`SortedSet::range`], but retains few of the pages that it loads.
+    #[doc(hidden)]
+    pub fn cloned(&self, ranks: Range<usize>) -> impl Iterator<Item = Scored> {
+        self.order.cloned(ranks)
+    }
+
+    /// Visits all members in descending order. Retains few of the pages that it loads.
+    pub(crate) fn for_each_descending(&self, mut visit: impl FnMut(&Scored)) {
+        self.order.scan(0..self.len(), true, |_, member| {
+            visit(member);
+            ControlFlow::Continue(())
+        });
     }
 
     /// Returns the ranks of the members that are neither `below` nor `above` a range.

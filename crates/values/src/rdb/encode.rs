@@ -24,7 +24,7 @@ pub(super) fn encode_value(value: &Value, version: ClusterVersion) -> Result<Vec
         Kind::List => {
             let list = downcast::<List>(value)?;
             put_header(&mut out, types::LIST, list.len());
-            list.iter().for_each(|element| put_string(&mut out, element));
+            list.cloned().for_each(|element| put_string(&mut out, &element));
         }
         Kind::Set => {
             let set = downcast::<Set>(value)?;
@@ -37,8 +37,8 @@ pub(super) fn encode_value(value: &Value, version: ClusterVersion) -> Result<Vec
         Kind::Hash => {
             let hash = downcast::<ExpiringHash>(value)?.into_plain();
             put_header(&mut out, types::HASH, hash.0.len());
-            for text in hash.0.iter().flat_map(|(field, value)| [field, value]) {
-                put_string(&mut out, text);
+            for text in hash.0.cloned().flat_map(|(field, value)| [field, value]) {
+                put_string(&mut out, &text);
             }
         }
         Kind::SortedSet => {
@@ -46,10 +46,10 @@ pub(super) fn encode_value(value: &Value, version: ClusterVersion) -> Result<Vec
             put_header(&mut out, types::SORTED_SET, set.len());
             // Write in descending order, so that Redis inserts each member at the head of its
             // skiplist, which is fast.
-            for member in set.range(0..set.len()).rev() {
+            set.for_each_descending(|member| {
                 put_string(&mut out, &member.name);
                 out.extend_from_slice(&member.score.to_le_bytes());
-            }
+            });
         }
         Kind::Stream => {
             out.push(types::STREAM_2);

@@ -6,6 +6,7 @@ use std::ffi::CStr;
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, Slot, hash_tag, is_reserved, key_in, split_key};
 use kontiki_values::codec::fields;
+use kontiki_values::collection::blob::Blob;
 use kontiki_values::collection::expiring_hash::ExpiringHash;
 use kontiki_values::collection::list::{End, List};
 use kontiki_values::collection::set::Set;
@@ -326,7 +327,7 @@ fn load_elements(state: &dyn Access, key: &[u8]) -> Result<(Kind, Vec<Bytes>), R
             // Unlike sets, lists have no size limit.
             state.meter().hold(list.bytes() as u64)?;
             charge(list.len(), list.bytes())?;
-            list.iter().map(Bytes::from).collect()
+            list.cloned().map(Blob::into_bytes).collect()
         }
         Kind::Set => {
             let set = downcast::<Set>(state, &record.value)?;
@@ -336,7 +337,7 @@ fn load_elements(state: &dyn Access, key: &[u8]) -> Result<(Kind, Vec<Bytes>), R
         _ => {
             let set = downcast::<SortedSet>(state, &record.value)?;
             charge(set.len(), set.bytes())?;
-            set.range(0..set.len()).map(|member| Bytes::from(&member.name)).collect()
+            set.cloned(0..set.len()).map(|member| member.name.into_bytes()).collect()
         }
     };
     Ok((kind, elements))

@@ -4,7 +4,9 @@ use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use super::{Node, TreeItem};
+use bytes::Bytes;
+
+use super::{Child, Node, TreeItem};
 
 /// A pointer to a node, which may still have to be loaded from its page.
 #[derive(Clone, Debug)]
@@ -61,6 +63,11 @@ pub(in crate::collection) trait LoadNode<T>: Debug + Send + Sync {
 
     /// Returns whether a node is cheap to read again, so that a scan need not retain it.
     fn may_reread(&self) -> bool;
+
+    /// Returns the encoding of a [packed](super::packed) leaf.
+    fn packed(&self) -> Option<&Bytes> {
+        None
+    }
 }
 
 impl<T: TreeItem> Link<T> {
@@ -72,6 +79,19 @@ impl<T: TreeItem> Link<T> {
         match self {
             Self::Loaded(node) => node,
             Self::Lazy(unread) => unread.node.get_or_init(|| unread.charge(unread.read())),
+        }
+    }
+
+    /// Returns the encoding of the node, if it is a [packed](super::packed) leaf.
+    pub(in crate::collection) fn packed(&self) -> Option<&Bytes> {
+        if let Self::Lazy(lazy) = self { lazy.reader.packed() } else { None }
+    }
+
+    /// Returns the children of an interior node. Loads the node, but does not unpack a leaf.
+    pub(in crate::collection) fn children(&self) -> &[Child<T>] {
+        match self.packed().is_none().then(|| &**self.get()) {
+            Some(Node::Inner(children)) => children,
+            _ => &[],
         }
     }
 

@@ -10,6 +10,7 @@
 //! and the command's result is discarded.
 
 pub(super) mod link;
+mod packed;
 pub(super) mod page_mark;
 mod ranges;
 
@@ -555,9 +556,16 @@ fn merge_siblings<T: TreeItem>(
 
 impl<T: TreeItem> FromIterator<T> for Tree<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
-        let mut items = items.into_iter().peekable();
+        Self::bulk_load(items.into_iter(), |_, _| {})
+    }
+}
+
+impl<T: TreeItem> Tree<T> {
+    /// Fills the leaves, and then builds the interior levels bottom-up. Calls `finish` with each leaf,
+    /// and the memory of the items so far.
+    fn bulk_load(items: impl Iterator<Item = T>, finish: impl Fn(&mut Child<T>, usize)) -> Self {
+        let mut items = items.peekable();
         let (mut nodes, mut growth) = (Vec::new(), 0);
-        // Bulk load: fill the leaves, then build the interior levels bottom-up.
         while let Some(first) = items.next() {
             let mut bytes = first.bytes();
             let mut leaf = vec![first];
@@ -568,7 +576,9 @@ impl<T: TreeItem> FromIterator<T> for Tree<T> {
                 leaf.push(item);
             }
             growth += leaf.iter().map(memory).sum::<isize>();
-            nodes.push(Child::from_node(Node::Leaf(leaf)));
+            let mut leaf = Child::from_node(Node::Leaf(leaf));
+            finish(&mut leaf, growth.cast_unsigned());
+            nodes.push(leaf);
         }
         while nodes.len() > 1 {
             let mut lower = nodes.into_iter().peekable();

@@ -1,9 +1,10 @@
 //! Operations on long ranges of a tree, whose memory does not grow with the items that they pass.
 
 use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 
 use super::page_mark::Unwritten;
-use super::{Child, Node, Tree, TreeItem, WIDTH, memory};
+use super::{Child, Node, Tree, TreeItem, WIDTH, locate_child, memory};
 
 /// The memory that one scan may add to a tree. Repeated scans thus cache it gradually.
 const RETAINED_BYTES_MAX: usize = 1 << 20;
@@ -62,7 +63,59 @@ impl<F> Scan<F> {
     }
 }
 
+/// The iterator of [`Tree::cloned`].
+struct Cloned<'a, T> {
+    tree: &'a Tree<T>,
+    /// The remaining indexes, including the items in `leaf`.
+    range: Range<usize>,
+    leaf: std::vec::IntoIter<T>,
+    retained_bytes: usize,
+}
+
+impl<T: TreeItem> Cloned<'_, T> {
+    /// Returns the next items, up to the end of their leaf.
+    fn next_leaf(&mut self) -> Vec<T> {
+        let mut retains = |node: &Node<T>| {
+            self.retained_bytes += node.memory();
+            !node.is_leaf() || self.retained_bytes <= RETAINED_BYTES_MAX
+        };
+        let (mut node, mut at) = (self.tree.root.node.peek(&mut retains), self.range.start);
+        while let Node::Inner(children) = &*node {
+            let index;
+            (index, at) = locate_child(children, at);
+            node = children[index].node.peek(&mut retains);
+        }
+        let Node::Leaf(mut items) = Arc::unwrap_or_clone(node) else { return Vec::new() };
+        items.drain(..at.min(items.len()));
+        items
+    }
+}
+
+impl<T: TreeItem> Iterator for Cloned<'_, T> {
+    type Item = T;
+
+    fn next(&mut self) -> Option<T> {
+        if self.range.is_empty() {
+            return None;
+        }
+        if self.leaf.len() == 0 {
+            self.leaf = self.next_leaf().into_iter();
+        }
+        self.range.start += 1;
+        self.leaf.next()
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.range.size_hint()
+    }
+}
+
 impl<T: TreeItem> Tree<T> {
+    /// Iterates over copies of the items in `range`, which must be in bounds.
+    pub(crate) fn cloned(&self, range: Range<usize>) -> impl Iterator<Item = T> {
+        Cloned { tree: self, range, leaf: Vec::new().into_iter(), retained_bytes: 0 }
+    }
+
     /// Calls `visit` with each item in `range` and its index, until it breaks.
     pub(crate) fn scan(
         &self,

@@ -346,7 +346,10 @@ impl Merge {
     fn union(&self, sources: Vec<WeightedSet>) -> Vec<Scored> {
         let (mut members, mut distinct) = (Vec::new(), 0);
         for source in &sources {
-            members.extend(source.members());
+            match members.is_empty() {
+                true => members = source.members(),
+                false => members.extend(source.members()),
+            }
             // Deduplicate periodically, so that memory stays proportional to the result however
             // much the sources overlap.
             if members.len() > 2 * distinct + FEW as usize {
@@ -488,13 +491,8 @@ impl WeightedSet {
         let weighted = |score| number_or_zero(score * self.weight);
         match &self.set {
             SourceSet::Sorted(set) => {
-                let members = set.range(0..set.len());
-                members
-                    .map(|member| Scored {
-                        score: weighted(member.score),
-                        name: member.name.clone(),
-                    })
-                    .collect()
+                let members = set.cloned(0..set.len());
+                members.map(|member| Scored { score: weighted(member.score), ..member }).collect()
             }
             SourceSet::Plain(set) => {
                 set.iter().map(|name| Scored { score: weighted(1.0), name: name.into() }).collect()

@@ -155,7 +155,7 @@ impl WriteCommand for ZRangeStore {
         let ranks = self.selection.ranks(&set, state);
         let count = ranks.len();
         state.meter().scan_elements(&self.from, STORE_PASSES * count, 0)?;
-        store(state, &self.to, &SortedSet::from_members(set.range(ranks).cloned().collect()))?;
+        store(state, &self.to, &SortedSet::from_members(set.cloned(ranks).collect()))?;
         if count > 0 {
             state.tell(EventClass::SortedSet, "zrangestore", &self.to);
         }
