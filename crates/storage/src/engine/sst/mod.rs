@@ -1,6 +1,7 @@
 //! SSTables: file management, point lookups and compaction.
 
 pub(crate) mod compaction;
+mod large_blocks;
 pub(crate) mod latency_sampler;
 mod lookup_cache;
 pub(crate) mod orphans;

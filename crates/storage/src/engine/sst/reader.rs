@@ -269,7 +269,9 @@ impl Reader {
             let first = tables.partition_point(|it| it.last_key() < &from[..]);
             let end = tables.partition_point(|it| it.table.metadata.key_range.min() < to);
             let (reader, keys) = (Arc::clone(self), from.clone()..to.clone());
-            (first..end).flat_map(move |at| reader.runs[run].tables[at].table.range(keys.clone()))
+            (first..end).flat_map(move |at| {
+                reader.runs[run].tables[at].range(&reader.row_indexes, keys.clone())
+            })
         });
         Merger::new(runs.collect())
     }

@@ -19,8 +19,11 @@ use lsm_tree::table::block::decoder::ParsedItem;
 use lsm_tree::table::block::{Block, BlockType};
 use lsm_tree::table::filter::block::FilterBlock;
 use lsm_tree::table::{BlockHandle, BlockOffset, DataBlock, IndexBlock};
-use lsm_tree::{CompressionType, DescriptorTable, GlobalTableId, InternalValue, SeqNo, Table};
+use lsm_tree::{
+    CompressionType, DescriptorTable, GlobalTableId, InternalValue, SeqNo, Slice, Table,
+};
 
+use super::large_blocks::{LargeBlock, LargeBlocks};
 use super::latency_sampler::LatencySampler;
 use super::lookup_cache::LookupCache;
 
@@ -70,6 +73,7 @@ pub(super) enum FirstBlock {
 
 struct RowIndex {
     blocks: Blocks,
+    large_blocks: LargeBlocks,
     /// The last key of each filter partition.
     filter_last_keys: AbbreviatedKeys,
     filters: Box<[FilterBlock]>,
@@ -147,6 +151,11 @@ impl IndexedTable {
             BlockLookup::Candidates(blocks) => blocks,
             BlockLookup::Ambiguous => return self.table.get(key, seqno, hash),
         };
+        if let Some(block) = row_index.large_blocks.around(key) {
+            let is_visible =
+                |row: &&InternalValue| row.key.user_key == key && row.key.seqno < seqno;
+            return Ok(self.small_rows(row_indexes, block)?.iter().find(is_visible).cloned());
+        }
         for block in row_index.blocks.handles(blocks) {
             if let Some(item) = self.get_from(row_indexes, block, key, seqno)? {
                 return Ok(Some(item));
@@ -171,12 +180,42 @@ impl IndexedTable {
         Ok(block.point_read(key, seqno.saturating_sub(self.table.global_seqno())))
     }
 
+    /// Returns all versions of the keys in `keys`: by key, and then newest first.
+    pub(super) fn range(
+        &self,
+        row_indexes: &RowIndexes,
+        keys: Range<Slice>,
+    ) -> impl Iterator<Item = lsm_tree::Result<InternalValue>> + use<> {
+        let row_index = self.row_index.read().unwrap_or_else(PoisonError::into_inner);
+        let block = row_index.as_ref().and_then(|index| index.large_blocks.around(&keys.start));
+        let block = block.filter(|block| block.covers(&keys.end));
+        // If the block is unreadable, the table's iterator reports that.
+        let cached = block.and_then(|block| self.small_rows(row_indexes, block).ok()).map(|rows| {
+            rows.iter().filter(|row| keys.contains(&row.key.user_key)).cloned().collect::<Vec<_>>()
+        });
+        let stored = cached.is_none().then(|| self.table.range(keys));
+        cached.into_iter().flatten().map(Ok).chain(stored.into_iter().flatten())
+    }
+
+    fn small_rows<'a>(
+        &self,
+        row_indexes: &RowIndexes,
+        block: &'a LargeBlock,
+    ) -> lsm_tree::Result<&'a [InternalValue]> {
+        block.small_rows(self.table.global_seqno(), |handle| {
+            let file = self.file(&row_indexes.descriptors)?;
+            let compression = self.table.metadata.data_block_compression;
+            read_block(&file, handle, BlockType::Data, compression).map(DataBlock::new)
+        })
+    }
+
     /// Returns the block that [`IndexedTable::get`] would read first, without any I/O.
     pub(super) fn first_block(&self, key: &[u8], hash: u64) -> FirstBlock {
         let row_index = self.use_row_index();
         let Some(row_index) = &*row_index else { return FirstBlock::Unknown };
         match row_index.lookup(key, hash) {
             Ok(BlockLookup::Absent) => FirstBlock::Absent,
+            Ok(_) if row_index.large_blocks.around(key).is_some() => FirstBlock::Unknown,
             Ok(BlockLookup::Candidates(blocks)) => {
                 row_index.blocks.handles(blocks).next().map_or(FirstBlock::Absent, FirstBlock::At)
             }
@@ -287,6 +326,7 @@ impl RowIndex {
         let filter_blocks: lsm_tree::Result<_> = filters.iter().map(filter).collect();
         Ok(Self {
             blocks: Blocks::new(&blocks)?,
+            large_blocks: LargeBlocks::new(&blocks),
             filter_last_keys: ends(&filters),
             filters: filter_blocks?,
             _reservation: reservation,

@@ -148,3 +148,60 @@ fn absent_keys_are_not_disk_bound() {
     }
     assert!(!meter.waits_for_disk());
 }
+
+/// Returns the bytes that this thread has read from files.
+#[cfg(target_os = "linux")]
+fn bytes_read() -> u64 {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    counters.split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn neighbours_of_large_row_are_read_without_it() {
+    const LARGE: u64 = 3 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let config =
+        FjallConfig { overlay_bytes: 64 << 20, cache_bytes: 0, block_cache_bytes: 4 << 20 };
+    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let mut store = engine.open_group(GroupId(1)).unwrap();
+    let mut random = SplitMix64::new(1);
+    let large: Bytes = (0..LARGE / 8).flat_map(|_| random.number().to_be_bytes()).collect();
+    let name = |number: u64| bytes(&format!("{number:02}"));
+    let (mut model, mut views) = (Model::new(), Vec::new());
+    for round in 1..=3 {
+        let row = |number: u64| match (number + round) % 4 {
+            _ if number % 10 == 9 => Some((name(number), Some(large.clone()))),
+            0 => None,
+            1 => Some((name(number), None)),
+            _ => Some((name(number), Some(bytes(&format!("{round}"))))),
+        };
+        let changes: Vec<_> = (0..23).filter_map(row).collect();
+        model.extend(changes.iter().cloned());
+        store.commit(&mut write_set(&changes), log_id(round)).unwrap();
+        store.persister().persist().unwrap();
+        store.persister().compact(Effort::Needed).unwrap();
+        views.push((store.view().unwrap(), model.clone()));
+    }
+    views.push((store.view().unwrap(), model));
+    let check = |ranges: &[(u64, u64)]| {
+        for ((view, model), &(from, to)) in
+            views.iter().flat_map(|it| ranges.iter().map(move |range| (it, range)))
+        {
+            let live = model.range(name(from)..name(to)).filter(|(_, row)| row.is_some());
+            let rows = view.range(&name(from), &name(to), usize::MAX).unwrap();
+            let rows = rows.into_iter().map(|(key, row)| (key, Some(row.into_bytes())));
+            assert!(rows.eq(live.map(|(key, row)| (key.clone(), row.clone()))), "{from}..{to}");
+            for key in (from..to).map(name) {
+                assert!(unwrap_value(view.get(&key)) == model.get(&key).cloned().flatten());
+            }
+        }
+    };
+    check(&[(0, 23), (8, 10), (9, 12), (18, 19), (19, 20), (20, 23)]);
+    // A view keeps its tables, and they keep their row indexes.
+    let beside = [(0, 9), (3, 4), (10, 19), (12, 15)];
+    check(&beside);
+    let before = bytes_read();
+    check(&beside);
+    assert!(bytes_read() - before < LARGE);
+}
