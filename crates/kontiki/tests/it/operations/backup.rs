@@ -242,14 +242,14 @@ fn restore_replaces_or_mirrors_keys_and_users() {
 
 #[test]
 #[ignore = "slow"]
-fn string_beyond_8_mib_needs_the_same_entry_limit() {
+fn large_string_needs_a_request_limit_that_holds_it() {
     let (_root, dir) = temp_dir();
     let start = |name: &str, limit: &str| {
         let dir = dir.join(name);
         fs::create_dir(&dir).expect("a directory");
-        Cluster::with_settings(1, &dir, 1, &[("KONTIKI_ENTRY_BYTES_MAX", limit)])
+        Cluster::with_settings(1, &dir, 1, &[("KONTIKI_OUTPUT_BYTES_MAX", limit)])
     };
-    let (raised, default) = (start("raised", "10MiB"), start("default", "8MiB"));
+    let (raised, lowered) = (start("raised", "10MiB"), start("lowered", "1MiB"));
     let (mut client, value) = (raised.client(0), "0123456789".repeat(900_000));
     client.text(&["SET", "large", &value, "PXAT", "9000000000000"]);
     client.text(&["SET", "small", "1"]);
@@ -264,10 +264,10 @@ fn string_beyond_8_mib_needs_the_same_entry_limit() {
         assert_eq!(client.text(&["PEXPIRETIME", "large"]), "9000000000000");
 
         let Output { status, stdout, stderr } =
-            run(&[load, "--addr", &default.nodes[0].grpc], &[&file]);
+            run(&[load, "--addr", &lowered.nodes[0].grpc], &[&file]);
         let printed = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
         assert!(!status.success() && printed.contains(refusal), "{printed}");
-        assert_eq!(default.client(0).text(&["DBSIZE"]), kept);
+        assert_eq!(lowered.client(0).text(&["DBSIZE"]), kept);
     }
 }
 
