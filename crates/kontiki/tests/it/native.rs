@@ -135,12 +135,19 @@ fn commands_return_typed_replies_and_errors() {
             other => panic!("{args:?}: {other:?}"),
         }
     }
-    // A 9 MB list is returned in parts.
+}
+
+#[test]
+fn reply_beyond_the_limit_is_refused() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_OUTPUT_BYTES_MAX", "8MiB")]);
+    let client = client(&cluster);
+    let run = |args: &[&str]| client.command(args).expect("a reply");
     let element = "x".repeat(3_000_000);
     for _ in 0..3 {
         run(&["RPUSH", "list", &element]);
     }
-    let error = command(&["LRANGE", "list", "0", "-1"]).expect_err("it is too large");
+    let error = client.command(&["LRANGE", "list", "0", "-1"]).map(drop).expect_err("too large");
     assert!(error.to_string().contains("a smaller range"), "{error}");
     assert!(matches!(run(&["LRANGE", "list", "0", "1"]), Reply::List(parts) if parts.len() == 2));
 }

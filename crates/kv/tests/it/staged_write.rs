@@ -37,12 +37,15 @@ fn newest() -> Group {
 #[test]
 fn staged_write_applies_once_and_leaves_no_chunks() {
     let (mut group, mut plain) = (newest(), newest());
+    // In place of the chunks, since a key's version is the index of its entry.
+    plain.apply(&vec![Proposal { stamp: LogTime(0), body: Body::Tick }; 3]);
     let expected = plain.write(Write::new(1, 1, APPEND).proposal());
     for number in [1, 2] {
         assert_eq!(group.apply(&staged(number)).last(), Some(&expected));
     }
     assert_eq!(group.write(Write::new(1, 1, APPEND).proposal()), expected);
-    assert_eq!((group.query("GET key"), group.hash()), (bulk("0123456789"), plain.hash()));
+    assert_eq!(group.query("GET key"), bulk("0123456789"));
+    assert_eq!(group.machine.differences(&plain.machine).unwrap(), [""; 0]);
 }
 
 #[test]

@@ -77,8 +77,11 @@ fn new_nodes_rescue_a_full_store() {
         fleet.write_bulk()?;
         fleet.is_suspended = true;
         fleet.run(Duration::from_millis(100))?;
-        (1..=3).for_each(|id| fleet.cluster.set_free_space(NodeId(id), 100 << 10));
-        fleet.run(Duration::from_secs(3))?;
+        // The second round takes the space that the nodes free by truncating their logs.
+        for _ in 0..2 {
+            (1..=3).for_each(|id| fleet.cluster.set_free_space(NodeId(id), 100 << 10));
+            fleet.run(Duration::from_secs(3))?;
+        }
         assert!(!fleet.serves_all_keys(NodeId(1))?);
         let summary = fleet.verdict(NodeId(1))?.unwrap().summary;
         assert!(

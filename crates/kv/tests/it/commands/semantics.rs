@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kontiki_kv::command::keyspace::Flush;
-use kontiki_kv::command::{MAX_VALUE_BYTES, Parsed, Read, ScanPosition, Write, parse};
+use kontiki_kv::command::{Parsed, Read, ScanPosition, Write, parse};
 use kontiki_kv::{Access, AccessMut, Reply};
 use kontiki_types::{LogTime, Slot};
 
@@ -133,20 +133,21 @@ fn native_api_compares_versions() {
 
 #[test]
 fn value_size_is_limited() {
+    const GROWN_BYTES_MAX: usize = 32 << 20;
     let too_long = error("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
     let mut model = Model::default();
-    let last = MAX_VALUE_BYTES - 1;
-    let length = Reply::Integer(MAX_VALUE_BYTES as i64);
+    let last = GROWN_BYTES_MAX - 1;
+    let length = Reply::Integer(GROWN_BYTES_MAX as i64);
     assert_eq!(run(&mut model, &format!("SETRANGE k {last} x")), length);
     assert_eq!(run(&mut model, &format!("SETRANGE k {last} xy")), too_long);
     assert_eq!(run(&mut model, "APPEND k x"), too_long);
     assert_eq!(
-        run(&mut model, &format!("SETBIT bits {} 1", MAX_VALUE_BYTES * 8 - 1)),
+        run(&mut model, &format!("SETBIT bits {} 1", GROWN_BYTES_MAX * 8 - 1)),
         Reply::Integer(0)
     );
     assert_eq!(run(&mut model, "STRLEN bits"), length);
-    run(&mut model, &format!("BITFIELD field SET u63 {} 1", MAX_VALUE_BYTES * 8 - 1));
-    assert_eq!(run(&mut model, "STRLEN field"), Reply::Integer(MAX_VALUE_BYTES as i64 + 8));
+    run(&mut model, &format!("BITFIELD field SET u63 {} 1", GROWN_BYTES_MAX * 8 - 1));
+    assert_eq!(run(&mut model, "STRLEN field"), Reply::Integer(GROWN_BYTES_MAX as i64 + 8));
     assert_eq!(
         run(&mut model, "LCS k bits LEN"),
         error("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")

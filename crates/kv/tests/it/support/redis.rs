@@ -18,7 +18,7 @@ impl Server {
 
     /// Starts the given server with Kontiki's limits. Returns `None` if it is not installed.
     pub fn start_reference(reference: Reference) -> Option<Self> {
-        let arguments = ["--proto-max-bulk-len", "8mb", "--databases", "16"];
+        let arguments = ["--proto-max-bulk-len", "32mb", "--databases", "16"];
         RedisServer::start_reference(reference, &arguments).map(|server| Self(server, reference))
     }
 

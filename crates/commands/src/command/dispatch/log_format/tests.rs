@@ -20,6 +20,7 @@ use crate::command::txn::protocol::{Payload, Step, Txn};
 use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
 use crate::command::txn::resolved::AwaitResolved;
+use crate::command::txn::staged_write::StagedWrite;
 use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::{Assign, SwapSlots};
 use crate::command::types::strings::Set;
@@ -414,6 +415,8 @@ fn coordinator_requests() -> Vec<Parsed> {
         ImportFence { epoch: 300 }.into(),
         RaiseImportEpoch { epoch: 300 }.into(),
         RenewBarrier { id: txn.id }.into(),
+        StagedWrite { id: txn.id, command: Payload { staged: 2, tail: key.clone() }, frees: true }
+            .into(),
         StagePart {
             key: key.clone(),
             copy: "copy".into(),
