@@ -219,6 +219,14 @@ macro_rules! byte_form {
 
 byte_form!(Call, Told, Query, Answer);
 
+impl Call {
+    /// Like [`Call::from_bytes`], but does not copy the payload of a chunk.
+    #[doc(hidden)]
+    pub fn from_shared_bytes(bytes: &bytes::Bytes) -> Result<Self, BadBytes> {
+        crate::wire::from_shared_bytes(VERSION, bytes)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use kontiki_types::Slot;

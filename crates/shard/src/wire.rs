@@ -40,12 +40,12 @@ pub enum BadBytes {
     Checksum,
 }
 
-/// A [`ByteReader`] that fails with [`BadBytes`].
-pub struct Reader<'a>(ByteReader<'a>);
+/// A [`ByteReader`] that fails with [`BadBytes`], and the buffer that decoded byte strings may share.
+pub struct Reader<'a>(ByteReader<'a>, Option<&'a Bytes>);
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self(ByteReader::new(bytes))
+        Self(ByteReader::new(bytes), None)
     }
 
     pub(crate) fn take(&mut self, length: usize) -> Result<&'a [u8], BadBytes> {
@@ -88,7 +88,15 @@ pub fn to_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 
 /// Decodes a versioned value, which must span all of `bytes`.
 pub fn from_bytes<T: Wire>(supported: u8, bytes: &[u8]) -> Result<T, BadBytes> {
-    let mut reader = Reader::new(bytes);
+    decode(supported, Reader::new(bytes))
+}
+
+/// Like [`from_bytes`], but the value's byte strings share the buffer of `bytes`.
+pub fn from_shared_bytes<T: Wire>(supported: u8, bytes: &Bytes) -> Result<T, BadBytes> {
+    decode(supported, Reader(ByteReader::new(bytes), Some(bytes)))
+}
+
+fn decode<T: Wire>(supported: u8, mut reader: Reader<'_>) -> Result<T, BadBytes> {
     let version = reader.u8()?;
     if version != supported {
         return Err(BadBytes::Version { found: version, known: supported });
@@ -174,7 +182,8 @@ impl Wire for Bytes {
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
         let length = usize::try_from(reader.varint()?).map_err(|_| BadBytes::Short)?;
-        reader.take(length).map(Self::copy_from_slice)
+        let bytes = reader.take(length)?;
+        Ok(reader.1.map_or_else(|| Self::copy_from_slice(bytes), |all| all.slice_ref(bytes)))
     }
 }
 

@@ -77,11 +77,26 @@ pub enum DecodeError {
     TooDeep,
 }
 
+/// The tag of [`Reply::Bulk`].
+const BULK: u8 = 4;
+
 impl Reply {
     /// Appends the encoded reply to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(VERSION);
         self.put(out);
+    }
+
+    /// Like [`Reply::encode`], but returns the content of a bulk string instead of appending it.
+    #[doc(hidden)]
+    pub fn encode_head(&self, out: &mut Vec<u8>) -> Option<&Bytes> {
+        let Self::Bulk(bytes) = self else {
+            self.encode(out);
+            return None;
+        };
+        out.extend([VERSION, BULK]);
+        put_varint(out, bytes.len() as u64);
+        Some(bytes)
     }
 
     /// Decodes a reply written by [`Reply::encode`], which must span all of `bytes`. Strings are
@@ -277,6 +292,10 @@ fn take_any_f64(reader: &mut Reader<'_>) -> Result<f64, DecodeError> {
 impl Field for Bytes {
     #[inline]
     fn put(&self, out: &mut Vec<u8>) {
+        if self.len() > 64 << 10 {
+            // Without room for the following fields, a reallocation would copy the bytes again.
+            out.reserve(self.len() + (1 << 10));
+        }
         put_varint(out, self.len() as u64);
         out.extend_from_slice(self);
     }
@@ -516,7 +535,7 @@ impl Field for Reply {
             Self::Nil => out.push(1),
             Self::NilArray => out.push(2),
             Self::Integer(number) => put_tagged(out, 3, number),
-            Self::Bulk(bytes) => put_tagged(out, 4, bytes),
+            Self::Bulk(bytes) => put_tagged(out, BULK, bytes),
             Self::Error(text) => put_tagged(out, 5, text),
             Self::Simple(text) => match SIMPLE.iter().position(|known| known == text) {
                 Some(position) => out.extend([6, position as u8]),
@@ -552,7 +571,7 @@ impl Field for Reply {
                 1 => Self::Nil,
                 2 => Self::NilArray,
                 3 => Self::Integer(Field::take(reader)?),
-                4 => Self::Bulk(Field::take(reader)?),
+                BULK => Self::Bulk(Field::take(reader)?),
                 5 => Self::Error(Field::take(reader)?),
                 6 => {
                     let tag = reader.byte()?;

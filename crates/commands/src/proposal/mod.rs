@@ -159,6 +159,15 @@ impl Proposal {
         out.into()
     }
 
+    /// Like [`Proposal::encode_write`], but reuses the buffer of `command`. For a large one, that
+    /// is several times faster than faulting in new pages.
+    pub fn encode_write_in_place(request: WriteRequest, mut command: Vec<u8>) -> Bytes {
+        let header = Self::encode_write(request, &[]);
+        command.reserve_exact(header.len());
+        command.splice(..0, header.iter().copied());
+        command.into()
+    }
+
     /// Decodes a proposal. A write's command is not decoded, and shares the buffer of `bytes`.
     ///
     /// # Errors

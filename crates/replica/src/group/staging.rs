@@ -42,6 +42,13 @@ struct Upload {
     expires_at: Instant,
 }
 
+impl Upload {
+    fn is_for(&self, command: &[u8]) -> bool {
+        // Comparing the bytes takes milliseconds, and only a retransmission has another buffer.
+        std::ptr::eq(&self.command[..], command) || self.command == command
+    }
+}
+
 impl Staging {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -77,7 +84,7 @@ impl Group {
         }
         if let Some(upload) = self.staging.0.get(&write.id) {
             // A native client may reuse an id for another command.
-            return (upload.command != request.command).then_some(Admission::Later);
+            return (!upload.is_for(&request.command)).then_some(Admission::Later);
         }
         if self.staging.0.len() >= self.config.waiting_max {
             return Some(Admission::Later);
@@ -152,7 +159,7 @@ impl Group {
         let id = (request.client, request.seq);
         let upload = self.staging.0.get(&id)?;
         let Upload { txn, ref rest, frees, is_complete, .. } = *upload;
-        (is_complete && upload.command == request.command).then(|| {
+        (is_complete && upload.is_for(&request.command)).then(|| {
             let mut command = Vec::new();
             Write::from(StagedWrite { id: txn.id, command: rest.clone(), frees })
                 .encode(&mut command);

@@ -239,8 +239,28 @@ enum InspectedSide {
 pub struct InspectionResult {
     /// The steps to execute, in order. If there are none, the group must be inspected again.
     steps: Vec<Step>,
+    /// The encoded write of each step that sends a chunk. The event loop must not copy large rows.
+    chunks: Vec<Vec<u8>>,
     stage: Option<Stage>,
     estimator: Option<SizeEstimator>,
+}
+
+impl InspectionResult {
+    fn new(steps: Vec<Step>, stage: Option<Stage>, estimator: Option<SizeEstimator>) -> Self {
+        let chunks = steps.iter().filter_map(|step| match step {
+            Step::Send(command) if matches!(command.op, GroupOp::Chunk { .. }) => {
+                Some(encode_call(&Call::Carry { command: command.clone() }))
+            }
+            _ => None,
+        });
+        Self { chunks: chunks.collect(), steps, stage, estimator }
+    }
+}
+
+fn encode_call(call: &Call) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    encode_command(call).encode(&mut encoded);
+    encoded
 }
 
 impl Inspection {
@@ -292,12 +312,12 @@ impl Inspection {
             _ if self.is_cancelled => {
                 let abort = Op::Abort { tag: migration.tag, then: Then::Cancel, why: Why::Asked };
                 let steps = vec![Step::Tell(abort)];
-                Ok(Some(InspectionResult { steps, stage: None, estimator: None }))
+                Ok(Some(InspectionResult::new(steps, None, None)))
             }
             InspectedSide::Target => {
                 let stage = target_stage(&owned_slots, migration);
                 let steps = vec![target_step(&owned_slots, migration)];
-                Ok(Some(InspectionResult { steps, stage, estimator: None }))
+                Ok(Some(InspectionResult::new(steps, stage, None)))
             }
             InspectedSide::Source {
                 target,
@@ -340,8 +360,7 @@ impl Inspection {
                 if stage == Some(Stage::Frozen) {
                     append_cutover_steps(&source, *chunks_max, &mut steps)?;
                 }
-                let mut inspection =
-                    InspectionResult { steps, stage, estimator: estimator.clone() };
+                let mut inspection = InspectionResult::new(steps, stage, estimator.clone());
                 // Measure the slots before opening the export, and split the migration if they are
                 // too large.
                 let opens = matches!(
@@ -577,17 +596,19 @@ impl Migrator {
     }
 
     /// Sends an exactly-once ownership command to a group.
-    fn send_command(&mut self, to: GroupId, call: &Call, purpose: Purpose) -> usize {
+    fn send_command(&mut self, to: GroupId, call: &Call, purpose: Purpose) {
+        self.send_encoded(to, encode_call(call), purpose);
+    }
+
+    fn send_encoded(&mut self, to: GroupId, command: Vec<u8>, purpose: Purpose) {
         let seq = self.next_seq;
         self.next_seq += 1;
         self.unanswered.insert(seq);
         let low = self.unanswered.first().copied().unwrap_or(seq);
         let ticket = self.ticket(purpose, Some(seq));
-        let (write, slot) = (encode_command(call), Slot::default());
-        let write = SessionWrite::new(&write, self.client, Seq(seq), Seq(low), slot, self.log_time);
-        let bytes = write.proposal.len();
+        let id = (self.client, Seq(seq), Seq(low));
+        let write = SessionWrite::from_encoded(command, id, Slot::default(), self.log_time);
         self.outputs.push(MigratorOutput::Ask { ticket, to, ask: Ask::Write(write) });
-        bytes
     }
 
     /// Sends an ownership query to a group.

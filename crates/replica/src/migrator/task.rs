@@ -1,6 +1,7 @@
 //! The task that drives one side of a migration. Steps run sequentially, and chunks are pipelined.
 
 use core::time::Duration;
+use std::vec::IntoIter;
 
 use kontiki_kv::SizeEstimator;
 use kontiki_shard::{
@@ -262,7 +263,7 @@ impl Migrator {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
         task.is_inspecting = false;
-        let Some(InspectionResult { steps, stage, estimator }) = result else {
+        let Some(InspectionResult { steps, chunks, stage, estimator }) = result else {
             task.not_before = now + RETRY_DELAY;
             return;
         };
@@ -277,10 +278,11 @@ impl Migrator {
         if let Some(stage) = stage {
             self.report_stage(id, stage);
         }
-        steps.into_iter().for_each(|step| self.execute_step(id, step));
+        let mut chunks = chunks.into_iter();
+        steps.into_iter().for_each(|step| self.execute_step(id, step, &mut chunks));
     }
 
-    fn execute_step(&mut self, id: TaskId, step: Step) {
+    fn execute_step(&mut self, id: TaskId, step: Step, chunks: &mut IntoIter<Vec<u8>>) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
         match step {
@@ -294,7 +296,7 @@ impl Migrator {
             }
             Step::Tell(op) => self.send_to_controller(id, op),
             Step::Propose(command) => self.propose(id, command),
-            Step::Send(command) => self.send(id, command),
+            Step::Send(command) => self.send(id, command, chunks),
         }
     }
 
@@ -382,7 +384,7 @@ impl Migrator {
         self.send_command(id.group, &Call::Carry { command }, Purpose::Own(id));
     }
 
-    fn send(&mut self, id: TaskId, command: GroupCommand) {
+    fn send(&mut self, id: TaskId, command: GroupCommand, chunks: &mut IntoIter<Vec<u8>>) {
         let to = command.group.id;
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let GroupOp::Chunk { payload, .. } = &command.op else {
@@ -392,6 +394,8 @@ impl Migrator {
             self.send_command(to, &Call::Carry { command }, Purpose::Target(id));
             return;
         };
+        let encoded = chunks.next().expect("the inspection has encoded each chunk");
+        task.has_large_chunk = encoded.len() > self.large_bytes;
         if let Some(target) = &mut task.target {
             target.expect(&command);
         }
@@ -405,10 +409,7 @@ impl Migrator {
             self.copy_at = self.copy_at.max(self.now) + cost;
         }
         self.outputs.push(MigratorOutput::Report(Report::Sent { id: id.id, bytes }));
-        let bytes = self.send_command(to, &Call::Carry { command }, Purpose::Chunk(id));
-        if let Some(task) = self.tasks.get_mut(&id) {
-            task.has_large_chunk = bytes > self.large_bytes;
-        }
+        self.send_encoded(to, encoded, Purpose::Chunk(id));
     }
 
     pub(super) fn on_chunk_answer(&mut self, id: TaskId, result: Option<(Verdict, ImportStatus)>) {
@@ -446,7 +447,7 @@ impl Migrator {
                 task.target = Some(status);
                 if let Some(next) = next {
                     self.report_stage(id, Stage::Complete);
-                    self.execute_step(id, next);
+                    self.execute_step(id, next, &mut IntoIter::default());
                 }
             }
             // Query the target again, or resend the command.

@@ -103,7 +103,7 @@ pub(crate) fn required_version_of_call(call: &Bytes) -> Option<ClusterVersion> {
     if Register::is_addressed_by(call) {
         return Some(Register::SINCE);
     }
-    match Call::from_bytes(call).ok()? {
+    match Call::from_shared_bytes(call).ok()? {
         Call::Carry { command: GroupCommand { op: GroupOp::Chunk { payload, .. }, .. } } => payload
             .first()
             .map_or(Some(ClusterVersion::FIRST), |version| ClusterVersion::known(*version)),
@@ -125,7 +125,7 @@ pub(crate) fn is_freeze(call: &Bytes) -> bool {
 /// Returns whether an encoded ownership command brings rows into its group.
 pub(crate) fn is_chunk(call: &Bytes) -> bool {
     matches!(
-        Call::from_bytes(call),
+        Call::from_shared_bytes(call),
         Ok(Call::Carry { command: GroupCommand { op: GroupOp::Chunk { .. }, .. } })
     )
 }

@@ -108,7 +108,7 @@ const AWAY: u8 = 2;
 
 impl FrameBuilder {
     pub(crate) fn request(&mut self, request: &Forwarded) {
-        self.message(REQUEST, |out| {
+        self.message_with_tail(REQUEST, |out| {
             put_boot_id(request.asker.life, out);
             out.extend_from_slice(&request.asker.number.to_be_bytes());
             out.extend_from_slice(&request.group.0.to_be_bytes());
@@ -116,11 +116,11 @@ impl FrameBuilder {
             match &request.what {
                 ForwardedRequest::Read(read) => {
                     out.push(READ);
-                    out.extend_from_slice(read);
+                    Some(read)
                 }
                 ForwardedRequest::Write(proposal) => {
                     out.push(WRITE);
-                    out.extend_from_slice(proposal);
+                    Some(proposal)
                 }
             }
         });
@@ -138,7 +138,7 @@ impl FrameBuilder {
         answer: &ForwardedAnswer,
         bytes_max: usize,
     ) {
-        self.message(ANSWER, |out| {
+        self.message_with_tail(ANSWER, |out| {
             put_boot_id(asker.life, out);
             out.extend_from_slice(&asker.number.to_be_bytes());
             match answer {
@@ -149,12 +149,12 @@ impl FrameBuilder {
                 }
                 ForwardedAnswer::Reply(reply) => {
                     out.push(REPLY);
-                    reply.encode(out);
+                    return reply.encode_head(out);
                 }
                 ForwardedAnswer::Numbered(number, reply) => {
                     out.push(NUMBERED);
                     out.extend_from_slice(&number.to_be_bytes());
-                    reply.encode(out);
+                    return reply.encode_head(out);
                 }
                 ForwardedAnswer::Failed(failure) => put_failure(*failure, out),
                 ForwardedAnswer::Closed { slot, gate } => {
@@ -170,6 +170,7 @@ impl FrameBuilder {
                     out.extend_from_slice(&epoch.to_be_bytes());
                 }
             }
+            None
         });
     }
 }

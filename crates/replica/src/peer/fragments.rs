@@ -71,7 +71,9 @@ pub(super) enum Output {
 struct Outgoing {
     id: u64,
     subject: Subject,
-    frame: Bytes,
+    /// The frame, whose tail shares the buffer of a write or a reply.
+    head: Bytes,
+    tail: Bytes,
     /// The bytes of the fragment in flight.
     in_flight: Range<usize>,
     /// The times at which it was first and last sent.
@@ -81,9 +83,16 @@ struct Outgoing {
 }
 
 impl Outgoing {
+    fn len(&self) -> usize {
+        self.head.len() + self.tail.len()
+    }
+
     fn fragment(&self) -> Output {
-        let (total, offset) = (self.frame.len() as u64, self.in_flight.start as u64);
-        let bytes = self.frame.slice(self.in_flight.clone());
+        let (Range { start, end }, split) = (self.in_flight.clone(), self.head.len());
+        let head = self.head.slice(start.min(split)..end.min(split));
+        let tail = self.tail.slice(start.saturating_sub(split)..end.saturating_sub(split));
+        let bytes = if head.is_empty() { tail } else { [head, tail].concat().into() };
+        let (total, offset) = (self.len() as u64, start as u64);
         Output::Fragment(Fragment::Data { id: self.id, total, offset, bytes })
     }
 
@@ -127,20 +136,21 @@ impl Transfers {
     ) {
         let queue = self.outgoing.entry(to).or_default();
         // The frame may have arrived once its last fragment is in flight, so this may be a retry.
-        let is_queued = |it: &Outgoing| it.subject == subject && it.in_flight.end < it.frame.len();
-        if queue.iter().map(|it| it.frame.len()).sum::<usize>() >= QUEUE_BYTES_MAX
+        let is_queued = |it: &Outgoing| it.subject == subject && it.in_flight.end < it.len();
+        if queue.iter().map(Outgoing::len).sum::<usize>() >= QUEUE_BYTES_MAX
             || subject != Subject::Message && queue.iter().any(is_queued)
         {
             return;
         }
-        let mut builder = FrameBuilder::default();
+        let mut builder = FrameBuilder { bytes: Vec::new(), tail: Some(Bytes::new()) };
         build(&mut builder);
         self.last_id += 1;
         // The id takes the place of the wall clock, which distinguishes a retry from a duplicate.
-        let Some(frame) = builder.take(LogTime(self.last_id)) else { return };
+        let Some(head) = builder.take(LogTime(self.last_id)) else { return };
+        let tail = builder.tail.unwrap_or_default();
         let followers = (!matches!(subject, Subject::Write(_))).then(Vec::new);
         let (id, in_flight, sent_at) = (self.last_id, 0..0, (now, now));
-        queue.push_back(Outgoing { id, subject, frame, in_flight, sent_at, followers });
+        queue.push_back(Outgoing { id, subject, head, tail, in_flight, sent_at, followers });
         if queue.len() == 1 {
             self.send_next(to, now);
         }
@@ -159,7 +169,7 @@ impl Transfers {
         let Some(transfer) = self.outgoing.get_mut(&to).and_then(VecDeque::front_mut) else {
             return drop(self.outgoing.remove(&to));
         };
-        let (start, total) = (transfer.in_flight.end, transfer.frame.len());
+        let (start, total) = (transfer.in_flight.end, transfer.len());
         let is_last = total - start <= large_bytes(self.fragment_bytes);
         transfer.in_flight = start..if is_last { total } else { start + self.fragment_bytes };
         transfer.sent_at = (now, now);
@@ -204,7 +214,7 @@ impl Transfers {
                     it.id == id && (end == 0 || end == it.in_flight.end as u64)
                 };
                 let transfer = queue.front_mut().filter(is_current)?;
-                if end == 0 || transfer.in_flight.end == transfer.frame.len() {
+                if end == 0 || transfer.in_flight.end == transfer.len() {
                     self.output.extend(transfer.take_followers().map(|it| (from, it)));
                     queue.pop_front();
                 }
@@ -252,7 +262,9 @@ impl Frame {
         }
         self.offset += 1;
         let length = self.u32(end)? as usize;
-        let decoded = wire::from_bytes(FORMAT, self.take(length, end)?);
+        let start = self.offset;
+        self.take(length, end)?;
+        let decoded = wire::from_shared_bytes(FORMAT, &self.bytes.slice(start..self.offset));
         decoded.map(Some).or_else(|_| self.malformed("a fragment cannot be decoded"))
     }
 }
@@ -275,7 +287,7 @@ mod tests {
 
     fn send(frames: &mut Frames, seq: u64, bytes: usize) {
         frames.send_in_order(PEER, (Subject::Message, bytes), Instant(0), |frame| {
-            frame.forward(GroupId(1), ClientId::default(), Seq(seq), &vec![7; bytes]);
+            frame.forward(GroupId(1), ClientId::default(), Seq(seq), &vec![7; bytes].into());
         });
     }
 
@@ -315,7 +327,7 @@ mod tests {
         for (seq, bytes) in [(1, 1), (2, 5 * BYTES), (3, 1), (4, 2 * BYTES), (5, 1)] {
             send(&mut frames, seq, bytes);
         }
-        frames.to(PEER).forward(GroupId(1), ClientId::default(), Seq(6), &[]);
+        frames.to(PEER).forward(GroupId(1), ClientId::default(), Seq(6), &Bytes::new());
         assert_eq!(deliver(&mut frames, 0, |_| 1), [1, 6, 2, 3, 4, 5]);
     }
 
@@ -343,7 +355,7 @@ mod tests {
         for seq in [1, 1, 2, 3] {
             let id = (ClientId::default(), Seq(seq));
             transfers.send(PEER, Subject::Write(id), Instant(0), |frame| {
-                frame.forward(GroupId(1), id.0, id.1, &vec![0; QUEUE_BYTES_MAX / 2]);
+                frame.forward(GroupId(1), id.0, id.1, &vec![0; QUEUE_BYTES_MAX / 2].into());
             });
         }
         let queued = transfers.outgoing[&PEER].iter().map(|it| it.subject).collect::<Vec<_>>();

@@ -159,6 +159,8 @@ const FRAME_CAPACITY: usize = 512;
 #[derive(Debug, Default)]
 pub(crate) struct FrameBuilder {
     bytes: Vec<u8>,
+    /// `Some` in a frame that will be fragmented: the end of its only message, which is not copied.
+    tail: Option<Bytes>,
 }
 
 impl FrameBuilder {
@@ -180,12 +182,12 @@ impl FrameBuilder {
         });
     }
 
-    pub(crate) fn forward(&mut self, group: GroupId, client: ClientId, seq: Seq, write: &[u8]) {
-        self.message(FORWARD, |out| {
+    pub(crate) fn forward(&mut self, group: GroupId, client: ClientId, seq: Seq, write: &Bytes) {
+        self.message_with_tail(FORWARD, |out| {
             out.extend_from_slice(&group.0.to_be_bytes());
             out.extend_from_slice(&client.to_bytes());
             out.extend_from_slice(&seq.0.to_be_bytes());
-            out.extend_from_slice(write);
+            Some(write)
         });
     }
 
@@ -263,12 +265,27 @@ impl FrameBuilder {
         let mut bytes = std::mem::take(&mut self.bytes);
         bytes[0] = PEER_VERSION;
         bytes[CHECKSUM.end..HEADER_BYTES].copy_from_slice(&wall.0.to_be_bytes());
-        let checksum = crc32c::crc32c(&bytes[CHECKSUM.end..]);
+        let mut checksum = crc32c::crc32c(&bytes[CHECKSUM.end..]);
+        if let Some(tail) = &self.tail {
+            checksum = crc32c::crc32c_append(checksum, tail);
+        }
         bytes[CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
         Some(bytes.into())
     }
 
     fn message(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>)) {
+        self.message_with_tail(kind, |out| {
+            write(out);
+            None
+        });
+    }
+
+    /// Adds the message that consists of what `write` writes, followed by what it returns.
+    fn message_with_tail<'a>(
+        &mut self,
+        kind: u8,
+        write: impl FnOnce(&mut Vec<u8>) -> Option<&'a Bytes>,
+    ) {
         if self.bytes.is_empty() {
             self.bytes.reserve(FRAME_CAPACITY);
             self.bytes.resize(HEADER_BYTES, 0);
@@ -276,9 +293,14 @@ impl FrameBuilder {
         self.bytes.push(kind);
         let offset = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);
-        write(&mut self.bytes);
+        let mut shared = 0;
+        match (write(&mut self.bytes), &mut self.tail) {
+            (Some(tail), Some(kept)) => (*kept, shared) = (tail.clone(), tail.len()),
+            (Some(tail), None) => self.bytes.extend_from_slice(tail),
+            (None, _) => {}
+        }
         // The limits on entries and appends keep a frame far below 4 GiB.
-        let length = (self.bytes.len() - offset - 4) as u32;
+        let length = (self.bytes.len() + shared - offset - 4) as u32;
         self.bytes[offset..offset + 4].copy_from_slice(&length.to_be_bytes());
     }
 }
@@ -556,7 +578,7 @@ mod tests {
     fn sample() -> Bytes {
         let mut builder = FrameBuilder::default();
         let client = ClientId { incarnation: Incarnation(5), boot: 1, connection: 9 };
-        builder.forward(GroupId(1), client, Seq(4), b"write");
+        builder.forward(GroupId(1), client, Seq(4), &"write".into());
         builder.refused(GroupId(1), client, Seq(4), Refusal::Overloaded);
         builder.info(&NodeInfo {
             id: NodeId(3),
@@ -688,7 +710,8 @@ mod tests {
             (9, Readiness::Ready),
         ];
         for (missing, readiness) in cases {
-            let mut truncated = FrameBuilder { bytes: builder.bytes[..full - missing].to_vec() };
+            let mut truncated =
+                FrameBuilder { bytes: builder.bytes[..full - missing].to_vec(), tail: None };
             let length = (full - missing - HEADER_BYTES - 5) as u32;
             truncated.bytes[HEADER_BYTES + 1..HEADER_BYTES + 5]
                 .copy_from_slice(&length.to_be_bytes());

@@ -22,14 +22,14 @@ const SHARD: u8 = 1;
 
 impl FrameBuilder {
     pub(crate) fn published(&mut self, boot_id: BootId, number: u64, message: &Message) {
-        self.message(PUBLISHED, |out| {
+        self.message_with_tail(PUBLISHED, |out| {
             put_boot_id(boot_id, out);
             out.extend_from_slice(&number.to_be_bytes());
             out.push(if message.topic == Topic::Shard { SHARD } else { CHANNEL });
             // The length is bounded by the entry size limit.
             out.extend_from_slice(&(message.channel.len() as u32).to_be_bytes());
             out.extend_from_slice(&message.channel);
-            out.extend_from_slice(&message.payload);
+            Some(&message.payload)
         });
     }
 }
@@ -44,7 +44,11 @@ impl Frame {
         };
         let length = self.u32(end)? as usize;
         let channel = Bytes::copy_from_slice(self.take(length, end)?);
-        let payload = Bytes::copy_from_slice(self.take(end - self.offset, end)?);
+        // A slice would pin the whole frame, so only a payload that is most of it shares it.
+        let payload = self.bytes.slice(self.offset..end);
+        let is_shared = payload.len() > self.bytes.len() / 8 * 7;
+        let payload = if is_shared { payload } else { Bytes::copy_from_slice(&payload) };
+        self.offset = end;
         let message = Message { topic, channel, payload };
         Ok(PeerMessage::Published(Published { life: boot_id, number, message }))
     }

@@ -117,11 +117,22 @@ impl SessionWrite {
         slot: Slot,
         now: LogTime,
     ) -> Self {
-        let mut command = Vec::new();
-        write.encode(&mut command);
-        let (deadline, command) = (LogTime(now.0.saturating_add(RETENTION_MILLIS)), command.into());
+        let mut encoded = Vec::new();
+        write.encode(&mut encoded);
+        Self::from_encoded(encoded, (client, seq, low), slot, now)
+    }
+
+    /// Like [`SessionWrite::new`], for the output of [`Write::encode`].
+    #[doc(hidden)]
+    pub fn from_encoded(
+        encoded: Vec<u8>,
+        (client, seq, low): (ClientId, Seq, Seq),
+        slot: Slot,
+        now: LogTime,
+    ) -> Self {
+        let (deadline, command) = (LogTime(now.0.saturating_add(RETENTION_MILLIS)), Bytes::new());
         let request = WriteRequest { client, seq, low, deadline, after: None, slot, command };
-        Self { client, seq, proposal: Proposal::write(LogTime(0), request).to_bytes() }
+        Self { client, seq, proposal: Proposal::encode_write_in_place(request, encoded) }
     }
 }
 

@@ -132,7 +132,12 @@ impl RequestIds {
     ) -> SessionWrite {
         let (client, low, command) = (self.client, self.sequence.low(), Bytes::new());
         let header = WriteRequest { client, seq, low, deadline, after, slot, command };
-        let proposal = Proposal::encode_write(header, &self.command);
+        // The proposal keeps the buffer's spare capacity, which nothing accounts for.
+        let (bytes, spare) = (self.command.len(), self.command.capacity() - self.command.len());
+        let proposal = match bytes > BUFFER_BYTES_KEPT && spare <= BUFFER_BYTES_KEPT {
+            true => Proposal::encode_write_in_place(header, std::mem::take(&mut self.command)),
+            false => Proposal::encode_write(header, &self.command),
+        };
         self.command.clear();
         self.command.shrink_to(BUFFER_BYTES_KEPT);
         SessionWrite { client, seq, proposal }
