@@ -75,10 +75,15 @@ impl Account {
         Self { memory, charged: Default::default(), queued: 0.into(), waiter: Waiter::default() }
     }
 
+    #[inline]
+    pub(crate) fn charged(&self, purpose: Purpose) -> usize {
+        self.charged[purpose as usize].load(Relaxed)
+    }
+
     /// Sets a charge, without admission.
     #[inline]
     pub(crate) fn set(&self, purpose: Purpose, bytes: usize) {
-        if self.charged[purpose as usize].load(Relaxed) != bytes {
+        if self.charged(purpose) != bytes {
             self.memory.update(|ledger| self.charge(ledger, purpose, bytes));
         }
     }

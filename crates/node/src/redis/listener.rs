@@ -77,7 +77,8 @@ fn accept(
         let result = match socket {
             Ok(socket) => {
                 let client = node.local.client_id(id);
-                Session::new(socket, kind, (id, client), outbox, Arc::clone(&node)).run().await
+                let session = Session::new(socket, kind, (id, client), outbox, Arc::clone(&node));
+                Box::new(session).run().await
             }
             Err(error) => Err(error),
         };

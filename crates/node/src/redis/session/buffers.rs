@@ -11,10 +11,16 @@ impl Session {
     /// allocates a new one. Small requests therefore use up half of it first.
     #[inline]
     pub(super) fn reserve_input(&mut self) {
-        let missing = self.parser.bytes_missing(&self.input).min(STEP_BYTES);
-        if self.input.capacity() - self.input.len() < missing.max(READ_BYTES / 2) {
-            self.input.reserve(missing.max(READ_BYTES));
+        if self.is_input_full() {
+            let missing = self.parser.bytes_missing(&self.input);
+            self.input.reserve(missing.clamp(READ_BYTES, STEP_BYTES));
         }
+    }
+
+    #[inline]
+    pub(super) fn is_input_full(&self) -> bool {
+        let missing = self.parser.bytes_missing(&self.input);
+        self.input.capacity() - self.input.len() < missing.clamp(READ_BYTES / 2, STEP_BYTES)
     }
 
     /// Frees large buffers that have drained, and schedules a trim of all others.

@@ -9,6 +9,7 @@
 mod buffers;
 mod closing;
 mod input;
+mod offload;
 mod replies;
 mod requests;
 mod slow_path;
@@ -158,7 +159,7 @@ impl Session {
     }
 
     /// Serves the connection until it closes. The future must stay on the task that first polls it.
-    pub(super) async fn run(&mut self) -> io::Result<()> {
+    pub(super) async fn run(mut self: Box<Self>) -> io::Result<()> {
         self.outbox.set_waker(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await);
         loop {
             // An answer can start a waiting command on a connection that was steady.
@@ -167,7 +168,12 @@ impl Session {
             }
             // A pending `AUTH` may have completed.
             self.parser.set_authenticated(self.connection.is_authenticated());
-            let is_starved = self.advance();
+            let is_starved;
+            if self.has_large_input() {
+                (self, is_starved) = self.offload(Self::advance_large_input).await?;
+            } else {
+                is_starved = self.advance();
+            }
             self.trim_large_buffers();
             if let Some(since) = self.answered_at.take() {
                 self.node.local.metrics.stages.reply.observe(clock::now().since(since));
@@ -191,7 +197,13 @@ impl Session {
                     self.end_input();
                 }
                 SessionEvent::Outbox => {
-                    if !self.drain_outbox() {
+                    let is_open;
+                    if self.has_large_answers() {
+                        (self, is_open) = self.offload(Self::drain_outbox).await?;
+                    } else {
+                        is_open = self.drain_outbox();
+                    }
+                    if !is_open {
                         return Ok(());
                     }
                 }

@@ -1,0 +1,47 @@
+//! The steps of a session that copy a large request or reply.
+//!
+//! Sessions may share their thread with the event loop and the peer links. On a busy machine, a copy
+//! of 32 MiB can take an election timeout, so such a step runs on a blocking thread.
+
+use std::io;
+
+use super::Session;
+use crate::clients::ledger::Purpose;
+
+/// The size from which a copy is offloaded.
+const OFFLOAD_BYTES: usize = 4 << 20;
+
+impl Session {
+    /// Returns whether a large request may be complete, or its buffer must grow.
+    #[inline]
+    pub(super) fn has_large_input(&self) -> bool {
+        self.input.len() >= OFFLOAD_BYTES
+            && (self.parser.bytes_missing(&self.input) == 0 || self.is_input_full())
+    }
+
+    #[inline]
+    pub(super) fn has_large_answers(&self) -> bool {
+        self.outbox.account.charged(Purpose::Answers) >= OFFLOAD_BYTES
+    }
+
+    /// Like [`Session::advance`], but also grows the buffer of an incomplete request.
+    pub(super) fn advance_large_input(&mut self) -> bool {
+        let is_starved = self.advance();
+        if self.parser.bytes_missing(&self.input) > 0 {
+            self.reserve_input();
+        }
+        is_starved
+    }
+
+    /// Runs `step` on a blocking thread, and returns the session with the result.
+    pub(super) async fn offload(
+        mut self: Box<Self>,
+        step: fn(&mut Self) -> bool,
+    ) -> io::Result<(Box<Self>, bool)> {
+        let task = tokio::task::spawn_blocking(move || {
+            let result = step(&mut self);
+            (self, result)
+        });
+        Ok(task.await?)
+    }
+}
