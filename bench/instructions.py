@@ -5,8 +5,8 @@ The load comes from redis-benchmark: 64 clients, 50,000 existing keys of 128 B, 
 as many members. Callgrind slows the node down, which would inflate whatever a clock triggers. So
 the slow log, retries and consistency checks are off, and heartbeats are rare. What an idle node
 executes in the same time is subtracted, or a slow disk would raise the counts. So are write-back,
-flushes and compaction, which timers start during whichever workload follows the writes. Batches
-are larger than at full speed. The limits are for x86-64.
+flushes, compaction and the sampling of slot sizes, which timers start during whichever workload
+follows the writes. Batches are larger than at full speed. The limits are for x86-64.
 
 With --aged, the store first gets renewed and cancelled deadlines, further databases and deleted
 data. The limits are then a quarter higher.
@@ -98,6 +98,7 @@ UNCOUNTED = ("_mi_malloc_generic", "mi_free_try_collect_mt")
 # The entry points of background work, as patterns for the ends of their names.
 WRITE_BACK = r"Machine<S>>::commit_at"
 STORAGE_THREADS = r"engine::Persist>::(?:persist|check_space|compact)"
+HOUSEKEEPING = r"stage_request::StageRequest::execute"
 
 
 def calls_to(function: str, profile: str) -> tuple[int, int]:
@@ -111,7 +112,7 @@ def foreground_instructions(profile: str, seconds: float) -> int:
     total = re.search(r"^totals: ([1-9]\d*)$", profile, re.MULTILINE)
     if not total:
         raise SystemExit("error: callgrind's profile has no instruction count")
-    _, background = calls_to(STORAGE_THREADS, profile)
+    background = sum(calls_to(it, profile)[1] for it in (STORAGE_THREADS, HOUSEKEEPING))
     commits, write_back = calls_to(WRITE_BACK, profile)
     # The timer commits at most once a second. More commits mean that the commands force them.
     if commits <= seconds + 1:
