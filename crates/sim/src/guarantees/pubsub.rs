@@ -84,7 +84,9 @@ impl PubSubClients {
         if kinds.contains(&MessageKind::Notification) {
             cluster.set_event_flags(EventFlags::parse("K$").expect("valid flags"));
         }
-        let bulk = (kinds.len() == 1).then(|| "x".repeat(BULK_BYTES));
+        // Each fragment takes a round trip, so tiny ones cannot keep up with such messages.
+        let has_bulk = kinds.len() == 1 && !cluster.has_small_chunks();
+        let bulk = has_bulk.then(|| "x".repeat(BULK_BYTES));
         let (publishers, subscribers, messages) = Default::default();
         Self { publishers, subscribers, messages, kinds, churn: random.between(5, 100), bulk }
     }

@@ -299,6 +299,10 @@ impl StoreCluster {
         Self::with_chunk_bytes(config, seed, if seed % 5 == 4 { small } else { CHUNK_BYTES })
     }
 
+    pub(crate) fn has_small_chunks(&self) -> bool {
+        self.chunk_bytes < CHUNK_BYTES
+    }
+
     /// Like [`StoreCluster::new`], with this size of fragments and chunks.
     pub(crate) fn with_chunk_bytes(config: StoreConfig, seed: u64, chunk_bytes: usize) -> Self {
         let mut random = Random::new(seed);
