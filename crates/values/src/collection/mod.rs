@@ -29,6 +29,7 @@ pub mod field_expiry;
 pub mod hash;
 pub mod list;
 pub(crate) mod members;
+mod packed;
 pub mod pages;
 pub mod set;
 pub mod sorted_set;

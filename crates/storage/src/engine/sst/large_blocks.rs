@@ -9,7 +9,7 @@ use lsm_tree::table::block::decoder::ParsedItem;
 use lsm_tree::table::{BlockHandle, DataBlock};
 use lsm_tree::{InternalValue, SeqNo};
 
-use super::row_index::BlockEntry;
+use super::BlockEntry;
 
 /// The size of a large block. Its other rows take about a thousandth of that, and are not charged.
 const LARGE_BLOCK_BYTES: u32 = 2 << 20;

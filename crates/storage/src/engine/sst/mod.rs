@@ -12,3 +12,6 @@ pub(crate) mod row_index;
 pub(crate) mod space_sample;
 pub(crate) mod tables;
 mod version_edit;
+
+/// A block's last key and its location.
+pub(crate) type BlockEntry = (Vec<u8>, lsm_tree::table::BlockHandle);

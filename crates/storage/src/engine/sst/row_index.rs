@@ -23,6 +23,7 @@ use lsm_tree::{
     CompressionType, DescriptorTable, GlobalTableId, InternalValue, SeqNo, Slice, Table,
 };
 
+use super::BlockEntry;
 use super::large_blocks::{LargeBlock, LargeBlocks};
 use super::latency_sampler::LatencySampler;
 use super::lookup_cache::LookupCache;
@@ -351,9 +352,6 @@ impl RowIndex {
         })
     }
 }
-
-/// A block's last key and its location.
-pub(crate) type BlockEntry = (Vec<u8>, BlockHandle);
 
 fn ends(entries: &[BlockEntry]) -> AbbreviatedKeys {
     AbbreviatedKeys::new(entries.iter().map(|(key, _)| &key[..]))

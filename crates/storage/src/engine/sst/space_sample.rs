@@ -13,7 +13,8 @@ use kontiki_types::SplitMix64;
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{SeqNo, Table, TableId};
 
-use super::row_index::{BlockEntry, IndexedTable, RowIndexes};
+use super::BlockEntry;
+use super::row_index::{IndexedTable, RowIndexes};
 use crate::engine::layout::BLOCK_BYTES;
 
 /// The number of sampled positions. The standard error is at most 4.5% of the tree's size.

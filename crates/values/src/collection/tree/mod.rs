@@ -10,7 +10,6 @@
 //! and the command's result is discarded.
 
 pub(super) mod link;
-mod packed;
 pub(super) mod page_mark;
 mod ranges;
 
@@ -563,7 +562,10 @@ impl<T: TreeItem> FromIterator<T> for Tree<T> {
 impl<T: TreeItem> Tree<T> {
     /// Fills the leaves, and then builds the interior levels bottom-up. Calls `finish` with each leaf,
     /// and the memory of the items so far.
-    fn bulk_load(items: impl Iterator<Item = T>, finish: impl Fn(&mut Child<T>, usize)) -> Self {
+    pub(super) fn bulk_load(
+        items: impl Iterator<Item = T>,
+        finish: impl Fn(&mut Child<T>, usize),
+    ) -> Self {
         let mut items = items.peekable();
         let (mut nodes, mut growth) = (Vec::new(), 0);
         while let Some(first) = items.next() {

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::link::{Link, LoadNode, LoadedNodes, NodeRef};
-use super::{Child, Node, Tree};
-use crate::collection::pages::{Stored, decode_leaf, encode_if_smaller};
+use super::pages::{Stored, decode_leaf, encode_if_smaller};
+use super::tree::link::{Link, LoadNode, LoadedNodes, NodeRef};
+use super::tree::{Child, Node, Tree};
 
 /// The memory of the leaves that a bulk load does not pack.
 const DECODED_BYTES_MAX: usize = 8 << 20;
@@ -42,7 +42,7 @@ impl<T: Stored> LoadNode<T> for PackedLeaf {
 
 impl<T: Stored> Tree<T> {
     /// Builds a tree like [`Tree::from_iter`], but packs the leaves of a large one.
-    pub(in crate::collection) fn packed(items: impl Iterator<Item = T>) -> Self {
+    pub(super) fn packed(items: impl Iterator<Item = T>) -> Self {
         Self::packed_beyond(DECODED_BYTES_MAX, items)
     }
 
