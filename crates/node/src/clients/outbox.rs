@@ -85,6 +85,8 @@ struct OutboxState {
 pub(crate) struct Drained {
     /// False if the connection must close.
     pub(crate) is_open: bool,
+    /// The size of the large answers, which stay charged until [`Outbox::release`].
+    pub(crate) large_bytes: usize,
     /// The time at which the oldest answer was queued.
     pub(crate) oldest_at: Option<Instant>,
     /// Whether any reads are deferred. [`Outbox::report_unread`] returns those to resubmit.
@@ -301,18 +303,25 @@ impl Outbox {
         std::mem::swap(messages, &mut state.messages);
         // These messages count as unread until the connection's task reports a new number.
         state.unread += std::mem::take(&mut state.message_bytes);
-        (state.bytes, state.large_bytes) = (0, 0);
-        self.account.set(Purpose::Answers, state.reserved);
+        state.bytes = 0;
         if state.is_full {
             self.update_full_count(&mut state);
         }
         Drained {
             is_open: !state.killed,
+            large_bytes: state.large_bytes,
             oldest_at: state.oldest_at.take(),
             has_deferred: !state.deferred.is_empty(),
             unblocked: state.unblocked.take(),
             monitor_output: std::mem::take(&mut state.monitor_output),
         }
+    }
+
+    /// Ends the charge for large answers that were taken, and are now charged as output.
+    pub(crate) fn release(&self, large_bytes: usize) {
+        let mut state = self.lock();
+        state.large_bytes -= large_bytes;
+        self.account.set(Purpose::Answers, state.large_bytes + state.reserved);
     }
 
     /// Defers a read if there is no space for its reply, or if an earlier read is deferred.
@@ -424,7 +433,7 @@ mod tests {
         first.push_answer(1, bulk(2 << 20), 8 << 20);
         second.push_answer(1, bulk(2 << 20), 8 << 20);
         assert_eq!(full_count.load(Ordering::Relaxed), 2);
-        first.take(&mut Vec::new(), &mut Vec::new());
+        first.release(first.take(&mut Vec::new(), &mut Vec::new()).large_bytes);
         assert_eq!(full_count.load(Ordering::Relaxed), 1);
         drop(second);
         assert_eq!(full_count.load(Ordering::Relaxed), 0);

@@ -228,7 +228,11 @@ impl Registry {
             if let Some(entry) = entries.get(&id)
                 && !entry.outbox.push_message(message, &limit)
             {
-                warn!(id, client = %entry.peer, "subscriber disconnected: output limit exceeded");
+                warn!(
+                    id,
+                    client = %entry.peer,
+                    "subscriber disconnected: output limit exceeded (`client-output-buffer-limit`)"
+                );
             }
         }
     }

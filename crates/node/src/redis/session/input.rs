@@ -50,7 +50,8 @@ impl Session {
     pub(super) fn admit_input(&mut self) -> Option<bool> {
         let buffered = self.input.len();
         let is_large = buffered + self.parser.bytes_missing(&self.input) >= SMALL_BYTES;
-        let needed = if is_large { buffered + STEP_BYTES } else { 0 };
+        // A buffer grows by doubling, so it may take twice its length.
+        let needed = if is_large { buffered + buffered.max(STEP_BYTES) } else { 0 };
         let is_blocked = self.connection.is_blocked();
         let wants_input = (is_blocked || self.can_accept() && !self.connection.is_backlog_full())
             && !self.is_at_eof;

@@ -55,6 +55,8 @@ pub(crate) struct ListenerKind {
 enum SessionEvent {
     Socket(io::Result<Ready>),
     Outbox,
+    /// A large input buffer may grow, and must before the next read.
+    LargeInputFull,
     TrimDue,
     /// A deadline has passed, a reservation was granted, or input was found.
     Progress,
@@ -169,8 +171,8 @@ impl Session {
             // A pending `AUTH` may have completed.
             self.parser.set_authenticated(self.connection.is_authenticated());
             let is_starved;
-            if self.has_large_input() {
-                (self, is_starved) = self.offload(Self::advance_large_input).await?;
+            if self.has_large_input() && self.parser.bytes_missing(&self.input) == 0 {
+                (self, is_starved) = self.offload(Self::advance).await?;
             } else {
                 is_starved = self.advance();
             }
@@ -207,6 +209,7 @@ impl Session {
                         return Ok(());
                     }
                 }
+                SessionEvent::LargeInputFull => self = self.offload(Self::reserve_input).await?.0,
                 SessionEvent::TrimDue => self.trim_buffers(),
                 SessionEvent::Closed => return Ok(()),
             }

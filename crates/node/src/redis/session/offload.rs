@@ -12,11 +12,9 @@ use crate::clients::ledger::Purpose;
 const OFFLOAD_BYTES: usize = 4 << 20;
 
 impl Session {
-    /// Returns whether a large request may be complete, or its buffer must grow.
     #[inline]
     pub(super) fn has_large_input(&self) -> bool {
         self.input.len() >= OFFLOAD_BYTES
-            && (self.parser.bytes_missing(&self.input) == 0 || self.is_input_full())
     }
 
     #[inline]
@@ -24,20 +22,11 @@ impl Session {
         self.outbox.account.charged(Purpose::Answers) >= OFFLOAD_BYTES
     }
 
-    /// Like [`Session::advance`], but also grows the buffer of an incomplete request.
-    pub(super) fn advance_large_input(&mut self) -> bool {
-        let is_starved = self.advance();
-        if self.parser.bytes_missing(&self.input) > 0 {
-            self.reserve_input();
-        }
-        is_starved
-    }
-
     /// Runs `step` on a blocking thread, and returns the session with the result.
-    pub(super) async fn offload(
+    pub(super) async fn offload<T: Send + 'static>(
         mut self: Box<Self>,
-        step: fn(&mut Self) -> bool,
-    ) -> io::Result<(Box<Self>, bool)> {
+        step: fn(&mut Self) -> T,
+    ) -> io::Result<(Box<Self>, T)> {
         let task = tokio::task::spawn_blocking(move || {
             let result = step(&mut self);
             (self, result)

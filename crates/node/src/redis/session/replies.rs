@@ -32,6 +32,9 @@ impl Session {
         while let Some((ticket, delivery)) = self.answers.pop() {
             self.deliver(ticket, delivery);
         }
+        if drained.large_bytes > 0 {
+            self.outbox.release(drained.large_bytes);
+        }
         if was_fetching && !self.deferred.is_fetching() {
             self.outbox.reserve(0);
         }

@@ -58,6 +58,9 @@ impl Session {
         let wake_at = deadlines.into_iter().flatten().min();
         let closes_on_input = close_at.is_some() && self.closes_on_next_command();
         if reads {
+            if self.has_large_input() && self.is_input_full() {
+                return Ok(SessionEvent::LargeInputFull);
+            }
             self.reserve_input();
         }
         self.outbox.gauges.update(&mut self.connection, &self.input, unread, reads);
