@@ -346,6 +346,8 @@ pub struct Speculation<'a> {
     participant_keys: BTreeMap<Bytes, Option<Record>>,
     /// The limit on the current write's reply, if it is a command of a run.
     run_reply_bytes_max: Option<u64>,
+    /// The leader's limit on a request.
+    request_bytes_max: usize,
 }
 
 type Fates = Vec<Result<Vec<Emitted>, SpeculationFailure>>;
@@ -388,6 +390,7 @@ impl<'a> Speculation<'a> {
             missing: RefCell::default(),
             participant_keys: BTreeMap::new(),
             run_reply_bytes_max: None,
+            request_bytes_max: usize::MAX,
         }
     }
 
@@ -402,6 +405,7 @@ impl<'a> Speculation<'a> {
             self.source.span_all_groups();
         }
         self.source.prefetch(writes.iter().flatten().map(|(write, _)| write));
+        self.request_bytes_max = bytes_max;
         let (mut bytes_left, mut failed) = (bytes_max, BTreeMap::new());
         let results = writes.iter().map(|decoded| {
             let Some((write, request)) = decoded else {
@@ -527,7 +531,7 @@ impl<'a> Speculation<'a> {
                 Ok(_) => match self.source.level < ClusterVersion::SIXTH {
                     true => format!("needs {bytes} bytes in the log, more than an entry takes"),
                     false => {
-                        format!("needs {bytes} bytes in the log, more than a request may have")
+                        format!("needs {bytes} bytes in the log, more than request-bytes-max")
                     }
                 },
                 Err(error) => format!("cannot be logged: {error}"),

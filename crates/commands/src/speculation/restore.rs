@@ -1,12 +1,13 @@
 //! Decoding of a [`LargeRestore`], whose effect is a plain `RESTORE`.
 
+use kontiki_types::ClusterVersion;
 use kontiki_values::Reply;
 
 use super::Speculation;
 use super::working_set::PageCharge;
-use crate::command::Parsed;
 use crate::command::framework::error;
 use crate::command::generic::dump::{GATEWAY_BUDGET_BYTES, LargeRestore};
+use crate::command::{MAX_VALUE_BYTES, Parsed, REQUEST_BYTES_MAX};
 
 /// The largest decoding budget, whatever the node's `memory`.
 const BUDGET_BYTES_MAX: usize = 2 << 30;
@@ -18,6 +19,11 @@ impl Speculation<'_> {
             self.defer();
             return Reply::Nil;
         }
+        // No string or element may be too large to be read, or to be loaded from a backup.
+        let element_bytes_max = match self.source.level < ClusterVersion::SIXTH {
+            true => MAX_VALUE_BYTES,
+            false => self.request_bytes_max.clamp(MAX_VALUE_BYTES, REQUEST_BYTES_MAX),
+        };
         // A payload does not state its decoded size, so reserve memory in doubling steps.
         let mut budget = restore.payload.len().next_power_of_two().max(2 * GATEWAY_BUDGET_BYTES);
         while budget <= BUDGET_BYTES_MAX {
@@ -28,7 +34,7 @@ impl Speculation<'_> {
                 self.stop_on_shortage();
                 return Reply::Nil;
             }
-            match restore.decode(budget, usize::MAX, self.source.level) {
+            match restore.decode(budget, usize::MAX, element_bytes_max) {
                 Some(Ok(Parsed::Write(write))) => {
                     drop(charge);
                     return self.write(&write);

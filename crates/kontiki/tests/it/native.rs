@@ -147,7 +147,7 @@ fn reply_beyond_the_limit_is_refused() {
     for _ in 0..3 {
         run(&["RPUSH", "list", &element]);
     }
-    let error = client.command(&["LRANGE", "list", "0", "-1"]).map(drop).expect_err("too large");
+    let error = client.command(["LRANGE", "list", "0", "-1"]).map(drop).expect_err("too large");
     assert!(error.to_string().contains("a smaller range"), "{error}");
     assert!(matches!(run(&["LRANGE", "list", "0", "1"]), Reply::List(parts) if parts.len() == 2));
 }

@@ -1,7 +1,6 @@
 //! DUMP and RESTORE, which use Redis' RDB serialisation format.
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_values::collection::{BYTES_MAX, Collection};
 use kontiki_values::rdb::{self, Decoded};
 use kontiki_values::{Kind, Reply, Value};
@@ -140,7 +139,7 @@ fn parse_restore(args: &Args<'_>) -> Result<Parsed, Reply> {
     let restore = LargeRestore { key, payload: args.at(3), ends, replaces };
     match restore.payload.len() {
         ..LARGE => restore
-            .decode(GATEWAY_BUDGET_BYTES, LARGE, ClusterVersion::NEWEST)
+            .decode(GATEWAY_BUDGET_BYTES, LARGE, REQUEST_BYTES_MAX)
             .unwrap_or_else(|| Ok(restore.into())),
         LARGE..=PAYLOAD_BYTES_MAX => Ok(restore.into()),
         _ => refuse(restore.key, replaces, error::fixed(error::VALUE_TOO_LARGE)),
@@ -167,14 +166,14 @@ impl LargeRestore {
         &self,
         budget: usize,
         bytes_max: usize,
-        version: ClusterVersion,
+        element_bytes_max: usize,
     ) -> Option<Result<Parsed, Reply>> {
         let (key, ends, replaces) = (self.key.clone(), self.ends, self.replaces);
         let Some(mut reader) = rdb::open(&self.payload) else {
             return Some(refuse(key, replaces, error::fixed(error::PAYLOAD)));
         };
         reader.set_budget(budget);
-        match decode_value(&mut reader, version) {
+        match decode_value(&mut reader, element_bytes_max) {
             Ok(value) => {
                 let (kind, form) = (value.kind(), value.to_bytes());
                 (form.len() <= bytes_max)
@@ -190,7 +189,7 @@ impl LargeRestore {
         let too_large =
             || refuse(self.key.clone(), self.replaces, error::fixed(error::VALUE_TOO_LARGE));
         let decoded = self
-            .decode(LEGACY_BUDGET_BYTES, MAX_VALUE_BYTES, ClusterVersion::THIRD)
+            .decode(LEGACY_BUDGET_BYTES, MAX_VALUE_BYTES, MAX_VALUE_BYTES)
             .unwrap_or_else(too_large);
         decoded.unwrap_or_else(|error| Parsed::Read(Read::Answer(error)))
     }
@@ -212,12 +211,9 @@ fn parse_bounded(argument: &Bytes, max: i64, message: &'static str) -> Result<i6
     if (0..=max).contains(&number) { Ok(number) } else { Err(error::fixed(message)) }
 }
 
-/// Decodes the value in a DUMP payload. A string or an element may be as large as a request.
-fn decode_value(reader: &mut rdb::Reader, version: ClusterVersion) -> Result<Value, Reply> {
-    let bytes_max =
-        if version < ClusterVersion::SIXTH { MAX_VALUE_BYTES } else { REQUEST_BYTES_MAX };
-    let too_large =
-        |subject: &str| Reply::Error(format!("ERR {subject} {} MiB", bytes_max >> 20).into());
+/// Decodes the value in a DUMP payload. A string or an element may have `bytes_max`.
+fn decode_value(reader: &mut rdb::Reader, bytes_max: usize) -> Result<Value, Reply> {
+    let mib = bytes_max >> 20;
     let value = match reader.payload() {
         Ok(Decoded::Value(value)) => value,
         Ok(Decoded::Unsupported(unsupported)) => {
@@ -229,13 +225,16 @@ fn decode_value(reader: &mut rdb::Reader, version: ClusterVersion) -> Result<Val
     let Value::Held(collection) = &value else {
         // A stream counts as small however long the names of its consumers are.
         let fits = value.to_bytes().len() <= bytes_max;
-        return if fits { Ok(value) } else { Err(too_large("a value may have at most")) };
+        let refusal = || Reply::Error(format!("ERR a value may have at most {mib} MiB").into());
+        return if fits { Ok(value) } else { Err(refusal()) };
     };
     if !matches!(value.kind(), Kind::List | Kind::Stream) && collection.bytes() > BYTES_MAX {
         return Err(error::fixed("ERR the payload has a collection of more than 128 MiB"));
     }
     if has_oversized_part(&**collection, bytes_max) {
-        return Err(too_large("the payload has an element, or consumer groups, of more than"));
+        let text =
+            format!("ERR the payload has an element, or consumer groups, of more than {mib} MiB");
+        return Err(Reply::Error(text.into()));
     }
     Ok(value)
 }

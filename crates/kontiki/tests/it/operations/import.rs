@@ -217,8 +217,8 @@ fn imports_newer_rdb_versions_and_lists_skipped_keys() {
 const UNIMPORTABLE: &str = r"
     redis.call('SET', 'fits', 1)
     redis.call('SET', string.rep('k', 60001), 1)
-    redis.call('SETRANGE', 'long string', 9000000, 'x')
-    redis.call('RPUSH', 'long element', string.rep('x', 9000000))
+    redis.call('SETRANGE', 'long string', 47000000, 'x')
+    redis.call('RPUSH', 'long element', string.rep('x', 47000000))
     for _, database in ipairs({'\1', '\16', '\17'}) do
         redis.call('SET', '\255db\254\253' .. database .. 'users', 1)
     end

@@ -274,7 +274,7 @@ fn restore_accepts_compressed_dumps_of_redis() {
     for (line, payload, expected) in [
         ("RESTORE copy 0 BLOB", &payload[..], "-BUSYKEY"),
         ("RESTORE new 0 BLOB", &payload[1..], "checksum"),
-        ("RESTORE new 0 BLOB", &list_payload(1, 61 << 20), "has an element"),
+        ("RESTORE new 0 BLOB", &list_payload(1, 45 << 20), "has an element"),
         ("EVAL return(redis.call('RESTORE','new',0,ARGV[1])) 0 BLOB", &payload, "+OK"),
     ] {
         let reply = store.headers(line, payload);

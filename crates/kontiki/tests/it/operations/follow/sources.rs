@@ -44,13 +44,13 @@ fn refusals_leave_the_store_untouched() {
 fn stops_at_what_it_cannot_apply() {
     let Some(mut migration) = Migration::small(Reference::Redis8) else { return };
     let mut store = migration.store();
-    migration.write("SETRANGE huge 9000000 x; XADD events IDMP producer 1 * f v");
+    migration.write("SETRANGE huge 47000000 x; XADD events IDMP producer 1 * f v");
     let output = migration.fails("--follow URL", "key \"huge\" of database 0");
     assert!(output.contains("state of XADD IDMP"), "{output}");
     migration.write("DEL huge events; CONFIG SET repl-backlog-size 64mb");
-    let oversized = format!("SET bad {}", "x".repeat(9 << 20));
+    let oversized = format!("SET bad {}", "x".repeat(45 << 20));
     for (command, name) in [
-        ("SETRANGE bad 9000000 x", "SETRANGE"),
+        ("SETRANGE bad 34000000 x", "SETRANGE"),
         ("BITOP DIFF bad before half", "BITOP"),
         (&oversized, "SET"),
     ] {
