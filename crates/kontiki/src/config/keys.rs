@@ -363,7 +363,8 @@ sections! {
         /// Amount of log cached in memory. Older entries are read from disk when a follower needs
         /// them.
         log_cache: Size = mib(4), "\"4MiB\"";
-        /// Size to which log segment files grow. They start at a sixteenth of it.
+        /// Size to which log segment files grow. They start at a sixteenth of it. It must be at
+        /// least `entry-bytes-max`.
         segment_bytes: Size = mib(64), "\"64MiB\"";
         /// Pause between scrubs, which read all data on disk to detect corruption. `0s` disables
         /// scrubbing.
