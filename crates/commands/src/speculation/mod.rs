@@ -528,12 +528,10 @@ impl<'a> Speculation<'a> {
             run.commands = decision.map(Decision::without_effects).into_iter().collect();
             self.messages.clear();
             let cause = match checked {
-                Ok(_) => match self.source.level < ClusterVersion::SIXTH {
-                    true => format!("needs {bytes} bytes in the log, more than an entry takes"),
-                    false => {
-                        format!("needs {bytes} bytes in the log, more than request-bytes-max")
-                    }
-                },
+                Ok(_) if self.source.level < ClusterVersion::SIXTH => {
+                    format!("needs {bytes} bytes in the log, more than an entry takes")
+                }
+                Ok(_) => format!("needs {bytes} bytes in the log, more than request-bytes-max"),
                 Err(error) => format!("cannot be logged: {error}"),
             };
             run.reply =
