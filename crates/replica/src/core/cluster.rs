@@ -92,6 +92,7 @@ impl Core {
             InfoUpdate::Changed => {}
             InfoUpdate::Restarted => {
                 self.on_peer_down(info.id);
+                self.frames.on_peer_restart(info.id);
                 // Its groups need the log time, which may be ahead of the wall clocks.
                 if self.gossip.configuration().is_some() {
                     self.send_gossip(info.id);

@@ -224,6 +224,13 @@ impl Transfers {
         }
     }
 
+    /// Retransmits the fragment in flight. Drops the peer's own transfer, whose id it may reuse.
+    pub(super) fn on_peer_restart(&mut self, peer: NodeId) {
+        self.incoming.remove(&peer);
+        let first = self.outgoing.get(&peer).and_then(VecDeque::front);
+        self.output.extend(first.map(|transfer| (peer, transfer.fragment())));
+    }
+
     /// Retransmits overdue fragments. Drops the stalled transfers, with the frames that wait behind
     /// them.
     pub(super) fn tick(&mut self, fragment_bytes: usize, now: Instant) {
@@ -347,6 +354,16 @@ mod tests {
         send(&mut frames, 1, 2 * BYTES);
         send(&mut frames, 2, 1);
         assert_eq!(deliver(&mut frames, 5, |nth| usize::from(nth >= 5)), [2]);
+    }
+
+    #[test]
+    fn restart_of_the_peer_ends_a_stall() {
+        let mut frames = frames();
+        send(&mut frames, 1, 2 * BYTES);
+        send(&mut frames, 2, 1);
+        assert_eq!(deliver(&mut frames, 0, |_| 0), [0; 0]);
+        frames.on_peer_restart(PEER);
+        assert_eq!(deliver(&mut frames, 0, |_| 1), [1, 2]);
     }
 
     #[test]

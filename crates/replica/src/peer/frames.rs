@@ -111,6 +111,12 @@ impl Frames {
         self.send_fragments();
     }
 
+    /// Resumes the transfers to a peer that has restarted, since its gossip waits behind them.
+    pub(crate) fn on_peer_restart(&mut self, peer: NodeId) {
+        self.transfers.on_peer_restart(peer);
+        self.send_fragments();
+    }
+
     fn send_fragments(&mut self) {
         for (to, output) in std::mem::take(&mut self.transfers.output) {
             match output {
