@@ -175,5 +175,6 @@ pub enum Call {
     /// Releases a barrier that any node has established.
     ReleaseBarrier(Resting),
     /// Takes a view of the local replica that includes every write acknowledged before the call.
-    TakeView(GroupId),
+    /// Fails unless the store then has the given groups.
+    TakeView(GroupId, Vec<u32>),
 }

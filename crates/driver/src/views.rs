@@ -20,10 +20,7 @@ pub fn resolve_group(
     node: NodeId,
     requested: u32,
 ) -> Result<(GroupId, Vec<u32>), Failure> {
-    let groups: Vec<u32> = match &routing.configuration {
-        None => vec![FIRST_GROUP.0],
-        Some(configuration) => configuration.groups().map(|(id, _)| id.0).collect(),
-    };
+    let groups = list_groups(routing);
     let group = match requested {
         0 => groups.first().copied().unwrap_or(FIRST_GROUP.0),
         number => number,
@@ -37,6 +34,13 @@ pub fn resolve_group(
         return Err(Failure::not_applied(FailureCode::NotFound, message));
     }
     Ok((GroupId(group), groups))
+}
+
+pub(crate) fn list_groups(routing: &RoutingTable) -> Vec<u32> {
+    match &routing.configuration {
+        None => vec![FIRST_GROUP.0],
+        Some(configuration) => configuration.groups().map(|(id, _)| id.0).collect(),
+    }
 }
 
 /// A key view, with the engine type erased.

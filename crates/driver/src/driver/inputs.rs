@@ -152,7 +152,7 @@ impl Driver {
             }
             Call::AcquireBarrier => self.barriers.acquire(context, ticket),
             Call::ReleaseBarrier(barrier) => self.barriers.release(context, ticket, &barrier),
-            Call::TakeView(group) => self.views.start(context, ticket, group),
+            Call::TakeView(group, groups) => self.views.start(context, ticket, group, groups),
         }
     }
 

@@ -12,7 +12,7 @@ use kontiki_types::{Epoch, GroupId, Instant};
 use crate::context::{Context, Requester};
 use crate::output::{Completion, Notice};
 use crate::stage_request::StageRequest;
-use crate::views::PendingView;
+use crate::views::{PendingView, list_groups};
 
 /// The maximum number of attempts while a group's slots are migrating, and the delay between them.
 const ATTEMPTS_MAX: u32 = 100;
@@ -20,14 +20,26 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 pub(crate) struct ViewCalls {
-    /// The group and the number of attempts of each call, by ticket.
-    calls: BTreeMap<u64, (GroupId, u32)>,
+    calls: BTreeMap<u64, ViewCall>,
     retries: VecDeque<(Instant, u64)>,
 }
 
+struct ViewCall {
+    group: GroupId,
+    /// All groups, as the caller will report them.
+    groups: Vec<u32>,
+    attempts: u32,
+}
+
 impl ViewCalls {
-    pub(crate) fn start(&mut self, context: &mut Context, ticket: u64, group: GroupId) {
-        self.calls.insert(ticket, (group, 0));
+    pub(crate) fn start(
+        &mut self,
+        context: &mut Context,
+        ticket: u64,
+        group: GroupId,
+        groups: Vec<u32>,
+    ) {
+        self.calls.insert(ticket, ViewCall { group, groups, attempts: 0 });
         self.catch_up(context, ticket);
     }
 
@@ -45,14 +57,14 @@ impl ViewCalls {
     /// Starts an attempt with a linearizable read of the local replica, so that the view includes
     /// every write acknowledged before the call.
     fn catch_up(&mut self, context: &mut Context, ticket: u64) {
-        let Some((group, attempts)) = self.calls.get_mut(&ticket) else { return };
+        let Some(ViewCall { group, attempts, .. }) = self.calls.get_mut(&ticket) else { return };
         *attempts += 1;
         let read = Ask::Read(Exists { keys: Vec::new() }.into());
         context.request((Requester::View, ticket), Target::Replica(*group), read);
     }
 
     pub(crate) fn on_answer(&mut self, context: &mut Context, ticket: u64, answer: Answer) {
-        let Some(&(group, _)) = self.calls.get(&ticket) else { return };
+        let Some(&ViewCall { group, .. }) = self.calls.get(&ticket) else { return };
         match context.reply_of(answer) {
             Ok(_) => context.submit(StageRequest::TakeView { group, ticket }),
             Err(failure) => self.complete(context, ticket, Err(failure)),
@@ -65,9 +77,15 @@ impl ViewCalls {
         ticket: u64,
         view: Option<Box<PendingView>>,
     ) {
-        let Some(&(group, attempts)) = self.calls.get(&ticket) else { return };
+        let Some(&ViewCall { group, ref groups, attempts }) = self.calls.get(&ticket) else {
+            return;
+        };
         let slots = context.routing.configuration.as_ref().map(|it| it.slots_of(Some(group)));
         let result = match view {
+            // The caller would take too few groups for the whole store.
+            _ if *groups != list_groups(&context.routing) => {
+                Err(Failure::may_retry(FailureCode::Conflict, "the store's groups have changed"))
+            }
             // In an unsharded store, both are `None`.
             Some(view) if view.served == slots => Ok((view, context.routing.epoch())),
             Some(_) if attempts < ATTEMPTS_MAX => {

@@ -31,7 +31,8 @@ impl KvService {
         if !self.0.views.has_room(group) {
             return Err(too_many_views(group));
         }
-        let Some(Completion::View(taken)) = self.0.local.call(Call::TakeView(group)).await else {
+        let call = Call::TakeView(group, groups.clone());
+        let Some(Completion::View(taken)) = self.0.local.call(call).await else {
             return Err(shutting_down());
         };
         let (pending, epoch) = taken?;

@@ -208,7 +208,7 @@ impl SimulatedNodes {
             };
             let Some((group, groups)) = self.until(resolve).await else { continue };
             if let Some(Completion::View(Ok((view, epoch)))) =
-                self.call(Some(node), Call::TakeView(group)).await
+                self.call(Some(node), Call::TakeView(group, groups.clone())).await
             {
                 return Ok((GroupView { view, epoch: epoch.0 }, groups));
             }
