@@ -18,6 +18,10 @@ use crate::peer::Refusal;
 use crate::txn::messages::{LockMessageKind, Purpose, StepResult};
 use crate::txn::queue::{Lane, Request};
 
+/// The size up to which the own payload is never staged, however small the chunks. Staging needs the
+/// request's slot, and a failure must be logged even if that has migrated.
+const ANSWER_BYTES_MAX: usize = 1 << 10;
+
 impl Planned {
     fn part(&self, group: GroupId) -> &PlannedPart {
         self.plan.participants.get(&group).unwrap_or(&self.plan.own)
@@ -78,7 +82,8 @@ impl Group {
     /// whether it has sent one.
     fn stage_next(&mut self, planned: &mut Planned, group: GroupId, node: &mut Node<'_>) -> bool {
         let Payload { staged: number, tail } = planned.payload(group, node.chunk_bytes);
-        if planned.plan.is_legacy || tail.len() <= node.chunk_bytes {
+        let is_answer = group == self.id && number == 0 && tail.len() <= ANSWER_BYTES_MAX;
+        if planned.plan.is_legacy || is_answer || tail.len() <= node.chunk_bytes {
             return false;
         }
         let &PlannedPart { slot, frees, .. } = planned.part(group);
