@@ -101,6 +101,8 @@ pub struct Raft<P> {
     pub(crate) read_hedge_delay: Option<core::time::Duration>,
     pub(crate) storage_space: StorageSpace,
     pub(crate) removed: bool,
+    /// The index up to which a removed follower syncs and emits its entries before it stops.
+    pub(crate) removed_after: Index,
     pub(crate) outbox: VecDeque<Output<P>>,
     last_role_emitted: (Role, Term, Option<Member>),
     mismatch: Option<(Member, Member)>,
@@ -178,6 +180,7 @@ impl<P: Payload> Raft<P> {
             read_hedge_delay: None,
             storage_space: StorageSpace::Enough,
             removed: false,
+            removed_after: Index(0),
             outbox: VecDeque::new(),
             last_role_emitted: (Role::Follower, recovered.hard_state.term, None),
             mismatch: None,
@@ -377,7 +380,7 @@ impl<P: Payload> Raft<P> {
             self.advance_commit();
         }
         let may_emit = self.commit.min(self.durability.durable()) > self.emitted;
-        self.changed |= may_emit || self.commit > commit;
+        self.changed |= may_emit || self.commit > commit || self.removed;
     }
 
     /// Reports a failed write, which leaves the durable state unknown. The replica gives up
@@ -505,7 +508,10 @@ impl<P: Payload> Raft<P> {
         if self.durability.may_release() {
             self.release(now);
         }
-        if self.removed && self.role != Role::Removed {
+        if self.removed
+            && self.role != Role::Removed
+            && (self.role == Role::Leader || self.removed_after <= self.durability.durable())
+        {
             self.stop_removed(now);
         }
         self.emit_committed();

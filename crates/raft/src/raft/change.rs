@@ -92,14 +92,16 @@ impl<P: Payload> Raft<P> {
         let was_removed = self.log.memberships(before, upto).any(|(id, membership)| {
             !membership.contains(me) && self.log.membership_at(id.index.prev()).1.contains(me)
         });
-        self.removed |= was_removed;
+        if was_removed && !self.removed {
+            (self.removed, self.removed_after) = (true, upto);
+        }
     }
 
     /// Removes this replica, as if by a committed configuration
     /// ([`Output::Removed`](crate::Output::Removed)). Call it after learning out of band that the
     /// replica was removed or that its group was deleted.
     pub fn leave(&mut self) {
-        self.removed = true;
+        (self.removed, self.removed_after) = (true, Index(0));
         self.changed = true;
     }
 

@@ -186,6 +186,23 @@ fn promotes_and_demotes_members() {
     assert_eq!(cluster.commands(), [1, 1, 1, 1, 0]);
 }
 
+#[test]
+fn removed_follower_first_applies_what_it_was_syncing() {
+    let mut cluster = five_nodes(&[1, 2, 3]);
+    cluster.auto.persist = false;
+    cluster.propose(1, "a");
+    cluster.change(1, &[1, 2], &[]);
+    for _ in 0..10 {
+        cluster.run_all(ms(10));
+        [1, 2].into_iter().for_each(|node| cluster.persist_all(node));
+    }
+    assert_eq!(cluster.status(3).commit, cluster.status(1).commit);
+    assert!(!cluster.node(3).tombstone);
+    cluster.persist_all(3);
+    assert!(cluster.node(3).tombstone);
+    assert_eq!(cluster.commands()[..3], [1, 1, 1]);
+}
+
 /// A removed follower learns of its removal and stops sending messages.
 #[test]
 fn removed_follower_stops() {
