@@ -782,6 +782,10 @@ impl Group {
                 node.effects.push(Effect::InstallSnapshot { group, meta });
             }
             Output::Removed => {
+                // Its last entries follow, whose events the deletion must not overtake.
+                while let Some(output) = self.raft.poll(node.now) {
+                    self.handle_output(output, node);
+                }
                 node.effects.push(Effect::Removed { group, member: self.member() });
             }
             Output::Faulted => node.effects.push(Effect::Faulted { group }),
