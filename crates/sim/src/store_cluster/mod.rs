@@ -294,9 +294,18 @@ impl StoreCluster {
 
     /// Like [`StoreCluster::new`]. One seed in five gets one of `sizes` for its fragments and chunks,
     /// so that ordinary values take the path of large ones.
-    pub(crate) fn with_small_chunks(config: StoreConfig, seed: u64, sizes: &[usize]) -> Self {
-        let small = sizes[(seed / 5 % sizes.len() as u64) as usize];
-        Self::with_chunk_bytes(config, seed, if seed % 5 == 4 { small } else { CHUNK_BYTES })
+    pub(crate) fn with_small_chunks(mut config: StoreConfig, seed: u64, sizes: &[usize]) -> Self {
+        if seed % 5 != 4 {
+            return Self::new(config, seed);
+        }
+        let mut bytes = sizes[(seed / 5 % sizes.len() as u64) as usize];
+        if config.shards > 0 || config.may_share {
+            // Each chunk takes a round, and a cutover must fit tens of KiB into its time limit.
+            bytes = bytes.max(64);
+            config.moves.freeze = config.moves.freeze.max(Duration::from_secs(2));
+            config.moves.attempt = config.moves.attempt.max(Duration::from_secs(8));
+        }
+        Self::with_chunk_bytes(config, seed, bytes)
     }
 
     pub(crate) fn has_small_chunks(&self) -> bool {
