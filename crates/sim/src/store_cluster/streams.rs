@@ -88,8 +88,9 @@ impl StoreCluster {
     }
 
     /// Returns the time within which a node notices lost messages: gossip reveals the last ones.
+    /// It may wait behind a large message, whose lost fragment is retransmitted after a second.
     pub(crate) fn gap_detection_time(&self) -> Duration {
-        2 * self.config.group.info_interval
+        2 * self.config.group.info_interval + Duration::from_secs(1)
     }
 
     /// Returns whether a node has installed a snapshot of a data group since `since`.
