@@ -89,7 +89,7 @@ pub enum Output<P> {
     /// This replica was removed from its group, by a committed configuration or by
     /// [`Raft::leave`](crate::Raft::leave), and has stopped. Write a durable tombstone before
     /// applying further entries. A new replica of the group may start on this node once the old log
-    /// is durably deleted.
+    /// is durably deleted. A follower reports a committed removal once that entry is durable.
     Removed,
     /// A write failed and the replica has stopped. Exit the process.
     Faulted,

@@ -16,7 +16,7 @@ pub struct RequestLimit {
 
 impl RequestLimit {
     /// Returns the limit of a gateway with these limits on entries and on replies. From cluster
-    /// version 6, a write may span entries, and is limited by what can be read back.
+    /// version 6, a write may span entries, and shares the limit on replies.
     pub fn new(entry_bytes: usize, reply_bytes: usize, version: ClusterVersion) -> Self {
         let staged = reply_bytes.min(REQUEST_BYTES_MAX);
         let is_entry = version < ClusterVersion::SIXTH || staged <= entry_bytes;

@@ -59,7 +59,7 @@ impl ClientMemory {
     }
 }
 
-/// One connection's charges and places in the queue, released on drop. The connection's task and its
+/// A connection's charges and queue positions, released on drop. The connection's task and its
 /// outbox use different purposes.
 pub(crate) struct Account {
     pub(crate) memory: Arc<ClientMemory>,

@@ -280,7 +280,7 @@ impl FrameBuilder {
         });
     }
 
-    /// Adds the message that consists of what `write` writes, followed by what it returns.
+    /// Adds a message. `write` appends its head, and returns its tail, if any.
     fn message_with_tail<'a>(
         &mut self,
         kind: u8,

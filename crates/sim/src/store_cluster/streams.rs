@@ -88,7 +88,7 @@ impl StoreCluster {
     }
 
     /// Returns the time within which a node notices lost messages: gossip reveals the last ones.
-    /// It may wait behind a large message, whose lost fragment is retransmitted after a second.
+    /// Gossip may wait behind a large message, whose lost fragment is resent after a second.
     pub(crate) fn gap_detection_time(&self) -> Duration {
         2 * self.config.group.info_interval + Duration::from_secs(1)
     }
