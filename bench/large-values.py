@@ -98,6 +98,8 @@ def main() -> None:
             "peak_share_of_memory": max(it["peak_mib"] for it in large.values()) / MEMORY_MIB,
         }
         run.publish(large=large, small=small, comparisons=comparisons)
+        if comparisons["extra_elections"] > 0:
+            raise SystemExit(f"error: large values caused elections; see the logs in {run.directory}")
 
 
 if __name__ == "__main__":

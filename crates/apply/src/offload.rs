@@ -73,6 +73,13 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         })
     }
 
+    /// Returns whether a group's rows can be read on a thread that also sends heartbeats. A row's size
+    /// is known only once it is loaded, so one huge row on disk rules that out.
+    #[doc(hidden)]
+    pub fn reads_quickly(&self, group: GroupId) -> bool {
+        self.machines().get(group).is_none_or(|machine| !machine.store().has_huge_rows())
+    }
+
     /// Returns whether the entries can be applied on a thread that also sends heartbeats. None may scan
     /// many rows, and the commit must not stall on the engine.
     pub fn applies_quickly(&self, group: GroupId, entries: &Entries<Bytes>) -> bool {
@@ -85,7 +92,9 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             }
             EntryData::Noop | EntryData::Membership(_) => false,
         };
-        !entries.iter().any(scans) && !machine.store().persister().is_due()
+        !entries.iter().any(scans)
+            && !machine.store().persister().is_due()
+            && !machine.store().has_huge_rows()
     }
 
     /// Applies a batch, and returns the entries that had not been applied before.

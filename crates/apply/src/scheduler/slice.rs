@@ -84,6 +84,11 @@ pub trait Executor<R> {
     /// See [`Stage::applies_quickly`](crate::Stage::applies_quickly).
     fn applies_quickly(&self, group: GroupId, entries: &Entries<Bytes>) -> bool;
 
+    /// Returns whether the group's short reads may run inline.
+    fn reads_quickly(&self, _: GroupId) -> bool {
+        true
+    }
+
     /// See [`Stage::is_slow_entry`](crate::Stage::is_slow_entry).
     fn is_slow(&self, group: GroupId, entry: &Entry<Bytes>) -> bool;
 
@@ -160,6 +165,9 @@ impl<R: DriverRequest> Slice<R> {
     pub fn run(self, executor: &mut dyn Executor<R>) -> Result<Completion<R>, StageError> {
         let is_costly = |work: &Work<R>| match work {
             Work::Apply { group, entries } => !executor.applies_quickly(*group, entries),
+            Work::Query { group, .. } | Work::Prefetch { group, .. } => {
+                !executor.reads_quickly(*group)
+            }
             _ => false,
         };
         if self.is_inline && self.work.iter().any(is_costly) {

@@ -201,6 +201,10 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
             && self.stage.applies_quickly(group, entries)
     }
 
+    fn reads_quickly(&self, group: GroupId) -> bool {
+        self.stage.reads_quickly(group)
+    }
+
     fn is_slow(&self, group: GroupId, entry: &Entry<Bytes>) -> bool {
         let EntryData::Command(command) = &entry.data else { return false };
         self.stage.is_slow_entry(group, entry.id, command)

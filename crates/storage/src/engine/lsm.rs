@@ -774,6 +774,10 @@ impl Store for FjallStore {
 impl GroupStore for FjallStore {
     type Persister = FjallPersister;
 
+    fn has_huge_rows(&self) -> bool {
+        self.shared.tree.reader().is_some_and(|reader| reader.has_huge_rows())
+    }
+
     fn persister(&self) -> FjallPersister {
         FjallPersister { shared: Arc::clone(&self.shared) }
     }

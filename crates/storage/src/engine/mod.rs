@@ -126,6 +126,12 @@ pub trait GroupStore: Store<View: Sync + 'static> + Send + 'static {
 
     /// Returns a handle that persists the state from another thread, concurrently with commits.
     fn persister(&self) -> Self::Persister;
+
+    /// Returns whether a single lookup may have to load megabytes from disk.
+    #[doc(hidden)]
+    fn has_huge_rows(&self) -> bool {
+        false
+    }
 }
 
 /// A handle for flushing and compacting a group's state.

@@ -14,6 +14,9 @@ use super::BlockEntry;
 /// The size of a large block. Its other rows take about a thousandth of that, and are not charged.
 const LARGE_BLOCK_BYTES: u32 = 2 << 20;
 
+/// The size of a block that takes several milliseconds to read and checksum.
+const HUGE_BLOCK_BYTES: u32 = 6 << 20;
+
 /// A table's large blocks, in key order.
 pub(super) struct LargeBlocks(Box<[LargeBlock]>);
 
@@ -35,6 +38,10 @@ impl LargeBlocks {
             small_rows: OnceLock::new(),
         };
         Self(large.map(block).collect())
+    }
+
+    pub(super) fn has_huge_block(&self) -> bool {
+        self.0.iter().any(|block| block.handle.size() >= HUGE_BLOCK_BYTES)
     }
 
     /// Returns the block among whose small rows all versions of `key` lie, if there are any.

@@ -5,6 +5,7 @@
 //! one.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ pub(crate) struct Reader {
     pub(crate) disk_bytes: u64,
     /// The number of level 0 runs.
     pub(crate) unmerged_runs: usize,
+    has_huge_rows: AtomicBool,
     space_sample: OnceLock<SpaceSample>,
     table_samples: OnceLock<Vec<TableSample>>,
 }
@@ -63,6 +65,10 @@ fn all_tables(runs: &[Run]) -> impl Iterator<Item = &Arc<IndexedTable>> {
     runs.iter().flat_map(|run| &run.tables)
 }
 
+fn any_huge_block(runs: &[Run]) -> bool {
+    all_tables(runs).any(|table| table.has_huge_block())
+}
+
 impl Reader {
     /// Captures the tree's current version, reusing the table handles that it shares with
     /// `previous`.
@@ -86,6 +92,7 @@ impl Reader {
             version: row_indexes.lookups.next_version(),
             row_indexes: Arc::clone(row_indexes),
             upper_runs: runs.len() - bottom,
+            has_huge_rows: AtomicBool::new(any_huge_block(&runs)),
             runs,
 
             disk_bytes: tree.disk_space(),
@@ -100,6 +107,12 @@ impl Reader {
     pub(crate) fn build_row_indexes(&self) {
         let (upper, bottom) = self.runs.split_at(self.upper_runs);
         self.row_indexes.build_missing(all_tables(upper), all_tables(bottom));
+        self.has_huge_rows.store(any_huge_block(&self.runs), Ordering::Relaxed);
+    }
+
+    /// Returns whether a table that has had a row index holds a row of several megabytes.
+    pub(crate) fn has_huge_rows(&self) -> bool {
+        self.has_huge_rows.load(Ordering::Relaxed)
     }
 
     /// Returns this version's sample, which the first call takes. Returns `None` if a table is

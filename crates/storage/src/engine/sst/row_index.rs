@@ -42,6 +42,8 @@ pub(crate) struct IndexedTable {
     row_index: RwLock<Option<RowIndex>>,
     /// The CLOCK reference bit: whether the table was read since the hand last passed.
     referenced: AtomicBool,
+    /// Set when the row index is first built, and kept when it is evicted.
+    has_huge_block: AtomicBool,
 }
 
 /// The result of a row index lookup.
@@ -130,7 +132,13 @@ impl IndexedTable {
     /// Wraps a table of the tree with id `tree`.
     pub(crate) fn new(tree: u64, table: Table) -> Self {
         let id = (tree, table.id()).into();
-        Self { table, id, row_index: RwLock::default(), referenced: AtomicBool::new(false) }
+        let (row_index, referenced, has_huge_block) = Default::default();
+        Self { table, id, row_index, referenced, has_huge_block }
+    }
+
+    /// Returns whether the table is known to have a row of several megabytes.
+    pub(super) fn has_huge_block(&self) -> bool {
+        self.has_huge_block.load(Ordering::Relaxed)
     }
 
     /// Returns the newest value or tombstone for `key` with a sequence number below `seqno`.
@@ -455,6 +463,7 @@ impl RowIndexes {
             let Ok(row_index) = RowIndex::build(indexed, &self.descriptors, reservation) else {
                 continue;
             };
+            indexed.has_huge_block.store(row_index.large_blocks.has_huge_block(), Ordering::Relaxed);
             *indexed.row_index.write().unwrap_or_else(PoisonError::into_inner) = Some(row_index);
             self.clock().tables.push(Arc::downgrade(indexed));
         }
