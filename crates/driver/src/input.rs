@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_apply::{Event, LostReplica, StageError};
-use kontiki_kv::{ChangedKeys, EventFlags, Execution, KeyCounts, Limit, TxnId};
+use kontiki_kv::{ChangedKeys, EventFlags, Execution, KeyCounts, Limit, Machine, Store, TxnId};
 use kontiki_net::PeerEvent;
 use kontiki_net::proto::{NodeProfile, Resting};
 use kontiki_raft::SnapshotMeta;
@@ -14,7 +14,7 @@ use kontiki_replica::{
     Ask, Caller, ChangeKind, InspectionResult, Message, NodeInfo, PendingRead, Request,
     ScriptTrace, Target,
 };
-use kontiki_types::{GroupId, Index, Member, NodeId, Slot, Term};
+use kontiki_types::{ClientId, GroupId, Index, Member, NodeId, Seq, Slot, Term};
 
 use crate::metadata::MetadataView;
 use crate::views::PendingView;
@@ -80,6 +80,8 @@ pub enum Input {
         txn: Option<TxnId>,
         keys: ChangedKeys,
     },
+    /// The writes of a batch that have changed nothing. Precedes the batch's events.
+    NoEffect(GroupId, Vec<(ClientId, Seq)>),
     /// The result of a speculative script execution.
     Executed {
         group: GroupId,
@@ -161,6 +163,13 @@ impl Input {
     #[inline]
     pub fn can_wait(&self) -> bool {
         matches!(self, Self::Event(Event::Applied { events, .. }) if events.is_empty())
+            || matches!(self, Self::NoEffect(..))
+    }
+
+    /// Returns the report on the writes without effect that a machine has just applied, if any.
+    pub fn no_effect<S: Store>(group: GroupId, machine: &mut Machine<S>) -> Option<Self> {
+        let writes = machine.take_writes_without_effect();
+        (!writes.is_empty()).then(|| Self::NoEffect(group, writes))
     }
 }
 

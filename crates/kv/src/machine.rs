@@ -32,6 +32,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 
 use bytes::Bytes;
 use kontiki_commands::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage};
+use kontiki_commands::command::probe::WriteProbe;
 use kontiki_commands::command::run::StaleVersions;
 use kontiki_commands::command::txn::encoding::encode_field;
 use kontiki_commands::command::txn::staged_write::StagedWrite;
@@ -40,7 +41,7 @@ use kontiki_commands::notifications::Events;
 use kontiki_commands::proposal::consistency_check::ChecksumHistory;
 use kontiki_commands::{Access, Body, EventFlags, KeyEvent, Meter, Proposal, WriteRequest};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, Index, LogId, LogTime, Slot};
+use kontiki_types::{ClientId, ClusterVersion, Index, LogId, LogTime, Seq, Slot};
 use kontiki_values::layout::{self, read_cluster_version};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, Reply, Row, Store};
@@ -80,6 +81,8 @@ pub struct Machine<S> {
     expiry_cursor: ExpiryCursor,
     /// See [`Machine::effective_scripts`].
     effective_scripts: Vec<Index>,
+    /// See [`Machine::take_writes_without_effect`].
+    without_effect: Vec<(ClientId, Seq)>,
     /// The payload that [`Machine::takes_long`] has decoded last, kept for its commit.
     decoded_effects: RefCell<Option<(Bytes, kontiki_commands::ScriptEffects)>>,
     /// A lower bound on the earliest expiry in the expiry index, or `u64::MAX` if it is empty.
@@ -169,6 +172,7 @@ impl<S: Store> Machine<S> {
             page_gc_cursor: None,
             expiry_cursor: ExpiryCursor::default(),
             effective_scripts: Vec::new(),
+            without_effect: Vec::new(),
             decoded_effects: RefCell::default(),
             next_due,
             first_skipped: u64::MAX,
@@ -288,6 +292,7 @@ impl<S: Store> Machine<S> {
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
         self.effective_scripts.clear();
+        self.without_effect.clear();
         let (outcome_count, mut applied_count) = (outcomes.len(), 0);
         while applied_count < entries.len() {
             let applied = self.apply_batch(&entries[applied_count..], outcomes);
@@ -307,6 +312,7 @@ impl<S: Store> Machine<S> {
         outcomes: &mut Vec<Outcome>,
     ) -> Result<usize, MachineError> {
         self.effective_scripts.clear();
+        self.without_effect.clear();
         self.apply_batch(entries, outcomes)
     }
 
@@ -419,9 +425,16 @@ impl<S: Store> Machine<S> {
             self.watched_keys.update(attempts);
         }
         let usage = Usage::new(self.read_budget, Scope::Query);
-        let view = QueryView { meter: usage.meter(), ..self.view(clock) };
+        let mut view = QueryView { meter: usage.meter(), ..self.view(clock) };
         let lookups = self.query_lookups.counts();
-        let mut reply = read.execute(&view);
+        let mut reply = match read.data::<WriteProbe>() {
+            // Its write has a budget of its own.
+            Some(probe) => {
+                view.meter = Meter::UNLIMITED;
+                probe.execute_on(&view)
+            }
+            None => read.execute(&view),
+        };
         if let (Read::Dated { .. }, Reply::Array(answer)) = (read, &mut reply) {
             self.append_window(answer, view.valid_until.get());
         }

@@ -46,6 +46,7 @@ use client::ClientState;
 use cluster::ClusterState;
 use cluster::slot_map::SlotMapKind;
 use multi::{MultiState, PostCommit};
+use operation::probe::ProbePolicy;
 use operation::request_ids::RequestIds;
 use operation::{Context, Operation};
 use pause::PauseState;
@@ -177,8 +178,6 @@ pub(crate) struct SideEffects {
     subscription_changes: Vec<pubsub::subscriber::Change>,
     /// The confirmations of those changes, each with the position of the reply that it replaces.
     confirmations: Vec<(usize, Bytes)>,
-    /// Whether the command is a non-blocking `XREADGROUP`.
-    is_poll: bool,
     /// The keys that the command reads, if the client may cache the reply.
     tracked_keys: Vec<Bytes>,
 }
@@ -230,9 +229,7 @@ pub struct Connection {
     sync: SyncState,
     /// The ticket of the last command that publishes or subscribes once it is first in the queue.
     last_deferred: Option<u64>,
-    /// The number of non-blocking `XREADGROUP` commands until one may start as a read.
-    direct_polls: u8,
-    was_poll_empty: bool,
+    probe_policy: ProbePolicy,
     /// Whether the client has closed its side of the connection.
     has_input_ended: bool,
     /// Whether the checks of `plain` have passed, since the last other command of this corked batch.
@@ -263,8 +260,7 @@ impl Connection {
             queued_audits: Vec::new(),
             sync: SyncState::default(),
             last_deferred: None,
-            direct_polls: 0,
-            was_poll_empty: false,
+            probe_policy: ProbePolicy::default(),
             has_input_ended: false,
             is_plain_batch: false,
             may_redirect: false,
@@ -316,6 +312,12 @@ impl Connection {
     pub fn with_large_requests(mut self, bytes_max: usize) -> Self {
         self.request_ids.reply_bytes_max = bytes_max;
         self
+    }
+
+    /// Sets whether every write is probed, whatever the earlier ones did. For tests.
+    #[doc(hidden)]
+    pub fn set_eager_probes(&mut self, is_eager: bool) {
+        self.probe_policy.is_eager = is_eager;
     }
 
     fn request_limit(&self, host: &dyn Host) -> crate::RequestLimit {

@@ -97,9 +97,10 @@ impl Scenario {
         }
     }
 
-    /// Returns the scenario for a bug that a released server has had.
+    /// Returns the scenario for a bug of the whole server.
     pub fn of_server(bug: ServerBug) -> Self {
         match bug {
+            ServerBug::ProbeWithoutReadRound => Self::of_handovers(),
             ServerBug::BarrierLapseUnnoticed => swarm_with!(is_sharded),
             ServerBug::ReplicaDeletesItself | ServerBug::ScriptAtOldVersion => {
                 Self::named("operations-churn", operations::churn::run)
@@ -141,7 +142,7 @@ pub fn search_handover(bug: HandoverBug, from: u64, bound: u64) -> Option<Found>
     search_with(|| HandoverBug::inject(Some(bug)), from, bound, Scenario::of_handovers().lab.run)
 }
 
-/// Like [`search`], for a bug that a released server has had.
+/// Like [`search`], for a bug of the whole server.
 #[doc(hidden)]
 pub fn search_server(bug: ServerBug, from: u64, bound: u64) -> Option<Found> {
     search_with(|| ServerBug::inject(Some(bug)), from, bound, Scenario::of_server(bug).lab.run)

@@ -14,7 +14,7 @@
 //! | `numeric`, `glob`, `framework` | the building blocks of a command |
 //! | `slot_ranges`, `txn` | per-group parts of keyspace commands; two-phase commit steps |
 //! | `generic`, `types`, `scripting` | the commands |
-//! | `run`, `staging` | a pipeline's commands as one request; staged loading of large values |
+//! | `run`, `probe`, `staging` | a pipeline's commands as one request; a write as a read; staged loading of large values |
 //! | `table` | lookup by name and by log tag, and parsing |
 //! | `server` | node-local commands, and ACL users, whose rules name table entries |
 //! | `dispatch` | execution, log encoding and properties of any [`Parsed`] command |
@@ -47,6 +47,8 @@ pub mod generic;
 pub mod glob;
 pub mod import;
 pub(crate) mod numeric;
+#[doc(hidden)]
+pub mod probe;
 pub mod run;
 pub mod scripting;
 pub(crate) mod server;

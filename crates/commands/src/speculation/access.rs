@@ -75,8 +75,8 @@ impl Access for Speculation<'_> {
     fn get_partial(&self, key: &[u8], lookup: Lookup) -> Option<Record> {
         self.trace_access(key);
         let record = self.current_record(key).filter(|record| self.load(&record.value));
-        // Replicas count the lookups of writes when they apply them.
-        if lookup.is_counted && !self.meter().is_writing() {
+        // Replicas count the lookups of writes when they apply them, which a probe never is.
+        if lookup.is_counted && (!self.meter().is_writing() || self.source.base.is_pinned()) {
             let counter = if record.is_some() { &self.hits } else { &self.misses };
             counter.update(|count| count + 1);
         }

@@ -19,6 +19,7 @@
 //! - Effects, the read set and loaded pages are charged to the batch's working set as they grow.
 
 mod access;
+mod base;
 mod blind_writes;
 mod effects;
 mod import;
@@ -27,6 +28,7 @@ mod keyspace;
 mod overlay;
 mod pages;
 mod plan;
+mod probe;
 mod reads;
 mod recency;
 mod restore;
@@ -36,10 +38,9 @@ mod working_set;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Slot, split_key};
+use kontiki_types::{ClusterVersion, GroupId, LogTime, Slot, split_key};
 use kontiki_values::{Kind, Reply};
 
 use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes, reply_weight};
@@ -48,12 +49,12 @@ use crate::command::generic::dump::LargeRestore;
 use crate::command::import::{ImportStep, is_following, is_import};
 use crate::command::scripting::functions::{self, Fcall, Function, Library, Running};
 use crate::command::scripting::scripts::{Eval, ExecScripts, KeepScript, Lacked};
-use crate::command::txn::fetch::{Fetch, Fetched};
 use crate::command::txn::locks::Footprint;
 use crate::command::txn::publish::Publish;
 use crate::command::{LARGE, Parsed, Write};
 use crate::legacy_v2::Decision;
 use crate::{Access, Body, Proposal, Record, Run, ScriptEffects, WriteRequest};
+pub use base::{Base, Groups};
 use effects::{CommandTrace, PendingAssign};
 use keyspace::Keyspace;
 use overlay::{Overlay, ReadSet};
@@ -62,78 +63,6 @@ pub use plan::{Plan, PlannedPart};
 use reads::Source;
 use recency::Accesses;
 use working_set::Charges;
-
-/// The applied state that a speculative execution reads.
-pub trait Base {
-    /// Calls `look` with the state and its applied index. Returns whether the state is available.
-    fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool;
-
-    /// Returns whether the store exceeds `maxmemory` and cannot evict, so that commands which need
-    /// memory fail.
-    fn is_full(&self) -> bool {
-        false
-    }
-
-    /// Returns whether other writes wait for this execution, so that long commands are deferred.
-    fn is_quick(&self) -> bool {
-        false
-    }
-
-    /// Returns the groups of the store. Without them, only the own group can be read, and its large
-    /// collections are loaded entirely.
-    fn groups(&self) -> Option<Arc<dyn Groups>> {
-        None
-    }
-}
-
-/// The groups of a store, as a coordinator sees them.
-pub trait Groups: Send + Sync {
-    /// Returns the coordinator's group.
-    fn own(&self) -> GroupId;
-
-    /// Returns whether the node knows the store to be sharded. After a restart, a group may have a
-    /// leader before that.
-    fn is_sharded(&self) -> bool;
-
-    /// Returns whether a transaction may involve other groups.
-    fn may_span(&self) -> bool;
-
-    /// Returns the owner of a slot, which may be outdated.
-    fn owner(&self, slot: Slot) -> Option<GroupId>;
-
-    /// Returns the groups that may own slots.
-    fn all(&self) -> Vec<GroupId>;
-
-    /// Returns whether a fetch from `group` takes a network round trip.
-    fn is_remote(&self, group: GroupId) -> bool;
-
-    /// Reads from any replica of a group at the execution's timestamp. Returns `None` if none is
-    /// available.
-    fn fetch(&self, group: GroupId, fetch: &Fetch) -> Option<Fetched>;
-
-    /// Like [`Groups::fetch`] for each request to a remote group, but in parallel.
-    fn fetch_all(&self, requests: &[(GroupId, Fetch)]) -> Vec<Option<Fetched>> {
-        requests.iter().map(|(group, fetch)| self.fetch(*group, fetch)).collect()
-    }
-
-    /// Returns the node's cache of the function libraries that gateways have sent, if it has one.
-    fn libraries(&self) -> Option<&functions::LibraryCache> {
-        None
-    }
-
-    /// Returns the node's `memory` setting, from which the execution's memory limits are computed.
-    /// Without one, the execution is limited only by the budgets of its writes.
-    fn memory(&self) -> Option<u64> {
-        None
-    }
-
-    /// Grows the execution's share of the node's memory to `bytes`, and may block to do so. Returns
-    /// `false` if other executions leave no room, which defers the current write.
-    fn reserve(&self, bytes: u64) -> bool {
-        let _ = bytes;
-        true
-    }
-}
 
 /// The reply to a command that needs memory in a full store.
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
@@ -522,6 +451,10 @@ impl<'a> Speculation<'a> {
                     true => run.commands.push(effect),
                     false => others.push((group, effect)),
                 }
+            }
+            // Replicas report a write without commands as one without effect.
+            if run.commands.is_empty() && !others.is_empty() && self.source.level >= ClusterVersion::SIXTH {
+                run.commands.push(Write::Exec { watched: Vec::new(), commands: Vec::new() });
             }
             self.batch.add(changes, reads, request.client, others);
         } else if is_alone {

@@ -318,7 +318,12 @@ impl Speculation<'_> {
             }
             return self.read_base(|state| {
                 let mut key_state = read_own(state, key);
-                if self.source.groups.is_none() && key_state.value.is_some() {
+                if self.source.base.is_pinned() && key_state.value.is_some() {
+                    // Asking for the version makes a query wait for the key's due fields.
+                    state.version(key);
+                    let record = state.get_partial(key, Lookup::UNCOUNTED);
+                    key_state.value = record.map(|record| Detached::Whole(record.value));
+                } else if self.source.groups.is_none() && key_state.value.is_some() {
                     key_state.value = state.get(key).map(|record| Detached::Whole(record.value));
                 }
                 (state.log_time(), key_state)
@@ -440,12 +445,13 @@ impl Speculation<'_> {
     /// Makes a value safe to use while entries are applied. Returns `false` if the execution is
     /// stale, in which case the value must not be used.
     ///
-    /// With [`Base::groups`], every value already is. Otherwise this loads all its pages, unless it
+    /// With [`Base::groups`] or a pinned state, every value already is. Otherwise this loads all its pages, unless it
     /// is large and the running command [is opaque](is_opaque). A value with unread pages came from
     /// a key in the read set, and `read_base` checks that this key is unchanged.
     pub(super) fn load(&self, value: &Value) -> bool {
         let is_large = matches!(value, Value::Held(collection) if collection.bytes() >= LARGE);
         self.source.groups.is_some()
+            || self.source.base.is_pinned()
             || self.is_opaque && is_large
             || value.is_loaded()
             || self.read_base(|_| value.read_all()).is_some()

@@ -49,6 +49,7 @@ impl Driver {
             Input::KeysChanged { group, range, txn, keys } => {
                 core.keys_changed(group, range, txn, keys);
             }
+            Input::NoEffect(group, writes) => core.writes_had_no_effect(group, &writes),
             Input::Executed { group, id, execution, trace } => {
                 core.batch_executed(group, id, *execution, trace);
             }
@@ -139,6 +140,7 @@ impl Driver {
             | Input::Frame { .. }
             | Input::Event(_)
             | Input::KeysChanged { .. }
+            | Input::NoEffect(..)
             | Input::Executed { .. } => return self.handle(input),
         }
         Ok(())

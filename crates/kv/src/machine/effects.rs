@@ -21,6 +21,12 @@ impl<S: Store> Machine<S> {
         &self.effective_scripts
     }
 
+    /// Takes the ids of the writes that have changed nothing in the last [`Machine::apply`].
+    #[doc(hidden)]
+    pub fn take_writes_without_effect(&mut self) -> Vec<(ClientId, Seq)> {
+        std::mem::take(&mut self.without_effect)
+    }
+
     /// Validates the read set, and applies either all writes or none. Each write gets an outcome.
     pub(super) fn apply_effects(
         &mut self,
@@ -61,6 +67,7 @@ impl<S: Store> Machine<S> {
             let verdict = match rejection {
                 Some(rejection) => rejection,
                 None if is_valid => {
+                    self.without_effect.extend(run.commands.is_empty().then_some((client, seq)));
                     Verdict::Done(self.replay_commands(run, effects.now, first, 0)?)
                 }
                 None => {

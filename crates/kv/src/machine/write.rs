@@ -115,7 +115,12 @@ impl<S: Store> Machine<S> {
         }
         self.progress.raised_low = raised_low.map(|low| (id, low));
         self.watched_keys.writer = Some(id);
+        let changes = |machine: &Self| (machine.overlay.batch_bytes(), machine.events.queue.len());
+        let before = changes(self);
         let reply = self.execute(write, budget);
+        if changes(self) == before {
+            self.without_effect.push((id, seq));
+        }
         self.watched_keys.writer = None;
         let reply = reply?;
         if injected(InjectedBug::PopWithoutRecord)

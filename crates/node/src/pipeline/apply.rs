@@ -401,7 +401,8 @@ impl<E: Engine> ApplyStage<E> {
         for contradiction in machine.take_contradictions() {
             self.node.local.metrics.record_contradiction(group, &contradiction);
         }
-        // The report precedes the batch's results, which are still among the stage's outputs.
+        // The reports precede the batch's results, which are still among the stage's outputs.
+        self.pending_inputs.extend(Input::no_effect(group, machine));
         let act = &mut |action| self.node.execute(action);
         if let Some(report) =
             self.node.pubsub.finish_batch((group, machine), start.published_after, act)

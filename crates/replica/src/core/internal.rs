@@ -28,6 +28,8 @@ pub(super) enum InternalCaller {
     Coordinator(GroupId, StepTicket),
     /// A step of 2PC recovery at cluster version 2, with its sequence number if it is a write.
     LegacyV2(RecoveryStep, Option<u64>),
+    /// The write probe with this batch id, whose read set this group validates.
+    Validation(u64, GroupId),
     Reconciler(ReconcilerCall),
     Libraries(LibraryRead),
 }

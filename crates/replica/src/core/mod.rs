@@ -28,6 +28,7 @@ mod routing;
 #[cfg(test)]
 mod tests;
 mod txn;
+mod write_probes;
 
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
@@ -53,7 +54,7 @@ use crate::cluster::{
 use crate::effect::Effect;
 use crate::group::{Group, GroupConfig, Node};
 use crate::maxmemory::MaxMemory;
-use crate::peer::{Frame, FrameError, Frames, PeerMessage, SeenFrames};
+use crate::peer::{Frame, FrameError, Frames, Notice, PeerMessage, SeenFrames};
 use crate::pubsub::PubSub;
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
 use crate::routed_request::{Returned, Routed};
@@ -131,6 +132,7 @@ pub struct Core {
     batcher: WriteBatcher<Routed>,
     contention: Contention,
     libraries: LibraryReads,
+    write_probes: write_probes::WriteProbes,
     router: Router,
     forwarder: Forwarder,
     seen_frames: SeenFrames,
@@ -207,6 +209,7 @@ impl Core {
             batcher: WriteBatcher::new(),
             contention: Contention::default(),
             libraries: LibraryReads::default(),
+            write_probes: BTreeMap::new(),
             router: Router::default(),
             forwarder: Forwarder::default(),
             seen_frames: SeenFrames::default(),
@@ -284,7 +287,11 @@ impl Core {
                 continue;
             }
             if let Some((group, notice)) = frame.next_notice()? {
-                self.with_group(group, |group, node| group.on_notice(from, notice, node));
+                if let Notice::NoEffect { number } = notice {
+                    self.on_forwarded_no_effect(number);
+                } else {
+                    self.with_group(group, |group, node| group.on_notice(from, notice, node));
+                }
                 continue;
             }
             if let Some(packet) = frame.next_view_packet()? {

@@ -139,6 +139,7 @@ impl Core {
             }
             return match self.prefers_leader(group, &routed) {
                 true => self.forward(group, routed),
+                false if self.intercept_probe(group, &routed) => {}
                 false => {
                     self.with_group(group, |group, node| group.submit(routed, node));
                 }
@@ -263,6 +264,7 @@ impl Core {
                 self.on_legacy_v2_result(step, seq, Some(answer))
             }
             Some(InternalCaller::Reconciler(call)) => self.on_reconciler_answer(call, Some(answer)),
+            Some(InternalCaller::Validation(batch, group)) => self.on_validation(batch, group, answer),
             Some(InternalCaller::Libraries(purpose)) => self.on_library_answer(purpose, answer),
         }
     }
@@ -352,6 +354,7 @@ impl Core {
                         self.internal.insert(routed.caller.ticket, recipient);
                     }
                 },
+                Some(InternalCaller::Validation(batch, _)) => return self.decline_probe(batch),
                 Some(InternalCaller::LegacyV2(step, seq)) => {
                     return self.on_legacy_v2_result(step, seq, None);
                 }

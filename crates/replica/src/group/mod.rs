@@ -728,6 +728,8 @@ impl Group {
 
     pub(crate) fn on_notice(&mut self, from: NodeId, notice: Notice, node: &mut Node<'_>) {
         match notice {
+            // It concerns the router.
+            Notice::NoEffect { .. } => {}
             Notice::Delivered { index } => self.publications.on_report(from, index),
             Notice::Handoff { key, pushed, served } => {
                 self.on_handoff_progress(key, (pushed, served), node);

@@ -16,11 +16,15 @@ pub(crate) enum Notice {
     Handoff { key: Bytes, pushed: Index, served: Index },
     /// The sender has delivered the messages of the entries up to this one, which has messages.
     Delivered { index: Index },
+    /// The write that the receiver has forwarded under this number has had no effect. Only for nodes
+    /// that have promised cluster version 6.
+    NoEffect { number: u64 },
 }
 
 wire!(enum Notice {
     1 => Handoff { key, pushed, served },
     2 => Delivered { index },
+    3 => NoEffect { number },
 });
 
 impl FrameBuilder {

@@ -2,10 +2,11 @@
 
 use super::backlog::FIRST_RUN_TICKET;
 use super::operation::Progress;
+use super::operation::probe::PROBE_TICKET;
 use super::pause::is_script_query;
 use super::{CommandState, Connection, Continuation};
 use crate::host::Host;
-use crate::types::{Answer, Request};
+use crate::types::{Answer, Caller, Request};
 
 impl Connection {
     pub(crate) fn on_answer(
@@ -21,12 +22,21 @@ impl Connection {
         if ticket >= FIRST_RUN_TICKET {
             return self.on_run_answer(ticket, answer, host, requests);
         }
+        if ticket >= Caller::NO_EFFECT_TICKET {
+            return self.on_no_effect(ticket - Caller::NO_EFFECT_TICKET);
+        }
+        if let Some(ticket) = ticket.checked_sub(PROBE_TICKET) {
+            let Some(answer) = self.on_probe_answer(ticket, answer, requests) else { return };
+            return self.on_answer(ticket, answer, host, requests);
+        }
         let Some(item) = self.queue.find_mut(ticket) else { return };
         let first = item.ticket;
         let state = match item.state.take() {
             CommandState::Running(backlog, operation) => {
+                let before = requests.len();
                 let progress =
                     operation.on_answer((first, ticket), answer, &mut self.context(host, requests));
+                self.advance_probe(backlog, &progress, &mut requests[before..]);
                 return self.on_progress(backlog, first, progress, host);
             }
             CommandState::Local(operation, then) => {

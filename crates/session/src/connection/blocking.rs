@@ -142,11 +142,6 @@ impl Blocked {
         }
     }
 
-    /// Skips the wait: the command reads its keys, and makes an attempt only if that is of use.
-    pub(super) fn expire(&mut self) {
-        (self.pending, self.final_reply) = (PendingOp::FinalRead, Some(Reply::NilArray));
-    }
-
     /// Returns the timeout, unless the command is already ending.
     fn timeout(&self) -> Option<Instant> {
         self.deadline.filter(|_| self.final_reply.is_none())

@@ -187,11 +187,6 @@ impl MultiState {
         self.effects.get_or_insert_default().post_commit = Some(post_commit);
     }
 
-    /// Marks the current command as a non-blocking `XREADGROUP`.
-    pub(crate) fn mark_poll(&mut self) {
-        self.effects.get_or_insert_default().is_poll = true;
-    }
-
     pub(crate) fn has_messages(&self) -> bool {
         self.effects.as_ref().is_some_and(|effects| !effects.messages.is_empty())
     }

@@ -67,6 +67,17 @@ impl Caller {
         self.is_internal() || self.driver_task().is_some()
     }
 
+    /// The flag in the ticket of a hint, whose other bits are those of the write's ticket.
+    pub(crate) const NO_EFFECT_TICKET: u64 = 1 << 61;
+
+    /// Returns the recipient of the hint that this connection's write has had no effect. The hint is
+    /// an extra answer, which precedes that of the write.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn no_effect_hint(self) -> Self {
+        Self { ticket: self.ticket | Self::NO_EFFECT_TICKET, ..self }
+    }
+
     /// Returns the caller for a request that the core issues itself.
     pub fn internal(ticket: u64) -> Self {
         Self { connection: Self::INTERNAL, ticket }

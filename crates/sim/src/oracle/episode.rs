@@ -76,6 +76,11 @@ impl<'a> Oracle<'a> {
     ) -> Result<Coverage, Violation> {
         let mut generator = Generator::new(features, self.payload.clone(), random);
         generator.is_upgrading = upgrade.is_some();
+        // Each program has a new connection, which would never probe its first write.
+        if let Some(cluster) = self.store.simulated() {
+            generator.favors_idle_writes = generator.random.chance(400);
+            cluster.probes_eagerly = generator.favors_idle_writes;
+        }
         // A flush aligns the groups' log times, so it must come first.
         self.execute(&Command::new(&["FLUSHALL"]))?;
         if generator.has(Feature::ClockSkew) {

@@ -10,7 +10,7 @@ use kontiki_types::{ClusterVersion, LogTime};
 
 use super::Feature;
 use super::keyspace::{ALL_KEYS, KeySet, Keyspace, MEMBERS};
-use super::templates::{FAMILIES, Family, GENERIC, STRINGS};
+use super::templates::{FAMILIES, Family, GENERIC, IDLE_WRITES, STRINGS};
 use crate::random::Random;
 
 /// The body of every script and function. `args` holds commands, each preceded by its length.
@@ -181,6 +181,8 @@ pub(super) struct Generator {
     pub(super) is_upgrading: bool,
     /// Whether the store may refuse the commands of cluster version 4.
     pub(super) predates_version_4: bool,
+    /// Whether many commands are writes that often change nothing.
+    pub(super) favors_idle_writes: bool,
     pub(super) random: Random,
     family: &'static Family,
     /// A `DUMP` payload.
@@ -199,6 +201,7 @@ impl Generator {
             deadline: None,
             is_upgrading: false,
             predates_version_4: false,
+            favors_idle_writes: false,
             random,
             family,
             payload,
@@ -330,6 +333,7 @@ impl Generator {
             }
         }
         let templates = match self.random.below(10) {
+            _ if self.favors_idle_writes && self.random.chance(300) => IDLE_WRITES,
             0..5 => self.family.templates,
             5..8 => STRINGS,
             _ => GENERIC,

@@ -25,6 +25,17 @@ pub(super) struct Family {
     pub(super) templates: &'static [&'static str],
 }
 
+/// Writes whose effect depends on the existence of a key.
+pub(super) const IDLE_WRITES: &[&str] = &[
+    "SET $S $U NX|XX -|GET",
+    "SETNX $S $U",
+    "MSETNX $S $U $S $U",
+    "GETDEL|GETEX $S",
+    "DEL $K -|$K",
+    "PERSIST $K",
+    "RENAMENX $S $S",
+];
+
 pub(super) const FAMILIES: &[Family] = &[
     Family {
         setup: &["RPUSH $C a b c $M"],

@@ -228,6 +228,7 @@ impl ApplyStage {
             }
         }
         let Some(machine) = self.stage.machines_mut().get_mut(group) else { return Ok(()) };
+        self.output.results.extend(Input::no_effect(group, machine));
         let act = &mut |action| self.output.clients.push(action);
         self.output.results.extend(self.clients.finish_batch(
             (group, machine),

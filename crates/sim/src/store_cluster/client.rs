@@ -277,7 +277,7 @@ impl StoreCluster {
                         format!("c{}->n{node} {}", client.0, describe::command(args))
                     });
                 }
-                let order = self.pipeline_order;
+                let order = (self.pipeline_order, self.probes_eagerly);
                 self.with_node(node, |node| node.commands(connection, commands, order));
             }
             Delivery::Closed => self.connection_lost(client),

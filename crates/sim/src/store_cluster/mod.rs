@@ -231,6 +231,8 @@ const CHUNK_BYTES: usize = 4 << 10;
 pub struct StoreCluster {
     config: StoreConfig,
     pipeline_order: PipelineOrder,
+    /// Whether connections probe every write, even their first.
+    pub(crate) probes_eagerly: bool,
     /// The size of fragments and of staged chunks.
     chunk_bytes: usize,
     /// The true virtual time.
@@ -350,6 +352,7 @@ impl StoreCluster {
         let mut cluster = Self {
             config,
             // Some seeds test the order that cluster clients get.
+            probes_eagerly: false,
             pipeline_order: if seed % 4 == 3 {
                 PipelineOrder::Slot
             } else {

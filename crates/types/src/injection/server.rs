@@ -1,10 +1,10 @@
-//! Injected bugs that released servers have had.
+//! Injected bugs of the whole server. Released servers have had most of them.
 
 use core::sync::atomic::{AtomicU8, Ordering};
 
 use super::PLANTABLE;
 
-/// A bug that shows only with slow background jobs, or to a subscriber, a cache or a backup.
+/// A bug that shows only with slow background jobs, or to a subscriber, a cache, a backup or a poller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(hidden)]
@@ -19,6 +19,8 @@ pub enum ServerBug {
     SubscriberSkipped,
     /// A leader executes scripts before it has applied its group's upgrade.
     ScriptAtOldVersion,
+    /// A leader answers a write without effect from its own state, without a read round.
+    ProbeWithoutReadRound,
 }
 
 const NONE: u8 = u8::MAX;
@@ -33,6 +35,7 @@ impl ServerBug {
         Self::BroadcastWithoutRemoteGroups,
         Self::SubscriberSkipped,
         Self::ScriptAtOldVersion,
+        Self::ProbeWithoutReadRound,
     ];
 
     /// Returns the name on the command line.
@@ -43,6 +46,7 @@ impl ServerBug {
             Self::BroadcastWithoutRemoteGroups => "bcast-without-remote-groups",
             Self::SubscriberSkipped => "subscriber-skipped",
             Self::ScriptAtOldVersion => "script-at-old-version",
+            Self::ProbeWithoutReadRound => "probe-without-read-round",
         }
     }
 

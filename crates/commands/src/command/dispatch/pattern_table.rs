@@ -23,6 +23,7 @@ use crate::command::generic::keys::{
 };
 use crate::command::generic::keyspace::{DbSize, Flush};
 use crate::command::import::{ImportFence, ImportStep, RaiseImportEpoch};
+use crate::command::probe::{ValidateReads, WriteProbe};
 use crate::command::run::{AwaitedKeys, ReadRun, StaleVersions, WriteRun};
 use crate::command::scripting::functions::{
     Fcall, FunctionDelete, FunctionDump, FunctionFlush, FunctionKill, FunctionList, FunctionLoad,
@@ -124,7 +125,7 @@ static CLASSES: [[Class; 256]; 2] = classes! {
         BZPop GeoDist GeoRefused ZCard ZCount ZRank ZRankWithScore ZRefused ZScore
         IfGroup XAck XLen XSetId
         // Scripts and runs count by their commands.
-        Eval ExecScripts Fcall ReadRun WriteRun
+        Eval ExecScripts Fcall ReadRun WriteRun WriteProbe ValidateReads
         KeepScript ScriptExists ScriptKill ScriptLoad ScriptText FunctionDelete FunctionDump
         FunctionFlush FunctionKill FunctionList FunctionLoad FunctionRestore FunctionStats
         KeepLibraries LibrariesOf RefusedCall AllUsers ChangeUser DeleteUsers

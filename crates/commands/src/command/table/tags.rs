@@ -81,6 +81,7 @@ pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 25
         table += 1;
     }
     add_all(&mut encodings, &run::ENCODINGS);
+    add_all(&mut encodings, &crate::command::probe::ENCODINGS);
     add_all(&mut encodings, &import::ENCODINGS);
     add_all(&mut encodings, &staging::ENCODINGS);
     add_all(&mut encodings, &no_touch::ENCODINGS);

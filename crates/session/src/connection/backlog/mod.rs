@@ -11,6 +11,7 @@
 
 mod answers;
 mod commands;
+mod probes;
 mod start;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use kontiki_shard::Configuration;
 use kontiki_types::{Epoch, GroupId, Seq, Slot};
 
 use super::data_command::DataCommand;
+use super::operation::probe::ProbedWrite;
 use super::operation::reads::Reads;
 use super::operation::waiters::WaiterCheck;
 use super::plan::run::ReadPath;
@@ -64,6 +66,8 @@ struct Backlog {
     operations: usize,
     /// A slot of these commands, unless they may span groups.
     slot: Option<Slot>,
+    /// The write in flight, if it is alone and of a kind that may be probed.
+    probed: Option<ProbedWrite>,
     read_path: ReadPath,
     conflicts: u32,
 }

@@ -2,7 +2,6 @@
 
 mod barrier;
 mod plain;
-mod poll;
 mod route;
 
 use bytes::Bytes;
@@ -257,7 +256,7 @@ impl Connection {
                 let (attempts, whole) = (attempts.into_iter().map(mark).collect(), whole.map(mark));
                 self.route_blocking(Blocking { attempts, whole, timeout_ms }, host)
             }
-            Ok(None) => self.route_poll(command, host),
+            Ok(None) => self.route(command, host),
             Err(reply) => Step::Reply(reply),
         }
     }

@@ -4,6 +4,7 @@
 
 pub(crate) mod coordinated;
 pub(crate) mod legacy_v2;
+pub(crate) mod probe;
 pub(crate) mod reads;
 pub(crate) mod request_ids;
 pub(crate) mod scatter_gather;

@@ -57,9 +57,6 @@ impl Connection {
                 CommandState::Ready(reply) => Some(reply),
                 _ => None,
             };
-            if item.effects.as_ref().is_some_and(|effects| effects.is_poll) {
-                self.was_poll_empty = reply == Some(&Reply::NilArray);
-            }
             invalidate_if_stale(&item, self.client.id(), host);
             self.accounting.report(&item.record, reply, &self.client, host);
             self.feed_monitors_exec(&item, host);

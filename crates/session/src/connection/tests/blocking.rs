@@ -115,29 +115,6 @@ fn blpop_does_not_block_in_multi() {
     assert_eq!(take_requests(&mut client), [(2, Sent::Attempt("k".into()))]);
 }
 
-#[test]
-fn repeated_empty_poll_writes_only_if_its_read_calls_for_it() {
-    let mut client = Client::new();
-    let (write, read) = (|| Sent::Attempt("s".into()), || Sent::FinalRead(1));
-    let ready = |count| Reply::Array(vec![Reply::Integer(count)]);
-    for (steps, output) in [
-        (vec![(write(), Reply::NilArray)], "*-1\r\n"),
-        (vec![(read(), ready(0))], "*-1\r\n"),
-        // The consumer is stale, and on a slow store is so again at once.
-        (vec![(read(), ready(-1)), (write(), Reply::NilArray), (read(), ready(-1))], "*-1\r\n"),
-        (vec![(read(), ready(1)), (write(), Reply::Ok)], "+OK\r\n"),
-        (vec![(write(), Reply::Ok)], "+OK\r\n"),
-    ] {
-        client.send("XREADGROUP GROUP g c STREAMS s >");
-        for (expected, answer) in steps {
-            let [(ticket, sent)] = &take_requests(&mut client)[..] else { panic!("{expected:?}") };
-            assert_eq!(*sent, expected);
-            client.answer(*ticket, answer);
-        }
-        assert_eq!(client.output(), output);
-    }
-}
-
 /// The registration, which would have reported the error, was lost with its leader.
 #[test]
 fn timeout_does_not_hide_a_wrong_type() {

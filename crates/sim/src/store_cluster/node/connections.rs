@@ -62,9 +62,10 @@ impl Running {
         &mut self,
         id: u64,
         commands: Vec<Vec<Bytes>>,
-        order: PipelineOrder,
+        (order, probes_eagerly): (PipelineOrder, bool),
     ) {
         if let Some(open) = self.connections.get_mut(&id) {
+            open.connection.set_eager_probes(probes_eagerly);
             open.queued_commands.extend(commands);
         }
         self.host.published.pipeline_order = order;

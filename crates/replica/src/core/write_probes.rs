@@ -1,0 +1,192 @@
+//! The leader's side of [probes](kontiki_kv::command::probe), and the hints that start them.
+//!
+//! The probe of a plain write is an ordinary read. One with scripts, or with keys of other groups,
+//! is executed like its write, against states that may be stale. Linearizable reads then validate
+//! its read set. Several groups are read twice: if no version has changed in between, the read set
+//! held in all of them at one instant.
+//!
+//! Whatever goes wrong, the probe is declined, and its gateway sends the write.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kontiki_kv::command::probe::{ValidateReads, WriteProbe};
+use kontiki_kv::command::{Read, scripts};
+use kontiki_kv::{Execution, Reply};
+use kontiki_session::types::{Answer, Ask, Caller, Target};
+use kontiki_types::{ClientId, ClusterVersion, GroupId, Seq, Slot};
+
+use super::Core;
+use super::internal::InternalCaller;
+use crate::effect::{Effect, Pace, ScriptTrace};
+use crate::group::SCRIPT_TIMEOUT;
+use crate::peer::Notice;
+use crate::routed_request::Routed;
+
+/// The first batch id of probes. Those of coordinators are lower.
+const FIRST_BATCH: u64 = 1 << 63;
+
+/// The time after which a validation fails. A write can wait in the lock queue for longer.
+const VALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The probes that this node executes or validates, by batch id.
+pub(super) type WriteProbes = BTreeMap<u64, PendingProbe>;
+
+#[derive(Debug)]
+pub(super) struct PendingProbe {
+    caller: Caller,
+    /// `None` during the execution.
+    validation: Option<Validation>,
+}
+
+#[derive(Debug)]
+struct Validation {
+    reply: Reply,
+    trace: ScriptTrace,
+    /// The reads of the second round, until it starts.
+    repeated: BTreeMap<GroupId, ValidateReads>,
+    /// The versions that each group has reported first.
+    versions: BTreeMap<GroupId, Reply>,
+    unanswered: usize,
+}
+
+impl Core {
+    /// Declines or executes a request that is a probe, unless the replica can serve it as a read.
+    /// Returns whether it has.
+    #[inline]
+    pub(super) fn intercept_probe(&mut self, group: GroupId, routed: &Routed) -> bool {
+        let Ask::Read(read) = &routed.request else { return false };
+        read.data().is_some_and(|probe| self.begin_probe(group, routed.caller, probe))
+    }
+
+    fn begin_probe(&mut self, group: GroupId, caller: Caller, probe: &WriteProbe) -> bool {
+        // A full store refuses a write before it could find that nothing changes.
+        let may_probe = !self.maxmemory.is_full() && self.replicas.leads(group);
+        let mut is_plain = probe.write().is_some_and(|write| !scripts::needs_leader(write));
+        if let Some((write, configuration)) = probe.write().zip(self.gossip.configuration()) {
+            write.each_key(&mut |key| {
+                let slot = Slot::of(key);
+                is_plain &= slot == probe.slot || configuration.owner(slot) == Some(group);
+            });
+        }
+        if may_probe && is_plain {
+            return false;
+        }
+        let has_room = self.write_probes.len() < self.config.waiting_max;
+        let leader = self.with_group_clean(group, |group, node| {
+            (group.term(), group.estimate_timestamp(node), group.cluster_version())
+        });
+        match (leader, probe.to_proposal().filter(|_| may_probe && has_room)) {
+            (Some((term, log_time, version)), Some(proposal)) if version >= ClusterVersion::SIXTH => {
+                let batch = FIRST_BATCH + self.internal.next_number();
+                self.write_probes.insert(batch, PendingProbe { caller, validation: None });
+                let (pace, left, writes) = (Pace::Quick, SCRIPT_TIMEOUT, vec![proposal]);
+                self.effects.push(Effect::Rehearse { group, batch, term, log_time, pace, left, writes });
+            }
+            _ => self.answer(caller, Answer::Reply(WriteProbe::DECLINED)),
+        }
+        true
+    }
+
+    pub(super) fn is_probe(batch: u64) -> bool {
+        batch >= FIRST_BATCH
+    }
+
+    /// Starts to validate an executed probe, unless it has effects.
+    pub(super) fn on_probe_executed(
+        &mut self,
+        (group, batch): (GroupId, u64),
+        execution: Execution,
+        trace: ScriptTrace,
+    ) {
+        let Some(probe) = self.write_probes.get_mut(&batch) else { return };
+        let Some((reply, reads)) = execution.plan.and_then(|plan| plan.without_effects(group)) else {
+            return self.decline_probe(batch);
+        };
+        let repeated = if reads.len() > 1 { reads.clone() } else { BTreeMap::new() };
+        let (versions, unanswered) = (BTreeMap::new(), reads.len());
+        probe.validation = Some(Validation { reply, trace, repeated, versions, unanswered });
+        self.validate(batch, reads);
+    }
+
+    fn validate(&mut self, batch: u64, reads: BTreeMap<GroupId, ValidateReads>) {
+        for (group, read) in reads {
+            let caller = self.internal.register(InternalCaller::Validation(batch, group));
+            let (to, request) = (Target::Group(group), Ask::Read(Read::from(read)));
+            let deadline = self.now + VALIDATION_TIMEOUT;
+            self.route(Routed { caller, to, request, deadline, attempts: 0 });
+        }
+    }
+
+    /// Handles a group's validation of a probe.
+    pub(super) fn on_validation(&mut self, batch: u64, group: GroupId, answer: Answer) {
+        let probe = self.write_probes.get_mut(&batch);
+        let Some(validation) = probe.and_then(|probe| probe.validation.as_mut()) else { return };
+        let Answer::Reply(versions @ Reply::Array(_)) = answer else {
+            return self.decline_probe(batch);
+        };
+        if validation.versions.entry(group).or_insert_with(|| versions.clone()) != &versions {
+            return self.decline_probe(batch);
+        }
+        validation.unanswered -= 1;
+        if validation.unanswered > 0 {
+            return;
+        }
+        let reads = std::mem::take(&mut validation.repeated);
+        if !reads.is_empty() {
+            validation.unanswered = reads.len();
+            return self.validate(batch, reads);
+        }
+        if let Some(PendingProbe { caller, validation: Some(Validation { reply, trace, .. }) }) =
+            self.write_probes.remove(&batch)
+        {
+            self.effects.extend((!trace.is_empty()).then(|| Effect::Traced(Box::new(trace))));
+            self.answer(caller, Answer::Reply(WriteProbe::accepted(reply)));
+        }
+    }
+
+    pub(super) fn decline_probe(&mut self, batch: u64) {
+        if let Some(probe) = self.write_probes.remove(&batch) {
+            self.answer(probe.caller, Answer::Reply(WriteProbe::DECLINED));
+        }
+    }
+}
+
+// Hints. A lost one only delays the first probe.
+impl Core {
+    /// Reports the writes that have changed nothing. Must precede their outcomes.
+    #[doc(hidden)]
+    pub fn writes_had_no_effect(&mut self, group: GroupId, writes: &[(ClientId, Seq)]) {
+        for &id in writes {
+            let Some(caller) = self.replicas.get(group).and_then(|it| it.caller_of(id)) else {
+                continue;
+            };
+            if !caller.is_internal() {
+                self.hint_no_effect(caller, id.0);
+            } else if let Some(&InternalCaller::Peer(node, asker)) = self.internal.get(caller.ticket)
+                && self.nodes.has_promised(node, ClusterVersion::SIXTH)
+            {
+                self.frames.to(node).notice(group, &Notice::NoEffect { number: asker.number });
+            }
+        }
+    }
+
+    /// Handles the hint for a request that this node has forwarded.
+    pub(super) fn on_forwarded_no_effect(&mut self, number: u64) {
+        if let Some(Routed { caller, request: Ask::Write(write), .. }) =
+            self.forwarder.get(number).map(|request| request.routed())
+        {
+            self.hint_no_effect(*caller, write.client);
+        }
+    }
+
+    fn hint_no_effect(&mut self, caller: Caller, client: ClientId) {
+        // Only a Redis connection writes under an id that names it.
+        let is_connection = client.incarnation == self.nodes.me().incarnation
+            && client.connection == caller.connection
+            && !caller.is_in_event_loop();
+        if is_connection {
+            self.answer(caller.no_effect_hint(), Answer::Reply(Reply::Nil));
+        }
+    }
+}
