@@ -3,10 +3,13 @@
 //! The connection's task writes these values and other tasks read them. Each value is atomic, but
 //! together they are not a consistent snapshot.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use kontiki_kv::hash64;
 use kontiki_kv::table::CommandId;
 use kontiki_replica::{Connection, Description};
 use kontiki_types::Instant;
@@ -42,6 +45,8 @@ pub(crate) struct Gauges {
     is_reading: AtomicBool,
     is_blocked: AtomicBool,
     is_paused: AtomicBool,
+    /// The hashes of the keys on which the connection was last blocked.
+    blocking_keys: Mutex<Vec<u64>>,
     /// Whether `CLIENT NO-TOUCH` is on.
     pub(super) is_no_touch: AtomicBool,
 }
@@ -75,7 +80,13 @@ impl Gauges {
         set(&self.output, unread);
         set(&self.output_capacity, older + output.capacity());
         self.is_reading.store(is_reading || connection.awaits_peers(), Ordering::Relaxed);
-        self.is_blocked.store(connection.is_blocked(), Ordering::Relaxed);
+        let is_blocked = connection.is_blocked();
+        if is_blocked {
+            let mut keys = self.blocking_keys.lock().unwrap_or_else(PoisonError::into_inner);
+            keys.clear();
+            connection.each_blocking_key(&mut |key| keys.push(hash64(0, key)));
+        }
+        self.is_blocked.store(is_blocked, Ordering::Relaxed);
         self.is_paused.store(connection.is_paused(), Ordering::Relaxed);
     }
 
@@ -87,6 +98,13 @@ impl Gauges {
     /// Returns whether the connection is blocked on keys.
     pub(crate) fn is_blocked_on_keys(&self) -> bool {
         self.is_blocked() && !self.is_paused.load(Ordering::Relaxed)
+    }
+
+    /// Adds the hashes of the keys on which the connection is blocked.
+    pub(crate) fn collect_blocking_keys(&self, keys: &mut BTreeSet<u64>) {
+        if self.is_blocked_on_keys() {
+            keys.extend(self.blocking_keys.lock().unwrap_or_else(PoisonError::into_inner).iter());
+        }
     }
 
     /// Updates the peak output size before `bytes` are written.

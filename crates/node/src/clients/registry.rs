@@ -286,6 +286,13 @@ impl Registry {
         self.lock().values().filter(|entry| entry.outbox.gauges.is_blocked()).count()
     }
 
+    /// Returns the number of distinct keys on which connections are blocked.
+    pub(crate) fn blocking_key_count(&self) -> usize {
+        let mut keys = BTreeSet::new();
+        self.lock().values().for_each(|entry| entry.outbox.gauges.collect_blocking_keys(&mut keys));
+        keys.len()
+    }
+
     /// Closes the connections that match `filter` and are at least `age_seconds` old, and returns
     /// their number.
     pub(crate) fn kill(&self, filter: &KillFilter, age_seconds: u64) -> usize {

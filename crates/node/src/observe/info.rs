@@ -74,6 +74,7 @@ fn section_lines(node: &Shared, mode: RedisMode, section: &str) -> Vec<String> {
             format!("maxclients:{}", node.local.settings.maxclients()),
             format!("blocked_clients:{}", node.local.registry.blocked_count()),
             format!("tracking_clients:{}", node.clients.pubsub.tracking().counts()[0]),
+            format!("total_blocking_keys:{}", node.local.registry.blocking_key_count()),
         ],
         "memory" => memory(node, mode),
         "persistence" => persistence(node),

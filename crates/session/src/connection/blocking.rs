@@ -301,6 +301,16 @@ impl Connection {
             || matches!(self.queue.back().map(|item| &item.state), Some(CommandState::Blocked(_)))
     }
 
+    /// Calls `visit` with each key on which the client is blocked.
+    #[doc(hidden)]
+    pub fn each_blocking_key(&self, visit: &mut dyn FnMut(&[u8])) {
+        if let Some(CommandState::Blocked(blocked)) = self.queue.back().map(|item| &item.state) {
+            let keys =
+                blocked.attempts.iter().filter_map(|attempt| attempt.keys().first().copied());
+            keys.for_each(|key| visit(key));
+        }
+    }
+
     /// Returns when [`Connection::tick`] must next be called, if at all.
     pub fn deadline(&self) -> Option<Instant> {
         if let Some(until) = self.pause.deadline() {

@@ -149,3 +149,21 @@ fn commands_before_the_end_of_input_execute() {
     cluster.client(0).send(commands.as_bytes()).expect("sent");
     until("the last command", || cluster.client(0).run(&["GET", "last"]).expect("no error"));
 }
+
+#[test]
+#[ignore = "slow"]
+fn info_counts_the_distinct_keys_of_blocked_clients() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::any(1, &dir, 3);
+    let mut client = cluster.client(0);
+    let _blocked = ["BLPOP a b 0", "BLMOVE b target LEFT LEFT 0", "BZPOPMIN c 0"].map(|command| {
+        let mut blocked = cluster.client(0);
+        blocked.send(format!("{command}\r\n").as_bytes()).expect("sent");
+        blocked
+    });
+    await_blocked(&mut client, 3);
+    assert!(client.text(&["INFO", "clients"]).contains("total_blocking_keys:3\r"));
+    client.text(&["RPUSH", "a", "element"]);
+    await_blocked(&mut client, 2);
+    assert!(client.text(&["INFO", "clients"]).contains("total_blocking_keys:2\r"));
+}
