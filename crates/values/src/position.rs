@@ -20,15 +20,23 @@
 //! Pages of large collections sort after all keys of their slot, grouped by collection. `SCAN`
 //! skips them.
 //!
-//! With 14 bits of slot and 39 bits of hash, cursors are below 2^53, so JavaScript clients can
-//! store them in a double without rounding.
+//! With 14 bits of slot and 39 bits of hash, a position is below 2^53. Lua's `tostring` would round
+//! that, and some clients parse only 32 bits. From cluster version 6, steps therefore end between
+//! *buckets* of positions, and clients get a bucket's number, which is below 2^31. Larger cursors
+//! are still positions.
 
-use kontiki_types::{SLOTS, Slot};
+use kontiki_types::{ClusterVersion, SLOTS, Slot};
 
 use crate::page_key::PageKey;
 
 /// The number of bits in the scan hash.
 const HASH_BITS: u32 = 39;
+
+/// The bound on the cursors that clients get, from cluster version 6.
+const SHORT_CURSOR_END: u64 = 1 << 31;
+
+/// The low bits of a position that such a cursor omits.
+const BUCKET_BITS: u32 = 22;
 
 /// A position in the `SCAN` order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -93,7 +101,40 @@ impl ScanPosition {
         [bytes[3], bytes[4], bytes[5], bytes[6], bytes[7]]
     }
 
-    /// Returns the cursor that clients see. Cursor 0 starts a scan, and ends it in a reply.
+    /// Returns the highest position up to this one at which a step of `SCAN` may end.
+    ///
+    /// Positions that look like short cursors are all in the first bucket. [`Self::resolve`] thus
+    /// never changes its own result.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bucket_start(self, version: ClusterVersion) -> Self {
+        match self.cursor() {
+            _ if version < ClusterVersion::SIXTH => self,
+            ..SHORT_CURSOR_END => Self::START,
+            cursor => Self::from_cursor(cursor >> BUCKET_BITS << BUCKET_BITS),
+        }
+    }
+
+    /// Returns the cursor for a client that is to continue here.
+    #[doc(hidden)]
+    pub fn client_cursor(self, version: ClusterVersion) -> u64 {
+        let is_short = version >= ClusterVersion::SIXTH && self == self.bucket_start(version);
+        self.cursor() >> if is_short { BUCKET_BITS } else { 0 }
+    }
+
+    /// Returns the position that a client means, if `self` is its cursor read as a position.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resolve(self, version: ClusterVersion) -> Self {
+        match self.cursor() {
+            cursor @ ..SHORT_CURSOR_END if version >= ClusterVersion::SIXTH => {
+                Self::from_cursor(cursor << BUCKET_BITS).bucket_start(version)
+            }
+            _ => self,
+        }
+    }
+
+    /// Returns the position as a cursor. Cursor 0 starts a scan, and ends it in a reply.
     pub fn cursor(self) -> u64 {
         u64::from(self.slot.get()) << HASH_BITS | self.hash
     }
@@ -153,6 +194,21 @@ pub fn scan_hash(key: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_cursors_round_trip_and_long_ones_keep_their_meaning() {
+        let (old, new) = (ClusterVersion::FIFTH, ClusterVersion::SIXTH);
+        let edges = [1, 511, 512, 1 << 22, (1 << 31) - 1, 1 << 31, 1 << 39, (1 << 53) - 1];
+        let keys = (0..1000).map(|key| ScanPosition::of(key.to_string().as_bytes()));
+        for position in keys.chain(edges.map(ScanPosition::from_cursor)) {
+            let start = position.bucket_start(new);
+            let resumed = ScanPosition::from_cursor(start.client_cursor(new)).resolve(new);
+            assert!(start <= position && start.client_cursor(new) < 1 << 31);
+            assert_eq!((resumed, resumed.resolve(new)), (start, start));
+            assert_eq!((position.bucket_start(old), position.resolve(old)), (position, position));
+            assert!(position.cursor() < 1 << 31 || position.resolve(new) == position);
+        }
+    }
 
     #[test]
     fn pages_sort_after_keys_and_round_trip() {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_kv::command::Write;
-use kontiki_kv::command::run::{ReadRun, StaleVersions};
+use kontiki_kv::command::run::ReadRun;
 use kontiki_kv::{Body, Proposal};
 use kontiki_session::types::Ask;
 use kontiki_shard::balance::{Loads, SlotLoad};
@@ -40,7 +40,7 @@ impl LoadStats {
     /// Counts a request that is addressed to `slot`. A run counts once for each of its keys.
     pub(crate) fn count(&mut self, slot: Slot, request: &Ask) {
         let is_run = match request {
-            Ask::Read(read) if read.data::<StaleVersions>().is_some() => return,
+            Ask::Read(read) if read.allows_stale() => return,
             Ask::Read(read) => read.data::<ReadRun>().is_some(),
             Ask::Write(write) => Proposal::is_run(&write.proposal),
         };

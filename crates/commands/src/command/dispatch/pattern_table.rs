@@ -24,7 +24,7 @@ use crate::command::generic::keys::{
 use crate::command::generic::keyspace::{DbSize, Flush};
 use crate::command::import::{ImportFence, ImportStep, RaiseImportEpoch};
 use crate::command::probe::{ValidateReads, WriteProbe};
-use crate::command::run::{AwaitedKeys, ReadRun, StaleVersions, WriteRun};
+use crate::command::run::{AwaitedKeys, ReadRun, StaleReadVersions, StaleVersions, WriteRun};
 use crate::command::scripting::functions::{
     Fcall, FunctionDelete, FunctionDump, FunctionFlush, FunctionKill, FunctionList, FunctionLoad,
     FunctionRestore, FunctionStats, KeepLibraries, LibrariesOf, RefusedCall,
@@ -130,7 +130,7 @@ static CLASSES: [[Class; 256]; 2] = classes! {
         FunctionFlush FunctionKill FunctionList FunctionLoad FunctionRestore FunctionStats
         KeepLibraries LibrariesOf RefusedCall AllUsers ChangeUser DeleteUsers
         Assign AwaitResolved AwaitedKeys ImportFence ImportStep Publish RaiseImportEpoch
-        RecordAccess RenewBarrier SetStagingLease StagePart StaleVersions WatchAbsent;
+        RecordAccess RenewBarrier SetStagingLease StagePart StaleReadVersions StaleVersions WatchAbsent;
     per_argument:
         HDel.fields HExpire.fields HGetDel.fields HGetEx.fields HMGet.fields HPersist.fields
         HSet.pairs HSetEx.pairs HTtl.fields SAdd.members SMIsMember.members SRem.members

@@ -341,7 +341,9 @@ fn scan_reply(
     pattern: Option<&Bytes>,
     is_wanted: impl Fn(&Bytes) -> bool,
 ) -> Result<Reply, Reply> {
-    let (mut keys, mut next) = scan_page(state, from, count.clamp(1, SCAN_COUNT_MAX) as usize);
+    let (version, count) = (state.level(), count.clamp(1, SCAN_COUNT_MAX) as usize);
+    let from = from.resolve(version);
+    let (mut keys, mut next) = scan_page(state, from, count);
     // Stop at the first slot that this group does not serve. Its owner continues from the cursor.
     let last = next.map_or(ScanPosition::LAST, |next| next).slot();
     if let Some(end) = state.first_unserved(from.slot(), last) {
@@ -357,26 +359,27 @@ fn scan_reply(
             matches.push(meter.element(Reply::Bulk(key_name(key)))?);
         }
     }
-    let cursor = next.map_or(0, ScanPosition::cursor);
+    let cursor = next.map_or(0, |next| next.client_cursor(version));
     Ok(Reply::Array(vec![Reply::Bulk(cursor.to_string().into()), Reply::Array(matches)]))
 }
 
-/// Returns about `count` keys starting at `from`, and the next position. Keys that share a position
+/// Returns about `count` keys starting at `from`, and the next position. Keys that share a bucket
 /// are never split across calls.
 fn scan_page(
     state: &dyn Access,
     from: ScanPosition,
     count: usize,
 ) -> (Vec<Bytes>, Option<ScanPosition>) {
+    let bucket = |key: &Bytes| ScanPosition::of(key).bucket_start(state.level());
     let mut limit = count + 1;
     loop {
         let mut keys = state.scan(from, limit);
         let next = match keys.last() {
-            Some(last) if keys.len() >= limit => ScanPosition::of(last),
+            Some(last) if keys.len() >= limit => bucket(last),
             _ => return (keys, None),
         };
-        // More keys may share the last key's position, so leave them all for the next call.
-        match keys.iter().rposition(|key| ScanPosition::of(key) != next) {
+        // More keys may share the last key's bucket, so leave them all for the next call.
+        match keys.iter().rposition(|key| bucket(key) != next) {
             Some(last) => {
                 keys.truncate(last + 1);
                 return (keys, Some(next));

@@ -1,10 +1,11 @@
 //! Cursor-based iteration over a collection, shared by HSCAN, SSCAN and ZSCAN.
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_values::codec::fields;
 use kontiki_values::{Kind, Reply};
 
-use crate::Meter;
+use crate::Access;
 use crate::command::framework::args::{Args, is, parse_cursor, parse_integer};
 use crate::command::framework::error;
 use crate::command::{Parsed, Read, glob};
@@ -80,12 +81,16 @@ fn parse_options(args: &Args<'_>, kind: Kind) -> Result<(Option<Bytes>, u64, boo
 /// `step` maps a cursor and a count to the elements found and the next cursor. `push_value` appends
 /// an element's value, if it has one, after its name.
 pub(crate) fn scan_reply<N: AsRef<[u8]> + Into<Bytes>, V>(
-    meter: Meter<'_>,
+    state: &dyn Access,
     (key, walk): (&[u8], &Walk),
-    step: impl FnOnce(u64, usize) -> (Vec<(N, V)>, u64),
+    step: impl Fn(u64, usize) -> (Vec<(N, V)>, u64),
     push_value: impl Fn(V, &mut Vec<Reply>),
 ) -> Result<Reply, Reply> {
-    let (elements, next) = step(walk.cursor, usize::try_from(walk.count).unwrap_or(usize::MAX));
+    let (meter, count) = (state.meter(), usize::try_from(walk.count).unwrap_or(usize::MAX));
+    let (elements, next) = match state.level() >= ClusterVersion::SIXTH {
+        true => step_with_short_cursor(walk.cursor, count, step),
+        false => step(walk.cursor, count),
+    };
     let bytes = elements.iter().map(|(name, _)| name.as_ref().len()).sum();
     meter.scan_elements(key, elements.len(), bytes)?;
     let mut replies = Vec::new();
@@ -96,6 +101,27 @@ pub(crate) fn scan_reply<N: AsRef<[u8]> + Into<Bytes>, V>(
         }
     }
     Ok(cursor_reply(next, replies))
+}
+
+/// Runs a step whose next cursor is below 2^31: the number of a bucket of the 52-bit hashes that
+/// `step` has as cursors. A larger `cursor` is such a hash.
+fn step_with_short_cursor<T>(
+    cursor: u64,
+    count: usize,
+    step: impl Fn(u64, usize) -> (Vec<T>, u64),
+) -> (Vec<T>, u64) {
+    const BUCKET_BITS: u32 = 21;
+    let from = if cursor < 1 << 31 { cursor << BUCKET_BITS } else { cursor };
+    // Stop one element early, to learn the bucket of the last one, and then complete that bucket.
+    // An empty first step could return the hash 0, which also marks the end.
+    let (mut elements, mut next) = step(from, count.saturating_sub(1).max(usize::from(from == 0)));
+    let bucket = next >> BUCKET_BITS;
+    while next != 0 && next >> BUCKET_BITS == bucket {
+        let (more, after) = step(next, 1);
+        elements.extend(more);
+        next = after;
+    }
+    (elements, next >> BUCKET_BITS)
 }
 
 fn cursor_reply(next: u64, replies: Vec<Reply>) -> Reply {

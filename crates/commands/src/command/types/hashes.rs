@@ -429,9 +429,7 @@ impl ReadCommand for HScan {
         let hash = look_up::<ExpiringHash>(state, &self.key)?.unwrap_or_default();
         charge_expired(state, &self.key, &hash, self.walk.count)?;
         let step = |cursor, count| hash.scan(cursor, count, state.now());
-        scan_reply(state.meter(), (&self.key, &self.walk), step, |value, replies| {
-            replies.push(bulk(value))
-        })
+        scan_reply(state, (&self.key, &self.walk), step, |value, replies| replies.push(bulk(value)))
     }
 }
 
@@ -445,7 +443,7 @@ impl ReadCommand for HScanFields {
         let hash = look_up::<ExpiringHash>(state, &self.key)?.unwrap_or_default();
         charge_expired(state, &self.key, &hash, self.walk.count)?;
         let step = |cursor, count| hash.scan(cursor, count, state.now());
-        scan_reply(state.meter(), (&self.key, &self.walk), step, |_, _| {})
+        scan_reply(state, (&self.key, &self.walk), step, |_, _| {})
     }
 }
 

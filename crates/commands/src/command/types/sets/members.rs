@@ -340,7 +340,7 @@ impl ReadCommand for SScan {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<Set>(state, &self.key)?.unwrap_or_default();
         scan_reply(
-            state.meter(),
+            state,
             (&self.key, &self.walk),
             |cursor, count| set.scan(cursor, count),
             |(), _| {},
