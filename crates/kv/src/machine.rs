@@ -18,6 +18,7 @@ mod savepoint;
 mod sizes;
 mod staged_write;
 mod tick;
+mod warm;
 mod write;
 mod write_back;
 
@@ -25,6 +26,7 @@ use checkpoint::EntryProgress;
 use evict::EvictionState;
 pub use offload::{Asked, OffloadedRead};
 pub use register::Register;
+use warm::Intent;
 pub(crate) use write::Completed;
 use write_back::WriteBack;
 
@@ -424,6 +426,7 @@ impl<S: Store> Machine<S> {
         if let Read::Ready { attempts, watches: true } = read {
             self.watched_keys.update(attempts);
         }
+        self.warm(|visit| read.each_key(visit), Intent::Read);
         let usage = Usage::new(self.read_budget, Scope::Query);
         let mut view = QueryView { meter: usage.meter(), ..self.view(clock) };
         let lookups = self.query_lookups.counts();

@@ -10,6 +10,7 @@ use kontiki_types::{Index, LogTime, Slot};
 use kontiki_values::{Reply, Store};
 
 use super::Machine;
+use super::warm::Intent;
 use crate::query::QueryView;
 use crate::{Gate, MachineError, QueryAnswer, expiry};
 
@@ -17,7 +18,8 @@ impl<S: Store> Machine<S> {
     /// Applies a prefix of a run, and returns its replies.
     pub(super) fn apply_run(&mut self, run: &WriteRun) -> Result<Reply, MachineError> {
         let mut prefix = Prefix::new(run.commands.0.len());
-        for command in &run.commands.0 {
+        for (position, command) in run.commands.0.iter().enumerate() {
+            self.warm_run(&run.commands.0, position, Intent::Write);
             if prefix.is_full() || !self.is_accessible(command) {
                 break;
             }
@@ -87,7 +89,8 @@ impl<S: Store> Machine<S> {
     ) -> Result<QueryAnswer, MachineError> {
         let (mut prefix, mut versions) = (Prefix::new(run.reads.len()), Vec::new());
         let mut valid_until = u64::MAX;
-        for read in run.iter() {
+        for (position, read) in run.iter().enumerate() {
+            self.warm_run(&run.reads, position, Intent::Read);
             let admitted = match waiting_since.filter(|_| prefix.is_empty()) {
                 Some(since) => self.admit_read(&read.clone().waiting_since(since), clock).map(drop),
                 None => self.admit_read(read, clock).map(drop),
@@ -110,8 +113,7 @@ impl<S: Store> Machine<S> {
             let reply = read.execute(&view);
             if run.with_versions {
                 valid_until = valid_until.min(view.valid_until.get());
-                let version = |key| Reply::Integer(view.version(key).cast_signed());
-                read.each_key(&mut |key| versions.push(version(key)));
+                read.push_versions(&view, &mut versions);
             }
             view.error.take().map_or(Ok(()), Err)?;
             if view.needs_tick.get() {

@@ -16,6 +16,7 @@ use kontiki_values::{BadBytes, Reply, Store, layout};
 use smallvec::{SmallVec, smallvec};
 
 use super::Machine;
+use super::warm::Intent;
 use crate::ownership::{Closed, first_closed};
 use crate::sessions::{RETRY_WINDOW_MAX_MS, Record, RecordedReply};
 use crate::state::delta_log::free_reply;
@@ -238,6 +239,7 @@ impl<S: Store> Machine<S> {
         {
             return Ok(refusal);
         }
+        self.warm(|visit| write.each_key(visit), Intent::Write);
         let creates_garbage = write.leaves_garbage();
         if creates_garbage && let Some(reply) = self.flush_in_parts(&write, self.tables.log_time)? {
             return Ok(reply);

@@ -83,6 +83,13 @@ impl KeyTable {
         Some(&entry.row)
     }
 
+    /// Returns the row that probably has a key with this hash, without loading the row.
+    #[inline]
+    pub(super) fn candidate(&self, hash: u64) -> Option<&KeyedRow> {
+        let shard = self.shards.get(shard_of(hash))?;
+        shard.find(widen(hash as u32), |entry| entry.hash == hash as u32).map(|entry| &entry.row)
+    }
+
     /// Offers a row that a read has missed.
     pub(super) fn offer(&mut self, hash: u64, row: &KeyedRow) {
         let cost = self.cost(row);

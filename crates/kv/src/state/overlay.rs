@@ -43,6 +43,9 @@ impl<V: StoreView> Rows for Viewed<'_, V> {
 /// The room for key lists under an engine that grants no cache.
 const KEY_LIST_BYTES_MIN: usize = 1 << 10;
 
+/// The most keys that are loaded into the CPU's caches together.
+pub(crate) const WARMED_KEYS_MAX: usize = 16;
+
 /// The key table and the uncommitted changes.
 ///
 /// Reads need mutable access too: they fill the table, sort the changes, and write deferred pages.
@@ -189,6 +192,21 @@ impl Overlay {
             rows.table.get(hash, |it| layout::split_data_key(it) == Some((incarnation, key)))?;
         rows.hits += 1;
         Some(row.clone())
+    }
+
+    /// Loads the rows of keys into the CPU's caches, given their slots' incarnations. With
+    /// `is_write`, also those in the dirty list.
+    pub(crate) fn warm(&self, keys: &[&[u8]], incarnations: &[u64], is_write: bool) {
+        let (rows, mut hashes) = (self.rows.borrow(), [0; WARMED_KEYS_MAX]);
+        for ((hash, key), incarnation) in hashes.iter_mut().zip(keys).zip(incarnations) {
+            *hash = rows.dirty.hasher().of_key(*incarnation, key);
+        }
+        let (hashes, mut found) = (&hashes[..keys.len()], [None; WARMED_KEYS_MAX]);
+        found.iter_mut().zip(hashes).for_each(|(row, hash)| *row = rows.table.candidate(*hash));
+        if is_write {
+            rows.dirty.warm(hashes);
+        }
+        found.iter().flatten().for_each(|row| row.warm());
     }
 
     /// Replaces a row by its decoded form. Returns whether the row is committed.

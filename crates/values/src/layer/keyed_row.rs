@@ -80,6 +80,18 @@ impl KeyedRow {
         }
     }
 
+    /// Loads the row into the CPU's caches, or only its key if it is not packed.
+    #[doc(hidden)]
+    #[inline]
+    pub fn warm(&self) {
+        let bytes: &[u8] = match &self.0 {
+            Repr::Packed(bytes) => bytes,
+            Repr::Separate(separate) => &separate.key,
+        };
+        let byte = |at: usize| bytes.get(at).copied().unwrap_or(0);
+        std::hint::black_box(byte(0) ^ byte(bytes.len() / 2) ^ byte(bytes.len().wrapping_sub(1)));
+    }
+
     /// Returns whether the key has no row.
     #[inline]
     pub fn is_tombstone(&self) -> bool {

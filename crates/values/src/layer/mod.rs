@@ -112,6 +112,16 @@ impl Layer {
         self.position(hash, key).map(|position| self.at(position))
     }
 
+    /// Loads the index entries and positions of the keys with these hashes into the CPU's caches.
+    #[doc(hidden)]
+    pub fn warm(&self, hashes: &[u64]) {
+        for &hash in hashes {
+            if let Some(&(_, at)) = self.index.find(hash, |&(other, _)| other == hash) {
+                std::hint::black_box(self.chunks[at / CHUNK_ROWS][at % CHUNK_ROWS].savepoint);
+            }
+        }
+    }
+
     /// Inserts a row or tombstone, and returns the one that it replaces.
     pub fn insert(&mut self, hash: u64, row: KeyedRow) -> Option<KeyedRow> {
         let savepoint = self.savepoint;
