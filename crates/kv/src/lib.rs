@@ -73,6 +73,8 @@ pub use kontiki_commands::notifications::{EventClass, EventFlags, KeyEvent};
 pub use kontiki_commands::proposal::consistency_check::{Check, Checked};
 pub use kontiki_commands::proposal::{Body, Proposal};
 pub use kontiki_commands::sha1::sha1_hex;
+#[doc(hidden)]
+pub use kontiki_commands::speculation::encode_expected_keys;
 pub use kontiki_commands::speculation::{
     Base, Emitted, Entry, Execution, Groups, Interpreter, Plan, PlannedPart, Speculation,
     SpeculationFailure, execute_batch, speculate,

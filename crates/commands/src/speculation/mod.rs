@@ -22,6 +22,7 @@ mod access;
 mod base;
 mod blind_writes;
 mod effects;
+mod expected_keys;
 mod import;
 mod interpreter;
 mod keyspace;
@@ -56,6 +57,8 @@ use crate::legacy_v2::Decision;
 use crate::{Access, Body, Proposal, Record, Run, ScriptEffects, WriteRequest};
 pub use base::{Base, Groups};
 use effects::{CommandTrace, PendingAssign};
+#[doc(hidden)]
+pub use expected_keys::encode_expected_keys;
 use keyspace::Keyspace;
 use overlay::{Overlay, ReadSet};
 use plan::Batch;
@@ -328,6 +331,9 @@ impl<'a> Speculation<'a> {
             Body::Write(request) => Some((Write::decode(&request.command).ok()?, request)),
             _ => None,
         };
+        if let Some((last, groups)) = writes.last().zip(self.source.remote_groups()) {
+            self.source.expected.borrow_mut().add_encoded(last, groups);
+        }
         let writes: Vec<_> = writes.iter().map(decode).collect();
         if matches!(&writes[..], [Some((write, _))] if is_import(write)) {
             self.is_import = true;
@@ -453,7 +459,10 @@ impl<'a> Speculation<'a> {
                 }
             }
             // Replicas report a write without commands as one without effect.
-            if run.commands.is_empty() && !others.is_empty() && self.source.level >= ClusterVersion::SIXTH {
+            if run.commands.is_empty()
+                && !others.is_empty()
+                && self.source.level >= ClusterVersion::SIXTH
+            {
                 run.commands.push(Write::Exec { watched: Vec::new(), commands: Vec::new() });
             }
             self.batch.add(changes, reads, request.client, others);
@@ -657,7 +666,13 @@ impl<'a> Speculation<'a> {
 
     fn call(&mut self, command: &Parsed) -> Reply {
         let write = match command {
-            Parsed::Read(read) => return read.execute(self),
+            Parsed::Read(read) => {
+                let reply = read.execute(self);
+                if let Some(groups) = self.source.remote_groups() {
+                    self.source.expected.borrow_mut().add_listed(read, &reply, groups);
+                }
+                return reply;
+            }
             Parsed::Write(write) => write,
         };
         // The write becomes an effect, which every replica must be able to decode. Scripts

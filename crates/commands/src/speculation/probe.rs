@@ -79,7 +79,10 @@ impl Plan {
     /// Returns the reply of the batch's only write, and the reads that validate it in each group.
     /// Returns `None` if the write must be logged. `own` is the group that has executed it.
     #[doc(hidden)]
-    pub fn without_effects(&self, own: GroupId) -> Option<(Reply, BTreeMap<GroupId, ValidateReads>)> {
+    pub fn without_effects(
+        &self,
+        own: GroupId,
+    ) -> Option<(Reply, BTreeMap<GroupId, ValidateReads>)> {
         let parts = self.participants.values().chain([&self.own]);
         if self.is_legacy || parts.map(|part| part.payload.len()).sum::<usize>() > BYTES_MAX {
             return None;
@@ -101,7 +104,8 @@ impl Plan {
         {
             return None;
         }
-        let valid_until = self.participants.values().chain([&self.own]).find_map(|it| it.valid_until);
+        let valid_until =
+            self.participants.values().chain([&self.own]).find_map(|it| it.valid_until);
         let validate = |(group, reads)| (group, ValidateReads::new(reads, valid_until));
         Some((run.reply, parts.into_iter().map(validate).collect()))
     }

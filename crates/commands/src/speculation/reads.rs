@@ -12,6 +12,7 @@ use kontiki_values::collection::pages::{self, Pages};
 use kontiki_values::{Kind, Value};
 
 use super::blind_writes::each_read_key;
+use super::expected_keys::ExpectedKeys;
 use super::overlay::{KeyRead, ReadSet};
 use super::pages::{FetchedPages, Readahead};
 use super::working_set::WorkingSet;
@@ -86,6 +87,7 @@ pub(super) struct Source<'a> {
     served: RefCell<BTreeSet<Slot>>,
     /// Declared keys of remote groups, with their group's log time.
     prefetched: RefCell<BTreeMap<Bytes, (LogTime, KeyState)>>,
+    pub(super) expected: RefCell<ExpectedKeys>,
     /// Each group's keyspace version and served slots, once a command has needed all keys.
     keyspaces: RefCell<BTreeMap<GroupId, (u64, SlotRanges)>>,
 }
@@ -119,6 +121,7 @@ impl<'a> Source<'a> {
             cached_bytes: Cell::new(0),
             served: RefCell::default(),
             prefetched: RefCell::default(),
+            expected: RefCell::default(),
             keyspaces: RefCell::default(),
         }
     }
@@ -149,9 +152,14 @@ impl<'a> Source<'a> {
         self.groups.as_ref()?.libraries()
     }
 
+    /// Returns the groups, if the batch may read those of other nodes.
+    pub(super) fn remote_groups(&self) -> Option<&dyn Groups> {
+        self.groups.as_deref().filter(|_| self.may_span)
+    }
+
     /// Fetches the declared keys that the writes will read from remote groups, in parallel.
     pub(super) fn prefetch<'w>(&self, writes: impl Iterator<Item = &'w Write>) {
-        let Some(groups) = self.groups.as_ref().filter(|_| self.may_span) else { return };
+        let Some(groups) = self.remote_groups() else { return };
         let mut remote: BTreeMap<GroupId, BTreeSet<Bytes>> = BTreeMap::new();
         for write in writes {
             each_read_key(write, &mut |key| {
@@ -332,6 +340,11 @@ impl Speculation<'_> {
         self.source.has_spanned.set(true);
         if let Some(prefetched) = self.source.prefetched.borrow().get(key) {
             return Some(prefetched.clone());
+        }
+        let groups = self.source.remote_groups().filter(|_| !self.must_retry());
+        let expected = groups.and_then(|groups| self.source.expected.borrow_mut().get(key, groups));
+        if expected.is_some() {
+            return expected;
         }
         let fetch = Fetch::Keys(vec![Bytes::copy_from_slice(key)]);
         let Fetched::Keys(time, mut states) = self.fetch(group, &fetch)? else { return None };

@@ -136,6 +136,15 @@ impl Field for Detached {
 }
 
 impl KeyState {
+    /// Returns the size of the value, or of its trunk.
+    pub(crate) fn value_bytes(&self) -> usize {
+        match &self.value {
+            Some(Detached::Whole(value)) => value.weight(),
+            Some(Detached::Paged(_, _, trunk)) => trunk.len(),
+            None => 0,
+        }
+    }
+
     /// Reads the state of a key, without loading any pages.
     pub(crate) fn of(state: &dyn Access, key: &[u8]) -> Self {
         let found = Self::of_record(state, key);

@@ -131,6 +131,23 @@ impl Batch {
     fn is_import(&self) -> bool {
         self.requests.first().is_some_and(|request| request.is_import)
     }
+
+    /// Returns the inputs of the execution: the writes, and after a failed attempt, the keys that
+    /// they have used in other groups than `own`.
+    fn inputs(&self, own: GroupId) -> Vec<Bytes> {
+        let writes = self.requests.iter().map(|request| request.write.proposal.clone());
+        let mut keys = Vec::new();
+        for request in self.requests.iter().filter(|it| it.conflicts > 0 || it.is_slow) {
+            for (group, locks) in &request.footprint.0 {
+                if let (LockSet::Keys(locked), false) = (locks, *group == own) {
+                    keys.extend(locked.iter().cloned());
+                }
+            }
+        }
+        // An import must be its batch's only input.
+        let has_keys = !keys.is_empty() && !self.is_import();
+        writes.chain(has_keys.then(|| kontiki_kv::encode_expected_keys(keys))).collect()
+    }
 }
 
 /// An executed batch's plan, and the progress of its commit.
@@ -402,7 +419,7 @@ impl Group {
             log_time: if batch.is_import() { IMPORT_TIME } else { now },
             pace,
             left: SCRIPT_TIMEOUT,
-            writes: batch.requests.iter().map(|request| request.write.proposal.clone()).collect(),
+            writes: batch.inputs(self.id),
         });
         self.keep(batch);
     }
