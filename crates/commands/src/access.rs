@@ -133,6 +133,13 @@ pub trait Access {
     /// deletion in that slot, unless [`AccessMut::watch_absent`] has fixed it.
     fn version(&self, key: &[u8]) -> u64;
 
+    /// Returns a version of `key` that ignores the expiry of other hash fields than these.
+    #[doc(hidden)]
+    fn fields_version(&self, key: &[u8], fields: &[Bytes]) -> u64 {
+        let _ = fields;
+        self.version(key)
+    }
+
     /// Selects a database, and returns the previous selection. `None` restores the default.
     ///
     /// The selection scopes the whole-keyspace methods below, which default to database 0. It also

@@ -35,7 +35,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use bytes::Bytes;
 use kontiki_commands::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage};
 use kontiki_commands::command::probe::WriteProbe;
-use kontiki_commands::command::run::StaleVersions;
+use kontiki_commands::command::run::{StaleReadVersions, StaleVersions};
 use kontiki_commands::command::txn::encoding::encode_field;
 use kontiki_commands::command::txn::staged_write::StagedWrite;
 use kontiki_commands::command::{Read, Write, not_sharded_error};
@@ -415,7 +415,7 @@ impl<S: Store> Machine<S> {
             return self.query_run(run, since, clock);
         }
         // At log time, no key is due, so the read never waits for a tick.
-        let clock = if read.data::<StaleVersions>().is_some() { self.log_time() } else { clock };
+        let clock = if read.allows_stale() { self.log_time() } else { clock };
         match self.admit_read(read, clock) {
             Ok(read) => self.execute_read(read, clock),
             Err(rejection) => Ok(rejection),
@@ -587,6 +587,9 @@ impl<S: Store> Machine<S> {
     pub fn prefetch(&self, read: &Read) {
         if let Some(StaleVersions { keys }) = read.data() {
             keys.iter().for_each(|key| self.prefetch_row(key));
+        }
+        if let Some(StaleReadVersions { reads }) = read.data() {
+            reads.iter().for_each(|read| read.each_key(&mut |key| self.prefetch_row(key)));
         }
         read.each_key(&mut |key| self.prefetch_row(key));
     }

@@ -22,6 +22,7 @@ use crate::expiry::has_live_expiry;
 use crate::lookup_stats::Lookups;
 use crate::ownership::first_unserved;
 use crate::state::delta_log::Tables;
+use crate::state::flush_markers::COUNTER_BITS;
 use crate::state::overlay::{Merged, Overlay};
 use crate::state::scan::KeyScanner;
 use crate::state::script_rows;
@@ -265,6 +266,20 @@ impl<S: Store> Access for QueryView<'_, S> {
             Some(header)
         });
         version(self.tables, self.cluster_version, (Slot::of(key), key), header, self.expired_by)
+    }
+
+    /// Replaces the count of expired fields in the version by that of the live ones among `fields`.
+    /// It is inverted, so that it matches no version from a gateway that asks for the whole key's.
+    fn fields_version(&self, key: &[u8], fields: &[Bytes]) -> u64 {
+        let has_deadlines =
+            self.row(key).is_some_and(|(header, _)| header.fields != FieldExpiry::NONE);
+        let record = has_deadlines.then(|| self.record(key, Extent::Partial)).flatten();
+        let hash = |record: &Record| self.check::<ExpiringHash>(record.value.typed()?);
+        let Some((hash, record)) = record.as_ref().and_then(hash).zip(record) else {
+            return self.version(key);
+        };
+        let live = fields.iter().filter(|field| hash.get(field, self.expired_by).is_some()).count();
+        version_after(record.version % (1 << COUNTER_BITS), !live)
     }
 
     fn choose(&self, database: Option<u8>) -> Option<u8> {

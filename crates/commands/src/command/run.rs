@@ -4,7 +4,7 @@
 //! replies of a prefix, and the remaining commands have had no effect.
 
 use bytes::Bytes;
-use kontiki_types::LogTime;
+use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::Reply;
 use kontiki_values::codec::{DecodeError, Field, Reader, VERSION};
 
@@ -53,14 +53,25 @@ command! {
 }
 
 command! {
+    /// Like [`StaleVersions`], but with the [versions that validate](Read::push_versions) these reads.
+    #[doc(hidden)]
+    read 249 since SIXTH: StaleReadVersions [] { reads: Vec<Parsed> }
+}
+
+command! {
     /// Whether clients are blocked on each of these keys, as an array of booleans. The group's leader
     /// answers from its wait queue.
     read 252 since FOURTH: AwaitedKeys [] { keys: Vec<Bytes> }
 }
 
 /// The encodings of these requests, which no table entry parses to.
-pub(crate) const ENCODINGS: [CommandEncoding; 4] =
-    [WriteRun::ENCODING, ReadRun::ENCODING, StaleVersions::ENCODING, AwaitedKeys::ENCODING];
+pub(crate) const ENCODINGS: [CommandEncoding; 5] = [
+    WriteRun::ENCODING,
+    ReadRun::ENCODING,
+    StaleVersions::ENCODING,
+    StaleReadVersions::ENCODING,
+    AwaitedKeys::ENCODING,
+];
 
 /// The commands of a [`WriteRun`]. Unlike those of a transaction, they may be transactions.
 #[derive(Clone, Debug, PartialEq)]
@@ -225,6 +236,47 @@ impl ReadCommand for StaleVersions {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let version = |key: &Bytes| Reply::Integer(state.version(key).cast_signed());
         Ok(Reply::Array(self.keys.iter().map(version).collect()))
+    }
+}
+
+impl ReadCommand for StaleReadVersions {
+    fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
+        let mut versions = Vec::with_capacity(self.reads.len());
+        for command in &self.reads {
+            if let Parsed::Read(read) = command {
+                read.push_versions(state, &mut versions);
+            }
+        }
+        Ok(Reply::Array(versions))
+    }
+}
+
+impl Read {
+    /// Returns whether the read is the first round of a validated run, which any replica answers
+    /// however stale it is.
+    #[doc(hidden)]
+    #[inline]
+    pub fn allows_stale(&self) -> bool {
+        self.data::<StaleVersions>().is_some() || self.data::<StaleReadVersions>().is_some()
+    }
+
+    /// Returns the hash fields that the read depends on, if it depends on nothing else.
+    #[doc(hidden)]
+    #[inline]
+    pub fn hash_fields(&self) -> Option<&[Bytes]> {
+        if let Self::Data(command) = self { command.hash_fields() } else { None }
+    }
+
+    /// Appends a version for each key, which changes whenever the read's reply may.
+    #[doc(hidden)]
+    #[inline]
+    pub fn push_versions(&self, state: &dyn Access, versions: &mut Vec<Reply>) {
+        let fields = self.hash_fields().filter(|_| state.level() >= ClusterVersion::SIXTH);
+        self.each_key(&mut |key| {
+            let version =
+                fields.map_or_else(|| state.version(key), |it| state.fields_version(key, it));
+            versions.push(Reply::Integer(version.cast_signed()));
+        });
     }
 }
 

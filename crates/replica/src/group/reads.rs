@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 
 use kontiki_kv::command::probe::{ValidateReads, WriteProbe};
-use kontiki_kv::command::run::StaleVersions;
 use kontiki_session::types::{Caller, Failure, PendingRead, Target};
 use kontiki_types::injection::{InjectedBug, ServerBug, injected};
 use kontiki_types::{Index, Instant, LogTime};
@@ -77,12 +76,13 @@ impl Group {
             return self.release_reads(node);
         }
         if ServerBug::ProbeWithoutReadRound.is_injected()
-            && (question.read.data::<WriteProbe>().is_some() || question.read.data::<ValidateReads>().is_some())
+            && (question.read.data::<WriteProbe>().is_some()
+                || question.read.data::<ValidateReads>().is_some())
         {
             return self.reads.confirmed.entry(Index(0)).or_default().push(question);
         }
         // Disk-bound reads are better off in a round, during which their rows are prefetched.
-        if question.read.data::<StaleVersions>().is_some() && !node.reads_are_slow {
+        if question.read.allows_stale() && !node.reads_are_slow {
             return self.reads.confirmed.entry(Index(0)).or_default().push(question);
         }
         self.reads.queued.push(question);

@@ -86,6 +86,12 @@ pub trait ReadCommand: Command {
         None
     }
 
+    /// Returns the fields of the hash under its only key, if the reply depends on no others.
+    #[doc(hidden)]
+    fn hash_fields(&self) -> Option<&[Bytes]> {
+        None
+    }
+
     /// Returns whether the reply depends on the current time, as a remaining TTL does.
     fn counts_down(&self) -> bool {
         false

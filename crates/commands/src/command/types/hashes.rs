@@ -122,6 +122,10 @@ fn parse_lookup(args: &Args<'_>, fact: FieldFact) -> Result<Parsed, Reply> {
 }
 
 impl ReadCommand for HLook {
+    fn hash_fields(&self) -> Option<&[Bytes]> {
+        Some(std::slice::from_ref(&self.field))
+    }
+
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let hash = look_up_fields(state, &self.key, std::slice::from_ref(&self.field))?;
         let value = hash.get(&self.field, state.now());
@@ -176,6 +180,10 @@ command! {
 }
 
 impl ReadCommand for HMGet {
+    fn hash_fields(&self) -> Option<&[Bytes]> {
+        Some(&self.fields)
+    }
+
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let (hash, now) = (look_up_fields(state, &self.key, &self.fields)?, state.now());
         let value = |field: &Bytes| hash.get(field, now).map_or(Reply::Nil, bulk);

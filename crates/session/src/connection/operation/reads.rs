@@ -6,9 +6,9 @@
 use std::vec::IntoIter;
 
 use kontiki_kv::Reply;
-use kontiki_kv::command::run::{ReadRun, StaleVersions};
+use kontiki_kv::command::run::{ReadRun, StaleReadVersions, StaleVersions};
 use kontiki_kv::command::{Parsed, Read, Spread};
-use kontiki_types::{GroupId, Slot};
+use kontiki_types::{ClusterVersion, GroupId, Slot};
 
 use super::validator::{Validator, initial_reply, merge, split_keys};
 use crate::connection::data_command::DataCommand;
@@ -24,6 +24,8 @@ pub(crate) struct Reads {
     sources: Vec<Source>,
     /// Whether the store has the requests for runs. Otherwise those of a snapshot read are used.
     has_runs: bool,
+    /// Whether a read of hash fields is validated without the other fields' deadlines.
+    validates_fields: bool,
     is_validated: bool,
     is_first_round: bool,
 }
@@ -76,6 +78,7 @@ impl Reads {
             length: commands.len(),
             sources: Vec::new(),
             has_runs,
+            validates_fields: routing.cluster_version() >= ClusterVersion::SIXTH,
             is_validated: false,
             is_first_round: false,
         };
@@ -130,10 +133,15 @@ impl Reads {
 
     /// Returns the current round's request for each part.
     pub(crate) fn requests(&mut self, is_sharded: bool) -> impl Iterator<Item = (Target, Read)> {
-        let Self { has_runs, is_first_round, .. } = *self;
+        let Self { has_runs, is_first_round, validates_fields, .. } = *self;
         let with_versions = self.is_validated;
         self.parts.iter_mut().map(move |part| {
-            let read = if is_first_round {
+            let reads_fields =
+                |it: &Parsed| matches!(it, Parsed::Read(it) if it.hash_fields().is_some());
+            let read = if is_first_round && validates_fields && part.reads.iter().any(reads_fields)
+            {
+                StaleReadVersions { reads: part.reads.clone() }.into()
+            } else if is_first_round {
                 let mut keys = Vec::with_capacity(part.reads.len());
                 part.reads.iter().for_each(|read| read.each_key(&mut |key| keys.push(key.clone())));
                 if has_runs { StaleVersions { keys }.into() } else { Read::Versions { keys } }

@@ -231,6 +231,10 @@ fn parse_ttl(args: &Args<'_>, unit: TimeUnit, absolute: bool) -> Result<Parsed, 
 }
 
 impl ReadCommand for HTtl {
+    fn hash_fields(&self) -> Option<&[Bytes]> {
+        Some(&self.fields)
+    }
+
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let (hash, now) = (look_up_fields(state, &self.key, &self.fields)?, state.now());
         let from = if self.absolute { 0 } else { signed_millis(now) };
