@@ -6,7 +6,8 @@ as many members. Callgrind slows the node down, which would inflate whatever a c
 the slow log, retries and consistency checks are off, and heartbeats are rare. What an idle node
 executes in the same time is subtracted, or a slow disk would raise the counts. So are write-back,
 flushes, compaction and the sampling of slot sizes, which timers start during whichever workload
-follows the writes. Batches are larger than at full speed. The limits are for x86-64.
+follows the writes. Batches are larger than at full speed. Flushes and compaction are counted
+separately, in a fixed sequence on one thread. The limits are for x86-64.
 
 With --aged, the store first gets renewed and cancelled deadlines, further databases and deleted
 data. The limits are then a quarter higher.
@@ -52,6 +53,12 @@ LIMITS = {
     },
 }
 
+# The limits per flushed row, by the engine's entry point.
+STORAGE_LIMITS = {
+    ("a flush, per row", "persist"): 9_000,
+    ("compaction, per flushed row", "compact"): 9_000,
+}
+
 # The workloads on the cluster port, each with its counterpart on the plain port.
 ON_THE_CLUSTER_PORT = {
     plain._replace(name=f"{plain.name}, on the cluster port"): plain
@@ -95,6 +102,9 @@ TUNABLES = ":".join(f"glibc.cpu.x86_rep_{name}_threshold={10**9}" for name in ("
 # instructions per `SET`, depending on how the threads happen to have filled the heap.
 UNCOUNTED = ("_mi_malloc_generic", "mi_free_try_collect_mt")
 
+CALLGRIND = ["valgrind", "-q", "--tool=callgrind", "--compress-strings=no"]
+CALLGRIND += [*(f"--toggle-collect={name}" for name in UNCOUNTED), "--collect-atstart=yes"]
+
 # The entry points of background work, as patterns for the ends of their names.
 WRITE_BACK = r"Machine<S>>::commit_at"
 STORAGE_THREADS = r"engine::Persist>::(?:persist|check_space|compact)"
@@ -128,9 +138,7 @@ class Profiled(Kontiki):
         config.write_text(CONFIG)
         output("cc", "-O2", "-shared", "-fPIC", ROOT / "bench/slow-clock.c", "-o", clock)
         launcher = ["env", f"GLIBC_TUNABLES={TUNABLES}", f"LD_PRELOAD={clock}"]
-        launcher += ["valgrind", "-q", "--tool=callgrind", "--trace-children=yes"]
-        launcher += ["--compress-strings=no"]
-        launcher += [*(f"--toggle-collect={name}" for name in UNCOUNTED), "--collect-atstart=yes"]
+        launcher += [*CALLGRIND, "--trace-children=yes"]
         launcher += ["--instr-atstart=no", f"--callgrind-out-file={run.directory / name}/out.%p"]
         super().__init__(run, name, "--config", str(config), nodes=nodes, launcher=launcher)
         self.port = self.leader()
@@ -214,6 +222,20 @@ class Profiled(Kontiki):
         return total, seconds
 
 
+def storage_counts(run: Run) -> list[tuple[str, int, int]]:
+    """Returns the name, the instructions per row and the limit of flushes and of compaction."""
+    profile = run.directory / "storage.out"
+    launcher = ["env", f"GLIBC_TUNABLES={TUNABLES}", *CALLGRIND, f"--callgrind-out-file={profile}"]
+    rows = int(output(*launcher, run.kontiki, "bench", "storage", run.directory / "storage"))
+    counts = []
+    for (name, function), limit in STORAGE_LIMITS.items():
+        calls, total = calls_to(f"engine::Persist>::{function}", profile.read_text())
+        if not calls:
+            raise SystemExit(f"error: callgrind's profile has no call of `{function}`")
+        counts.append((name, total // rows, limit))
+    return counts
+
+
 def main() -> None:
     parser = runner.parser(__doc__)
     parser.set_defaults(rounds=1)
@@ -237,6 +259,10 @@ def main() -> None:
                 print(f"| {workload.name} | {count:,} | {limit:,} |", flush=True)
                 if count > limit:
                     exceeded.append(workload.name)
+        for name, count, limit in storage_counts(run):
+            print(f"| {name} | {count:,} | {limit:,} |")
+            if count > limit:
+                exceeded.append(name)
     if exceeded:
         raise SystemExit(f"error: above the limit: {'; '.join(exceeded)}")
 

@@ -12,6 +12,8 @@ pub mod kv;
 mod processes;
 pub mod raft;
 mod random;
+#[doc(hidden)]
+pub mod storage;
 
 #[cfg(test)]
 mod testing;

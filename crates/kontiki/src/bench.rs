@@ -25,6 +25,12 @@ enum BenchCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Flush and compact a new state engine, and print the number of rows. For instruction counts.
+    #[command(hide = true)]
+    Storage {
+        /// An empty directory.
+        dir: PathBuf,
+    },
     /// Test a node with malformed input, half-open connections and clients that never read.
     Garbage {
         /// RESP address of a node.
@@ -117,6 +123,11 @@ pub(crate) fn run(args: BenchArgs) -> Result<()> {
     match args.command {
         BenchCommand::Kv(args) => kv(*args),
         BenchCommand::Raft { json } => raft(json),
+        BenchCommand::Storage { dir } => {
+            let rows = kontiki_bench::storage::flush_and_compact(&dir);
+            println!("{}", rows.map_err(|error| anyhow!(error))?);
+            Ok(())
+        }
         BenchCommand::Garbage { resp, grpc, count, seed, json } => {
             let report = run_garbage(&GarbageOptions::new(resp, grpc, count, seed))?;
             if json {
