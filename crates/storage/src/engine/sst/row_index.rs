@@ -463,7 +463,9 @@ impl RowIndexes {
             let Ok(row_index) = RowIndex::build(indexed, &self.descriptors, reservation) else {
                 continue;
             };
-            indexed.has_huge_block.store(row_index.large_blocks.has_huge_block(), Ordering::Relaxed);
+            indexed
+                .has_huge_block
+                .store(row_index.large_blocks.has_huge_block(), Ordering::Relaxed);
             *indexed.row_index.write().unwrap_or_else(PoisonError::into_inner) = Some(row_index);
             self.clock().tables.push(Arc::downgrade(indexed));
         }
