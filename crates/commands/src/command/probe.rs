@@ -88,7 +88,11 @@ impl ReadCommand for ValidateReads {
             && scripts.iter().all(|(sha1, is_cached)| state.script(sha1).is_some() == *is_cached);
         // Asking for a version also makes the read wait for the key's due fields.
         let version = |key: &Bytes| Reply::Integer(state.version(key).cast_signed());
-        Ok(if is_valid { Reply::Array(self.keys.iter().map(version).collect()) } else { Reply::Nil })
+        Ok(if is_valid {
+            Reply::Array(self.keys.iter().map(version).collect())
+        } else {
+            Reply::Nil
+        })
     }
 
     fn cost(&self) -> Cost {

@@ -264,7 +264,9 @@ impl Core {
                 self.on_legacy_v2_result(step, seq, Some(answer))
             }
             Some(InternalCaller::Reconciler(call)) => self.on_reconciler_answer(call, Some(answer)),
-            Some(InternalCaller::Validation(batch, group)) => self.on_validation(batch, group, answer),
+            Some(InternalCaller::Validation(batch, group)) => {
+                self.on_validation(batch, group, answer)
+            }
             Some(InternalCaller::Libraries(purpose)) => self.on_library_answer(purpose, answer),
         }
     }

@@ -77,11 +77,21 @@ impl Core {
             (group.term(), group.estimate_timestamp(node), group.cluster_version())
         });
         match (leader, probe.to_proposal().filter(|_| may_probe && has_room)) {
-            (Some((term, log_time, version)), Some(proposal)) if version >= ClusterVersion::SIXTH => {
+            (Some((term, log_time, version)), Some(proposal))
+                if version >= ClusterVersion::SIXTH =>
+            {
                 let batch = FIRST_BATCH + self.internal.next_number();
                 self.write_probes.insert(batch, PendingProbe { caller, validation: None });
                 let (pace, left, writes) = (Pace::Quick, SCRIPT_TIMEOUT, vec![proposal]);
-                self.effects.push(Effect::Rehearse { group, batch, term, log_time, pace, left, writes });
+                self.effects.push(Effect::Rehearse {
+                    group,
+                    batch,
+                    term,
+                    log_time,
+                    pace,
+                    left,
+                    writes,
+                });
             }
             _ => self.answer(caller, Answer::Reply(WriteProbe::DECLINED)),
         }
@@ -100,7 +110,8 @@ impl Core {
         trace: ScriptTrace,
     ) {
         let Some(probe) = self.write_probes.get_mut(&batch) else { return };
-        let Some((reply, reads)) = execution.plan.and_then(|plan| plan.without_effects(group)) else {
+        let Some((reply, reads)) = execution.plan.and_then(|plan| plan.without_effects(group))
+        else {
             return self.decline_probe(batch);
         };
         let repeated = if reads.len() > 1 { reads.clone() } else { BTreeMap::new() };
@@ -163,7 +174,8 @@ impl Core {
             };
             if !caller.is_internal() {
                 self.hint_no_effect(caller, id.0);
-            } else if let Some(&InternalCaller::Peer(node, asker)) = self.internal.get(caller.ticket)
+            } else if let Some(&InternalCaller::Peer(node, asker)) =
+                self.internal.get(caller.ticket)
                 && self.nodes.has_promised(node, ClusterVersion::SIXTH)
             {
                 self.frames.to(node).notice(group, &Notice::NoEffect { number: asker.number });

@@ -5,6 +5,7 @@ mod chaos;
 mod commit_records;
 mod consistency_check;
 mod contention;
+mod idle_writes;
 mod import;
 mod labs;
 mod linearizability;

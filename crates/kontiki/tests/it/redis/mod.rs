@@ -19,6 +19,7 @@ mod mode;
 mod notifications;
 mod overload;
 mod pipelines;
+mod probes;
 mod resources;
 mod script_effects;
 mod script_limits;

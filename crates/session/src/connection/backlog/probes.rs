@@ -23,7 +23,12 @@ impl Connection {
 
     /// Follows a step of that command, which has made `requests`.
     #[inline]
-    pub(crate) fn advance_probe(&mut self, index: usize, progress: &Progress, requests: &mut [Request]) {
+    pub(crate) fn advance_probe(
+        &mut self,
+        index: usize,
+        progress: &Progress,
+        requests: &mut [Request],
+    ) {
         let slot = &mut self.backlogs.all[index].probed;
         let Some(probed) = slot else { return };
         match progress {
@@ -53,7 +58,9 @@ impl Connection {
     }
 
     fn probed_write(&mut self, ticket: u64) -> Option<&mut ProbedWrite> {
-        let CommandState::Running(index, _) = self.queue.find_mut(ticket)?.state else { return None };
+        let CommandState::Running(index, _) = self.queue.find_mut(ticket)?.state else {
+            return None;
+        };
         self.backlogs.all[index].probed.as_mut()
     }
 }

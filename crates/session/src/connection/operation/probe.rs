@@ -115,7 +115,9 @@ enum Stage {
     /// The probe is in flight, in place of this request.
     Probing(Box<Request>),
     /// The write goes through the log. A hint tells if it has had no effect.
-    Logged { had_no_effect: bool },
+    Logged {
+        had_no_effect: bool,
+    },
     Accepted,
     Declined,
 }
@@ -128,14 +130,17 @@ impl ProbedWrite {
 
     /// Replaces the write that an operation has just requested by its probe, if one is due.
     pub(crate) fn intercept(&mut self, requests: &mut [Request]) {
-        if !matches!(self.stage, Stage::Due) || matches!(requests, [Request { ask: Ask::Read(_), .. }] | []) {
+        if !matches!(self.stage, Stage::Due)
+            || matches!(requests, [Request { ask: Ask::Read(_), .. }] | [])
+        {
             return;
         }
         self.stage = Stage::Declined;
         if let [request] = requests
             && let Ask::Write(write) = &request.ask
             && write.proposal.len() <= WRITE_BYTES_MAX
-            && let Ok(Proposal { body: Body::Write(header), .. }) = Proposal::decode(&write.proposal)
+            && let Ok(Proposal { body: Body::Write(header), .. }) =
+                Proposal::decode(&write.proposal)
             && let Ok(write) = Write::decode(&header.command)
         {
             let ask = Ask::Read(WriteProbe::new(header.slot, write).into());
@@ -145,7 +150,11 @@ impl ProbedWrite {
     }
 
     /// Handles the probe's answer. Returns the answer for the operation, or else sends the write.
-    pub(crate) fn on_answer(&mut self, answer: Answer, requests: &mut Vec<Request>) -> Option<Answer> {
+    pub(crate) fn on_answer(
+        &mut self,
+        answer: Answer,
+        requests: &mut Vec<Request>,
+    ) -> Option<Answer> {
         let write = match std::mem::replace(&mut self.stage, Stage::Declined) {
             Stage::Probing(write) => write,
             // A late duplicate.
