@@ -26,7 +26,11 @@ pub(crate) fn storage_runtime() -> io::Result<&'static Handle> {
         return Ok(runtime.handle());
     }
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    Ok(RUNTIME.get_or_init(|| runtime).handle())
+    if let Err(surplus) = RUNTIME.set(runtime) {
+        // Another thread was faster. Dropping a runtime would panic in an async task.
+        surplus.shutdown_background();
+    }
+    storage_runtime()
 }
 
 /// Spawns a task on the current runtime.
@@ -81,4 +85,21 @@ pub(crate) async fn blocking_io<T: Send + 'static>(
 pub(crate) fn spawn_thread(name: String, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let work: Box<dyn FnOnce() + Send> = Box::new(work);
     thread::Builder::new().name(name).spawn(work).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn async_tasks_may_race_to_create_the_storage_runtime() {
+        let barrier = std::sync::Barrier::new(8);
+        let race = || {
+            Builder::new_current_thread().build().unwrap().block_on(async {
+                barrier.wait();
+                storage_runtime().unwrap();
+            })
+        };
+        thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(race))));
+    }
 }
