@@ -160,7 +160,7 @@ impl Model {
             _ => {
                 let (cursor, count) = (random.below(4) << 51, random.pick(&[1, 2, 10]));
                 let mut found = self.scan(database, ScanPosition::from_cursor(cursor));
-                let next = found.get(count).map_or(0, |(position, _)| position.cursor());
+                let next = found.get(count).map_or(0, |(position, _)| position.cursor() >> 22);
                 found.truncate(count);
                 let reply = vec![Reply::Bulk(next.to_string().into()), names(found)];
                 (format!("SCAN {cursor} COUNT {count}"), Reply::Array(reply))

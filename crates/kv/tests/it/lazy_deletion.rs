@@ -22,6 +22,17 @@ fn run(group: &mut Group, database: u8, lines: &str) -> Reply {
     }
 }
 
+/// Replaces each cursor by whether its scan goes on, since version 6 has shorter ones.
+fn without_cursors(reply: Reply) -> Reply {
+    let Reply::Array(items) = reply else { return reply };
+    match &items[..] {
+        [Reply::Bulk(cursor), page @ Reply::Array(_)] if cursor.iter().all(u8::is_ascii_digit) => {
+            Reply::Array(vec![Reply::Boolean(cursor != "0"), page.clone()])
+        }
+        _ => Reply::Array(items.into_iter().map(without_cursors).collect()),
+    }
+}
+
 /// Runs random commands at both versions, and on a replica that restarts and installs snapshots.
 /// Compares their replies, and the sizes that count against `maxmemory`.
 fn compare(steps: u64, databases: u64, line: fn(&mut Random) -> String) {
@@ -49,7 +60,7 @@ fn compare(steps: u64, databases: u64, line: fn(&mut Random) -> String) {
             if step % 10 == 5 {
                 group.apply(&[Proposal::upgrade(LogTime(step), ClusterVersion::FOURTH)]);
             }
-            run(group, database, &line)
+            without_cursors(run(group, database, &line))
         });
         assert!(replies.iter().all(|reply| *reply == expected), "{step}: {line:.80}");
         assert!(sizes.iter().all(|size| *size == sizes[0]), "{step}: {sizes:?}");

@@ -115,7 +115,7 @@ fn pipeline_ignores_the_expiry_of_other_fields() {
     let mut cluster = store(3, false);
     let client = cluster.client(NodeId(1));
     let fields =
-        (0..400).map(|field| format!("HSETEX {{b}}busy PX {} FIELDS 1 {field} v", 500 + field));
+        (0..600).map(|field| format!("HSETEX {{b}}busy PX {} FIELDS 1 {field} v", 500 + 2 * field));
     let fields: Vec<_> = fields.collect();
     call(&mut cluster, client, "HSET {b}busy keep 1; HSET {b}quiet keep 1");
     call(&mut cluster, client, &fields.join("; "));

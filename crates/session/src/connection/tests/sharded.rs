@@ -482,7 +482,7 @@ fn cluster_client_sees_only_led_groups() {
         Reply::Array(vec![bulk(&cursor.to_string()), Reply::Array(keys)])
     };
     client.answer(ticket, step(elsewhere, &["b"]));
-    let cursor = first_of_third.to_string();
+    let cursor = (first_of_third >> 22).to_string();
     assert_eq!(
         client.output(),
         format!("*2\r\n${}\r\n{cursor}\r\n*1\r\n$1\r\nb\r\n", cursor.len())

@@ -7,7 +7,8 @@ use crate::command::generic::dump::LargeRestore;
 use crate::command::import::{
     ImportAction, ImportCheckpoint, ImportFence, ImportStep, RaiseImportEpoch,
 };
-use crate::command::run::{AwaitedKeys, ReadRun, StaleVersions, WriteRun};
+use crate::command::probe::{ValidateReads, WriteProbe};
+use crate::command::run::{AwaitedKeys, ReadRun, StaleReadVersions, StaleVersions, WriteRun};
 use crate::command::scripting::functions::{
     Function, Home, KeepLibraries, Library, libraries_of, with_libraries,
 };
@@ -398,6 +399,10 @@ fn coordinator_requests() -> Vec<Parsed> {
         parse_line("GET k").with_no_touch(true),
         parse_line("INCR k").with_no_touch(true),
         StaleVersions { keys: vec![key.clone()] }.into(),
+        StaleReadVersions { reads: vec![parse_line("HGET k f")] }.into(),
+        WriteProbe::new(txn.home, evalsha()).into(),
+        ValidateReads { keys: vec![key.clone()], reads: Default::default(), valid_until: None }
+            .into(),
         AwaitedKeys { keys: vec![key.clone()] }.into(),
         Parsed::Write(ImportStep::request(
             ImportAction::Apply,
