@@ -205,3 +205,21 @@ fn neighbours_of_large_row_are_read_without_it() {
     check(&beside);
     assert!(bytes_read() - before < LARGE);
 }
+
+#[test]
+fn only_the_group_with_a_huge_row_reports_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let config =
+        FjallConfig { overlay_bytes: 64 << 20, cache_bytes: 0, block_cache_bytes: 4 << 20 };
+    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let mut random = SplitMix64::new(1);
+    for (group, length, is_huge) in [(1, 3 << 20, false), (2, 8 << 20, true), (3, 8, false)] {
+        let mut store = engine.open_group(GroupId(group)).unwrap();
+        let row: Bytes = (0..length / 8).flat_map(|_| random.number().to_be_bytes()).collect();
+        store.commit(&mut write_set(&[(key(0), Some(row))]), log_id(1)).unwrap();
+        assert!(!store.has_huge_rows(), "it is still in memory");
+        store.persister().persist().unwrap();
+        store.persister().compact(Effort::Needed).unwrap();
+        assert_eq!(store.has_huge_rows(), is_huge, "{length}");
+    }
+}
