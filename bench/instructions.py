@@ -55,8 +55,8 @@ LIMITS = {
 
 # The limits per flushed row, by the engine's entry point.
 STORAGE_LIMITS = {
-    ("a flush, per row", "persist"): 9_000,
-    ("compaction, per flushed row", "compact"): 9_000,
+    ("a flush, per row", "persist"): 8_300,
+    ("compaction, per flushed row", "compact"): 4_600,
 }
 
 # The workloads on the cluster port, each with its counterpart on the plain port.
