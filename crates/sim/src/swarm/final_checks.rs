@@ -306,7 +306,9 @@ impl Swarm {
             let bank_slack = if self.plan.bank_clients > 0 { BANK_LOG_BYTES } else { 0 };
             let slack = SEGMENT_SLACK * config.segment_bytes + collections_slack + bank_slack;
             let bound = retained + slack;
-            if segments > bound || inputs > INPUTS_MAX {
+            // A leader retains the log after a snapshot until the follower has installed it.
+            let is_log_too_long = segments > bound && !self.cluster.is_sending_snapshot(node);
+            if is_log_too_long || inputs > INPUTS_MAX {
                 return Err(Violation::new(
                     "Everything is bounded",
                     format!("{node} has {segments} bytes of log and {inputs} queued inputs"),
