@@ -41,6 +41,7 @@ impl Node {
             disturbed_at: None,
             has_crashed: false,
             skipped_at: None,
+            led_groups: BTreeSet::new(),
         }
     }
 

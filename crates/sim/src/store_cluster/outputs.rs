@@ -87,8 +87,8 @@ impl StoreCluster {
                 NodeOutput::Installed { group, is_migrating } => {
                     self.log_trace(|| format!("g{group} n{id} installed a snapshot"));
                     self.installs_in_move += u64::from(is_migrating);
-                    if let Some(node) = self.nodes.get_mut(&id).filter(|_| group != CONTROLLER) {
-                        node.skipped_at = Some(self.now);
+                    if group != CONTROLLER {
+                        self.record_skip(group, id);
                     }
                 }
                 NodeOutput::Installing => self.on_install_or_removal(id),
@@ -124,6 +124,7 @@ impl StoreCluster {
                     leader.filter(|it| role == Role::Leader && (it.node, it.incarnation) == me);
                 if let Some(leader) = elected {
                     self.leaders += 1;
+                    self.nodes.entry(id).and_modify(|node| node.led_groups.extend([group]));
                     self.check_group(group, |checks| checks.on_leader(leader, term));
                 }
             }

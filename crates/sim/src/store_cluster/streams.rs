@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kontiki_driver::{Call, Completion, Input, ShutdownPhase};
 use kontiki_kv::EventFlags;
 use kontiki_replica::RoutingTable;
-use kontiki_types::{Instant, NodeId};
+use kontiki_types::{GroupId, Instant, NodeId};
 
 use super::{ClientId, StoreCluster, StreamEvent};
 
@@ -93,7 +93,18 @@ impl StoreCluster {
         2 * self.config.group.info_interval + Duration::from_secs(1)
     }
 
-    /// Returns whether a node has installed a snapshot of a data group since `since`.
+    /// Records that a snapshot has skipped entries at `id`. Nodes without a replica get the events of
+    /// an entry from its proposer, so they are affected too if `id` has led the group.
+    pub(super) fn record_skip(&mut self, group: GroupId, id: NodeId) {
+        let has_led = self.nodes.get_mut(&id).is_some_and(|node| node.led_groups.remove(&group));
+        for other in self.node_ids() {
+            if other == id || has_led && !self.has_replica(group, other) {
+                self.nodes.entry(other).and_modify(|node| node.skipped_at = Some(self.now));
+            }
+        }
+    }
+
+    /// Returns whether a snapshot may have skipped a node's events since `since`.
     pub(crate) fn has_skipped_since(&self, node: NodeId, since: Instant) -> bool {
         self.nodes[&node].skipped_at >= Some(since)
     }
