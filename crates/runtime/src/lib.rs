@@ -5,7 +5,7 @@
 
 mod allocator;
 
-pub use allocator::release_memory_eagerly;
+pub use allocator::{release_memory_eagerly, release_memory_in_background};
 
 use std::pin::Pin;
 

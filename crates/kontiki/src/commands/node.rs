@@ -52,6 +52,7 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
         replicas: management.replicas.clone(),
         automation: management.automation.clone(),
     };
+    kontiki_runtime::release_memory_in_background().context("cannot start a thread")?;
     let mut runtime = match settings.io_threads {
         // Sockets and the event loop share one thread, which avoids cross-thread wake-ups.
         0 | 1 => tokio::runtime::Builder::new_current_thread(),
