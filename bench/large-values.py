@@ -99,7 +99,7 @@ def main() -> None:
         }
         run.publish(large=large, small=small, comparisons=comparisons)
         if comparisons["extra_elections"] > 0:
-            raise SystemExit(f"error: large values caused elections; see the logs in {run.directory}")
+            raise SystemExit(f"error: large values caused elections; see {run.directory}")
 
 
 if __name__ == "__main__":
