@@ -191,7 +191,10 @@ impl Transfers {
                 if total > (PAYLOAD_BYTES_MAX + FRAGMENT_BYTES) as u64 {
                     return None;
                 }
-                if offset == 0 && self.incoming.get(&from).is_none_or(|it| it.id != id) {
+                // A peer reuses ids after a restart, which may not be known here yet. But the first
+                // fragment has the frame's checksum.
+                let is_duplicate = |it: &Incoming| it.id == id && it.frame.starts_with(&bytes);
+                if offset == 0 && !self.incoming.get(&from).is_some_and(is_duplicate) {
                     self.incoming
                         .insert(from, Incoming { id, frame: Vec::new(), received_at: now });
                 }
@@ -364,6 +367,19 @@ mod tests {
         assert_eq!(deliver(&mut frames, 0, |_| 0), [0; 0]);
         frames.on_peer_restart(PEER);
         assert_eq!(deliver(&mut frames, 0, |_| 1), [1, 2]);
+    }
+
+    #[test]
+    fn reused_id_starts_a_new_transfer() {
+        let mut transfers = Transfers::default();
+        let mut receive = |offset, bytes: &'static str| {
+            let data = Fragment::Data { id: 1, total: 6, offset, bytes: bytes.into() };
+            transfers.receive(PEER, data, Instant(0))
+        };
+        for (offset, bytes) in [(0, "ab"), (0, "uv"), (2, "wx"), (0, "uv")] {
+            assert_eq!(receive(offset, bytes), None);
+        }
+        assert_eq!(receive(4, "yz"), Some("uvwxyz".into()));
     }
 
     #[test]
