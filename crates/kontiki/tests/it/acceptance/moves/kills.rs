@@ -183,6 +183,11 @@ impl Fixture<'_> {
                 let (slots, to) = (text(half), other(owner).to_string());
                 let args = ["move", "--no-wait", "--slots", &slots, "--to", &to];
                 cluster_command(self.context, &self.cluster, 0, &args)?;
+                // A failpoint pauses all of a node's migrations. If both leaders paused as sources,
+                // neither would reach a later stage as a target.
+                if let [_, .., last] = point.stages {
+                    self.await_stage(last)?;
+                }
             }
             None
         };
