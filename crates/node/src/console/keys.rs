@@ -67,11 +67,12 @@ async fn scan_page(view: &View, pattern: Bytes) -> Result<(Vec<Bytes>, u64), Api
     for scan in 0..SCANS_MAX {
         // Look further ahead as long as nothing matches.
         let count = if keys.is_empty() { PAGE_SIZE << scan.min(4) } else { PAGE_SIZE };
-        let [from, count] = [cursor, count as u64].map(|it| Bytes::from(it.to_string()));
-        let args = ["SCAN".into(), from, "MATCH".into(), pattern.clone(), "COUNT".into(), count];
+        // A group admits a scan by its position, which a short cursor does not show.
         let version = view.node.local.routing_table().cluster_version();
-        let slot = ScanPosition::from_cursor(cursor).resolve(version).slot();
-        let reply = execute(view, &args, slot).await?;
+        let start = ScanPosition::from_cursor(cursor).resolve(version);
+        let [from, count] = [start.cursor(), count as u64].map(|it| Bytes::from(it.to_string()));
+        let args = ["SCAN".into(), from, "MATCH".into(), pattern.clone(), "COUNT".into(), count];
+        let reply = execute(view, &args, start.slot()).await?;
         let mut found = flatten(reply).into_iter();
         cursor = found.next().as_deref().and_then(parse_number).unwrap_or(0);
         keys.extend(found.filter(|key| view.viewer.may_see(key)));
