@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_raft::{PeerState, PeerStatus, Raft, Status};
-use kontiki_session::types::ChangeFailure;
+use kontiki_session::types::{ChangeFailure, ChangeKind};
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, Instant, NodeId};
 
 use super::Core;
@@ -131,17 +131,26 @@ impl Core {
         }
     }
 
-    /// Returns a learner whose copy must be cancelled, because it would fill the disk. Raises the
+    /// Checks a snapshot's exact size before its first chunk is sent. A transfer may end before the
+    /// reconciler's next pass.
+    pub(super) fn check_snapshot_size(&mut self, id: GroupId) {
+        let status = self.replica(id).map(Raft::status);
+        if let Some(status) = status.filter(|_| self.reconciler_deadline() < Instant::MAX) {
+            self.cancel_overflowing_copy((id, &status), &self.planner());
+        }
+    }
+
+    /// Removes a learner whose copy would fill the disk, and returns whether there was one. Raises the
     /// group's cost, so that the copy is not simply repeated.
-    pub(super) fn overflowing_learner(
+    pub(super) fn cancel_overflowing_copy(
         &mut self,
         (id, status): (GroupId, &Status),
         planner: &Planner,
-    ) -> Option<NodeId> {
+    ) -> bool {
         let cost = planner.replica_cost(id);
         let mut learners =
             status.peers.iter().filter(|it| status.membership.learners.contains(&it.member));
-        let (node, measured) = learners.find_map(|peer| {
+        let overflowing = learners.find_map(|peer| {
             let (node, space) = (peer.member.node, planner.offered_space(peer.member.node));
             let measured = match peer.state {
                 PeerState::Snapshot { offset, bytes } if offset < bytes => {
@@ -150,9 +159,13 @@ impl Core {
                 _ => (space == 0 && peer.matched < status.commit).then_some(cost + cost / 2),
             };
             Some((node, measured.filter(|_| cost > 0)?))
-        })?;
+        });
+        let Some((node, measured)) = overflowing else { return false };
         self.copies.entry(id).or_default().measured_cost =
             (measured, self.now + MEASUREMENT_LIFETIME);
-        Some(node)
+        // The planners know only the reported costs, this node's too.
+        self.report_groups();
+        self.start_change((id, status), ChangeKind::Remove(node));
+        true
     }
 }

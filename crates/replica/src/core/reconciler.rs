@@ -251,8 +251,7 @@ impl Core {
         leader: Option<NodeId>,
         planner: &Planner,
     ) -> bool {
-        if let Some(node) = self.overflowing_learner((id, status), planner) {
-            self.start_change((id, status), ChangeKind::Remove(node));
+        if self.cancel_overflowing_copy((id, status), planner) {
             return false;
         }
         let Some(desired) = planner.desired(id) else {
@@ -322,7 +321,7 @@ impl Core {
         false
     }
 
-    fn start_change(&mut self, (id, status): (GroupId, &Status), kind: ChangeKind) {
+    pub(super) fn start_change(&mut self, (id, status): (GroupId, &Status), kind: ChangeKind) {
         self.reconciler.led.insert(id, (status.term, self.now));
         self.membership.events.push(MembershipEvent::ChangeStarted(id, kind));
         let call = InternalCaller::Reconciler(ReconcilerCall::Change(id, kind));

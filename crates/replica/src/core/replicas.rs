@@ -257,6 +257,9 @@ impl Core {
         offset: u64,
         data: Vec<u8>,
     ) {
+        if offset == 0 {
+            self.check_snapshot_size(group);
+        }
         self.with_group(group, |group, node| {
             group.raft().chunk_read(node.now, to, meta, offset, data);
         });

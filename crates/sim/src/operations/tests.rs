@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use kontiki_replica::FIRST_GROUP;
 use kontiki_testkit::form::scaled;
 use kontiki_types::NodeId;
 
 use super::{AutomaticMoves, Fleet, Operator, SimulatedFleet};
+use crate::history::Request;
 use crate::invariants::Checked;
 use crate::random::Random;
 use crate::seeds::each_seed;
@@ -69,6 +71,34 @@ fn repair_fills_no_disk() {
     each_incident("repair_fills_no_disk", (4, 3), |operator, fleet, moves| {
         operator.lose_node_on_tight_disks(fleet, NodeId(4), moves)
     });
+}
+
+/// Scripts are in no slot, so the estimate misses them. The snapshot passes the receiver's check, and
+/// has a single chunk.
+#[test]
+fn underestimated_copy_is_cancelled_before_it_is_sent() -> Checked {
+    let moves = AutomaticMoves::new(false, 0);
+    let mut fleet = SimulatedFleet::automatic(3, 0, moves, &mut Random::new(1))?;
+    fleet.run(Duration::from_secs(3))?;
+    fleet.is_suspended = true;
+    for number in 0..20 {
+        let script = format!("return {number} --{}", "x".repeat(16 << 10));
+        let words = vec!["SCRIPT".into(), "LOAD".into(), script.into()];
+        fleet.call(NodeId(1), Request::Command(words))?.expect("a digest");
+    }
+    let node = NodeId(4);
+    fleet.cluster.set_free_space(node, 1100 << 10);
+    fleet.start(node, 4)?;
+    fleet.run(Duration::from_secs(5))?;
+    let is_voter = |fleet: &SimulatedFleet| {
+        let status = fleet.cluster.status_of(FIRST_GROUP, node);
+        status.is_some_and(|it| it.raft.membership.is_voter(it.raft.me))
+    };
+    assert!(!is_voter(&fleet));
+    fleet.cluster.set_free_space(node, 100 << 20);
+    fleet.run(Duration::from_secs(8))?;
+    assert!(is_voter(&fleet));
+    Ok(())
 }
 
 #[test]
