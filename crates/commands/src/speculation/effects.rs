@@ -69,15 +69,19 @@ pub(super) struct PendingAssign {
     bytes: u64,
 }
 
-/// Returns whether a write is FLUSHALL or SWAPDB, which one group cannot execute for the others.
+/// Returns whether a write is a flush or a swap, which one group cannot execute for the others.
 pub(super) fn needs_all_groups(write: &Write) -> bool {
-    write.data::<Flush>().is_some() || is_swap(write)
+    without_database(write).data::<Flush>().is_some() || is_swap(write)
 }
 
 fn is_swap(write: &Write) -> bool {
+    without_database(write).data::<SwapDb>().is_some()
+}
+
+fn without_database(write: &Write) -> &Write {
     match write {
-        Write::InDatabase { write, .. } => write.data::<SwapDb>().is_some(),
-        _ => write.data::<SwapDb>().is_some(),
+        Write::InDatabase { write, .. } => write,
+        _ => write,
     }
 }
 

@@ -693,7 +693,8 @@ impl<'a> Speculation<'a> {
             && self.first_unserved(Slot::default(), Slot::LAST).is_some()
         {
             return error::fixed(
-                "ERR FLUSHALL and SWAPDB cannot be called from a script in a store of several groups",
+                "ERR FLUSHALL and SWAPDB cannot be called from a script in a store of several groups, \
+                 nor can FLUSHDB",
             );
         }
         if !self.ignores_limit

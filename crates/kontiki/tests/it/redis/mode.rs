@@ -54,6 +54,19 @@ fn standalone_mode_disables_cluster_commands() {
 }
 
 #[test]
+fn script_that_cannot_span_groups_flushes_none() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_settings(1, &dir, 3, &[("KONTIKI_CROSS_SLOT", "refuse")]);
+    let mut client = cluster.client(0);
+    (0..30).for_each(|key| assert_eq!(client.text(&["SET", &key.to_string(), "v"]), "OK"));
+    for command in ["'FLUSHALL'", "'FLUSHDB'", "'SWAPDB', 0, 1"] {
+        let reply = client.run(&["EVAL", &format!("return redis.call({command})"), "0"]);
+        assert!(reply.expect_err(command).contains("cannot be called from a script"));
+    }
+    assert_eq!(client.text(&["DBSIZE"]), "30");
+}
+
+#[test]
 #[ignore = "slow"]
 fn cluster_mode_advertises_main_port() {
     let (_root, dir) = temp_dir();
