@@ -45,7 +45,8 @@ impl Connection {
         let routing = host.routing_table();
         self.choose_order(&routing, host);
         self.may_redirect = self.cluster.may_redirect(&routing, host);
-        routing.cluster_version() >= ClusterVersion::ALL_COMMANDS
+        // Older versions lack commands, or allow only smaller bit offsets.
+        routing.cluster_version() >= ClusterVersion::SIXTH
     }
 
     /// Adds a plain command to the backlog. Returns the next step instead if the command fails, or

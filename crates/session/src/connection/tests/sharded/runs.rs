@@ -196,3 +196,15 @@ fn coordination_chooses_the_group_and_splits_only_runs() {
         assert_eq!(command.keys().len(), keys, "{coordination:?} {pipeline}");
     }
 }
+
+#[test]
+fn pipelined_bit_offset_is_limited_by_the_cluster_version() {
+    for (level, is_refused) in [(ClusterVersion::FIFTH, true), (ClusterVersion::SIXTH, false)] {
+        let mut client = Client::new();
+        let laggard = Some(Laggard { level, node: NodeId(2), is_silent: false });
+        client.host.routing_table = Arc::new(RoutingTable { laggard, ..RoutingTable::default() });
+        client.pipeline("SETBIT b 134217728 1");
+        let sent = format!("{:?}", client.requests);
+        assert_eq!((sent + &client.output()).contains("bit offset"), is_refused, "{level:?}");
+    }
+}
