@@ -32,6 +32,9 @@ const COMMANDS_MAX: usize = 1 << 20;
 /// Memory overhead of each watched key, local command and argument.
 const OVERHEAD_BYTES: usize = 96;
 
+/// The size above which a buffer's spare capacity consists of whole pages.
+const LARGE_BUFFER_BYTES: usize = 1 << 20;
+
 /// A connection's open transaction and watched keys.
 #[derive(Debug)]
 pub(crate) struct MultiState {
@@ -351,7 +354,12 @@ impl Transaction {
     fn memory_bytes(&self) -> usize {
         let overhead = (self.locals.len() + self.local_args) * OVERHEAD_BYTES;
         let line_bytes = |line: &MonitorLine| line.quoted_args.len() + OVERHEAD_BYTES;
-        self.commands.memory_bytes()
+        // A large buffer's spare capacity is never touched. Charging it would refuse a single
+        // transaction that is within the request limit.
+        let encoded = self.commands.encoded_bytes();
+        let commands =
+            if encoded > LARGE_BUFFER_BYTES { encoded } else { self.commands.memory_bytes() };
+        commands
             + self.requests.memory_bytes()
             + self.local_bytes
             + overhead

@@ -43,6 +43,13 @@ fn large_values_are_written_read_migrated_and_restored() {
     let copy = "return redis.call('RESTORE', KEYS[2], 0, redis.call('DUMP', KEYS[1]))";
     assert_eq!(clients[0].text(&["EVAL", copy, "2", "{a}hash", "{a}copy"]), "OK");
 
+    // Together, these take nearly all of the node's memory for transactions.
+    assert_eq!(clients[0].text(&["MULTI"]), "OK");
+    for _ in 0..14 {
+        assert_eq!(clients[0].text(&["SET", "{a}queued", &medium[..3 * MIB]]), "QUEUED");
+    }
+    assert_eq!(clients[0].text(&["DISCARD"]), "OK");
+
     let native = Native::connect([&cluster.nodes[1].grpc], Default::default()).expect("a client");
     let (key, bytes) = (Bytes::from("{a}native"), Bytes::from(medium.clone()));
     let version = native.set(key.clone(), bytes.clone()).expect("a version");
