@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use kontiki_kv::sha1_hex;
 use kontiki_resp::Reply;
-use kontiki_sim::store_cluster::{Call, ClientId, StoreCluster, StoreConfig};
+use kontiki_sim::store_cluster::{ClientId, StoreCluster, StoreConfig};
 use kontiki_types::NodeId;
+
+use crate::calls::call;
 
 const POLL: &str = "return(redis.call('rpop',KEYS[1]))or(redis.call('rpop',KEYS[2]))";
 
@@ -19,17 +20,6 @@ fn store(shards: u32, is_spread: bool) -> StoreCluster {
     let mut cluster = StoreCluster::new(config, 1);
     cluster.run(Duration::from_secs(3)).unwrap();
     cluster
-}
-
-/// Sends a pipeline, and returns its last reply. A `~` stands for a space within an argument.
-fn call(cluster: &mut StoreCluster, client: ClientId, pipeline: &str) -> Reply {
-    let words = |line: &str| line.split(' ').map(|it| Bytes::from(it.replace('~', " "))).collect();
-    assert!(cluster.call(client, &Call::of(pipeline.split("; ").map(words).collect())));
-    let end = cluster.now() + Duration::from_secs(10);
-    cluster.run_until(end, |cluster| cluster.is_idle(client)).unwrap();
-    let mut replies = cluster.take_completed().remove(0).replies;
-    assert!(!replies.iter().any(|it| matches!(it, Reply::Error(_))), "{pipeline}: {replies:?}");
-    replies.pop().unwrap()
 }
 
 /// Returns the number of entries in all logs.

@@ -1,6 +1,7 @@
 //! The simulator's integration tests. `KONTIKI_SEED=N` runs a single seed.
 
 mod blocking;
+mod calls;
 mod chaos;
 mod commit_records;
 mod consistency_check;

@@ -2,21 +2,11 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use kontiki_resp::Reply;
-use kontiki_sim::store_cluster::{Call, ClientId, StoreCluster, StoreConfig};
+use kontiki_sim::store_cluster::{StoreCluster, StoreConfig};
 use kontiki_types::NodeId;
 
-/// Sends a pipeline, and returns its last reply.
-fn call(cluster: &mut StoreCluster, client: ClientId, pipeline: &str) -> Reply {
-    let words = |line: &str| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
-    assert!(cluster.call(client, &Call::of(pipeline.split("; ").map(words).collect())));
-    let end = cluster.now() + Duration::from_secs(10);
-    cluster.run_until(end, |cluster| cluster.is_idle(client)).unwrap();
-    let mut replies = cluster.take_completed().remove(0).replies;
-    assert!(!replies.iter().any(|it| matches!(it, Reply::Error(_))), "{pipeline}: {replies:?}");
-    replies.pop().unwrap()
-}
+use crate::calls::call;
 
 #[test]
 fn exec_aborts_only_if_a_watched_key_was_written() {
