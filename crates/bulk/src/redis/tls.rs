@@ -12,12 +12,16 @@ use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::{
+    CertificateDer, PrivateKeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
+};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{
-    ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, crypto,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    crypto,
 };
+use webpki::RawPublicKeyEntity;
 
 use super::access::SourceAccess;
 
@@ -41,12 +45,13 @@ impl SourceTls {
         roots.add_parsable_certificates(authorities);
         ensure!(!roots.is_empty(), "found no CA to trust\nhint: pass --source-tls-authority FILE");
         let provider = Arc::new(crypto::ring::default_provider());
+        let algorithms = provider.signature_verification_algorithms;
         let chain =
             WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build()?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier { pinned, chain }));
+            .with_custom_certificate_verifier(Arc::new(Verifier { pinned, chain, algorithms }));
         let config = match (&access.tls_certificate, &access.tls_key) {
             (Some(chain), Some(path)) => {
                 let context = || format!("cannot use the private key in {}", path.display());
@@ -89,17 +94,16 @@ impl SourceTls {
 struct Verifier {
     pinned: Vec<CertificateDer<'static>>,
     chain: Arc<WebPkiServerVerifier>,
+    algorithms: crypto::WebPkiSupportedAlgorithms,
 }
 
 impl Verifier {
-    /// Verifies a handshake signature for a pinned certificate of X.509 version 1, which WebPKI parses
-    /// only as a trust anchor. Returns `None` for any other certificate.
-    fn verify_with_pinned_key(
+    /// Returns the public key of a pinned certificate of X.509 version 1, which WebPKI parses only as a
+    /// trust anchor. Returns `None` for any other certificate.
+    fn version_1_key(
         &self,
-        message: &[u8],
         certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Option<Result<HandshakeSignatureValid, Error>> {
+    ) -> Option<SubjectPublicKeyInfoDer<'static>> {
         if !self.pinned.contains(certificate) || ParsedCertificate::try_from(certificate).is_ok() {
             return None;
         }
@@ -112,14 +116,7 @@ impl Verifier {
             [0, low] => &[0x30, 0x81, low],
             [high, low] => &[0x30, 0x82, high, low],
         };
-        let algorithms = crypto::ring::default_provider().signature_verification_algorithms;
-        // The schemes of TLS 1.3 are a subset of those of TLS 1.2, and are verified alike.
-        Some(crypto::verify_tls13_signature_with_raw_key(
-            message,
-            &[header, key].concat().into(),
-            signature,
-            &algorithms,
-        ))
+        Some([header, key].concat().into())
     }
 }
 
@@ -144,8 +141,17 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_with_pinned_key(message, certificate, signature)
-            .unwrap_or_else(|| self.chain.verify_tls12_signature(message, certificate, signature))
+        let Some(key) = self.version_1_key(certificate) else {
+            return self.chain.verify_tls12_signature(message, certificate, signature);
+        };
+        let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
+        // In TLS 1.2, an ECDSA scheme names only the hash, so it stands for one algorithm per curve.
+        let schemes = self.algorithms.mapping.iter().filter(|it| it.0 == signature.scheme);
+        schemes
+            .flat_map(|(_, algorithms)| *algorithms)
+            .find(|it| key.verify_signature(**it, message, signature.signature()).is_ok())
+            .map(|_| HandshakeSignatureValid::assertion())
+            .ok_or(CertificateError::BadSignature.into())
     }
 
     fn verify_tls13_signature(
@@ -154,8 +160,10 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_with_pinned_key(message, certificate, signature)
-            .unwrap_or_else(|| self.chain.verify_tls13_signature(message, certificate, signature))
+        let Some(key) = self.version_1_key(certificate) else {
+            return self.chain.verify_tls13_signature(message, certificate, signature);
+        };
+        crypto::verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

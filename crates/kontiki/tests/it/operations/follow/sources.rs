@@ -158,20 +158,24 @@ fn version_1_certificates_work_if_pinned() {
     let dir = migration.dir.path().display().to_string();
     // From OpenSSL 3.2 on, this makes version 3 certificates, for which the same must hold.
     let script = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca
-        openssl req -newkey rsa:2048 -nodes -subj /CN=source -keyout key |
-            openssl x509 -req -CA ca -CAkey ca.key -CAcreateserial -out own";
+        sign='openssl x509 -req -CA ca -CAkey ca.key -CAcreateserial -out'
+        openssl req -newkey rsa:2048 -nodes -subj /CN=source -keyout rsa.key | $sign rsa
+        openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=source \\
+            -keyout ec.key | $sign ec";
     let (success, output) =
         run(Command::new("sh").args(["-ec", script]).current_dir(&dir)).unwrap();
     assert!(success, "{output}");
     let address = ports::free_address().expect("a port");
-    let files = format!("tls-cert-file {dir}/own tls-key-file {dir}/key tls-ca-cert-file {dir}/ca");
-    migration.write(&format!("CONFIG SET {files} tls-port {}; SET k v", address.port()));
-    let identity = format!("--source-tls-certificate {dir}/own --source-tls-key {dir}/key");
-    let line = format!("rediss://{address} --replace {identity} --source-tls-authority {dir}");
-    for protocol in ["TLSv1.2", "TLSv1.3"] {
-        migration.write(&format!("CONFIG SET tls-protocols {protocol}"));
-        migration.fails(&format!("{line}/ca"), "hint");
-        migration.succeeds(&format!("{line}/own"), "1 keys imported");
+    for (own, protocol) in ["rsa", "ec"].into_iter().flat_map(|it| [(it, "1.2"), (it, "1.3")]) {
+        let (own, port) = (format!("{dir}/{own}"), address.port());
+        let files = format!("tls-cert-file {own} tls-key-file {own}.key tls-ca-cert-file {dir}/ca");
+        migration.write(&format!(
+            "CONFIG SET {files} tls-protocols TLSv{protocol} tls-port {port}; SET k v"
+        ));
+        let identity = format!("--source-tls-certificate {own} --source-tls-key {own}.key");
+        let line = format!("rediss://{address} --replace {identity} --source-tls-authority");
+        migration.fails(&format!("{line} {dir}/ca"), "hint");
+        migration.succeeds(&format!("{line} {own}"), "1 keys imported");
     }
 }
 
