@@ -4,6 +4,8 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use kontiki_platform::names::FileName;
+
 use crate::shuffle::ShuffleError;
 
 #[doc(hidden)]
@@ -54,7 +56,7 @@ pub struct RecordLocation {
 
 impl std::fmt::Display for RecordLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} at offset {}", self.file, self.offset)
+        write!(f, "{} at offset {}", self.file.escaped(), self.offset)
     }
 }
 
@@ -62,7 +64,7 @@ impl std::fmt::Display for RecordLocation {
 #[derive(Debug, thiserror::Error)]
 pub enum TaskError {
     /// The input cannot be read. A retry may succeed, for example on another machine.
-    #[error("cannot read {path}")]
+    #[error("cannot read {}", path.escaped())]
     Input {
         /// The input file.
         path: String,
@@ -98,7 +100,7 @@ pub enum TaskError {
         suspects: Option<Range<u64>>,
     },
     /// An I/O error on a temporary or output file.
-    #[error("cannot {action} {}", path.display())]
+    #[error("cannot {action} {}", path.escaped())]
     Files {
         /// The operation that failed.
         action: &'static str,

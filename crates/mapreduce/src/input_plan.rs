@@ -2,6 +2,7 @@
 
 use std::io;
 
+use kontiki_platform::names::FileName;
 use serde::{Deserialize, Serialize};
 
 /// The encoding of a stored file.
@@ -66,16 +67,16 @@ impl InputFile {
 #[derive(Debug, thiserror::Error)]
 pub enum InputError {
     /// The path does not exist.
-    #[error("there is no {0}")]
+    #[error("there is no {}", .0.escaped())]
     Absent(String),
     /// The pattern matches nothing.
-    #[error("nothing matches {0}")]
+    #[error("nothing matches {}", .0.escaped())]
     NoMatch(String),
     /// A directory, or the input as a whole, contains no files.
-    #[error("there is no file in {0}")]
+    #[error("there is no file in {}", .0.escaped())]
     Empty(String),
     /// The path cannot be read.
-    #[error("cannot read {name}")]
+    #[error("cannot read {}", name.escaped())]
     Unreadable {
         /// The path.
         name: String,
@@ -84,7 +85,7 @@ pub enum InputError {
         source: io::Error,
     },
     /// The path is neither a regular file nor a directory.
-    #[error("{0} is not a regular file or directory")]
+    #[error("{} is not a regular file or directory", .0.escaped())]
     Special(String),
 }
 

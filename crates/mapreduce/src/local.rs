@@ -16,6 +16,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{self, Duration};
 
+use kontiki_platform::names::FileName;
 use kontiki_schedule::{
     Assignment, AttemptId, AttemptRef, Cause, Config, Counts, Failure, Heartbeat, JobId, JobLimits,
     JobSpec, MapDigest, NoJournal, Outcome, Output, Phase, Registration, Report, Scheduler,
@@ -191,7 +192,7 @@ pub fn run_with_attempts(
     progress: &Progress,
 ) -> Result<Summary, JobError> {
     let destination = Destination::parse(job.output).map_err(|error| {
-        JobError::Failed(format!("the output {}: {error}", job.output.display()))
+        JobError::Failed(format!("the output {}: {error}", job.output.escaped()))
     })?;
     run_into(job, destination, names, attempts, progress)
 }
@@ -517,7 +518,7 @@ impl Runner<'_> {
         }
         // One directory sync covers all output files, each of which was synced before its rename.
         self.destination.sync().map_err(|error| {
-            JobError::Failed(format!("cannot sync {}: {error}", self.job.output.display()))
+            JobError::Failed(format!("cannot sync {}: {error}", self.job.output.escaped()))
         })?;
         let mut summary = Summary::default();
         if let Some(status) = state.scheduler.job(state.job, Instant::MAX) {

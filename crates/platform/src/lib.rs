@@ -11,6 +11,8 @@ pub mod clock;
 pub mod file;
 pub mod free_ports;
 pub mod memory;
+#[doc(hidden)]
+pub mod names;
 pub mod process;
 pub mod socket;
 

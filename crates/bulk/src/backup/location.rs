@@ -15,6 +15,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 use kontiki_mapreduce::storage::objects::{ObjectUrl, ObjectWriter, is_url};
+use kontiki_platform::names::FileName;
 use kontiki_terminal::progress::print_stderr;
 use tokio::task::block_in_place;
 
@@ -47,7 +48,7 @@ impl Location {
             return Ok(if bytes == b"-" { Self::Stream } else { Self::File(name.to_owned()) });
         }
         let url =
-            ObjectUrl::parse(bytes).with_context(|| format!("cannot use {}", name.display()))?;
+            ObjectUrl::parse(bytes).with_context(|| format!("cannot use {}", name.escaped()))?;
         Ok(match url.file() {
             Some(path) => Self::File(path.to_owned()),
             None => Self::Object(url, name.display().to_string()),
@@ -214,7 +215,7 @@ fn is_prefix(url: &str) -> bool {
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.name().display().fmt(f)
+        f.pad(&self.name().escaped())
     }
 }
 

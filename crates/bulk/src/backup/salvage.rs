@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use kontiki_client::{AnyRow, Row};
 use kontiki_node::salvage::{KeyRow, Salvage};
+use kontiki_platform::names::FileName;
 use kontiki_terminal::calendar::now_ms;
 
 use super::file::{Header, SPLIT_WARNING, Totals, Writer};
@@ -26,11 +27,11 @@ pub fn recover_with_loss(directories: &[PathBuf], file: &Path) -> Result<()> {
     let result = recover(directories, file, &scratch);
     let _ = fs::remove_dir_all(&scratch);
     let Totals { keys, bytes } = result?;
-    println!("{keys} keys, {bytes} bytes: {}", file.display());
+    println!("{keys} keys, {bytes} bytes: {}", file.escaped());
     println!(
         "hint: `kontiki restore {}` loads it into a new store; never start an old directory again, \
          even if a lost one turns up",
-        file.display()
+        file.quoted()
     );
     Ok(())
 }

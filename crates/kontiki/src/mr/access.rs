@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use kontiki_mapreduce::rpc::access::{Secret, Security, Tls};
 use kontiki_mapreduce::storage::store;
+use kontiki_platform::names::FileName;
 use kontiki_terminal::error_chain;
 
 use crate::connect::{AddressArgs, CredentialArgs};
@@ -166,11 +167,11 @@ impl AccessArgs {
 }
 
 fn read_secret(path: &Path) -> Result<Secret> {
-    let text = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = fs::read(path).with_context(|| format!("cannot read {}", path.escaped()))?;
     let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     if line.is_empty() {
-        bail!("the first line of {} is empty", path.display());
+        bail!("the first line of {} is empty", path.escaped());
     }
     Ok(Secret::new(line))
 }

@@ -7,6 +7,7 @@ use clap::Args;
 use kontiki_mapreduce::output::descriptor::{check_complete, explain_empty};
 use kontiki_mapreduce::output::results::outputs;
 use kontiki_mapreduce::table::Schema;
+use kontiki_platform::names::FileName;
 
 use super::export::ExportArgs;
 
@@ -37,7 +38,7 @@ pub(super) fn run(args: &CatArgs) -> Result<()> {
 
 /// Returns the files of a complete output, in order.
 pub(super) fn list_outputs(dir: &Path) -> Result<Vec<Vec<u8>>> {
-    let display = dir.display();
+    let display = dir.escaped();
     let warning = check_complete(dir)?;
     let files = outputs(dir).with_context(|| format!("cannot read the directory {display}"))?;
     if files.is_empty() {

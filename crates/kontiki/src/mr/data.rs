@@ -9,6 +9,7 @@ use kontiki_mapreduce::client::Client;
 use kontiki_mapreduce::shuffle::{Fetch, LocalFetch, RunReader, parse_bucket_name};
 use kontiki_mapreduce::text::generate::{records, text, text_of_lines};
 use kontiki_mapreduce::worker::MapOutputs;
+use kontiki_platform::names::FileName;
 use kontiki_terminal::write_escaped;
 
 use super::cluster::{runtime, select_job};
@@ -18,7 +19,7 @@ use super::{DumpArgs, GenArgs, Kind};
 pub(super) fn generate(args: &GenArgs) -> Result<()> {
     let mut samples = Vec::new();
     for path in &args.from {
-        let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.escaped()))?;
         samples.extend_from_slice(&bytes);
         if !samples.ends_with(b"\n") {
             samples.push(b'\n');
@@ -36,7 +37,7 @@ pub(super) fn generate(args: &GenArgs) -> Result<()> {
         let result = write_data(args.size, args.seed, &mut stdout().lock()).map(|_| ());
         return ignore_broken_pipe(result).context("cannot write to stdout");
     };
-    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.escaped()))?;
     for number in 0..args.files {
         let path = dir.join(format!("part-{number}"));
         // The first files take one byte each of the remainder.
@@ -45,7 +46,7 @@ pub(super) fn generate(args: &GenArgs) -> Result<()> {
             let mut file = File::create_new(&path)?;
             write_data(bytes, args.seed.wrapping_add(number), &mut file)
         };
-        write().with_context(|| format!("cannot write {}", path.display()))?;
+        write().with_context(|| format!("cannot write {}", path.escaped()))?;
     }
     Ok(())
 }
@@ -69,7 +70,7 @@ pub(super) fn dump(args: &DumpArgs) -> Result<()> {
     }
     let work = args.work.as_ref().ok_or_else(|| anyhow!("--work or --coordinator is missing"))?;
     let Some(file) = find_map_file(work, map)? else {
-        bail!("there is no output of map {map} in {}", work.display());
+        bail!("there is no output of map {map} in {}", work.escaped());
     };
     let mut paths = vec![PathBuf::new(); map as usize];
     paths.push(file);
@@ -114,7 +115,7 @@ fn print_partition(fetch: &dyn Fetch, map: u32, reduce: u32) -> Result<()> {
 /// Finds a map task's shuffle file in a work directory, or in that of a worker under it.
 fn find_map_file(work: &Path, map: u32) -> Result<Option<PathBuf>> {
     let prefix = format!("map-{map}-");
-    let entries = fs::read_dir(work).with_context(|| format!("cannot read {}", work.display()))?;
+    let entries = fs::read_dir(work).with_context(|| format!("cannot read {}", work.escaped()))?;
     let mut directories = Vec::new();
     for entry in entries {
         let entry = entry?;

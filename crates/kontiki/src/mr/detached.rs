@@ -8,6 +8,7 @@ use kontiki_mapreduce::client::JOB_DONE;
 use kontiki_mapreduce::driver::remote::describe_failure;
 use kontiki_mapreduce::driver::takeover::remove_job_files;
 use kontiki_mapreduce::output::descriptor::check_complete;
+use kontiki_platform::names::FileName;
 use serde_json::Value;
 
 use super::access::AccessArgs;
@@ -61,7 +62,7 @@ pub(super) fn wait(args: &WaitArgs) -> Result<()> {
         bail!(
             "the job is done, but {} is not marked as complete\nhint: `kontiki mr status` shows \
              the job's errors",
-            output.display()
+            output.escaped()
         );
     }
     remove_job_files(output);

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kontiki_mapreduce::output::results::copy;
 use kontiki_mapreduce::table::export_csv;
+use kontiki_platform::names::FileName;
 
 use super::data::ignore_broken_pipe;
 
@@ -38,9 +39,9 @@ impl ExportArgs {
             ensure!(
                 directory_of(path).is_dir(),
                 "the directory of {} does not exist",
-                path.display()
+                path.escaped()
             );
-            ensure!(!path.is_dir(), "--output-file {} is a directory", path.display());
+            ensure!(!path.is_dir(), "--output-file {} is a directory", path.escaped());
         }
         Ok(())
     }
@@ -61,7 +62,7 @@ impl ExportArgs {
             None => ignore_broken_pipe(write_to(&mut stdout().lock()))
                 .context("cannot print the output"),
             Some(path) => replace_file(path, write_to)
-                .with_context(|| format!("cannot write {}", path.display())),
+                .with_context(|| format!("cannot write {}", path.escaped())),
         }
     }
 }

@@ -28,6 +28,7 @@ use kontiki_mapreduce::streaming::{
 };
 use kontiki_mapreduce::table::{RowFormat, align_to_rows};
 use kontiki_mapreduce::task::{MEMORY_BYTES_MIN, Program};
+use kontiki_platform::names::FileName;
 use kontiki_schedule::driver::Ending;
 
 use super::front_end::JobStats;
@@ -70,13 +71,13 @@ pub(super) fn run_command(mut args: RunArgs) -> Result<()> {
     }
     run(&args)?;
     let is_table = tables::parse_aggregation(&args)?.is_some();
-    let output = args.output.display();
+    let output = args.output.quoted();
     if args.export.output_file.is_some() {
         args.export.write(&cat::list_outputs(&args.output)?, is_table)?;
     }
     match args.export.file() {
         _ if args.quiet || args.detach || exports_to_stdout || !is_listable => {}
-        Some(file) => eprintln!("the result is in {}", file.display()),
+        Some(file) => eprintln!("the result is in {}", file.escaped()),
         None if is_table => eprintln!(
             "`kontiki mr cat {output}` prints the output. With --header or --output-file FILE, it is \
              CSV with column names"
@@ -304,7 +305,7 @@ fn build_application(
 
 fn run_sequential(args: &RunArgs, plan: Plan, program: &dyn Program) -> Result<()> {
     if is_url(args.output.as_os_str().as_bytes()) {
-        bail!("--sequential can only write to a directory, not to {}", args.output.display());
+        bail!("--sequential can only write to a directory, not to {}", args.output.escaped());
     }
     let output = Arc::new(OwnedOutput::claim(plan.description, &args.output)?);
     let shared = Arc::clone(&output);

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand, value_parser};
+use kontiki_platform::names::FileName;
 
 use super::Fallible;
 use crate::job::spec::REDUCES_MAX;
@@ -101,7 +102,7 @@ impl AccessArguments {
 }
 
 fn read_secret(path: &Path) -> Fallible<Secret> {
-    let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.escaped()))?;
     let line = text.lines().next().filter(|line| !line.is_empty());
-    Ok(Secret::new(line.ok_or_else(|| format!("the first line of {} is empty", path.display()))?))
+    Ok(Secret::new(line.ok_or_else(|| format!("the first line of {} is empty", path.escaped()))?))
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{env, fs, io};
 
+use kontiki_platform::names::FileName;
 use kontiki_schedule::driver::{Cleanup, Ending, OutputState};
 use kontiki_wal::random_u64;
 
@@ -48,7 +49,7 @@ impl OwnedOutput {
         let is_created = is_dir && !name.is_dir();
         if is_created {
             create_dir_synced(name).map_err(|error| {
-                let name = name.display();
+                let name = name.escaped();
                 io::Error::other(format!("cannot create the output directory {name}: {error}"))
             })?;
         }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
+use kontiki_platform::names::FileName;
 use kontiki_schedule::JobId;
 use kontiki_schedule::driver::{Call, Driver, Ending, Takeover};
 
@@ -28,7 +29,7 @@ pub fn check_output(output: &Path, security: &Security) -> io::Result<()> {
     let output = &resolve_file_url(output);
     let destination = Destination::parse(output).map_err(|error| in_output(output, &error))?;
     if output.join(ITEMS_FILE).exists() {
-        let output = output.display();
+        let output = output.escaped();
         let message = format!("the output {output} belongs to `mr each`\nhint: choose another one");
         return Err(io::Error::other(message));
     }
@@ -43,11 +44,11 @@ pub fn check_output(output: &Path, security: &Security) -> io::Result<()> {
 
 pub(super) fn not_empty(output: &Path) -> io::Error {
     let hint = "hint: choose another one, or empty it";
-    io::Error::other(format!("the output {} is not empty\n{hint}", output.display()))
+    io::Error::other(format!("the output {} is not empty\n{hint}", output.escaped()))
 }
 
 pub(super) fn in_output(output: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("the output {}: {error}", output.display()))
+    io::Error::new(error.kind(), format!("the output {}: {error}", output.escaped()))
 }
 
 /// Ends the run that has left its lock file in `dir`, if any. Keeps its output if that is a result, and

@@ -4,6 +4,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use kontiki_platform::names::FileName;
 use kontiki_schedule::driver::Ending;
 
 use super::ownership::OwnedOutput;
@@ -55,7 +56,7 @@ pub fn run(
         for file in &summary.skipped {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let failed =
-                |error| io::Error::other(format!("cannot keep {}: {error}", file.display()));
+                |error| io::Error::other(format!("cannot keep {}: {error}", file.escaped()));
             destination.add(file, &name).map_err(failed)?;
         }
         Ok(summary)
@@ -114,7 +115,7 @@ impl WorkDir {
         created
             .and_then(|()| fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.path))
             .map_err(|error| {
-                io::Error::other(format!("cannot create {}: {error}", self.path.display()))
+                io::Error::other(format!("cannot create {}: {error}", self.path.escaped()))
             })
     }
 }

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use kontiki_platform::names::FileName;
+
 use super::Stream;
 use super::archive::{Member, OnMember, is_input, walk_tar, walk_zip};
 use super::decompress::{Content, decode};
@@ -135,7 +137,7 @@ impl Decoder {
             let (target, count) = (target.clone(), links.len());
             self.read_file(name, file)?;
             if self.links.by_target.get(&target).is_some_and(|links| links.len() == count) {
-                let target = String::from_utf8_lossy(&target);
+                let target = String::from_utf8_lossy(&target).escaped();
                 return Err(io::Error::other(format!("the hard link target {target} is missing")));
             }
         }
@@ -174,7 +176,10 @@ impl Decoder {
                 }
             };
             result.map_err(|error| {
-                io::Error::new(error.kind(), format!("{}: {error}", String::from_utf8_lossy(name)))
+                io::Error::new(
+                    error.kind(),
+                    format!("{}: {error}", String::from_utf8_lossy(name).escaped()),
+                )
             })
         })
     }

@@ -20,6 +20,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use kontiki_platform::names::FileName;
 use kontiki_types::CollectBTree;
 use serde::{Deserialize, Serialize};
 
@@ -216,7 +217,7 @@ impl InputFiles {
         let (source, bytes) =
             InputSource::open_with_chunk_size(&name, chunk_bytes).map_err(|error| {
                 let is_same_name = name == part.name;
-                let message = || format!("{}: {error}", String::from_utf8_lossy(&name));
+                let message = || format!("{}: {error}", String::from_utf8_lossy(&name).escaped());
                 if is_same_name { error } else { io::Error::new(error.kind(), message()) }
             })?;
         let version = source.version()?;

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use kontiki_platform::names::FileName;
+
 use super::spec::Application;
 use crate::output::descriptor::{self, Content, Inherited};
 use crate::output::destination::Destination;
@@ -56,7 +58,7 @@ pub(super) fn await_parts(dir: &Path, names: impl Iterator<Item = String>) -> io
                 return Err(io::Error::other(format!(
                     "the workers wrote {name}, but it is not in {}\nhint: the output directory \
                      must be shared by all machines",
-                    dir.display()
+                    dir.escaped()
                 )));
             }
             thread::sleep(Duration::from_millis(100));

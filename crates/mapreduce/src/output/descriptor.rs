@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::{fs, io};
 
+use kontiki_platform::names::FileName;
 use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
@@ -159,7 +160,7 @@ pub fn discard(output: &Path) {
 /// # Errors
 /// Fails if its job has not finished, its descriptor is invalid, or a read fails.
 pub fn check_complete(output: &Path) -> io::Result<Option<String>> {
-    let (files, dir, name) = (InputFiles::default(), output.join(""), output.display());
+    let (files, dir, name) = (InputFiles::default(), output.join(""), output.escaped());
     let dir = dir.as_os_str().as_bytes();
     let mut source = None;
     let mut read = || -> io::Result<(bool, Option<Vec<u8>>)> {

@@ -8,6 +8,8 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use kontiki_platform::names::FileName;
+
 use super::descriptor::{LOCK_COMPLETE, LOCK_FILE};
 
 /// The suffix of the lock file after `--detach`.
@@ -49,7 +51,7 @@ impl OutputLock {
     fn lock(dir: &Path, options: &mut fs::OpenOptions) -> io::Result<Option<Self>> {
         let path = dir.join(LOCK_FILE);
         let failed = |error: io::Error| {
-            io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
+            io::Error::new(error.kind(), format!("cannot write {}: {error}", path.escaped()))
         };
         let file = options.read(true).write(true).open(&path).map_err(failed)?;
         match file.try_lock() {
@@ -120,7 +122,7 @@ impl Drop for OutputLock {
 }
 
 fn is_locked(dir: &Path) -> io::Error {
-    io::Error::other(format!("another run writes to the output {}", dir.display()))
+    io::Error::other(format!("another run writes to the output {}", dir.escaped()))
 }
 
 /// Removes the lock file of a complete output, with which readers would take it for unfinished. The

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::{fs, io};
 
+use kontiki_platform::names::FileName;
 use kontiki_types::CollectBTree;
 
 use super::descriptor::{
@@ -126,7 +127,7 @@ fn check_names(
         warnings.insert(format!(
             "skipped {} and any other file that starts with `_`\nhint: to read such a file, name \
              it as an input",
-            path_of(first).display()
+            path_of(first).escaped()
         ));
     }
     names.retain(|name| {
@@ -138,7 +139,7 @@ fn check_names(
         is_data.push(found.is_none());
         let Some((dir, rest)) = found else { return true };
         let kind = if rest.starts_with(SKIPPED) { "skipped records" } else { "`_` files" };
-        let dir = directory_path(dir).display();
+        let dir = directory_path(dir).escaped();
         warnings.insert(format!("the {kind} in the output {dir} are not read with its parts"));
         false
     });
@@ -146,7 +147,7 @@ fn check_names(
         && let Some(name) = first_repeated(names.into_iter())
     {
         warnings
-            .insert(format!("the inputs overlap, so {} is read more than once", name.display()));
+            .insert(format!("the inputs overlap, so {} is read more than once", name.escaped()));
     }
     Ok((warnings.into_iter().collect(), inherited))
 }
@@ -159,9 +160,9 @@ fn inherit(dir: &Path, inherited: &mut Inherited) {
     let upstream = descriptor.map(|found| found.inherited).unwrap_or_default();
     inherited.is_localized |= upstream.is_localized;
     if inherited.incomplete_source.is_none() {
-        inherited.incomplete_source = upstream.incomplete_source.or_else(|| {
-            files.read_beside(prefix, INCOMPLETE_FILE).ok()?.map(|_| dir.display().to_string())
-        });
+        inherited.incomplete_source = upstream
+            .incomplete_source
+            .or_else(|| files.read_beside(prefix, INCOMPLETE_FILE).ok()?.map(|_| dir.escaped()));
     }
 }
 

@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use kontiki_platform::names::FileName;
 use kontiki_wal::disk::{Disk, RealDisk};
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +54,7 @@ impl ShippedFile {
         let mut files: Vec<Self> = Vec::new();
         let mut bytes = 0;
         for (path, name) in paths {
-            let display = path.display();
+            let display = path.escaped();
             let name = name.or_else(|| path.file_name().and_then(|name| name.to_str()));
             let name = name.ok_or_else(|| format!("{display} has no UTF-8 file name"))?.to_owned();
             if name.contains('/') || ["", ".", ".."].contains(&name.as_str()) {
@@ -75,11 +76,11 @@ impl ShippedFile {
     pub fn read_directory(dir: &Path) -> Result<Vec<Self>, String> {
         let (mut files, mut bytes, mut pending) = (Vec::new(), 0, vec![String::new()]);
         while let Some(prefix) = pending.pop() {
-            let failed = |error| format!("cannot read {}: {error}", dir.join(&prefix).display());
+            let failed = |error| format!("cannot read {}: {error}", dir.join(&prefix).escaped());
             for entry in fs::read_dir(dir.join(&prefix)).map_err(failed)? {
                 let path = entry.map_err(failed)?.path();
                 match path.file_name().and_then(|name| name.to_str()) {
-                    None => return Err(format!("{} has no UTF-8 file name", path.display())),
+                    None => return Err(format!("{} has no UTF-8 file name", path.escaped())),
                     Some(name) if name.starts_with('.') => {}
                     Some(name) if path.is_dir() => pending.push(format!("{prefix}{name}/")),
                     Some(name) => {
@@ -93,7 +94,7 @@ impl ShippedFile {
 
     /// Reads a file, and adds its size to the total `bytes`.
     fn read_one(path: &Path, name: String, bytes: &mut u64) -> Result<Self, String> {
-        let display = path.display();
+        let display = path.escaped();
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => format!("there is no file {display}"),
             _ => format!("cannot read {display}: {error}"),

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use kontiki_platform::names::FileName;
+
 /// The phrases, in lower case, with which shells and interpreters report a missing script.
 const NOT_FOUND: [&str; 5] =
     ["no such file", "not found", "cannot find", "can't open", "could not open"];
@@ -18,11 +20,11 @@ pub(super) fn hint(command: &str, stderr: &str, dir: &Path) -> Option<String> {
         let lower_case = line.to_lowercase();
         let phrase = NOT_FOUND.iter().find(|phrase| lower_case.contains(*phrase));
         let path = phrase.and_then(|_| missing_path(command, line, dir))?;
-        let name = path.file_name()?.display();
+        let name = path.file_name()?.escaped();
         Some(format!(
             "`{}` is missing on the worker: ship it with --files and call it `{name}`, or install \
              it on every worker",
-            path.display()
+            path.escaped()
         ))
     })
 }

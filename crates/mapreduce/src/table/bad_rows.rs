@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use kontiki_platform::names::FileName;
 use kontiki_types::IndirectSort;
 
 use super::csv::write_inert_cell;
@@ -91,7 +92,7 @@ impl BadRowFile {
             Some(file) => file.write_all(&text),
             None => file.insert(File::create(&self.path)?).write_all(&text),
         };
-        write().map_err(|error| UserError(format!("{}: {error}", self.path.display())))
+        write().map_err(|error| UserError(format!("{}: {error}", self.path.escaped())))
     }
 
     /// Returns the file if the attempt succeeded and has bad rows. Otherwise removes it.

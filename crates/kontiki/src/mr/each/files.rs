@@ -16,6 +16,7 @@ use kontiki_mapreduce::output::upstream;
 use kontiki_mapreduce::storage::objects::{ObjectUrl, is_url};
 use kontiki_mapreduce::storage::store::is_store;
 use kontiki_mapreduce::streaming::each::ITEMS_FILE;
+use kontiki_platform::names::FileName;
 
 /// A lister of input files.
 pub(super) struct FileLister {
@@ -54,7 +55,7 @@ impl FileLister {
             let dirs = inputs.iter().map(|input| path_of(input));
             for dir in dirs.filter(|dir| !self.is_own_directory(dir)) {
                 if let Some(cause) = explain_empty(dir) {
-                    bail!("cannot read {}: {cause}", dir.display());
+                    bail!("cannot read {}: {cause}", dir.escaped());
                 }
             }
         }
@@ -67,7 +68,7 @@ impl FileLister {
             eprintln!(
                 "warning: hidden files are left out ({}, such as {})\nhint: name them in --input to include them",
                 self.hidden.len(),
-                first.display()
+                first.escaped()
             );
         }
         Ok((names, inherited))
@@ -105,7 +106,7 @@ impl FileLister {
     }
 
     fn files(&mut self, input: &[u8]) -> Result<Vec<Vec<u8>>> {
-        let context = |path: &Path| format!("cannot read {}", path.display());
+        let context = |path: &Path| format!("cannot read {}", path.escaped());
         let roots = match fs::symlink_metadata(path_of(input)) {
             Ok(_) => vec![input.to_vec()],
             Err(_) => expand(input).with_context(|| context(path_of(input)))?,

@@ -12,6 +12,7 @@ use kontiki_mapreduce::input::{self, enable_legacy_text, list, path_of};
 use kontiki_mapreduce::output::descriptor::Inherited;
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::store::is_store;
+use kontiki_platform::names::FileName;
 
 use super::files::FileLister;
 
@@ -45,7 +46,7 @@ impl ItemArgs {
         let name = path.as_os_str().as_bytes();
         let inherited = lister.check_upstream(&[name], &mut vec![name.to_vec()])?;
         let text =
-            self.open_text(path).with_context(|| format!("cannot read {}", path.display()))?;
+            self.open_text(path).with_context(|| format!("cannot read {}", path.escaped()))?;
         let (mut text, is_null) = (BufReader::new(text), self.null);
         if text.fill_buf()?.starts_with(b"\xef\xbb\xbf") {
             text.consume(3);

@@ -27,6 +27,7 @@ use kontiki_mapreduce::streaming::each::{
 };
 use kontiki_mapreduce::streaming::{ShippedFile, check_command};
 use kontiki_mapreduce::task::create_dir_synced;
+use kontiki_platform::names::FileName;
 use kontiki_schedule::JobId;
 
 use super::access::AccessArgs;
@@ -120,13 +121,13 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
     ensure!(
         !args.prune || items.peek().is_some(),
         "the list is empty, so --prune would delete every output\nhint: remove {} if you intend that",
-        output.display()
+        output.escaped()
     );
     let work = std::path::absolute(output)?.join("_work");
     let mut job = build_job(args, template, &work)?;
 
     let _lock = take_over(args, output)?;
-    let context = || format!("cannot use the output {}", output.display());
+    let context = || format!("cannot use the output {}", output.escaped());
     // A run that is rejected here leaves a complete output complete.
     let mut manifest =
         Manifest::resume(output, &job.template, &mut items, options).with_context(context)?;
@@ -148,7 +149,7 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
     if let Some(dir) = collect_written_files(&job.code, output).with_context(context)? {
         eprintln!(
             "warning: commands wrote files in their copy of --code, which are now in {}",
-            dir.display()
+            dir.escaped()
         );
     }
     let (listed, missing) = (manifest.listed(), manifest.missing_count());
@@ -173,7 +174,7 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
     }
     .with_context(context)?;
     if !args.quiet && listed > 0 {
-        eprintln!("`kontiki mr cat {}` prints the output", output.display());
+        eprintln!("`kontiki mr cat {}` prints the output", output.quoted());
     }
     Ok(())
 }
@@ -192,7 +193,7 @@ fn print_commands(
     if let Some(output) = output {
         let printed = Manifest::preview(output, template, &mut items, options, &mut print);
         return ignore_broken_pipe(printed)
-            .with_context(|| format!("cannot plan the run for {}", output.display()));
+            .with_context(|| format!("cannot plan the run for {}", output.escaped()));
     }
     let printed = (1..).zip(items).try_for_each(|(number, item)| {
         print(&template.expand(&item?, number).map_err(std::io::Error::other)?)
@@ -210,7 +211,7 @@ fn build_job(args: &EachArgs, template: Template, work: &Path) -> Result<EachJob
     job.environment = args.cmdenv.iter().map(|text| parse_variable(text)).collect::<Result<_>>()?;
     if let Some(dir) = &args.code {
         job.code = ShippedFile::read_directory(dir).map_err(|error| anyhow!(error))?;
-        ensure!(!job.code.is_empty(), "there is no file in {}", dir.display());
+        ensure!(!job.code.is_empty(), "there is no file in {}", dir.escaped());
     }
     // Workers on other machines may have programs that this one lacks.
     if let Some(program) = job.template.program().filter(|_| args.coordinator.is_none()) {
@@ -224,7 +225,7 @@ fn build_job(args: &EachArgs, template: Template, work: &Path) -> Result<EachJob
         }
     }
     if let Some(dir) = &args.logs {
-        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.escaped()))?;
         job.logs = Some(std::path::absolute(dir)?);
     }
     Ok(job)
@@ -232,13 +233,13 @@ fn build_job(args: &EachArgs, template: Template, work: &Path) -> Result<EachJob
 
 /// Locks the output, and stops whatever a killed run has left running.
 fn take_over(args: &EachArgs, output: &Path) -> Result<Option<OutputLock>> {
-    let context = || format!("cannot use the output {}", output.display());
+    let context = || format!("cannot use the output {}", output.escaped());
     create_dir_synced(output).with_context(context)?;
     let is_empty = fs::read_dir(output).with_context(context)?.next().is_none();
     if !is_empty && ![ITEMS_FILE, INCOMPLETE].iter().any(|name| output.join(name).exists()) {
         bail!(
             "the output {} is not empty\nhint: choose another one, or empty it",
-            output.display()
+            output.escaped()
         );
     }
     if is_empty {

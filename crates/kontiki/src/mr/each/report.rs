@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 use kontiki_mapreduce::streaming::each::{Differences, FAILED_DIR, ItemSample, Manifest};
+use kontiki_platform::names::FileName;
 
 /// The number of failures that are printed.
 const FAILURES_SHOWN: u64 = 3;
@@ -73,6 +74,6 @@ pub(super) fn failures(manifest: &Manifest, output: &Path, limit: Option<u64>) -
         "{failed} of {} items failed, and are reported in {}{rest}\nhint: run the same command again \
          to retry them",
         manifest.listed(),
-        dir.display()
+        dir.escaped()
     )
 }

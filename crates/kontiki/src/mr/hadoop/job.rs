@@ -13,6 +13,7 @@ use kontiki_mapreduce::streaming::{
     AGGREGATE, Commands, Fields, HADOOP, LINE_OFFSETS, ORDER, Partitioning, ShippedFile,
     TIME_LIMIT, check_command,
 };
+use kontiki_platform::names::shell_quote;
 use kontiki_terminal::error_chain;
 
 use super::command_line::{CommandLine, USAGE, java_class, split_words};
@@ -283,15 +284,6 @@ fn read_shipped_files(line: &CommandLine, paths: &Paths) -> Result<Vec<ShippedFi
 fn is_same_file(a: &str, b: &str) -> bool {
     let path = |path: &str| fs::canonicalize(path).ok();
     path(a).is_some_and(|a| path(b) == Some(a))
-}
-
-/// Quotes a word for the shell.
-fn shell_quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "/._-+=:,@%".contains(c);
-    match word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
 }
 
 fn partitioning(line: &CommandLine) -> Result<Partitioning> {

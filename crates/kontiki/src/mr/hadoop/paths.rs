@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_mapreduce::input::expand;
+use kontiki_platform::names::FileName;
 
 /// The environment variable that names the HDFS root.
 const ROOT_VARIABLE: &str = "KONTIKI_HDFS";
@@ -50,11 +51,11 @@ impl Paths {
         let hdfs = match std::env::var_os(ROOT_VARIABLE).filter(|dir| !dir.is_empty()) {
             None => None,
             Some(dir) => {
-                let display = dir.display();
+                let (name, word) = (dir.escaped(), dir.quoted());
                 let canonical = fs::canonicalize(&dir).with_context(|| {
                     format!(
-                        "{ROOT_VARIABLE} is not a directory: {display}\n\
-                             hint: create it with `mkdir -p {display}`"
+                        "{ROOT_VARIABLE} is not a directory: {name}\n\
+                             hint: create it with `mkdir -p {word}`"
                     )
                 });
                 Some(canonical?)

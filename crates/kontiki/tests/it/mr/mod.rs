@@ -11,6 +11,7 @@ mod input_formats;
 mod kills;
 mod labs;
 mod machines;
+mod names;
 mod observability;
 mod own_job;
 mod ownership;
