@@ -20,7 +20,7 @@ pub(super) const EXTENSION: &str = ".backup";
 /// The warning about a backup or an export that is not atomic, to follow its name.
 pub(super) const SPLIT_WARNING: &str = "may contain only part of a cross-group transaction";
 
-const MAGIC: &[u8; 7] = b"KTKBKUP";
+pub(super) const MAGIC: &[u8; 7] = b"KTKBKUP";
 const VERSION: u8 = 1;
 
 /// Maximum size of a frame body, which holds one page of a view or a single larger key-value pair.

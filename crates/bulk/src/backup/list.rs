@@ -15,15 +15,17 @@ pub fn list(directory: &Path) -> Result<String> {
     let mut backups = Vec::new();
     for listed in directory.list().with_context(|| format!("cannot list {directory}"))? {
         let (file, name) = (directory.child(&listed.name), listed.name.to_string_lossy());
-        if name.ends_with(&format!(".{PARTIAL}")) || !file.is_rereadable() {
+        let is_candidate = !name.ends_with(&format!(".{PARTIAL}"))
+            && file.is_rereadable()
+            && (name.ends_with(EXTENSION) || file.may_be_backup());
+        if !is_candidate {
             continue;
         }
-        let shown = file.to_string().replace(char::is_control, "?");
         match file.summary() {
-            Ok(Some(summary)) => backups.push((summary, shown)),
+            Ok(Some(summary)) => backups.push((summary, file.to_string())),
             _ if !name.ends_with(EXTENSION) => {}
-            Ok(None) => print_stderr(format_args!("warning: {shown} is corrupt")),
-            Err(error) => print_stderr(format_args!("warning: cannot read {shown}: {error}")),
+            Ok(None) => print_stderr(format_args!("warning: {file} is corrupt")),
+            Err(error) => print_stderr(format_args!("warning: cannot read {file}: {error}")),
         }
     }
     ensure!(!backups.is_empty(), "{directory} has no backups");

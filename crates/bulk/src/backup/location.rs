@@ -19,7 +19,7 @@ use kontiki_platform::names::FileName;
 use kontiki_terminal::progress::print_stderr;
 use tokio::task::block_in_place;
 
-use super::file::Summary;
+use super::file::{MAGIC, Summary};
 
 /// The suffix of a file that is still being written.
 pub(super) const PARTIAL: &str = "partial";
@@ -169,6 +169,16 @@ impl Location {
                 result => result,
             },
             Self::Object(object, _) => object.remove(),
+        }
+    }
+
+    /// Returns whether the file starts like a backup. That takes one request, and a summary three.
+    pub(super) fn may_be_backup(&self) -> bool {
+        match self {
+            Self::Object(object, _) => {
+                object.read_start(MAGIC.len() as u64).is_ok_and(|start| *start == *MAGIC)
+            }
+            _ => true,
         }
     }
 

@@ -40,6 +40,15 @@ fn restore_from_skips_an_archived_backup_only_if_it_is_older() {
     server.archive(&format!("{PREFIX}/alt.backup"));
     let listing = tool(&server, &old, &["backups", &url]);
     assert!(listing.contains(&format!("1  {url}/{}.backup", names[1])), "{listing}");
+    let count_requests = || {
+        let before = server.requests();
+        (tool(&server, &old, &["backups", &url]), server.requests() - before)
+    };
+    let (_, before) = count_requests();
+    server.put(&format!("{PREFIX}/unrelated"), vec![0; 1 << 17]);
+    assert_eq!(count_requests().1, before + 1);
+    tool(&server, &old, &["backup", &format!("{url}/without-extension")]);
+    assert!(count_requests().0.contains("without-extension"));
     drop(old);
 
     let restored = start(&server, &["--restore-from", &url]);

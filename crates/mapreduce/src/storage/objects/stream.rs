@@ -2,8 +2,10 @@
 
 use std::io::{self, Read, Write};
 
+use object_store::GetOptions;
+
 use super::multipart::PendingMultipart;
-use super::{Backend, CHUNK_BYTES, ObjectReader, ObjectUrl, PARTS_MAX};
+use super::{Backend, CHUNK_BYTES, ObjectReader, ObjectUrl, PARTS_MAX, block_on};
 
 /// The part size of an upload of unknown length.
 const STREAM_PART_BYTES: u64 = 16 << 20;
@@ -51,6 +53,19 @@ impl ObjectUrl {
             (&mut object).take(bytes).read_to_end(&mut end).map(|_| end)
         };
         Ok([read(0)?, read(last)?])
+    }
+
+    /// Reads at most the first `bytes` of an object in an object store, with one request.
+    ///
+    /// # Errors
+    /// Fails if the object does not exist, or is empty.
+    #[doc(hidden)]
+    pub fn read_start(&self, bytes: u64) -> io::Result<Vec<u8>> {
+        let Backend::Store { store, path, .. } = &self.0 else {
+            return Err(io::Error::other("a local file cannot be read as an object"));
+        };
+        let options = GetOptions { range: Some((0..bytes).into()), ..GetOptions::default() };
+        block_on(async { store.get_opts(path, options).await?.bytes().await }).map(Vec::from)
     }
 }
 
