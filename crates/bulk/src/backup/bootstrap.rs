@@ -270,6 +270,19 @@ fn restore(id: &str, addresses: &[String], options: Options) -> Result<()> {
     }
     runtime()?.block_on(async {
         let client = Client::connect(addresses, options).await.map_err(client_error)?;
+        // Only for the log, so a failure must not stop the restore.
+        if let Ok(status) = client.cluster_status().await {
+            // Group 0 is the controller.
+            let groups = status.groups.iter().filter(|group| group.id != 0).count();
+            if groups != header.groups.len() {
+                warn!(
+                    backup_groups = header.groups.len(),
+                    groups,
+                    "restore-from keeps this store's number of groups, which is not the backup's; \
+                     the setting groups decides it"
+                );
+            }
+        }
         let hint = "the backup was only partly restored";
         let mut loader = BulkLoader::new(client.clone(), true, OtherClients::None, hint);
         while let Some(rows) = reader.next_rows()? {

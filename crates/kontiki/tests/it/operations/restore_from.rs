@@ -67,6 +67,7 @@ fn restores_once_before_any_client_despite_a_crash() {
     restart(&mut nodes);
     await_probe(&nodes.http(2), "/readyz", 200, "ready");
     assert_eq!(nodes.client(2).text(&["DBSIZE"]), KEYS.to_string());
+    assert!(nodes.process(1).stderr().contains("number of groups, which is not the backup's"));
 
     nodes.client(2).text(&["FLUSHALL"]);
     restart(&mut nodes);
