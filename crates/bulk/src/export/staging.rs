@@ -79,6 +79,18 @@ impl<'a> StagedKey<'a> {
         Some(Self { stored, suffix: suffix.clone(), name, add, count, replaces })
     }
 
+    /// Returns whether an element is longer than `bytes_max`.
+    pub(super) fn exceeds(&self, bytes_max: usize) -> Result<bool> {
+        if self.stored.value.weight() > bytes_max {
+            for part in KeyRow::of(&self.name, &self.stored.value, None) {
+                if part.elements()?.iter().flatten().any(|it| it.len() > bytes_max) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the single transaction that writes a small collection.
     pub(super) fn transaction(&self) -> Result<Vec<Command>> {
         // The old key must go even if the new one has already expired.

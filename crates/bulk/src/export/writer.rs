@@ -24,7 +24,8 @@ const PIPELINE_COMMANDS: usize = 1024;
 /// The size of a pipeline, and of the largest collection that is written in one step.
 const PIPELINE_BYTES: usize = 1 << 20;
 
-/// Redis' default `proto-max-bulk-len`.
+/// The lowest `proto-max-bulk-len` that Redis allows, and its default.
+const ARGUMENT_BYTES_MIN: usize = 1 << 20;
 const ARGUMENT_BYTES_DEFAULT: usize = 512 << 20;
 
 /// The longest wait for the server to free deleted keys. A busy server may always have some.
@@ -93,6 +94,9 @@ impl Writer {
         let is_staged = self.has_transactions && (is_large || has_deadlines);
         let staged = is_staged.then(|| StagedKey::new(stored, &self.staging_suffix, self.replaces));
         match staged.flatten() {
+            Some(staged) if staged.exceeds(self.argument_bytes_max)? => {
+                return Ok(Some("an element exceeds the server's proto-max-bulk-len"));
+            }
             Some(staged) if is_large => self.write_large(stored, &staged).await?,
             Some(staged) => self.push(database, key, staged.transaction()?).await?,
             None => match self.restore_command(stored)? {
@@ -167,7 +171,9 @@ impl Writer {
         self.pending_bytes = 0;
         for (database, Batch { commands, keys }) in std::mem::take(&mut self.pending) {
             self.select(database).await?;
-            let (replies, mut start) = (self.redis.pipeline(&commands).await?, 0);
+            let replies = self.redis.pipeline(&commands).await;
+            let replies = replies.map_err(|error| blame_size(error, database, &commands))?;
+            let mut start = 0;
             for (key, count) in keys {
                 let range = start..start + count;
                 start = range.end;
@@ -207,6 +213,21 @@ impl Writer {
             _ => None,
         })
     }
+}
+
+/// Names the key that has probably ended a pipeline. A server closes the connection at an argument above
+/// its limit, which it may have refused to tell.
+fn blame_size(error: anyhow::Error, database: u64, commands: &[Command]) -> anyhow::Error {
+    let size = |command: &Command| command.iter().map(Bytes::len).max().unwrap_or(0);
+    // A pipeline ends with its first command of this size.
+    let Some(command) = commands.iter().find(|it| size(it) > ARGUMENT_BYTES_MIN) else {
+        return error;
+    };
+    let (key, bytes) = (describe_key(database, &command[1]), size(command));
+    error.context(format!(
+        "cannot write {key}\nhint: the server's proto-max-bulk-len and client-query-buffer-limit \
+         must exceed its {bytes} bytes"
+    ))
 }
 
 fn write_error(error: anyhow::Error, key: &str) -> anyhow::Error {

@@ -77,6 +77,12 @@ fn export_fails_unless_it_is_safe_and_complete() {
     export(" --replace", false, "left out: key \"large\"");
     export(" --replace --allow-partial", true, "1 left out");
     assert_eq!(migration.source.run("KEYS *"), ["*1", "$theirs"]);
+    migration.write("ACL SETUSER default -config|get");
+    export(" --replace", false, "cannot write key \"large\"");
+    migration.write("ACL SETUSER default +config|get");
+    let script = "return redis.call('RPUSH', KEYS[1], 'a', string.rep('x', 2000000))";
+    migration.store().call(&["EVAL", script, "1", "list"]);
+    export(" --replace", false, "left out: key \"list\"");
     migration.write("CONFIG SET maxmemory 1");
     export("/2 --replace", false, "OOM");
     migration.write("CONFIG SET maxmemory 0; REPLICAOF 127.0.0.1 0");
