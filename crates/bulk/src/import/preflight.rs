@@ -86,9 +86,11 @@ async fn compare_configuration(
     info: &Info,
     step: Step,
 ) -> Result<()> {
-    let store = client.describe(&[EVENTS, "maxmemory", "maxmemory-policy"], true).await?;
+    let settings = [EVENTS, "maxmemory", "maxmemory-policy", "redis-mode"];
+    let store = client.describe(&settings, true).await?;
     let store = store.context("the store is older than 0.5.0")?;
-    let [events, maxmemory, policy] = store.settings.first_chunk().context("a short reply")?;
+    let [events, maxmemory, policy, mode] =
+        store.settings.first_chunk().context("a short reply")?;
     let users = Users::read(&store.users)?;
     let lines = or_warn("the source's users", redis.array(&["ACL", "LIST"]).await);
     for line in lines.iter().flatten().filter_map(bulk) {
@@ -106,7 +108,22 @@ async fn compare_configuration(
         ));
     }
     warn(eviction_warning(info, maxmemory, policy));
+    if mode != "standalone" {
+        let stats = redis.info("commandstats").await;
+        warn(or_warn("whether clients probe for a cluster", stats).and_then(probe_warning));
+    }
     Ok(())
+}
+
+/// A client that the source has refused `CLUSTER` would get an answer from the store.
+fn probe_warning(stats: Info) -> Option<String> {
+    // Redis counts subcommands from version 7 on.
+    let names = ["", "|info", "|nodes", "|shards", "|slots"];
+    names.iter().any(|name| stats.get(&format!("cmdstat_cluster{name}")).is_some()).then(|| {
+        "a client probes the source with CLUSTER, and may take the store for a cluster; JuiceFS \
+         then looks for other key names\nhint: set redis-mode = \"standalone\" on all nodes"
+            .to_owned()
+    })
 }
 
 /// Compares a line of the source's `ACL LIST` with the store.

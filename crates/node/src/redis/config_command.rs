@@ -67,6 +67,7 @@ fn immutable_settings(node: &Shared) -> Vec<Setting> {
             &node.local.request_limit().bytes.to_string(),
             ValueType::Memory,
         ),
+        setting("redis-mode", node.local.settings.redis_mode.name(), ValueType::Text),
         setting("replicaof", "", ValueType::Text),
         setting("slaveof", "", ValueType::Text),
         setting("tls-port", &tls_port.to_string(), NUMBER),

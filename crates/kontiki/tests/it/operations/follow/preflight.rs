@@ -16,11 +16,16 @@ fn advised_commands_silence_the_warnings_and_sentinel_refuses_the_cutover() {
         migration.write(
             "CONFIG SET notify-keyspace-events Ex$ maxmemory 1gb maxmemory-policy allkeys-lfu",
         );
+        let is_probed = matches!(reference, Reference::Valkey);
+        if is_probed {
+            WireClient::new(&migration.redis.address).run("CLUSTER INFO");
+        }
         let mut sentinel = WireClient::new(&migration.redis.address);
         sentinel.run("SUBSCRIBE __sentinel__:hello");
         let mut importer = migration.follow();
         let warnings = importer.stderr();
         assert!(warnings.contains("warning: Sentinel monitors"), "{warnings}");
+        assert_eq!(warnings.contains("redis-mode = \"standalone\""), is_probed, "{warnings}");
         let advice: Vec<_> =
             warnings.lines().filter_map(|it| it.split_once("run on the store: ")).collect();
         assert_eq!(advice.len(), 3, "{warnings}");
