@@ -27,6 +27,7 @@ mod live_security;
 mod liveness;
 mod node_addresses;
 mod peer;
+mod refused_certificate;
 mod resolver;
 mod security;
 mod serve;
@@ -48,6 +49,8 @@ pub use peer::{
     ClusterId, Dropped, Local, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerService, PeerStats,
     PeerTransport,
 };
+#[doc(hidden)]
+pub use refused_certificate::log_refused_certificate;
 pub use security::{ClientCertificates, Secret, Security, SecurityError, Tls};
 pub use serve::{Limits, ServeError, serve, serve_node, serve_peers, serve_routes};
 pub use tls_stream::caller_address;

@@ -15,6 +15,7 @@ use tokio_rustls::{Accept, TlsAcceptor};
 
 use crate::caller_certificate::CallerCertificate;
 use crate::connection_limit::ConnectionPermit;
+use crate::refused_certificate::log_refused_certificate;
 
 /// Connection info about a client.
 #[derive(Clone, Debug, Default)]
@@ -92,7 +93,8 @@ impl MaybeTlsStream {
             }
         }
         if let Stream::Handshaking(accept) = &mut self.stream {
-            let stream = ready!(Pin::new(&mut **accept).poll(context))?;
+            let stream = ready!(Pin::new(&mut **accept).poll(context))
+                .inspect_err(|error| log_refused_certificate(error, self.caller.address))?;
             if let Some(chain) = stream.get_ref().1.peer_certificates() {
                 self.caller.certificate.get_or_init(|| CallerCertificate::new(chain));
             }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kontiki_net::log_refused_certificate;
 use kontiki_replica::Port;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -66,7 +67,9 @@ fn accept(
     tokio::spawn(async move {
         let socket = match kind.port {
             Port::Plain => Ok(ClientStream::new(stream)),
-            Port::Tls => tls_handshake(stream, &node, stop).await,
+            Port::Tls => tls_handshake(stream, &node, stop)
+                .await
+                .inspect_err(|error| log_refused_certificate(error, Some(peer))),
         };
         let socket = match socket {
             Ok(socket) if node.control.loading().is_some() => {

@@ -4,6 +4,7 @@ mod aborted_exec;
 mod administration;
 mod apps;
 mod client_caching;
+mod client_certificates;
 mod cluster_clients;
 mod cluster_view;
 mod connection_order;
