@@ -265,9 +265,11 @@ fn rejects_conflicting_client_settings() {
 fn keys_are_documented() {
     let names =
         keys().map(|key| key.name).chain(crate::compat::RENAMED_SETTINGS.map(|(old, _)| old));
+    let sizes = keys().filter(|key| key.placeholder == Some("SIZE"));
     for (file, expected) in [
         ("docs/reference/settings.md", reference_markdown()),
         ("dist/helm/kontiki/settings.txt", names.flat_map(|name| [name, "\n"]).collect()),
+        ("dist/helm/kontiki/size-settings.txt", sizes.flat_map(|key| [key.name, "\n"]).collect()),
     ] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file);
         if std::env::var_os("KONTIKI_REWRITE").is_some() {

@@ -17,9 +17,32 @@
 {{- fail (printf "podLabels cannot set %s, which the chart sets" $key) -}}
 {{- end -}}
 {{- end -}}
+{{- include "kontiki.validateSizes" . -}}
 {{- include "kontiki.validateMemory" . -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kontiki.name" .) -}}
 {{- include "kontiki.validateUpgrade" (dict "root" $ "live" .spec) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* A node rejects Kubernetes' units, such as 2Gi, and fractions. */}}
+{{- define "kontiki.validateSizes" -}}
+{{- $env := include "kontiki.container" . | fromYaml | include "kontiki.env" | fromYaml -}}
+{{- range $key := .Files.Lines "size-settings.txt" -}}
+{{- $size := get $env (printf "KONTIKI_%s" (upper $key | replace "-" "_")) -}}
+{{- if and $size (not (regexMatch "^[0-9]+ *(b|[kmg]b?|[kmgt]ib)?$" (lower $size))) -}}
+{{- fail (printf "settings.%s (%s) is not a size that a node accepts: use a whole number with KiB, MiB, GiB or TiB" $key $size) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* A warning if the pod's limit leaves no room above the node's budget. */}}
+{{- define "kontiki.memoryWarning" -}}
+{{- $env := include "kontiki.container" . | fromYaml | include "kontiki.env" | fromYaml -}}
+{{- $memory := dig "KONTIKI_MEMORY" "512MiB" $env -}}
+{{- $limit := ((.Values.resources).limits).memory | default 0 -}}
+{{- $limitBytes := include "kontiki.quantityBytes" $limit | int64 -}}
+{{- if and $limitBytes (gt (include "kontiki.settingBytes" $memory | mulf 1.5 | int64) $limitBytes) -}}
+WARNING: a node with settings.memory {{ $memory }} can exceed resources.limits.memory ({{ $limit }}), and be killed. Set the limit to twice settings.memory.
 {{- end -}}
 {{- end -}}
 

@@ -11,6 +11,10 @@ but still exists.
 {{- $live := lookup "v1" "Secret" .Release.Namespace $name }}
 {{- $isInRelease := dig "metadata" "annotations" "meta.helm.sh/release-name" "" $live }}
 {{- if or (not $live) $isInRelease }}
+{{- if not $live }}
+# WARNING: these values are random. A tool that renders the chart without a cluster, as Argo CD
+# does, replaces them at every sync, which locks out clients and peers. Set auth.existingSecret.
+{{- end }}
 apiVersion: v1
 kind: Secret
 metadata:

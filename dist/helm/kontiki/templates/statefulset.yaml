@@ -1,5 +1,8 @@
 {{- $name := include "kontiki.name" . }}
 {{- include "kontiki.validate" . }}
+{{- with include "kontiki.memoryWarning" . }}
+# {{ . }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

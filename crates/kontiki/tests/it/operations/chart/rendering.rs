@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{project, succeed};
-use crate::support::{run, temp_dir};
+use crate::support::{kontiki, run, temp_dir};
 
 /// A copy of the chart whose `lookup` calls read `live` instead of an API server.
 struct Chart {
@@ -93,11 +93,13 @@ fn secret_stays_outside_the_release_unless_an_older_chart_owns_it() {
         manifests.split("\n---").find(|it| it.contains("kind: Secret")).map(str::to_owned)
     };
     assert!(secret(&chart).expect("a hook").contains("helm.sh/hook: pre-install,pre-upgrade\n"));
+    assert!(secret(&chart).expect("a hook").contains("Argo CD"));
     chart.live["Secret"] = json!({"data": {"password": "b2xk"}});
     assert_eq!(secret(&chart), None);
     chart.live["Secret"]["metadata"] = json!({"annotations": {"meta.helm.sh/release-name": "db"}});
     let kept = secret(&chart).expect("a Secret");
     assert!(kept.contains(r#"password: "b2xk""#) && !kept.contains("helm.sh/hook"), "{kept}");
+    assert!(!kept.contains("WARNING"), "{kept}");
 }
 
 #[test]
@@ -112,6 +114,26 @@ fn memory_must_fit_the_limit() {
     for sizes in [("1g", "1G"), ("1536 MiB", "1.5Gi"), ("1TiB", "null")] {
         chart.render(&values(sizes)).expect("manifests");
     }
+    for (memory, warns) in [("1GiB", true), ("700MiB", true), ("512MiB", false)] {
+        let manifests = chart.render(&values((memory, "1Gi"))).expect("manifests");
+        assert_eq!(manifests.contains("WARNING: a node with settings.memory"), warns, "{memory}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn chart_and_node_accept_the_same_sizes() {
+    let Some(chart) = Chart::new() else { return };
+    for size in ["2Gi", "64Mi", "1.5GiB", "1T", "1tb", "-1", "64 MiB", "64mb", "1g", "1tib", "99"] {
+        let mut node = Command::new(kontiki());
+        let (_, output) =
+            run(node.args(["config", "--check"]).env("KONTIKI_LOG_KEEP", size)).unwrap();
+        match output.contains("a number of bytes") {
+            true => chart.assert_refused(&format!("settings.log_keep={size}"), "is not a size"),
+            false => drop(chart.render(&format!("settings.log_keep={size}")).expect(size)),
+        }
+    }
+    chart.assert_refused("settings.memory=2Gi", "settings.memory (2Gi) is not a size");
 }
 
 #[test]
