@@ -19,11 +19,14 @@ const OPTIONS_MAX: usize = 9;
 /// Leaves room for a dash and a backslash on a terminal of 80 columns.
 const EXAMPLE_COLUMNS: usize = 76;
 
-const CLUSTER_VERBS: [(&str, &str); 4] = [
-    ("Everyday", "status safe-to-stop cordon uncordon resize remove-node"),
+/// The verbs that a store with `groups = "auto"` needs, and then those that only `--help` lists.
+const ESSENTIAL_VERBS: [(&str, &str); 2] = [
+    ("Everyday", "status slots safe-to-stop cordon uncordon resize remove-node"),
     ("Automatic moves", "pause resume"),
+];
+const MANUAL_VERBS: [(&str, &str); 2] = [
     ("Manual membership", "add-node drain readmit add-replica remove-replica transfer"),
-    ("Manual sharding", "slots query enable-sharding join leave move rebalance"),
+    ("Manual sharding", "query enable-sharding join leave move rebalance"),
 ];
 
 /// Returns the command line's definition, with its help laid out.
@@ -87,15 +90,24 @@ fn fold_examples(text: &str) -> String {
 }
 
 fn group_verbs(cluster: Command) -> Command {
-    let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
-    for (title, verbs) in CLUSTER_VERBS {
-        template += &format!("\n{title}:\n");
-        for verb in verbs.split(' ').filter_map(|name| cluster.find_subcommand(name)) {
-            let about = verb.get_about().map(ToString::to_string).unwrap_or_default();
-            template += &format!("  {:17}{}\n", verb.get_name(), first_sentence(&about));
+    let list = |sections: [(&str, &str); 2]| {
+        let mut text = String::new();
+        for (title, verbs) in sections {
+            text += &format!("{title}:\n");
+            for verb in verbs.split(' ').filter_map(|name| cluster.find_subcommand(name)) {
+                let about = verb.get_about().map(ToString::to_string).unwrap_or_default();
+                text += &format!("  {:17}{}\n", verb.get_name(), first_sentence(&about));
+            }
+            text += "\n";
         }
-    }
-    cluster.help_template(template + "\nEach command takes --addr HOST:PORT or --config FILE.\n")
+        text
+    };
+    let (essential, manual) = (list(ESSENTIAL_VERBS), list(MANUAL_VERBS));
+    let options = "Each command takes --addr HOST:PORT or --config FILE.";
+    cluster
+        .help_template("{about}\n\n{usage-heading} {usage}{after-help}")
+        .after_help(format!("{essential}{options}\n--help lists the commands for manual changes."))
+        .after_long_help(format!("{essential}{manual}{options}"))
 }
 
 fn first_sentence(text: &str) -> &str {
@@ -120,7 +132,14 @@ mod tests {
         for verb in
             command.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help")
         {
-            assert!(short.contains(&format!("  {} ", verb.get_name())), "{verb}: {short}");
+            let (name, is_cluster) = (verb.get_name(), command.get_name() == "cluster");
+            let is_manual = MANUAL_VERBS.iter().any(|it| it.1.split(' ').any(|it| it == name));
+            assert!(long.contains(&format!("  {name} ")), "{verb}: {long}");
+            assert_eq!(
+                short.contains(&format!("  {name} ")),
+                !(is_cluster && is_manual),
+                "{short}"
+            );
             check(verb, too_long);
         }
     }
