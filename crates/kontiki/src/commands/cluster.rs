@@ -47,11 +47,18 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
             health::await_safe_to_stop(&address.connector()?, *node, Duration::from_secs(*wait))
         }
         ClusterCommand::Transfer { group, to, json, address } => {
-            let leader = connect(address)?.transfer(*group, *to).map_err(client_error)?;
+            let client = connect(address)?;
+            let leader = client.transfer(*group, *to).map_err(client_error)?;
             if *json {
                 println!("{}", json!({ "group": group, "leader": leader }));
             } else {
                 println!("group {group} is led by node {leader}");
+            }
+            if client.cluster_status().is_ok_and(|status| status.groups.len() > 1) {
+                eprintln!(
+                    "note: a sharded store balances its leaders, and may undo this within a second\n\
+                     hint: `kontiki cluster cordon --node ID` keeps all leaders off a node"
+                );
             }
             Ok(())
         }
