@@ -36,6 +36,8 @@ use std::process::ExitCode;
 use clap::Parser;
 use kontiki_terminal::progress::print_stderr;
 use kontiki_terminal::{UnknownOutcome, error_chain};
+// Only its features matter; see Cargo.toml.
+use ring_getrandom as _;
 
 use cli::{Cli, Command};
 
