@@ -116,6 +116,7 @@ fn check_command_line(line: &str) -> Result<(), String> {
         let Some((program, rest)) = words.split_first() else { continue };
         let program = program.strip_prefix("./target/release/").unwrap_or(program);
         let program = program.strip_prefix("target/release/").unwrap_or(program);
+        let program = program.strip_prefix("target/debug/").unwrap_or(program);
         if !PROGRAMS.contains(&program) {
             return Err(format!("an unknown program `{program}`"));
         }

@@ -25,6 +25,9 @@ use crate::commands::reload::{Reloader, security};
 use crate::config::{Config, Groups, OFF, Size, unknown_variables};
 use crate::parent::die_with;
 
+pub(super) const DEBUG_BUILD_NOTICE: &str =
+    "this debug build is slow; for measurements and production, build with --release";
+
 pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
     if let Some(parent) = args.parent {
         die_with(parent)?;
@@ -34,6 +37,10 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
     }
     let config = Config::load(args.config.as_deref(), std::env::vars(), &args.settings)?;
     log.start(&config.log_level, config.log_format);
+    // `kontiki up` says it once for all its nodes.
+    if cfg!(debug_assertions) && args.parent.is_none() {
+        tracing::warn!("{DEBUG_BUILD_NOTICE}");
+    }
     unknown_variables(std::env::vars()).iter().for_each(|warning| tracing::warn!("{warning}"));
     let mut settings = settings(&config)?;
     let management = management(&config, &settings)?;

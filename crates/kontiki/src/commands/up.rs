@@ -21,6 +21,7 @@ use kontiki_types::NodeId;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{LogArgs, UpArgs};
+use crate::commands::node::DEBUG_BUILD_NOTICE;
 use crate::commands::reload::Terminals;
 use crate::config::{Config, ConfigArgs, Groups};
 use children::{Children, Event, LocalNode, NodeState};
@@ -38,6 +39,9 @@ const PROBE_BYTES_MAX: u64 = 4096;
 
 pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
     let topology = Topology::resolve(args)?;
+    if cfg!(debug_assertions) {
+        print_stderr(format_args!("note: {DEBUG_BUILD_NOTICE}"));
+    }
     if let Some(note) = topology.explain_node_count(args) {
         print_stderr(format_args!("{note}"));
     }

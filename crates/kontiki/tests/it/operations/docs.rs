@@ -1,8 +1,8 @@
 //! Runs the commands in the README and the tutorial, and checks their documented output.
 //!
 //! The examples are `console` blocks: `$ command`, followed by its output. `...` matches any text,
-//! or any number of lines if it is alone on its line. `cargo run --release --` and
-//! `target/release/kontiki` stand for the binary under test. The cluster uses free ports, which are
+//! or any number of lines if it is alone on its line. `cargo run --` and
+//! `target/debug/kontiki` stand for the binary under test. The cluster uses free ports, which are
 //! substituted for those in the page.
 
 use std::collections::BTreeMap;
@@ -75,9 +75,8 @@ impl Reader {
 
     /// Runs a command, and returns its stdout and stderr.
     fn run(&mut self, command: &str, expected: &str) -> String {
-        let command = command
-            .replace("cargo run --release --", "kontiki")
-            .replace("target/release/kontiki", "kontiki");
+        let command =
+            command.replace("cargo run --", "kontiki").replace("target/debug/kontiki", "kontiki");
         if let Some(arguments) = command.strip_prefix("kontiki up") {
             return self.up(arguments, expected);
         }

@@ -1,4 +1,4 @@
-//! Quick start: `cargo run --release -- up --groups auto`, a key read from all three nodes, Ctrl-C,
+//! Quick start: `cargo run -- up --groups auto`, a key read from all three nodes, Ctrl-C,
 //! and a restart.
 
 use anyhow::{Result, ensure};
