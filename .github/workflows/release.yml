@@ -17,7 +17,7 @@ jobs:
     container: buildpack-deps:jammy
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - name: Install Rust
         shell: bash
         run: |
@@ -27,7 +27,7 @@ jobs:
       - run: cargo xtask dist
       - name: Check that the tag names the version
         run: test "v$(target/dist/kontiki --version | cut -d ' ' -f 2)" = "$GITHUB_REF_NAME"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: packages-${{ matrix.runner }}
           path: target/packages
@@ -39,7 +39,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - name: Check that the image builds and runs
         run: docker build -t kontiki . && docker run --rm kontiki --version
 
@@ -49,7 +49,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           merge-multiple: true
       - run: rm SHA256SUMS && sha256sum -- * > SHA256SUMS

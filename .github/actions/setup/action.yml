@@ -10,7 +10,7 @@ runs:
   using: composite
   steps:
     # The scripts install Redis 8, Valkey, Helm and cargo-deny with it.
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
     - shell: bash
@@ -27,7 +27,7 @@ runs:
         shared-key: ${{ inputs.cache }}
         cache-on-failure: true
     - name: Cache the releases' binaries and the client libraries
-      uses: actions/cache@v4
+      uses: actions/cache@v5
       with:
         path: |
           ~/.cache/kontiki
