@@ -39,8 +39,9 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of a latency run")
     with runner.start(parser, "redis-cli", "redis-benchmark") as run:
         systems = ratio.baselines(run)
-        for name, nodes, groups in [("1-node", 1, 1), ("1-group", 3, 1), ("3-groups", 3, 3)]:
-            systems.append(Kontiki(run, name, "--groups", str(groups), nodes=nodes))
+        shapes = [("1-node", 1, "1"), ("1-group", 3, "auto"), ("3-groups", 3, "3")]
+        for name, nodes, groups in shapes:
+            systems.append(Kontiki(run, name, "--groups", groups, nodes=nodes))
         cluster = RedisCluster(run)
         systems += [ReplicatedRedis(run), cluster, cluster.with_wait(), Etcd(run)]
         run.publish(

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from . import Json, Run, interleave
 from .load import bench_kv, redis_benchmark
-from .systems import Redis, System
+from .systems import Redis, System, cpu_seconds
 
 KEYS = 50_000
 SET = ("SET", "k:__rand_int__", "x" * 128)
@@ -84,10 +84,30 @@ def throughput(run: Run, workload: Workload, system: System) -> float | None:
     return redis_benchmark(system.leader(), clients, requests, "-P", depth, *command, keys=KEYS)
 
 
+class Sample(NamedTuple):
+    rate: float
+    # The CPU time of the busiest server process. In one group, that is the leader.
+    cpu_seconds: float
+
+
+def sample(run: Run, workload: Workload, system: System) -> Sample | None:
+    before = {pid: cpu_seconds(pid) for pid in system.pids()}
+    if (rate := throughput(run, workload, system)) is None:
+        return None
+    return Sample(rate, max(cpu_seconds(pid) - start for pid, start in before.items()))
+
+
 def compare(run: Run, systems: list[System], load: Workload) -> Json:
-    runs = interleave(run.rounds, [load], systems, partial(throughput, run))[load]
-    rates = {system.name: statistics.median(rates) for system, rates in runs.items()}
+    runs = interleave(run.rounds, [load], systems, partial(sample, run))[load]
+    rates = {system.name: statistics.median(it.rate for it in runs[system]) for system in runs}
+    cpu_us = {
+        system.name: statistics.median(it.cpu_seconds for it in samples) * 1e6 / load.requests
+        for system, samples in runs.items()
+        # The other systems run for a fixed time. One client's runs are too short for clock ticks.
+        if system.target != "etcd" and not system.wait and load.clients > 1
+    }
     baseline = max(rates["redis"], rates.get("valkey", 0.0))
     ratios = {name: round(rate / baseline, 3) for name, rate in rates.items()}
     print(load.name, round(baseline), ratios, file=sys.stderr)
-    return {"name": load.name, "baseline": round(baseline), "ratios": ratios}
+    cpu_us = {name: round(micros, 2) for name, micros in cpu_us.items()}
+    return {"name": load.name, "baseline": round(baseline), "ratios": ratios, "cpu_us": cpu_us}

@@ -28,8 +28,8 @@ pub fn table(root: &Path, name: &str) -> Result<String> {
 /// The systems of `ratio-to-redis.py`: their names in the results, and their titles.
 const SYSTEMS: [(&str, &str); 9] = [
     ("1-node", "1 node"),
-    ("1-group", "3 nodes, 1 group"),
-    ("3-groups", "**3 nodes, 3 groups (default)**"),
+    ("1-group", "**3 nodes, 1 group**"),
+    ("3-groups", "3 nodes, 3 groups"),
     ("redis", "Redis"),
     ("valkey", "Valkey"),
     ("redis-replicated", "Redis, 2 replicas"),
@@ -50,6 +50,7 @@ fn ratio_to_redis(results: &Value) -> String {
             (text(&workload["name"]), format_number(&workload["baseline"], 1.0, 0));
         let _ = writeln!(out, "| {name} | {baseline} | {} |", ratios.join(" | "));
     }
+    out += &cpu_times(results);
     let setting = &results["setting"];
     let _ = writeln!(out, "\n| ms at {} ops/s | {header}", format_number(&setting["rate"], 1.0, 0));
     for kind in ["writes", "reads"] {
@@ -70,6 +71,23 @@ fn ratio_to_redis(results: &Value) -> String {
         valkey.unwrap_or_default(),
         format_servers(results),
     )
+}
+
+/// Renders the CPU time per request of each system's busiest process, where it was measured.
+fn cpu_times(results: &Value) -> String {
+    let workloads = results["workloads"].as_array().into_iter().flatten();
+    let workloads: Vec<_> = workloads.filter(|it| it["cpu_us"]["redis"].is_number()).collect();
+    let Some(first) = workloads.first() else { return String::new() };
+    let (systems, titles): (Vec<&str>, Vec<&str>) =
+        SYSTEMS.into_iter().filter(|(system, _)| first["cpu_us"][system].is_number()).unzip();
+    let (titles, rule) = (titles.join(" | "), "---:|".repeat(systems.len()));
+    let mut out = format!("\n| µs of CPU time at the busiest node | {titles} |\n|---|{rule}\n");
+    for workload in workloads {
+        let micros = systems.iter().map(|it| format_number(&workload["cpu_us"][it], 1.0, 1));
+        let micros = micros.collect::<Vec<_>>().join(" | ");
+        let _ = writeln!(out, "| {} | {micros} |", text(&workload["name"]));
+    }
+    out
 }
 
 /// Renders throughput as ratios to the baseline, with a column per system and round-trip time.
