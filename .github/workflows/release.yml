@@ -50,10 +50,13 @@ jobs:
       contents: write
     steps:
       - uses: actions/download-artifact@v7
-        with:
-          merge-multiple: true
-      - run: rm SHA256SUMS && sha256sum -- * > SHA256SUMS
-      - run: gh release create "$GITHUB_REF_NAME" --draft --title "$GITHUB_REF_NAME" -- *
+      # Both builds have a chart. `merge-multiple` would extract them into one file concurrently.
+      - name: Merge the packages
+        run: |
+          mkdir release
+          for dir in packages-*; do cp "$dir"/* release; done
+          cd release && rm SHA256SUMS && sha256sum -- * > SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --draft --title "$GITHUB_REF_NAME" -- release/*
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
