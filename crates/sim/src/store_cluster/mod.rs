@@ -181,7 +181,7 @@ struct Node {
     disturbed_at: Option<Instant>,
     /// Whether its last process ended without a graceful shutdown.
     has_crashed: bool,
-    /// The last time that a snapshot skipped entries of a data group, whose events it was due.
+    /// The last time that a snapshot skipped entries of a data group.
     skipped_at: Option<Instant>,
     /// The groups that it has led since their last snapshot here.
     led_groups: BTreeSet<GroupId>,

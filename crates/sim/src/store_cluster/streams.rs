@@ -94,12 +94,16 @@ impl StoreCluster {
     }
 
     /// Records that a snapshot has skipped entries at `id`. Nodes without a replica get the events of
-    /// an entry from its proposer, so they are affected too if `id` has led the group.
+    /// an entry from its proposer. If `id` has led the group, they see a gap in its messages, as after
+    /// its crash, and a gap does not tell which subscribers it affects.
     pub(super) fn record_skip(&mut self, group: GroupId, id: NodeId) {
-        let has_led = self.nodes.get_mut(&id).is_some_and(|node| node.led_groups.remove(&group));
-        for other in self.node_ids() {
-            if other == id || has_led && !self.has_replica(group, other) {
-                self.nodes.entry(other).and_modify(|node| node.skipped_at = Some(self.now));
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        node.skipped_at = Some(self.now);
+        if node.led_groups.remove(&group) {
+            for other in self.node_ids() {
+                if !self.has_replica(group, other) {
+                    self.nodes.entry(other).and_modify(|node| node.disturbed_at = Some(self.now));
+                }
             }
         }
     }
