@@ -23,6 +23,7 @@ use kontiki_storage::directory::{Directory, DirectoryError, Expected, Format};
 use kontiki_storage::disk::{RealDisk, replace_file};
 use kontiki_types::{ClusterVersion, CollectBTree, Incarnation, NodeId};
 use tokio::sync::oneshot;
+use tonic::Code;
 use tracing::{info, warn};
 
 use crate::backup_notes;
@@ -41,6 +42,9 @@ pub use stale::is_stale;
 
 /// The interval between rounds of polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time for which `--join` waits for a node that was started at the same moment.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time until a waiting node first logs the reason, and the interval after that.
 const FIRST_WARNING_DELAY: Duration = Duration::from_secs(3);
@@ -134,7 +138,19 @@ async fn join(
     addresses: &Addresses,
 ) -> Result<FormatPlan, StartError> {
     let me = local_node_info(settings, addresses, (Incarnation(random()?), settings.level_max));
-    let response = hello(settings, address, (&me, 0)).await.map_err(|status| {
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let response = loop {
+        let response = hello(settings, address, (&me, 0)).await;
+        let is_starting = match &response {
+            Ok(response) => response.phase() != proto::Phase::Member,
+            Err(status) => status.code() == Code::Unavailable,
+        };
+        if !is_starting || Instant::now() >= deadline {
+            break response;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    let response = response.map_err(|status| {
         StartError::Refused(format!(
             "cannot join the cluster at {address}: {}\nhint: --join takes the gRPC address of a \
              running node",

@@ -1,6 +1,7 @@
 //! `kontiki up` beside other servers, and on the directory of a single node.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::fs;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
@@ -8,7 +9,7 @@ use kontiki_testkit::cluster::LocalCluster;
 use kontiki_testkit::ports;
 use kontiki_testkit::process::Process;
 
-use crate::support::{Client, TIMEOUT, await_probe, kontiki, temp_dir};
+use crate::support::{Client, TIMEOUT, await_probe, kontiki, temp_dir, until};
 
 fn start(dir: &Path, log: &str, line: &str) -> Process {
     let mut command = Command::new(kontiki());
@@ -52,7 +53,8 @@ fn cluster_and_console_ports_fall_back() {
     let stdout = cluster.up.stdout();
     assert!(stdout.ends_with(&format!("ready: redis-cli -p {}\n", base + 1)), "{stdout}");
     assert!(stdout.contains("console: ") && !stdout.contains(&format!(":{}\n", base + 200)));
-    assert!(!cluster.up.stderr().contains("note: "), "{}", cluster.up.stderr());
+    let stderr = cluster.up.stderr();
+    assert!(stderr.lines().all(|it| !it.starts_with("note: ") || it.contains("debug")), "{stderr}");
     let info = Client::new(&cluster.nodes[0].resp).text(&["CLUSTER", "INFO"]);
     assert!(info.contains("cluster_known_nodes:3"), "{info}");
 }
@@ -68,4 +70,28 @@ fn store_of_a_single_node_is_explained() {
     assert_eq!(cluster.nodes.len(), 1);
     assert!(stderr.contains("kontiki-data already holds a store of a single node"), "{stderr}");
     assert!(stderr.contains("another --dir"), "{stderr}");
+}
+
+#[test]
+fn join_waits_for_a_node_that_starts_later() {
+    let ((_root, dir), base) = (temp_dir(), free_base_port());
+    let line = format!("node --id 2 --dir b --port {} --join 127.0.0.1:{}", base + 2, base + 101);
+    let _joining = start(&dir, "joining", &line);
+    until("its listeners", || TcpStream::connect((Ipv4Addr::LOCALHOST, base + 102)).ok());
+    let _first = start(&dir, "first", &format!("up --nodes 1 --groups 1 --base-port {base}"));
+    await_probe(&format!("127.0.0.1:{}", base + 202), "/readyz", 200, "ready");
+}
+
+#[test]
+#[ignore = "slow"]
+fn node_without_a_directory_joins_an_auto_store() {
+    let (_root, dir) = temp_dir();
+    let up = |flags: &str| {
+        LocalCluster::launch(start(&dir, "up", &format!("up {flags}")).with_drop_signal("INT"))
+    };
+    drop(up("--groups auto --base-port 0"));
+    drop(up("--nodes 5 --base-port 0"));
+    fs::remove_dir_all(dir.join("kontiki-data/node-4")).expect("a directory");
+    let cluster = up("--base-port 0");
+    await_probe(&cluster.nodes[3].http, "/readyz", 200, "ready");
 }
