@@ -46,9 +46,7 @@ pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
         print_stderr(format_args!("{note}"));
     }
     let mut nodes = plan_nodes(args, 1..=topology.nodes + topology.added)?;
-    let (members, added) = nodes.split_at_mut(topology.nodes as usize);
-    added.iter_mut().for_each(|node| node.join = Some(members[0].grpc));
-    format_directories(args, &topology, members)?;
+    format_directories(args, &topology, &mut nodes)?;
     if args.groups == Some(Groups::Auto) {
         fs::write(args.dir.join(topology::AUTO_FILE), "").context("cannot record --groups auto")?;
     }
@@ -68,8 +66,9 @@ pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
 }
 
 /// Formats the data directories of a new cluster. An existing cluster is left untouched: a node
-/// that lost its directory may have voted, so it is not reformatted (rule "who may vote").
-fn format_directories(args: &UpArgs, topology: &Topology, nodes: &[LocalNode]) -> Result<()> {
+/// that lost its directory may have voted, so it is not reformatted (rule "who may vote"). With
+/// `groups = "auto"`, a node without a directory joins as a new member.
+fn format_directories(args: &UpArgs, topology: &Topology, nodes: &mut [LocalNode]) -> Result<()> {
     fs::create_dir_all(&args.dir)
         .with_context(|| format!("cannot use the directory {}", args.dir.display()))?;
     let formatted: Vec<bool> = nodes
@@ -88,6 +87,10 @@ fn format_directories(args: &UpArgs, topology: &Topology, nodes: &[LocalNode]) -
             topology.replicas,
             topology.groups,
         )?;
+    } else if args.groups == Some(Groups::Auto) || topology::has_auto_groups(&args.dir) {
+        let member = formatted.iter().position(|it| *it).map(|index| nodes[index].grpc);
+        let empty = nodes.iter_mut().zip(&formatted).filter(|(_, formatted)| !**formatted);
+        empty.for_each(|(node, _)| node.join = member);
     } else if let Some(empty) = nodes.iter().zip(&formatted).find(|(_, formatted)| !**formatted) {
         let other = nodes.iter().find(|node| node.id != empty.0.id);
         warn_about_empty_dir(args, empty.0, other.map_or(0, |node| node.grpc));
