@@ -162,8 +162,10 @@ impl LogWriter {
         }
         let disk = self.reserve.directory().display();
         let free = RealDisk.free_space(self.reserve.directory()).unwrap_or_default();
-        let needed =
-            FREE_BYTES_MIN + if self.reserve.is_depleted() { self.reserve.bytes() } else { 0 };
+        let spares = self.log.spares();
+        let needed = FREE_BYTES_MIN
+            + if self.reserve.is_depleted() { self.reserve.bytes() } else { 0 }
+            + if spares.needs_fill() { spares.spare_bytes() } else { 0 };
         match space {
             StorageSpace::Enough => info!(%disk, free, "disk space is available again"),
             StorageSpace::Reserved => warn!(
