@@ -201,7 +201,7 @@ fn lost_majority_advises_recovery_instead_of_readmission() {
 #[test]
 fn warns_of_a_size_that_is_no_majority() {
     let advice = |size| verdict(&Survey { cluster_sizes: [(1, size)].into(), ..healthy(3) }).advice;
-    assert!(advice(1)[0].starts_with("Set `cluster-size = 3` on node 1."));
+    assert!(advice(1)[0].starts_with("Set `cluster-size = 3` on node 1, and restart it."));
     assert!(advice(0).is_empty() && advice(2).is_empty());
 }
 

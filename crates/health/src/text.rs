@@ -124,8 +124,8 @@ pub(crate) fn lost_quorum(group: u32) -> String {
 
 pub(crate) fn outgrown_size(node: u64, size: u64) -> String {
     format!(
-        "Set `cluster-size = {size}` on node {node}. With its current value, it could bootstrap a \
-         second store after losing its disk."
+        "Set `cluster-size = {size}` on node {node}, and restart it. With its current value, it \
+         could bootstrap a second store after losing its disk."
     )
 }
 
