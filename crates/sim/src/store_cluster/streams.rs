@@ -74,7 +74,7 @@ impl StoreCluster {
 
     /// Returns whether a fault since `since` gives a node a reason to disconnect its subscribers.
     pub(crate) fn is_disturbed_since(&self, node: NodeId, since: Instant) -> bool {
-        self.nodes[&node].disturbed_at >= Some(since)
+        self.nodes[&node].disturbed_at.max(self.replacement_noticed_at) >= Some(since)
             || self
                 .nodes
                 .values()
