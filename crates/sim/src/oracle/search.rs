@@ -117,14 +117,27 @@ impl Search<'_> {
     /// Searches again without the values at which the longest order is stuck (tabu search). A wrong value
     /// that only a late read reveals is then revised at once, and not after all orders of the rest.
     fn avoid_dead_ends(&mut self, attempts: &Range<u64>) -> bool {
+        let suspects = self.longest.as_ref().map_or(Vec::new(), |it| it.suspects.clone());
+        // Of the values that a stuck operation reads, some may be right.
+        let singles = suspects.chunks(1).filter(|_| suspects.len() > 1);
+        std::iter::once(&suspects[..])
+            .chain(singles)
+            .any(|banned| self.run_without(banned, attempts))
+    }
+
+    /// Bans these values, and those of each deeper dead end.
+    fn run_without(&mut self, banned: &[RowValue], attempts: &Range<u64>) -> bool {
         // A banned value may be right at another time, so states that are refuted here may be viable.
         let visited = self.visited.clone();
-        let mut depth = 0;
-        while let Some(longest) = self.longest.as_ref().filter(|it| it.order.len() > depth) {
-            depth = longest.order.len();
-            self.tabu.extend(&longest.suspects);
+        self.tabu.extend(banned);
+        loop {
+            let depth = self.longest.as_ref().map_or(0, |it| it.order.len());
             if self.run(attempts.clone()) {
                 return true;
+            }
+            match self.longest.as_ref().filter(|it| it.order.len() > depth) {
+                Some(deeper) => self.tabu.extend(&deeper.suspects),
+                None => break,
             }
         }
         (self.visited, self.tabu) = (visited, BTreeSet::new());
@@ -292,6 +305,12 @@ impl DeadEnd {
         for (id, expected) in &self.mismatches {
             let _ =
                 write!(text, "\n  {}\n    the model returns {expected}", history.operations[*id]);
+        }
+        // On real processes, this is the only record of the episode.
+        let is_listed =
+            |id: &usize| self.order.contains(id) || self.mismatches.iter().any(|it| it.0 == *id);
+        for id in (0..history.operations.len()).filter(|id| !is_listed(id)) {
+            let _ = write!(text, "\n  later: {}", history.operations[id]);
         }
         text
     }
