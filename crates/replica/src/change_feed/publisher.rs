@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_kv::{ChangedKeys, TxnId};
+use kontiki_shard::GroupRef;
 use kontiki_types::{CollectBTree, GroupId, Index, Instant, NodeId};
 
 use super::FEED_TIMEOUT;
@@ -15,6 +16,16 @@ const REPORT_BYTES_MAX: usize = 1 << 20;
 struct Subscription {
     groups: BTreeSet<GroupId>,
     expires_at: Instant,
+    takes_generations: bool,
+}
+
+impl Subscription {
+    fn message(&self, generation: u64, report: ChangeReport) -> FeedMessage {
+        match self.takes_generations {
+            true => FeedMessage::GenerationReport(generation, report),
+            false => FeedMessage::Report(report),
+        }
+    }
 }
 
 /// The peers' subscriptions to the local replicas.
@@ -23,7 +34,7 @@ pub(crate) struct Publisher {
     subscriptions: BTreeMap<NodeId, Subscription>,
     /// For each group, the latest range of entries that is known to have changed no key. The next
     /// report includes it, so entries without changes need no report of their own.
-    unchanged: BTreeMap<GroupId, (Index, Index)>,
+    unchanged: BTreeMap<GroupRef, (Index, Index)>,
 }
 
 impl Publisher {
@@ -32,29 +43,48 @@ impl Publisher {
     }
 
     /// Starts or renews a peer's subscription.
-    pub(crate) fn subscribe(&mut self, peer: NodeId, groups: &[GroupId], now: Instant) {
-        let groups = groups.iter().copied().collect_btree();
-        self.subscriptions.insert(peer, Subscription { groups, expires_at: now + FEED_TIMEOUT });
+    pub(crate) fn subscribe(
+        &mut self,
+        peer: NodeId,
+        groups: &[GroupId],
+        takes_generations: bool,
+        now: Instant,
+    ) {
+        let (groups, expires_at) = (groups.iter().copied().collect_btree(), now + FEED_TIMEOUT);
+        self.subscriptions.insert(peer, Subscription { groups, expires_at, takes_generations });
     }
 
     pub(crate) fn expire(&mut self, now: Instant) {
         self.subscriptions.retain(|_, subscription| subscription.expires_at > now);
+        if self.subscriptions.is_empty() {
+            self.unchanged.clear();
+        }
     }
 
-    /// Returns a report without keys, which shows how far a replica has applied its log.
-    pub(crate) fn heartbeat(&mut self, group: GroupId, applied: Index) -> ChangeReport {
+    /// Sends a subscriber a report without keys, which shows how far a replica has applied its log.
+    pub(crate) fn heartbeat(
+        &mut self,
+        peer: NodeId,
+        group: GroupRef,
+        applied: Index,
+        frames: &mut Frames,
+    ) {
+        let Some(subscription) = self.subscriptions.get(&peer) else { return };
         let range = self.unchanged.entry(group).or_default();
         if range.1 < applied {
             // A snapshot, or entries whose keys were not collected.
             *range = (applied, applied);
         }
-        ChangeReport { group, after: range.0, upto: range.1, keys: Some(Vec::new()), txn: None }
+        let (after, upto) = *range;
+        let report =
+            ChangeReport { group: group.id, after, upto, keys: Some(Vec::new()), txn: None };
+        frames.to(peer).feed(&subscription.message(group.joined, report));
     }
 
     /// Reports the changes of the entries after `after`, up to `upto`, to the group's subscribers.
     pub(crate) fn publish(
         &mut self,
-        group: GroupId,
+        group: GroupRef,
         (mut after, upto): (Index, Index),
         (txn, changed): (Option<TxnId>, ChangedKeys),
         frames: &mut Frames,
@@ -70,10 +100,10 @@ impl Publisher {
         *range = (upto, upto);
         let fits = changed.keys.iter().map(|(_, key)| key.len()).sum::<usize>() <= REPORT_BYTES_MAX;
         let (keys, txn) = ((!changed.all && fits).then_some(changed.keys), txn.filter(|_| fits));
-        let report = FeedMessage::Report(ChangeReport { group, after, upto, keys, txn });
+        let report = ChangeReport { group: group.id, after, upto, keys, txn };
         for (&peer, subscription) in &self.subscriptions {
-            if subscription.groups.contains(&group) {
-                frames.to(peer).feed(&report);
+            if subscription.groups.contains(&group.id) {
+                frames.to(peer).feed(&subscription.message(group.joined, report.clone()));
             }
         }
     }

@@ -35,6 +35,8 @@ pub struct FeedOutput {
 
 #[derive(Debug)]
 struct LiveFeed {
+    /// The generation of the group, unless only older releases have reported.
+    generation: Option<u64>,
     /// The last entry whose changes have been output.
     received: Index,
     expires_at: Instant,
@@ -93,16 +95,25 @@ impl Subscriber {
         self.groups.iter().copied().collect()
     }
 
-    pub(crate) fn on_report(&mut self, report: ChangeReport, now: Instant) {
+    pub(crate) fn on_report(
+        &mut self,
+        generation: Option<u64>,
+        report: ChangeReport,
+        now: Instant,
+    ) {
         let ChangeReport { group, after, upto, keys, txn } = report;
         let expires_at = now + FEED_TIMEOUT;
-        let Some(feed) = self.live.get_mut(&group) else {
+        // The indexes of another generation belong to another log.
+        let Some(feed) = self.live.get_mut(&group).filter(|it| generation <= it.generation) else {
             if self.groups.contains(&group) {
-                self.live.insert(group, LiveFeed { received: upto, expires_at });
+                self.live.insert(group, LiveFeed { generation, received: upto, expires_at });
                 self.output.live = Some(self.live_groups().collect_btree());
             }
             return;
         };
+        if generation.is_some() && generation < feed.generation {
+            return;
+        }
         feed.expires_at = expires_at;
         if upto <= feed.received {
             return;

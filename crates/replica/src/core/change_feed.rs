@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use kontiki_kv::{ChangedKeys, TxnId};
 use kontiki_session::types::FIRST_GROUP;
+use kontiki_shard::GroupRef;
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, NodeId};
 
 use super::Core;
 use crate::change_feed::FeedOutput;
 use crate::peer::FeedMessage;
+use crate::placement::generation_of;
 
 // The gateway.
 impl Core {
@@ -57,7 +59,10 @@ impl Core {
     pub(super) fn on_feed_message(&mut self, from: NodeId, message: FeedMessage) {
         match message {
             FeedMessage::Subscribe(groups) => self.on_subscribe(from, &groups),
-            FeedMessage::Report(report) => self.feed_subscriber.on_report(report, self.now),
+            FeedMessage::Report(report) => self.feed_subscriber.on_report(None, report, self.now),
+            FeedMessage::GenerationReport(generation, report) => {
+                self.feed_subscriber.on_report(Some(generation), report, self.now);
+            }
         }
     }
 }
@@ -79,17 +84,21 @@ impl Core {
         txn: Option<TxnId>,
         changed: ChangedKeys,
     ) {
+        let Some(replica) = self.replicas.get(group) else { return };
+        let group = GroupRef { id: group, joined: generation_of(replica.member().replica) };
         self.feed_publisher.publish(group, (after, upto), (txn, changed), &mut self.frames);
     }
 
     fn on_subscribe(&mut self, from: NodeId, groups: &[GroupId]) {
-        self.feed_publisher.subscribe(from, groups, self.now);
+        let takes_generations = self.nodes.has_promised(from, ClusterVersion::SIXTH);
+        self.feed_publisher.subscribe(from, groups, takes_generations, self.now);
         for &group in groups {
             // A replica that is cut off from its leader must not keep a feed alive.
             let replica = self.replicas.get(group).filter(|replica| replica.leader().is_some());
             if let Some(replica) = replica.filter(|_| self.replicas.serves(group)) {
-                let report = self.feed_publisher.heartbeat(group, replica.applied_index());
-                self.frames.to(from).feed(&FeedMessage::Report(report));
+                let group = GroupRef { id: group, joined: generation_of(replica.member().replica) };
+                let applied = replica.applied_index();
+                self.feed_publisher.heartbeat(from, group, applied, &mut self.frames);
             }
         }
     }

@@ -13,6 +13,9 @@ pub(crate) enum FeedMessage {
     /// A request for the reports of these groups, which replaces the sender's previous one.
     Subscribe(Vec<GroupId>),
     Report(ChangeReport),
+    /// A report with the generation of its group, since a group that joins again starts a new log. Only
+    /// for nodes that support cluster version 6.
+    GenerationReport(u64, ChangeReport),
 }
 
 /// The keys that the entries after `after`, up to `upto`, have changed.
@@ -30,6 +33,7 @@ pub(crate) struct ChangeReport {
 tagged!(FeedMessage, "change feed message", {
     0 => Subscribe { 0: groups }
     1 => Report { 0: report }
+    2 => GenerationReport { 0: generation, 1: report }
 });
 fields!(ChangeReport { group, after, upto, keys, txn });
 

@@ -2,6 +2,8 @@
 //! node.
 
 use std::collections::BTreeSet;
+use std::thread;
+use std::time::Duration;
 
 use crate::support::{Cluster, WireClient, temp_dir};
 
@@ -101,6 +103,30 @@ fn groups_without_a_local_replica_are_cached_and_invalidated() {
     (1..5).for_each(|node| cluster.freeze(node));
     (0..2).for_each(|_| await_invalidation(&mut listener, ""));
     (1..5).for_each(|node| cluster.thaw(node));
+}
+
+/// The new group's log starts again at lower indexes.
+#[test]
+#[ignore = "slow"]
+fn group_that_joins_again_still_invalidates() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(4, &dir.join("data"), &dir, 2);
+    let mut writer = cluster.client(0);
+    let slot = writer.text(&["CLUSTER", "KEYSLOT", "key"]);
+    let mut listener = connect_tracking(&cluster.nodes[3].resp);
+    for writes in [300, 5] {
+        cluster.cluster(0, &["join", "--group", "9", "--nodes", "1,2,3"]);
+        // The feed must start before the group's first change.
+        thread::sleep(Duration::from_secs(1));
+        cluster.cluster(0, &["move", "--slots", &slot, "--to", "9"]);
+        for _ in 0..writes {
+            run_skipping_pushes(&mut listener, "GET key");
+            writer.text(&["INCR", "key"]);
+            let message = listener.receive();
+            assert!(message[0].starts_with('>'), "{message:?}");
+        }
+        cluster.cluster(0, &["leave", "--group", "9"]);
+    }
 }
 
 #[test]
