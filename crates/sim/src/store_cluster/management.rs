@@ -119,9 +119,6 @@ impl StoreCluster {
     }
 
     pub(crate) fn replace_disk(&mut self, id: NodeId, image: Option<DiskImage>) {
-        // Peers accept another incarnation once the known one has been silent for this long.
-        const LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
-        self.replacement_noticed_at = Some(self.now + LIVENESS_TIMEOUT);
         self.wipe(id);
         self.managed.insert(id, Managed::default());
         if let Some((image, node)) = image.zip(self.nodes.get_mut(&id)) {

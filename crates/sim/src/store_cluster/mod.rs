@@ -263,8 +263,6 @@ pub struct StoreCluster {
     slow_jobs_end: Instant,
     /// The last time that a node stopped without a graceful shutdown.
     last_crash: Option<Instant>,
-    /// The time until which peers may ignore a node whose disk was replaced, and so miss its restart.
-    replacement_noticed_at: Option<Instant>,
     /// The replicas that a test has deleted on purpose.
     deleted: Vec<(GroupId, Member)>,
     exited: Vec<(NodeId, String)>,
@@ -383,7 +381,6 @@ impl StoreCluster {
             job_times,
             slow_jobs_end: Instant(0),
             last_crash: None,
-            replacement_noticed_at: None,
             deleted: Vec::new(),
             exited: Vec::new(),
             completed_changes: Vec::new(),

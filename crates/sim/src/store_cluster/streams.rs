@@ -74,7 +74,7 @@ impl StoreCluster {
 
     /// Returns whether a fault since `since` gives a node a reason to disconnect its subscribers.
     pub(crate) fn is_disturbed_since(&self, node: NodeId, since: Instant) -> bool {
-        self.nodes[&node].disturbed_at.max(self.replacement_noticed_at) >= Some(since)
+        self.nodes[&node].disturbed_at >= Some(since)
             || self
                 .nodes
                 .values()
@@ -88,9 +88,12 @@ impl StoreCluster {
     }
 
     /// Returns the time within which a node notices lost messages: gossip reveals the last ones.
-    /// Gossip may wait behind a large message, whose lost fragment is resent after a second.
+    ///
+    /// It first waits for a peer's silence to last `LIVENESS_TIMEOUT`, if that peer was removed or has
+    /// another disk. Gossip that waits for the retransmission of a fragment takes less.
     pub(crate) fn gap_detection_time(&self) -> Duration {
-        2 * self.config.group.info_interval + Duration::from_secs(1)
+        const LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
+        2 * self.config.group.info_interval + LIVENESS_TIMEOUT
     }
 
     /// Records that a snapshot has skipped entries at `id`. Nodes without a replica get the events of
