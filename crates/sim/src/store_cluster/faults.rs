@@ -261,6 +261,11 @@ impl StoreCluster {
 
     /// Shrinks a node's disk, as if another program had taken all but `bytes` of its free space.
     pub(crate) fn set_free_space(&mut self, node: NodeId, bytes: u64) {
+        // A real node holds a reserve for its uncommitted changes, which a simulated one does not.
+        self.with_node(node, |node| {
+            node.stage.commit_all();
+            node.log.charge_states(|| node.stage.stage.engine().stored_bytes());
+        });
         self.disk(node).set_capacity(self.disk(node).usage().0 + bytes);
     }
 
