@@ -20,10 +20,13 @@ use kontiki_replica::{Core, NodeInfo};
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::{Crash, SimDisk};
 use kontiki_storage::engine::MemoryEngine;
-use kontiki_types::{CollectBTree, Incarnation, NodeId};
+use kontiki_types::{CollectBTree, Incarnation, Instant, NodeId};
 
 use super::{StoreCluster, StoreConfig, startup};
 use crate::invariants::{Checked, Violation};
+
+/// The interval at which a node calls the configured nodes that it does not know.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node's state for automatic membership.
 #[derive(Default)]
@@ -37,6 +40,8 @@ pub(super) struct Managed {
     pub(super) is_old_copy: bool,
     /// The discovery of a node that runs without a usable directory.
     discovery: Option<Discovery>,
+    /// The next time at which it calls the configured nodes that it does not know.
+    search_at: Instant,
 }
 
 /// The nodes' common settings for automatic moves.
@@ -208,9 +213,9 @@ impl StoreCluster {
     pub(crate) fn run_management_tasks(&mut self) -> Checked {
         self.waiting_nodes().into_iter().try_for_each(|id| self.discover(id))?;
         let running = self.running();
-        for (&from, &to) in running.iter().flat_map(|from| running.iter().map(move |to| (from, to)))
-        {
-            self.dial(from, to);
+        for &from in &running {
+            let searched = self.nodes_to_search(from);
+            running.iter().for_each(|&to| self.dial(from, to, to.0 <= searched));
         }
         Ok(())
     }
@@ -249,12 +254,24 @@ impl StoreCluster {
         self.check(started);
     }
 
-    fn dial(&mut self, from: NodeId, to: NodeId) {
+    /// Returns a node's `cluster-size` if its search is due, and otherwise 0.
+    fn nodes_to_search(&mut self, id: NodeId) -> u64 {
+        match self.managed.get_mut(&id).filter(|it| it.search_at <= self.now) {
+            Some(managed) => {
+                managed.search_at = self.now + SEARCH_INTERVAL;
+                managed.cluster_size
+            }
+            None => 0,
+        }
+    }
+
+    fn dial(&mut self, from: NodeId, to: NodeId, is_searched: bool) {
         let Some((caller, callee)) = self.core(from).zip(self.core(to)) else { return };
-        if from == to || caller.node(to).is_none() {
+        let is_known = caller.node(to).is_some();
+        if from == to || !is_known && !is_searched {
             return;
         }
-        if callee.roster().removed().any(|it| it == (from, caller.me().incarnation)) {
+        if is_known && callee.roster().removed().any(|it| it == (from, caller.me().incarnation)) {
             self.input(from, Input::Peer(PeerEvent::RemovedBy(to, String::new())));
         } else if !self.is_connected(from, to) {
             let (caller, callee) = (caller.me().clone(), callee.me().clone());
