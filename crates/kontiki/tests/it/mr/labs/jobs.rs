@@ -243,6 +243,10 @@ async fn drive(
         schedule: kontiki_schedule::Config::default(),
         security: Security::default(),
     })?;
+    if name == "long-map" {
+        // It tests the lease. By default, a map without progress would also get a backup attempt.
+        coordinator.set_backup_after(Duration::from_secs(600)).await;
+    }
     let url = format!("http://{}", coordinator.address());
     fs::write(address.with_extension("new"), &url)?;
     fs::rename(address.with_extension("new"), address)?;
