@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use kontiki_session::types::FIRST_GROUP;
 use kontiki_shard::balance::{self, BatchLimits, Loads, Placements, Skew, Suitability};
 use kontiki_shard::{Configuration, Op, SlotSet};
-use kontiki_types::{CollectBTree, GroupId, NodeId, Slot};
+use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId, Slot};
 
 use super::automation::{Automation, Cause, SlotPlan, auto_group_count};
 use super::planner::{Draft, Planner, SHARDED_REPLICAS, are_same_nodes};
@@ -212,10 +212,16 @@ impl Planner {
             && self.seen.groups.get(&group).is_some_and(|it| are_same_nodes(&it.nodes, nodes))
     }
 
-    /// Returns whether a store under `auto` has no controller yet that it depends on.
+    /// Returns whether a store under `auto` has no controller yet that it depends on. It does once
+    /// an initial voter has lost its disk, since another loss would leave the store unsharded for good.
     #[doc(hidden)]
     pub fn is_controller_forming(&self) -> bool {
-        self.roster.has_auto_groups() && self.roster.group() == Some(FIRST_GROUP)
+        let is_replaced = |&(id, incarnation): &(NodeId, Incarnation)| {
+            self.nodes.iter().any(|(info, _)| info.id == id && info.incarnation != incarnation)
+        };
+        self.roster.has_auto_groups()
+            && self.roster.group() == Some(FIRST_GROUP)
+            && !self.roster.automation.controller.iter().any(is_replaced)
     }
 
     /// Returns the new groups of a store under `auto` that are not fully replicated. They have no

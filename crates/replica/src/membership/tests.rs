@@ -153,3 +153,14 @@ fn restarts_do_not_make_a_copy_current() {
     // A witness that has been down for all the recorded starts proves nothing.
     assert!(!restarted(100).excludes(1, 0xa));
 }
+
+#[test]
+fn forming_controller_counts_once_an_initial_voter_has_lost_its_disk() {
+    let mut view = View::new(4, Some(3));
+    view.roster.automation.groups = Some(AutoGroups { replicas: 3, was_sharded: false });
+    for (incarnation, is_forming) in [(0, true), (7, false)] {
+        view.roster.automation.controller =
+            vec![(NodeId(1), Incarnation(0)), (NodeId(2), Incarnation(incarnation))];
+        assert_eq!(view.planner().is_controller_forming(), is_forming);
+    }
+}
