@@ -81,6 +81,14 @@ impl Core {
         }
     }
 
+    /// Reports at once if a led group has no report yet. Only its leader knows the cost of its log.
+    pub(super) fn report_new_leaderships(&mut self) {
+        let reports = self.capacity.groups.get(&self.nodes.id());
+        if self.replicas.led().any(|(id, _)| reports.is_none_or(|it| !it.contains_key(&id))) {
+            self.report_groups();
+        }
+    }
+
     pub(super) fn on_group_reports(
         &mut self,
         from: NodeId,

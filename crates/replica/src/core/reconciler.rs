@@ -116,6 +116,7 @@ impl Core {
         if self.reconciler_deadline() > self.now {
             return;
         }
+        self.report_new_leaderships();
         let (mut planner, mut pass) = (self.planner(), Pass::default());
         self.reconciler.led.retain(|group, _| self.replicas.leads(*group));
         if self.replicas.leads(planner.metadata_group()) {
