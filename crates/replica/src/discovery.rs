@@ -91,12 +91,16 @@ pub struct Discovery {
     previous: Option<Round>,
     is_stale: bool,
     is_available: bool,
+    /// The nodes that have answered as members. One that is not configured drops out of the rounds
+    /// when it stops, but its cluster still exists.
+    members: BTreeSet<NodeId>,
 }
 
 impl Discovery {
     /// Starts discovery for a node whose incarnation is already durable.
     pub fn new(id: NodeId, incarnation: Incarnation, layout: InitialLayout) -> Self {
-        Self { id, incarnation, layout, previous: None, is_stale: false, is_available: false }
+        let (previous, members) = (None, BTreeSet::new());
+        Self { id, incarnation, layout, previous, is_stale: false, is_available: false, members }
     }
 
     /// Records that the node's directory is a stale copy, which joining will replace.
@@ -118,6 +122,8 @@ impl Discovery {
             Some(PeerStatus::Empty { incarnation, .. }) if incarnation == self.incarnation => {}
             Some(_) => return self.id_is_taken(),
         }
+        let members = round.iter().filter(|(_, it)| matches!(it, PeerStatus::Member { .. }));
+        self.members.extend(members.map(|(id, _)| *id));
         match self.join_step(&round) {
             Some(step) if !self.is_stale || self.is_available => return step,
             _ if self.is_stale => {
@@ -180,6 +186,9 @@ impl Discovery {
         let missing = unreachable(round);
         if !missing.is_empty() {
             return Some(format!("cannot reach {}", missing.join(", ")));
+        }
+        if let Some(id) = self.members.iter().find(|id| !round.contains_key(id)) {
+            return Some(format!("node {id} has answered as a member of an existing cluster"));
         }
         round.iter().find_map(|(id, status)| {
             let PeerStatus::Empty { layout, .. } = status else { return None };
@@ -251,6 +260,15 @@ mod tests {
         );
         let other = PeerStatus::Empty { incarnation: Incarnation(3), layout: layout(2) };
         assert!(last_step(&vec![[empty(2), other]; 2]).contains("different number of groups"));
+    }
+
+    #[test]
+    fn unconfigured_member_prevents_a_bootstrap_even_after_it_stops() {
+        let alone = InitialLayout { nodes: [NodeId(1)].into(), ..layout(1) };
+        let mut discovery = Discovery::new(NodeId(1), Incarnation(1), alone);
+        discovery.step([(NodeId(2), member(7, Registration::Alive))].into());
+        let step = format!("{:?}", discovery.step(Round::new()));
+        assert!(step.contains("node 2 has answered as a member"), "{step}");
     }
 
     #[test]
