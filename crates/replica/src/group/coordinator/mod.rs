@@ -267,12 +267,12 @@ impl Coordinator {
 impl Group {
     /// Starts the batches that are ready to run.
     pub(super) fn begin_batches(&mut self, node: &mut Node<'_>) {
-        // Replicas validate an execution's reads, but not the cluster version that it has assumed. A
-        // restarted node can be elected before it has replayed an upgrade, and a follower can apply
-        // one before its leader.
-        let may_lag = self.applied.term < self.term || self.applied.index < self.upgrade_index;
-        if self.cluster_version < ClusterVersion::NEWEST
-            && may_lag
+        // Replicas validate an execution's reads, but not the cluster version and the log time that it
+        // has assumed. A restarted node can be elected before it has replayed an upgrade or a clock
+        // jump, and a follower can apply an upgrade before its leader.
+        let is_upgrading = self.cluster_version < ClusterVersion::NEWEST
+            && self.applied.index < self.upgrade_index;
+        if (self.applied.term < self.term || is_upgrading)
             && !ServerBug::ScriptAtOldVersion.is_injected()
         {
             return;
