@@ -216,7 +216,7 @@ impl Writer {
 }
 
 /// Names the key that has probably ended a pipeline. A server closes the connection at an argument above
-/// its limit, which it may have refused to tell.
+/// its limit, which it may have refused to tell. A network error looks the same.
 fn blame_size(error: anyhow::Error, database: u64, commands: &[Command]) -> anyhow::Error {
     let size = |command: &Command| command.iter().map(Bytes::len).max().unwrap_or(0);
     // A pipeline ends with its first command of this size.
@@ -225,8 +225,8 @@ fn blame_size(error: anyhow::Error, database: u64, commands: &[Command]) -> anyh
     };
     let (key, bytes) = (describe_key(database, &command[1]), size(command));
     error.context(format!(
-        "cannot write {key}\nhint: the server's proto-max-bulk-len and client-query-buffer-limit \
-         must exceed its {bytes} bytes"
+        "cannot write {key}\nhint: if the server is reachable, check that its proto-max-bulk-len and \
+         client-query-buffer-limit exceed {bytes} bytes"
     ))
 }
 
