@@ -11,11 +11,16 @@ use crate::support::{Cluster, await_probe, kontiki, run, temp_dir, until};
 /// The indexes of nodes 4 and 5. Group 1 starts on nodes 1 to 3.
 const WITHOUT_GROUP_1: [usize; 2] = [3, 4];
 
-/// Runs a `kontiki cluster` command that must fail, and returns its output.
-fn refusal(cluster: &Cluster, via: usize, line: &str) -> String {
+/// Runs a `kontiki cluster` command, and returns its success and both output streams.
+fn attempt(cluster: &Cluster, via: usize, line: &str) -> (bool, String) {
     let mut command = Command::new(kontiki());
     command.arg("cluster").args(line.split(' ')).args(["--addr", &cluster.nodes[via].grpc]);
-    let (success, output) = run(&mut command).expect("run kontiki");
+    run(&mut command).expect("run kontiki")
+}
+
+/// Runs a `kontiki cluster` command that must fail, and returns its output.
+fn refusal(cluster: &Cluster, via: usize, line: &str) -> String {
+    let (success, output) = attempt(cluster, via, line);
     assert!(!success, "{line}: {output}");
     output
 }
@@ -53,6 +58,8 @@ fn check_changes_are_forwarded(cluster: &Cluster, via: usize) {
         let output = cluster.cluster(via, &["transfer", "--group", "1", "--to", to]);
         assert_eq!(output, format!("group 1 is led by node {to}\n"));
     }
+    let (success, output) = attempt(cluster, via, "transfer --group 1 --to 1");
+    assert!(success && output.contains("may undo this") && output.contains("cordon"), "{output}");
     for (line, expected) in [
         ("transfer --group 1 --to 5", "no voting replica"),
         ("transfer --group 9 --to 1", "there is no group 9"),
