@@ -77,8 +77,6 @@ impl Scenario {
             ToldBeforeDurable | GrantForgotten | WorkerLeaseIgnored => {
                 Self::named("mr-moments", mapreduce_cluster::moments)
             }
-            DigestIgnored => Self::named("mr-random", mapreduce_cluster::random),
-            ForgottenJobDeleted => Self::named("mr-short-jobs", mapreduce_cluster::short_jobs),
             AnyErrorIsDamage => Self::named("unreadable-file", files::one_is_refused),
             LevelIgnored => Self::named("upgrade", |seed| Upgrade { shards: 0 }.run(seed)),
             PairReordered => Self::named("request-chains", chains::keeps_its_order),
@@ -97,10 +95,14 @@ impl Scenario {
         }
     }
 
-    /// Returns the scenario for a bug of the whole server.
+    /// Returns the scenario for a [`ServerBug`].
     pub fn of_server(bug: ServerBug) -> Self {
         match bug {
             ServerBug::ProbeWithoutReadRound => Self::of_handovers(),
+            ServerBug::DigestIgnored => Self::named("mr-random", mapreduce_cluster::random),
+            ServerBug::ForgottenJobDeleted => {
+                Self::named("mr-short-jobs", mapreduce_cluster::short_jobs)
+            }
             ServerBug::BarrierLapseUnnoticed => swarm_with!(is_sharded),
             ServerBug::ReplicaDeletesItself | ServerBug::ScriptAtOldVersion => {
                 Self::named("operations-churn", operations::churn::run)
@@ -142,7 +144,7 @@ pub fn search_handover(bug: HandoverBug, from: u64, bound: u64) -> Option<Found>
     search_with(|| HandoverBug::inject(Some(bug)), from, bound, Scenario::of_handovers().lab.run)
 }
 
-/// Like [`search`], for a bug of the whole server.
+/// Like [`search`], for a [`ServerBug`].
 #[doc(hidden)]
 pub fn search_server(bug: ServerBug, from: u64, bound: u64) -> Option<Found> {
     search_with(|| ServerBug::inject(Some(bug)), from, bound, Scenario::of_server(bug).lab.run)

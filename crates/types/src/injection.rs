@@ -43,6 +43,7 @@ macro_rules! injected_bugs {
     };
 }
 
+// The enum is released and exhaustive, so new bugs go into `ServerBug`.
 injected_bugs! {
     VoteBeforeSync "vote-before-sync"
         "A vote is granted before it is durable.";
@@ -142,10 +143,6 @@ injected_bugs! {
         "A restarted MapReduce coordinator forgets its grants.";
     WorkerLeaseIgnored "worker-lease-ignored"
         "A worker's grant is revoked when a heartbeat is late, before its lease expires.";
-    DigestIgnored "digest-ignored"
-        "Reducers mix two different outputs of one map task.";
-    ForgottenJobDeleted "forgotten-job-deleted"
-        "A MapReduce driver deletes the output of a job that its coordinator no longer knows.";
     RecordsLeftBehind "records-left-behind"
         "Completion records are not migrated with their slot.";
     TagsForgotten "stale-activate"

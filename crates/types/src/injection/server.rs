@@ -1,10 +1,11 @@
-//! Injected bugs of the whole server. Released servers have had most of them.
+//! Injected bugs of the whole server and of MapReduce. Released servers have had most of them.
 
 use core::sync::atomic::{AtomicU8, Ordering};
 
 use super::PLANTABLE;
 
-/// A bug that shows only with slow background jobs, or to a subscriber, a cache, a backup or a poller.
+/// A bug that shows only with slow background jobs, to a subscriber, a cache, a backup or a poller, or in
+/// a MapReduce job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(hidden)]
@@ -21,6 +22,10 @@ pub enum ServerBug {
     ScriptAtOldVersion,
     /// A leader answers a write without effect from its own state, without a read round.
     ProbeWithoutReadRound,
+    /// Reducers mix two different outputs of one map task.
+    DigestIgnored,
+    /// A MapReduce driver deletes the output of a job that its coordinator no longer knows.
+    ForgottenJobDeleted,
 }
 
 const NONE: u8 = u8::MAX;
@@ -36,6 +41,8 @@ impl ServerBug {
         Self::SubscriberSkipped,
         Self::ScriptAtOldVersion,
         Self::ProbeWithoutReadRound,
+        Self::DigestIgnored,
+        Self::ForgottenJobDeleted,
     ];
 
     /// Returns the name on the command line.
@@ -47,6 +54,8 @@ impl ServerBug {
             Self::SubscriberSkipped => "subscriber-skipped",
             Self::ScriptAtOldVersion => "script-at-old-version",
             Self::ProbeWithoutReadRound => "probe-without-read-round",
+            Self::DigestIgnored => "digest-ignored",
+            Self::ForgottenJobDeleted => "forgotten-job-deleted",
         }
     }
 
