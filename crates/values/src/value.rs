@@ -464,10 +464,6 @@ impl Value {
         let Some(unshared) = Arc::get_mut(&mut collection) else {
             return unpaged(Self::Held(collection));
         };
-        let mut known = known;
-        if injected(InjectedBug::DeathForRename) {
-            unshared.each_tree(&mut |tree| known = tree.location().map(|(_, at)| at).or(known));
-        }
         let (mut trees, mut has_pages, mut is_known) = (0, false, known.is_some());
         unshared.each_tree(&mut |tree| {
             trees += 1;

@@ -83,9 +83,6 @@ impl<S: Store> Batch<'_, S> {
 
     /// Renames a live, paged collection within its slot, to which its pages belong.
     pub(super) fn move_trunk(&mut self, from: &[u8], to: &[u8]) -> Option<()> {
-        if injected(InjectedBug::DeathForRename) {
-            return None;
-        }
         let (source, target) = (ScanPosition::of(from), ScanPosition::of(to));
         if source.slot() != target.slot() {
             return None;
@@ -95,7 +92,8 @@ impl<S: Store> Batch<'_, S> {
         let written = self.overlay.write_pages(row.key());
         self.check(written)?;
         self.delete_field_rows_of(from, &meta);
-        self.remove_row(from, meta.expires, None);
+        let dead_pages = meta.location.filter(|_| injected(InjectedBug::DeathForRename));
+        self.remove_row(from, meta.expires, dead_pages);
         self.put_trunk((target, to), (meta, &trunk), |_, _| meta.location);
         Some(())
     }
