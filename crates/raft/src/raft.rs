@@ -85,6 +85,10 @@ pub struct Raft<P> {
     /// The current randomized election timeout.
     pub(crate) randomized_timeout: core::time::Duration,
     pub(crate) election_at: Instant,
+    /// When a candidate retransmits its unanswered vote requests.
+    pub(crate) vote_retry_at: Instant,
+    /// Whether the current campaign is for a leadership transfer.
+    pub(crate) is_transfer_campaign: bool,
     /// The number of terms that this replica has entered since it last had a leader, which sets
     /// the election backoff. A leader that hands over starts above zero.
     pub(crate) leaderless_terms: u32,
@@ -170,6 +174,8 @@ impl<P: Payload> Raft<P> {
             wake_grace_until: Instant(0),
             randomized_timeout,
             election_at: now + randomized_timeout,
+            vote_retry_at: Instant::MAX,
+            is_transfer_campaign: false,
             leaderless_terms: 0,
             write_latency: core::time::Duration::ZERO,
             changed: true,
@@ -334,7 +340,7 @@ impl<P: Payload> Raft<P> {
             Role::Follower | Role::PreCandidate | Role::Candidate
                 if self.may_campaign() || self.seeks_leader() =>
             {
-                self.election_at
+                self.election_deadline()
             }
             _ => Instant::MAX,
         };
@@ -347,7 +353,7 @@ impl<P: Payload> Raft<P> {
     pub fn next_deadline_before(&self, limit: Instant) -> Option<Instant> {
         let deadline_bound = match self.role {
             _ if self.quiescent => Instant::MAX,
-            Role::Follower | Role::PreCandidate | Role::Candidate => self.election_at,
+            Role::Follower | Role::PreCandidate | Role::Candidate => self.election_deadline(),
             Role::Leader => self.leader_deadline(),
             _ => Instant::MAX,
         };

@@ -14,6 +14,8 @@
 //! - An election takes two syncs in a row, which may outlast the timeout. So the timer allows for the
 //!   local disk's latency, and doubles with each failed election until there is a leader. Pre-vote
 //!   retries, stickiness and leases keep their timing.
+//! - A candidate retransmits unanswered vote requests (§5.1). Otherwise each lost message would cost a
+//!   term, and double the timeout.
 
 use core::time::Duration;
 
@@ -62,9 +64,21 @@ impl<P: Payload> Raft<P> {
                     .any(|(_, membership)| membership.is_voter(me)))
     }
 
+    /// Returns when [`Self::tick_election`] is next due.
+    #[inline]
+    pub(crate) fn election_deadline(&self) -> Instant {
+        match self.role {
+            Role::Candidate => self.election_at.min(self.vote_retry_at),
+            _ => self.election_at,
+        }
+    }
+
     pub(crate) fn tick_election(&mut self, now: Instant) {
-        if now < self.election_at {
+        if now < self.election_deadline() {
             return;
+        }
+        if now < self.election_at {
+            return self.retransmit_vote_requests(now);
         }
         if self.seeks_leader() {
             let term = self.term();
@@ -171,16 +185,33 @@ impl<P: Payload> Raft<P> {
         self.role = Role::Candidate;
         self.record(term, ElectionStep::Campaigned { is_transfer: transfer });
         self.reset_election_timer(now);
-        let last = self.log.last();
-        for to in self.other_voters() {
-            let message = self.message(to, Body::Vote { last, transfer });
+        self.is_transfer_campaign = transfer;
+        self.vote_retry_at = Instant::MAX;
+        for message in self.unanswered_vote_requests() {
             self.durability.hold(HeldOutput::Send(message.into()));
         }
         self.durability.hold(HeldOutput::OwnVote(term));
     }
 
+    fn unanswered_vote_requests(&self) -> alloc::vec::Vec<Message<P>> {
+        let (last, transfer) = (self.log.last(), self.is_transfer_campaign);
+        let voters = self.other_voters().into_iter().filter(|&voter| !self.has_voted(voter));
+        voters.map(|to| self.message(to, Body::Vote { last, transfer })).collect()
+    }
+
+    fn retransmit_vote_requests(&mut self, now: Instant) {
+        let requests = self.unanswered_vote_requests();
+        self.outbox.extend(requests.into_iter().map(crate::Output::Send));
+        self.schedule_vote_retry(now);
+    }
+
+    fn schedule_vote_retry(&mut self, now: Instant) {
+        self.vote_retry_at = now + self.config.heartbeat + self.sync_allowance();
+    }
+
     pub(crate) fn own_vote_is_durable(&mut self, now: Instant, term: Term) {
         if self.role == Role::Candidate && term == self.term() {
+            self.schedule_vote_retry(now);
             self.count_vote(now, self.config.me, true);
         }
     }
@@ -250,13 +281,15 @@ impl<P: Payload> Raft<P> {
             _ if self.leader.is_some() => Some(Objection::LeaderAlive),
             _ => self.objection_to_log(last),
         };
-        self.record(term, decision(objection));
         let granted = objection.is_none();
-        if granted {
-            if self.hard_state.vote.is_none() {
-                self.hard_state.vote = Some(from);
-                self.durability.hard_state_changed();
-            }
+        // A retransmission leaves the timer alone, since the candidate may be unable to receive replies.
+        let is_retransmission = granted && self.hard_state.vote.is_some();
+        if !is_retransmission {
+            self.record(term, decision(objection));
+        }
+        if granted && !is_retransmission {
+            self.hard_state.vote = Some(from);
+            self.durability.hard_state_changed();
             self.become_follower(now, term, None);
             self.reset_election_timer(now);
         }
@@ -288,7 +321,7 @@ impl<P: Payload> Raft<P> {
     }
 
     fn count_vote(&mut self, now: Instant, from: Member, granted: bool) {
-        if self.votes.iter().any(|(member, _)| *member == from) {
+        if self.has_voted(from) {
             return;
         }
         // Ignore votes from non-voters.
@@ -309,6 +342,10 @@ impl<P: Payload> Raft<P> {
             let retry = now + self.rng.between(heartbeat, timeout);
             self.election_at = self.election_at.min(retry);
         }
+    }
+
+    fn has_voted(&self, voter: Member) -> bool {
+        self.votes.iter().any(|(member, _)| *member == voter)
     }
 
     fn is_elected(&self) -> bool {

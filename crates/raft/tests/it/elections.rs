@@ -354,3 +354,32 @@ fn events_explain_an_election() {
         assert_eq!(steps(&mut cluster, 2), [voted(from, false, objection)]);
     }
 }
+
+/// §5.1: a candidate retransmits unanswered vote requests, but none before its own vote is durable.
+#[test]
+fn lost_vote_messages_cost_no_term() {
+    let mut cluster = Cluster::new(&[1, 2, 3, 4, 5]);
+    cluster.now = cluster.now + ms(300);
+    cluster.auto.persist = false;
+    cluster.time_out(1);
+    for voter in [2, 3] {
+        cluster.inject(voter, 1, 1, Body::PreVoteReply { granted: true });
+    }
+    cluster.net.clear();
+    cluster.now = cluster.now + ms(40);
+    cluster.tick_at(0);
+    assert!(cluster.net.is_empty());
+
+    cluster.auto.persist = true;
+    cluster.persist_all(1);
+    // Node 2 answers, node 3's reply is lost, and the others get no request.
+    cluster.deliver(|from, to| from == n(3) || to == n(4) || to == n(5));
+    let now = cluster.now;
+    let timer = cluster.raft(3).election_timer(now);
+    cluster.time_out(1);
+    assert_eq!(cluster.net.iter().map(|request| request.to).collect::<Vec<_>>(), [3, 4, 5].map(n));
+    cluster.deliver_at(0);
+    assert_eq!(cluster.raft(3).election_timer(now), timer);
+    cluster.deliver(|_, to| to == n(4) || to == n(5));
+    assert_eq!((cluster.leader(), cluster.raft(1).term()), (Some(n(1)), Term(1)));
+}

@@ -151,8 +151,12 @@ fn hung_leader_stays_without_another_quorum() {
 #[test]
 fn elections_back_off_until_there_is_a_leader() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
-    let wait = |cluster: &mut Cluster| cluster.raft(1).next_deadline().since(cluster.now);
+    let wait = |cluster: &mut Cluster| {
+        let now = cluster.now;
+        cluster.raft(1).election_timer(now).expect("a timer").0
+    };
     for (term, timeout) in (1..).zip([150, 300, 600, 1200, 1200]) {
+        cluster.now = cluster.now + wait(&mut cluster);
         cluster.time_out(1);
         assert!(wait(&mut cluster) <= ms(60), "pre-votes are retried as before");
         cluster.inject(2, 1, term, Body::PreVoteReply { granted: true });
