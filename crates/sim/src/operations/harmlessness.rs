@@ -27,7 +27,9 @@ pub(super) struct Harmlessness {
 
 impl Harmlessness {
     pub(super) fn check(&mut self, cluster: &StoreCluster) -> Checked {
-        if let Some(node) = self.tight.iter().find(|node| cluster.is_disk_full(**node)) {
+        // A power loss restores the files whose deletion was not synced, which no copy has written.
+        let mut running = self.tight.iter().filter(|node| cluster.is_running(**node));
+        if let Some(node) = running.find(|node| cluster.is_disk_full(**node)) {
             let (used, capacity) = cluster.disk(*node).usage();
             let message = format!("node {node} uses {used} of {capacity} bytes");
             return Err(Violation::new("No copy fills a disk", message));
