@@ -7,7 +7,8 @@
 //! Invariants
 //! - At most one attempt is in flight, and its outcome determines the reply. No second element is
 //!   popped, and a timeout never loses one.
-//! - A timeout is reported only after a final linearizable read of all keys has found nothing.
+//! - A timeout is reported only after a linearizable read of all keys, or an attempt on all keys, has
+//!   started after the deadline and found nothing.
 
 use std::time::Duration;
 
@@ -54,6 +55,9 @@ pub(crate) struct Blocked {
     has_polled: bool,
     /// The reply if no data is found, set by a timeout or by `CLIENT UNBLOCK`.
     final_reply: Option<Reply>,
+    /// Whether the latest attempt covers all keys, and started after `final_reply` was set. It ends the
+    /// command: on a busy queue, further reads could find other clients' elements forever.
+    is_last_attempt: bool,
 }
 
 /// A set of keys that share a registration, because one group owns them.
@@ -139,6 +143,7 @@ impl Blocked {
             has_waited: false,
             has_polled: false,
             final_reply: None,
+            is_last_attempt: false,
         }
     }
 
@@ -544,6 +549,9 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
         match answer {
+            Answer::Reply(Reply::Nil | Reply::NilArray) if blocked.is_last_attempt => {
+                return blocked.final_reply.clone();
+            }
             // Another client took the element.
             Answer::Reply(Reply::Nil | Reply::NilArray) => {
                 blocked.has_polled = blocked.attempts[0].data::<XReadGroup>().is_some();
@@ -724,10 +732,12 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
+        let covers_all_keys = blocked.combined.is_some() || blocked.attempts.len() == 1;
+        blocked.is_last_attempt = blocked.final_reply.is_some() && covers_all_keys;
         let single = &blocked.attempts[attempt];
         // A pop from the first key does not depend on the others.
         let is_pop = matches!(single, Parsed::Write(_)) && single.data::<XReadGroup>().is_none();
-        let is_sufficient = attempt == 0 && is_pop;
+        let is_sufficient = attempt == 0 && is_pop && !blocked.is_last_attempt;
         let command =
             blocked.combined.as_ref().filter(|_| !is_sufficient).unwrap_or(single).clone();
         if command.slot().is_none() && host.routing_table().is_sharded() {

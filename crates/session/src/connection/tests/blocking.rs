@@ -88,12 +88,28 @@ fn timeout_requires_final_read() {
     client.answer(0, REGISTERED);
     client.connection.unblock(Reply::NilArray, &client.host, &mut client.requests);
     assert_eq!(take_requests(&mut client), [(0, Sent::Cancel), (1, Sent::FinalRead(1))]);
-    client.answer(1, Reply::Array(vec![Reply::Integer(3)]));
-    assert_eq!(take_requests(&mut client), [(2, Sent::Attempt("k".into()))]);
-    client.answer(2, Reply::NilArray);
-    assert_eq!(take_requests(&mut client), [(3, Sent::FinalRead(1))]);
-    client.answer(3, Reply::Array(vec![Reply::Integer(0)]));
+    client.answer(1, Reply::Array(vec![Reply::Integer(0)]));
     assert_eq!(client.output(), "*-1\r\n");
+}
+
+/// On a busy queue, every read may find an element that another client then takes.
+#[test]
+fn timeout_ends_with_one_attempt_on_all_keys() {
+    for (command, keys) in [("BLPOP a 1", "a"), ("BLPOP a b 1", "ab")] {
+        let mut client = Client::new();
+        client.send(command);
+        client.answer(0, Reply::Integer(0));
+        take_requests(&mut client);
+        client.connection.unblock(Reply::NilArray, &client.host, &mut client.requests);
+        // This attempt started before the deadline, so an element may have arrived since.
+        client.answer(1, Reply::NilArray);
+        assert_eq!(take_requests(&mut client), [(2, Sent::FinalRead(keys.len()))]);
+        client.answer(2, Reply::Array(vec![Reply::Integer(1); keys.len()]));
+        assert_eq!(take_requests(&mut client), [(3, Sent::Attempt(keys.into()))]);
+        client.answer(3, Reply::NilArray);
+        assert_eq!(client.output(), "*-1\r\n");
+        assert!(take_requests(&mut client).is_empty());
+    }
 }
 
 #[test]
