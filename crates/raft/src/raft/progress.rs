@@ -81,6 +81,14 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
+    /// Returns the size of the chunk in flight, if there is one.
+    pub(super) fn sent_bytes(&self) -> Option<u64> {
+        match self.phase {
+            Phase::Reading => None,
+            Phase::Sent(end) => Some(end - self.offset),
+        }
+    }
+
     /// Returns whether the transfer is incomplete and has made no progress for `timeout`. The
     /// installation is exempt, since it may take longer.
     pub(super) fn is_stalled(&self, now: Instant, timeout: core::time::Duration) -> bool {

@@ -21,6 +21,10 @@ use crate::{Base, Body, Output, Payload, Session, SnapshotMeta};
 /// follower. Duplicate chunks are harmless.
 const RESEND_TIMEOUTS: u32 = 4;
 
+/// The size up to which a chunk is retransmitted after one election timeout. A needless duplicate of
+/// it congests no link.
+const SMALL_CHUNK_BYTES: u64 = 64 << 10;
+
 /// The number of election timeouts for which a follower may be unresponsive during a transfer, for
 /// example while it restarts. The leader retains the log after the snapshot for that long. It may
 /// then compact the log, and the follower needs a new snapshot.
@@ -199,7 +203,11 @@ impl<P: Payload> Raft<P> {
 
     /// Resends timed-out chunks, and retries failed snapshot builds.
     pub(crate) fn tick_catchup(&mut self, now: Instant) {
-        let timeout = self.config.election_timeout.saturating_mul(RESEND_TIMEOUTS);
+        let election_timeout = self.config.election_timeout;
+        let timeout = |bytes| match bytes {
+            ..=SMALL_CHUNK_BYTES => election_timeout,
+            _ => election_timeout.saturating_mul(RESEND_TIMEOUTS),
+        };
         let Some(mut lead) = self.lead.take() else { return };
         for peer in &mut lead.peers {
             match &mut peer.state {
@@ -208,8 +216,7 @@ impl<P: Payload> Raft<P> {
                 }
                 ProgressState::Snapshot(Some(transfer))
                     // Resend only to a peer that has replied to something since.
-                    if transfer.phase != Phase::Reading
-                        && now >= transfer.since + timeout
+                    if transfer.sent_bytes().is_some_and(|bytes| now >= transfer.since + timeout(bytes))
                         && peer.acked_at > transfer.since =>
                 {
                     self.next_chunk(now, peer.member, peer.session, transfer);

@@ -55,14 +55,14 @@ fn snapshot_includes_configuration() {
     assert_eq!(cluster.status(4).membership_id, log_id(2, 1));
 }
 
-/// After a lost chunk, the transfer resumes at that chunk.
+/// After a lost chunk, the transfer resumes at that chunk. A small one costs one election timeout.
 #[test]
 fn transfer_resumes_after_loss() {
     let mut cluster = with_lagging_follower();
     cluster.run_until("bytes 10..20 of 24");
     cluster.net.clear();
     cluster.trace.clear();
-    cluster.run_all(ms(1000));
+    cluster.run_all(ms(250));
     assert_eq!(cluster.commands(), [10, 10, 10]);
     assert!(
         !chunks(&cluster).iter().any(|chunk| chunk.contains("0..10")),
