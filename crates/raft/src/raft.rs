@@ -104,6 +104,8 @@ pub struct Raft<P> {
     /// See [`Raft::set_read_hedge_delay`].
     pub(crate) read_hedge_delay: Option<core::time::Duration>,
     pub(crate) storage_space: StorageSpace,
+    /// See [`Raft::set_avoided_successors`].
+    pub(crate) avoided_successors: Vec<kontiki_types::NodeId>,
     pub(crate) removed: bool,
     /// The index up to which a removed follower syncs and emits its entries before it stops.
     pub(crate) removed_after: Index,
@@ -185,6 +187,7 @@ impl<P: Payload> Raft<P> {
             forwarded: Forwarded::default(),
             read_hedge_delay: None,
             storage_space: StorageSpace::Enough,
+            avoided_successors: Vec::new(),
             removed: false,
             removed_after: Index(0),
             outbox: VecDeque::new(),
@@ -457,7 +460,10 @@ impl<P: Payload> Raft<P> {
 
     /// Sets the available storage space. This only affects which proposals are refused.
     pub fn set_storage_space(&mut self, space: StorageSpace) {
-        self.storage_space = space;
+        let was_full = core::mem::replace(&mut self.storage_space, space) != StorageSpace::Enough;
+        if was_full != (space != StorageSpace::Enough) {
+            self.draw_election_timeout();
+        }
     }
 
     /// Returns the value last passed to [`Raft::set_storage_space`].

@@ -24,10 +24,13 @@ use kontiki_types::{Instant, LogId, Member, Term};
 
 use super::Raft;
 use super::durability::HeldOutput;
-use crate::{Body, ElectionEvent, ElectionStep, Message, Objection, Payload, Role};
+use crate::{Body, ElectionEvent, ElectionStep, Message, Objection, Payload, Role, StorageSpace};
 
 /// The number of times that the election timeout doubles. By default, it then exceeds the write deadline.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
+
+/// The least backoff of a replica with a full disk. As the leader it would refuse writes, so the others go first.
+const FULL_DISK_DOUBLINGS: u32 = 2;
 
 impl<P: Payload> Raft<P> {
     /// Returns the oldest election event that has not been taken. Call it after draining
@@ -96,10 +99,16 @@ impl<P: Payload> Raft<P> {
 
     /// Resets the election timer to a random time between one and two election timeouts, with backoff.
     pub(crate) fn reset_election_timer(&mut self, now: Instant) {
-        let doublings = self.leaderless_terms.saturating_sub(1).min(BACKOFF_DOUBLINGS_MAX);
+        self.draw_election_timeout();
+        self.election_at = now + self.randomized_timeout;
+    }
+
+    pub(crate) fn draw_election_timeout(&mut self) {
+        let least =
+            if self.storage_space == StorageSpace::Enough { 0 } else { FULL_DISK_DOUBLINGS };
+        let doublings = self.leaderless_terms.saturating_sub(1).clamp(least, BACKOFF_DOUBLINGS_MAX);
         let timeout = self.config.election_timeout.saturating_mul(1 << doublings);
         self.randomized_timeout = self.rng.between(timeout, timeout.saturating_mul(2));
-        self.election_at = now + self.randomized_timeout;
     }
 
     /// Postpones the election timer once the local term and vote are durable, since the other voters

@@ -12,12 +12,15 @@ use crate::{Body, Payload, Reason, Role, TransferError};
 pub(crate) struct Transferring {
     to: Member,
     pub(crate) until: Instant,
+    /// The time after which `until` is no longer postponed.
+    postponed_until: Instant,
     timeout_now_sent: bool,
 }
 
 impl<P: Payload> Raft<P> {
     /// Transfers leadership to the voter on node `to`. Proposals are refused until the transfer
-    /// completes or times out, after one election timeout and the time of two syncs.
+    /// completes or times out, after one election timeout and the time of two syncs. While earlier
+    /// entries have yet to commit, the timeout is renewed, for up to the write deadline.
     ///
     /// # Errors
     /// Returns a [`TransferError`] if the transfer was refused. The call then had no effect.
@@ -34,8 +37,10 @@ impl<P: Payload> Raft<P> {
         self.changed = true;
         self.unquiesce(now);
         let until = now + self.config.election_timeout + self.sync_allowance();
+        let postponed_until = now + self.config.write_deadline;
         if let Some(lead) = &mut self.lead {
-            lead.transfer = Some(Transferring { to, until, timeout_now_sent: false });
+            lead.transfer =
+                Some(Transferring { to, until, postponed_until, timeout_now_sent: false });
         }
         Ok(())
     }
@@ -62,11 +67,20 @@ impl<P: Payload> Raft<P> {
     }
 
     pub(crate) fn tick_transfer(&mut self, now: Instant) {
-        if let Some(lead) = &mut self.lead
-            && lead.transfer.as_ref().is_some_and(|transfer| now >= transfer.until)
-        {
+        let Some(lead) = &mut self.lead else { return };
+        let Some(transfer) = lead.transfer.as_mut().filter(|it| now >= it.until) else { return };
+        // If all followers sync more slowly than the leader, no target catches up within the timeout.
+        if self.commit < self.log.last().index && now < transfer.postponed_until {
+            transfer.until = now + self.config.election_timeout;
+        } else {
             lead.transfer = None;
         }
+    }
+
+    /// Sets the nodes that succeed a leader that must step down only if no other voter can.
+    #[doc(hidden)]
+    pub fn set_avoided_successors(&mut self, nodes: &[NodeId]) {
+        self.avoided_successors = nodes.to_vec();
     }
 
     /// Sends `TimeoutNow` to the responsive voter with the highest match index, without waiting for
@@ -80,7 +94,7 @@ impl<P: Payload> Raft<P> {
             .peers
             .iter()
             .filter(|peer| peer.voter && now.since(peer.acked_at) <= timeout)
-            .max_by_key(|peer| peer.matched)
+            .max_by_key(|peer| (!self.avoided_successors.contains(&peer.member.node), peer.matched))
             .map(|peer| peer.member);
         if let Some(to) = best {
             self.send(to, Body::TimeoutNow);

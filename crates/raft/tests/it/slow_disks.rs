@@ -180,3 +180,40 @@ fn fast_leader_hands_over_to_a_slow_disk() {
         assert_eq!(cluster.leader(), Some(n(2)), "seed {seed}");
     }
 }
+
+#[test]
+fn busy_leader_hands_over_to_a_slow_disk() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    cluster.elect(1);
+    cluster.auto.persist = false;
+    cluster.propose(1, "unsynced at the target");
+    let now = cluster.now;
+    cluster.raft(1).transfer(now, n(2).node).expect("a voter");
+    cluster.drain(0);
+    run(&mut cluster, &[0, 300, 300], 2_000);
+    assert_eq!(cluster.leader(), Some(n(2)));
+}
+
+#[test]
+fn full_disk_lets_slower_ones_win() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::new(&[1, 2, 3]).seed(seed);
+        cluster.elect(1);
+        cluster.raft(3).set_storage_full(true);
+        cluster.run_all(ms(50));
+        cluster.crash_node(1);
+        run(&mut cluster, &[0, 100, 0], 2_000);
+        assert_eq!(cluster.leader(), Some(n(2)), "seed {seed}");
+    }
+}
+
+#[test]
+fn stalled_leader_avoids_a_sick_successor() {
+    for (avoided, successor) in [(2, 3), (3, 2)] {
+        let mut cluster = Cluster::new(&[1, 2, 3]);
+        cluster.elect(1);
+        cluster.raft(1).set_avoided_successors(&[n(avoided).node]);
+        run(&mut cluster, &[5_000, 0, 0], 2_000);
+        assert_eq!(cluster.leader(), Some(n(successor)));
+    }
+}

@@ -93,6 +93,18 @@ impl Core {
                 self.with_group(group, |group, _| group.set_bypassed(is_avoided));
             }
         }
+        let sick = |view: &ClusterHealth| -> Vec<NodeId> {
+            view.nodes.keys().copied().filter(|node| view.should_avoid(*node)).collect()
+        };
+        let avoided = sick(&view);
+        // Repeated while a node is sick, for the sake of new replicas.
+        if !avoided.is_empty() || !sick(&self.health.view).is_empty() {
+            for group in self.replicas.ids() {
+                self.with_group_clean(group, |group, _| {
+                    group.raft().set_avoided_successors(&avoided)
+                });
+            }
+        }
         self.health.view = Arc::new(view);
     }
 
