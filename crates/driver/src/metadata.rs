@@ -82,6 +82,8 @@ impl MetadataView {
     ///
     /// Clients see a crash as early as the peers do, and ask before the failover. node-redis never
     /// stops dialling the address that it gets, so a `disconnected` master yields to its likely successor.
+    /// So does a sick one, since this node may be unable to learn of the failover, and a silent one if too
+    /// few nodes are left for a failover.
     pub fn master<'a>(
         &self,
         routing: &'a RoutingTable,
@@ -92,7 +94,10 @@ impl MetadataView {
         let alive = routing.nodes.values().filter(is_connected).filter(|(_, is_alive)| *is_alive);
         let successor = || alive.min_by_key(|(info, _)| health.rank(info.id));
         let master = routing.nodes.get(&NodeId(value(self.own.master)));
-        master.filter(is_connected).or_else(successor).map(|(info, _)| info)
+        let is_fit = |(info, is_alive): &&(NodeInfo, bool)| {
+            (*is_alive || reaches_majority(routing)) && health.better_master(info.id).is_none()
+        };
+        master.filter(is_connected).filter(is_fit).or_else(successor).map(|(info, _)| info)
     }
 
     /// Returns the settings that placement depends on.
@@ -106,9 +111,14 @@ impl MetadataView {
 }
 
 /// Returns whether this node has had recent contact with a majority of the nodes.
-pub fn reaches_majority(routing: &RoutingTable) -> bool {
+pub(crate) fn reaches_majority(routing: &RoutingTable) -> bool {
     let alive = routing.nodes.values().filter(|(_, is_alive)| *is_alive).count();
     2 * alive > routing.nodes.len()
+}
+
+/// Returns whether this node reaches neither a majority of the nodes, nor one of every group.
+pub fn is_cut_off(routing: &RoutingTable) -> bool {
+    !reaches_majority(routing) && routing.unserved().is_some()
 }
 
 /// Returns a register's value, which is 0 if it was never written.

@@ -16,7 +16,7 @@ use kontiki_types::{Instant, NodeId};
 use tracing::warn;
 
 use crate::context::Context;
-use crate::metadata::{REMINDER_DELAY, reaches_majority, successor, value};
+use crate::metadata::{REMINDER_DELAY, is_cut_off, reaches_majority, successor, value};
 use crate::output::Notice;
 
 /// The interval between pings of the master, and between polls of the others while it is down.
@@ -190,8 +190,7 @@ impl Failover {
     }
 
     fn check_partition(&mut self, context: &mut Context, connections: usize) {
-        let routing = &context.routing;
-        let is_cut_off = !reaches_majority(routing) && routing.unserved().is_some();
+        let is_cut_off = is_cut_off(&context.routing);
         self.failed_checks = if is_cut_off { self.failed_checks.saturating_add(1) } else { 0 };
         self.partition_check_at = context.now + CHECK_INTERVAL;
         if self.failed_checks >= FAILED_CHECKS_MIN && connections > 0 {

@@ -1,7 +1,7 @@
 //! The `SENTINEL` command, and the events that announce a new master.
 
 use bytes::Bytes;
-use kontiki_driver::metadata::{EXCHANGE_TIMEOUT, reaches_majority};
+use kontiki_driver::metadata::{EXCHANGE_TIMEOUT, is_cut_off};
 use kontiki_kv::Reply;
 use kontiki_replica::{Message, NodeInfo, Port, RoutingTable, Topic};
 use kontiki_types::NodeId;
@@ -36,7 +36,7 @@ pub(crate) fn execute(node: &ControlPlane, args: &[Bytes], port: ClientPort) -> 
     let subcommand = args[1].to_ascii_lowercase();
     let is_known_name = args.get(2).is_none_or(|name| *name == node.sentinel_name);
     // A node that is cut off from the majority may have missed a failover.
-    let is_informed = reaches_majority(&routing);
+    let is_informed = !is_cut_off(&routing);
     let master = master(node, &routing).filter(|_| is_known_name);
     match (&subcommand[..], master) {
         (b"get-master-addr-by-name", Some(master)) if is_informed => {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_driver::metadata::{MetadataView, reaches_majority};
+use kontiki_driver::metadata::{MetadataView, is_cut_off};
 use kontiki_driver::{ClientAction, ClientTables};
 use kontiki_kv::Reply;
 use kontiki_replica::health::ClusterHealth;
@@ -112,7 +112,7 @@ impl Topology for SimHost {
         let Published { routing, health, disconnected_peers, metadata, .. } = &self.published;
         self.modify_metadata(|view| view.propose_master(routing));
         let master = metadata.borrow().master(routing, health, disconnected_peers);
-        let master = master.filter(|_| reaches_majority(routing));
+        let master = master.filter(|_| !is_cut_off(routing));
         master.map_or(Reply::NilArray, |master| Reply::Integer(master.id.0 as i64))
     }
 }
