@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kontiki_shard::Configuration;
 use kontiki_shard::balance::Loads;
-use kontiki_types::{CollectBTree, GroupId, IndirectSort, NodeId, SLOTS, Slot};
+use kontiki_types::{CollectBTree, GroupId, IndirectSort, Instant, NodeId, SLOTS, Slot};
 
 use crate::membership::automation::{CapacityReport, GroupReport, GroupSize};
 use crate::membership::reshape::slot_counts;
@@ -20,6 +20,8 @@ pub(crate) struct Capacity {
     pub(crate) sizes: BTreeMap<GroupId, GroupSize>,
     /// The groups' reports, by the leader that sent them.
     pub(crate) groups: BTreeMap<NodeId, BTreeMap<GroupId, GroupReport>>,
+    /// The copies that were pending recently, each with the time by which its receiver's report includes it.
+    pub(crate) recent_copies: BTreeMap<(GroupId, NodeId), Instant>,
     /// The led group that was sampled last.
     pub(crate) sampled: Option<GroupId>,
 }

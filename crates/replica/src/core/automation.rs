@@ -127,6 +127,7 @@ impl Core {
         let reporting = || health.nodes.keys().copied();
         let mut seen = Observations {
             reports: reports.collect_btree(),
+            recent_copies: capacity.recent_copies.keys().copied().collect(),
             groups: self.gossip.group_locations(&self.replicas),
             replica_costs: capacity
                 .sizes

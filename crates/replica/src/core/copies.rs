@@ -18,6 +18,9 @@ use crate::membership::space::copy_cost;
 /// The time for which the cost that a cancelled copy has revealed overrides the estimate.
 const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(600);
 
+/// The time in which a node measures its free space, and its report arrives.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
+
 /// A leader's soft state about its group's members.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
@@ -109,6 +112,13 @@ impl Core {
         let estimate = copy_cost(bytes).max(replay);
         let measured = self.copies.get(&id).map(|it| it.measured_cost);
         measured.filter(|(_, expiry)| self.now < *expiry).map_or(0, |(cost, _)| cost).max(estimate)
+    }
+
+    /// Records the pending copies, and forgets those that their receivers have reported since.
+    pub(super) fn track_copies(&mut self, planner: &Planner) {
+        let (recent, now) = (&mut self.capacity.recent_copies, self.now);
+        recent.retain(|_, reported_at| now < *reported_at);
+        recent.extend(planner.pending_copies().map(|copy| (copy, now + REPORT_DELAY)));
     }
 
     /// Returns whether the reconciler may add a replica on `node`, and records if it must wait.

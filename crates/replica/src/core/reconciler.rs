@@ -118,6 +118,7 @@ impl Core {
         }
         self.report_new_leaderships();
         let (mut planner, mut pass) = (self.planner(), Pass::default());
+        self.track_copies(&planner);
         self.reconciler.led.retain(|group, _| self.replicas.leads(*group));
         if self.replicas.leads(planner.metadata_group()) {
             let overdue = planner.overdue_nodes();

@@ -83,6 +83,8 @@ pub(crate) struct Observations {
     /// The groups whose leaders wait for space on a node.
     pub(crate) awaiting_space: BTreeMap<GroupId, NodeId>,
     pub(crate) reports: BTreeMap<NodeId, CapacityReport>,
+    /// The copies that their receivers' reports may not include yet.
+    pub(crate) recent_copies: Vec<(GroupId, NodeId)>,
     /// The nodes that are sick while others are not.
     pub(crate) sick: BTreeSet<NodeId>,
     pub(crate) full: BTreeSet<NodeId>,

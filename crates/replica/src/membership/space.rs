@@ -45,7 +45,19 @@ impl Planner {
     /// Returns whether a group's leader may start a copy to a node. Groups with lower ids go first, so
     /// that leaders which decide at the same time do not spend the same space.
     pub(crate) fn may_start_copy(&self, group: GroupId, node: NodeId) -> bool {
-        self.replica_cost(group) <= self.unclaimed_space(&self.draft(), node, |other| other < group)
+        let recent = self.seen.recent_copies.iter();
+        let finished = recent.filter(|(id, to)| *to == node && self.is_voter(*id, node));
+        let needed = finished.fold(self.replica_cost(group), |sum, (id, _)| {
+            sum.saturating_add(self.replica_cost(*id))
+        });
+        needed <= self.unclaimed_space(&self.draft(), node, |other| other < group)
+    }
+
+    /// Returns the desired replicas that are not voters yet.
+    pub(crate) fn pending_copies(&self) -> impl Iterator<Item = (GroupId, NodeId)> {
+        let replicas =
+            |(id, nodes): (GroupId, Vec<NodeId>)| nodes.into_iter().map(move |it| (id, it));
+        self.placements().into_iter().flat_map(replicas).filter(|(id, it)| !self.is_voter(*id, *it))
     }
 
     /// Returns whether a node has the space for a replica, besides those that `draft` sends it.
