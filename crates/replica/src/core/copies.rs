@@ -107,9 +107,9 @@ impl Core {
     /// without data, counts as nothing: the rescue of full disks needs them.
     fn replica_cost(&self, id: GroupId, status: &Status) -> u64 {
         let bytes = self.capacity.sizes.get(&id).map_or(0, |it| it.bytes);
-        // A replica may catch up from the log, even after a snapshot that was built for another.
-        let replay = if bytes > 0 { bytes.saturating_add(status.log_bytes) } else { 0 };
-        let estimate = copy_cost(bytes).max(replay);
+        // A replica may catch up from the log, even after a snapshot that was built for another. All of
+        // the log may become state, in large values that the sample has missed.
+        let estimate = if bytes > 0 { copy_cost(bytes.max(status.log_bytes)) } else { 0 };
         let measured = self.copies.get(&id).map(|it| it.measured_cost);
         measured.filter(|(_, expiry)| self.now < *expiry).map_or(0, |(cost, _)| cost).max(estimate)
     }
