@@ -155,18 +155,25 @@ impl Trial {
 
     /// Lets the cluster settle, and checks the rule twice, a second apart.
     fn check(&mut self, health: &HealthResponse) -> Checked {
+        // A probe locks all keys, which takes seconds if all disks are slow.
+        let mut longest_probe = Duration::ZERO;
         for pause in [SETTLING_TIME, Duration::from_secs(1)] {
             self.fleet.run(pause)?;
             let mut ready = self.operator.members();
             ready.retain(|node| self.fleet.cluster.is_ready(*node));
             check_majorities(health, &ready)?;
-            self.fleet.guarantees.check_sentinel_served(&self.fleet.cluster, SETTLING_TIME / 2)?;
-            ready.into_iter().try_for_each(|node| self.probe(node))?;
+            let wait_max = SETTLING_TIME / 2 + longest_probe;
+            self.fleet.guarantees.check_sentinel_served(&self.fleet.cluster, wait_max)?;
+            for node in ready {
+                longest_probe = longest_probe.max(self.probe(node)?);
+            }
         }
         Ok(())
     }
 
-    fn probe(&mut self, node: NodeId) -> Checked {
+    /// Returns the longest latency.
+    fn probe(&mut self, node: NodeId) -> Result<Duration, Violation> {
+        let mut longest = Duration::ZERO;
         for request in probes(self.groups) {
             let start = self.fleet.elapsed();
             let is_served = self.fleet.call(node, request.clone())?.is_some();
@@ -176,8 +183,9 @@ impl Trial {
                 let message = format!("at node {node}, {request:?} {outcome} after {latency:?}");
                 return Err(Violation::new("A ready node serves every key", message));
             }
+            longest = longest.max(latency);
         }
-        Ok(())
+        Ok(longest)
     }
 }
 
