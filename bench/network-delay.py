@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """`SET` and `GET` as in ratio-to-redis.py, with a simulated network delay between the nodes.
 
-Kontiki's default cluster and etcd each run with several round-trip times. Their peer traffic passes
+Three Kontiki nodes and etcd each run with several round-trip times. Their peer traffic passes
 through a proxy that delays it, and clients connect directly. The proxy shares the machine's cores,
 so the clusters without a delay use it too. The baseline is one Redis that syncs every write.
 
@@ -19,21 +19,25 @@ ROUND_TRIPS_MS = ["0", "0.5", "2"]
 
 def main() -> None:
     parser = runner.parser(__doc__, "network-delay")
-    ratio.add_valkey_flag(parser)
+    ratio.add_flags(parser)
     with runner.start(parser, "redis-benchmark") as run:
         systems = ratio.baselines(run)
         for ms in ROUND_TRIPS_MS:
             proxy = partial(start_proxy, float(ms))
-            systems.append(Kontiki(run, f"kontiki-{ms}", "--groups", "3", proxy=proxy))
+            systems.append(Kontiki(run, f"kontiki-{ms}", "--groups", "auto", proxy=proxy))
             systems.append(Etcd(run, f"etcd-{ms}", proxy))
-        # A delayed cluster is several times slower, so send fewer requests.
+        # A delayed cluster is several times slower, so start with fewer requests.
         workloads = [
-            load._replace(requests=load.requests // 2)
+            load._replace(requests=load.requests // 8)
             for load in ratio.WORKLOADS
             if load.depth == 1 and load.command in (ratio.SET, ratio.GET)
         ]
         run.publish(
-            setting={"rounds": run.rounds, "round_trips_ms": ROUND_TRIPS_MS},
+            setting={
+                "rounds": run.rounds,
+                "seconds": run.arguments.seconds,
+                "round_trips_ms": ROUND_TRIPS_MS,
+            },
             workloads=[ratio.compare(run, systems, load) for load in workloads],
         )
 

@@ -34,9 +34,8 @@ def latency(run: Run, systems: list[System], reads: bool) -> Json:
 
 def main() -> None:
     parser = runner.parser(__doc__, "ratio-to-redis")
-    ratio.add_valkey_flag(parser)
+    ratio.add_flags(parser)
     parser.add_argument("--rate", type=int, default=1000, help="offered operations per second")
-    parser.add_argument("--seconds", type=float, default=5.0, help="duration of a latency run")
     with runner.start(parser, "redis-cli", "redis-benchmark") as run:
         systems = ratio.baselines(run)
         shapes = [("1-node", 1, "1"), ("1-group", 3, "auto"), ("3-groups", 3, "3")]

@@ -1,6 +1,7 @@
 """Throughput as a ratio to one Redis that syncs every write."""
 
 import argparse
+import math
 import statistics
 import sys
 from functools import partial
@@ -11,6 +12,8 @@ from .load import bench_kv, redis_benchmark
 from .systems import Redis, System, cpu_seconds
 
 KEYS = 50_000
+# The rate varies between runs, so each is planned this much longer than necessary.
+RUN_MARGIN = 1.25
 SET = ("SET", "k:__rand_int__", "x" * 128)
 GET = ("GET", "k:__rand_int__")
 ZADD = ("ZADD", "z", "__rand_int__", "m__rand_int__")
@@ -42,7 +45,8 @@ WORKLOADS = [
 ]
 
 
-def add_valkey_flag(flags: argparse.ArgumentParser) -> None:
+def add_flags(flags: argparse.ArgumentParser) -> None:
+    flags.add_argument("--seconds", type=float, default=3.0, help="least duration of a run")
     flags.add_argument("--valkey", default="valkey-server", help="Valkey's server; empty omits it")
 
 
@@ -61,53 +65,56 @@ def plain_load(run: Run, system: System, reads: bool, seconds: float, **flags: o
     return report
 
 
-def throughput(run: Run, workload: Workload, system: System) -> float | None:
-    """Returns requests per second, or None if the system cannot run the workload."""
-    _, clients, depth, requests, command = workload
+class Sample(NamedTuple):
+    rate: float
+    # The CPU time per request of the busiest server process. In one group, that is the leader.
+    cpu_us: float | None = None
+
+
+def timed_run(run: Run, workload: Workload, system: System, command: tuple[str, ...]) -> Sample:
+    """Runs redis-benchmark with more requests until a run lasts `--seconds`, and returns that one.
+
+    A short run would be imprecise: the kernel reports CPU time in ticks of 10 ms, and in cluster
+    mode redis-benchmark rounds its duration up to a multiple of 250 ms.
+    """
+    _, clients, depth, requests, _ = workload
+    leader, seconds = system.leader(), run.arguments.seconds
+    while True:
+        before = {pid: cpu_seconds(pid) for pid in system.pids()}
+        rate = redis_benchmark(leader, clients, requests, "-P", depth, *command, keys=KEYS)
+        if requests >= rate * seconds:
+            busiest = max(cpu_seconds(pid) - start for pid, start in before.items())
+            return Sample(rate, busiest * 1e6 / requests)
+        requests = math.ceil(rate * seconds * RUN_MARGIN)
+
+
+def sample(run: Run, workload: Workload, system: System) -> Sample | None:
+    """Measures a workload once, or returns None if the system cannot run it."""
+    _, clients, depth, _, command = workload
+    load = partial(plain_load, run, system, command == GET, run.arguments.seconds, clients=clients)
     if system.target == "etcd":
-        if command not in (SET, GET):
-            return None
-        report = plain_load(run, system, command == GET, 2, clients=clients, pipeline=depth)
-        return float(report["ops_per_second"])
+        return Sample(load(pipeline=depth)["ops_per_second"]) if command in (SET, GET) else None
     if system.wait:
         # redis-benchmark cannot send `WAIT`. `kontiki bench kv` sends one per write, which would
         # be unfair to a pipeline, where one at the end suffices.
-        if command != SET or depth > 1:
-            return None
-        report = plain_load(run, system, False, 2, clients=clients, keys=KEYS)
-        return float(report["ops_per_second"])
+        return Sample(load(keys=KEYS)["ops_per_second"]) if (command, depth) == (SET, 1) else None
     if system.target == "redis-cluster":
         # redis-benchmark gives each client one master, and replaces the tag with one of its slots.
         keys = {"EVAL": [3], "MSET": [1, 3, 5, 7]}.get(command[0], [1])
         tagged = ("{tag}" + word if at in keys else word for at, word in enumerate(command))
         command = ("--cluster", *tagged)
-    return redis_benchmark(system.leader(), clients, requests, "-P", depth, *command, keys=KEYS)
-
-
-class Sample(NamedTuple):
-    rate: float
-    # The CPU time of the busiest server process. In one group, that is the leader.
-    cpu_seconds: float
-
-
-def sample(run: Run, workload: Workload, system: System) -> Sample | None:
-    before = {pid: cpu_seconds(pid) for pid in system.pids()}
-    if (rate := throughput(run, workload, system)) is None:
-        return None
-    return Sample(rate, max(cpu_seconds(pid) - start for pid, start in before.items()))
+    return timed_run(run, workload, system, command)
 
 
 def compare(run: Run, systems: list[System], load: Workload) -> Json:
     runs = interleave(run.rounds, [load], systems, partial(sample, run))[load]
     rates = {system.name: statistics.median(it.rate for it in runs[system]) for system in runs}
     cpu_us = {
-        system.name: statistics.median(it.cpu_seconds for it in samples) * 1e6 / load.requests
+        system.name: round(statistics.median(micros), 2)
         for system, samples in runs.items()
-        # The other systems run for a fixed time. One client's runs are too short for clock ticks.
-        if system.target != "etcd" and not system.wait and load.clients > 1
+        if (micros := [it.cpu_us for it in samples if it.cpu_us is not None])
     }
     baseline = max(rates["redis"], rates.get("valkey", 0.0))
     ratios = {name: round(rate / baseline, 3) for name, rate in rates.items()}
     print(load.name, round(baseline), ratios, file=sys.stderr)
-    cpu_us = {name: round(micros, 2) for name, micros in cpu_us.items()}
     return {"name": load.name, "baseline": round(baseline), "ratios": ratios, "cpu_us": cpu_us}
