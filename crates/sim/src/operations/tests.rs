@@ -86,6 +86,8 @@ fn underestimated_copy_is_cancelled_before_it_is_sent() -> Checked {
         let words = vec!["SCRIPT".into(), "LOAD".into(), script.into()];
         fleet.call(NodeId(1), Request::Command(words))?.expect("a digest");
     }
+    // Until the log is compacted, it counts towards the estimate.
+    fleet.run(Duration::from_secs(4))?;
     let node = NodeId(4);
     fleet.cluster.set_free_space(node, 1100 << 10);
     fleet.start(node, 4)?;
