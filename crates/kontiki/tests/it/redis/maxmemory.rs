@@ -1,6 +1,8 @@
 //! `maxmemory`: eviction, and rejection of writes under `noeviction`.
 
-use crate::support::{Client, Cluster, temp_dir, until};
+use kontiki_testkit::shape::Shape;
+
+use crate::support::{Client, Cluster, await_balanced_leaders, temp_dir, until};
 
 /// Returns a numeric field of INFO.
 fn info(client: &mut Client, field: &str) -> u64 {
@@ -26,6 +28,10 @@ fn set_maxmemory(cluster: &Cluster, bytes: &str, policy: &str) {
 fn check_lru_keeps_hot_keys(groups: u32) {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, groups);
+    if groups > 1 {
+        // Both the old and the new leader may count the evictions just before a transfer.
+        await_balanced_leaders(&cluster.nodes, Shape::new(3, groups).or_selected());
+    }
     set_maxmemory(&cluster, "1mb", "allkeys-lru");
     let mut client = cluster.client(0);
     let value = "x".repeat(2000);

@@ -5,16 +5,14 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use kontiki_testkit::cluster::LocalCluster;
 use kontiki_testkit::process::Process;
 use kontiki_testkit::shape::Shape;
 use kontiki_testkit::skip::skipped;
-use kontiki_testkit::wait;
 use tempfile::TempDir;
 
-use super::{Client, kontiki, run, temp_dir};
+use super::{await_balanced_leaders, kontiki, run, temp_dir};
 
 /// A cluster in a directory of its own, killed on drop.
 pub(crate) struct Store {
@@ -43,22 +41,8 @@ impl Store {
         let mut cluster = LocalCluster::launch(Process::start(command, &dir.join("log")));
         shape.put_gateway_first(&mut cluster.nodes);
         let ports = cluster.nodes.iter().map(|node| node.resp_port().to_owned()).collect();
-        let store = Self { cluster, ports, _root: root };
-        if shape.groups as usize >= shape.nodes {
-            store.await_leaders();
-        }
-        store
-    }
-
-    /// Waits until each node leads a group, and all nodes know the leaders.
-    fn await_leaders(&self) {
-        for node in &self.cluster.nodes {
-            wait::until("leaders on all nodes", Duration::from_secs(30), || {
-                // The line of a node without slots ends with its link state.
-                let nodes = Client::new(&node.resp).text(&["CLUSTER", "NODES"]);
-                (!nodes.contains("connected\n")).then_some(())
-            });
-        }
+        await_balanced_leaders(&cluster.nodes, shape);
+        Self { cluster, ports, _root: root }
     }
 
     /// Runs a `kontiki cluster` command to completion.

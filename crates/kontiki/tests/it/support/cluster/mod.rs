@@ -18,6 +18,17 @@ use kontiki_testkit::shape::Shape;
 
 use super::{Client, kontiki};
 
+/// Waits until each node leads a group, if there are enough groups, and all nodes know the leaders.
+pub(crate) fn await_balanced_leaders(nodes: &[Node], shape: Shape) {
+    for node in nodes.iter().filter(|_| shape.groups as usize >= shape.nodes) {
+        super::until("leaders on all nodes", || {
+            // The line of a node without slots ends with its link state.
+            let nodes = Client::new(&node.resp).text(&["CLUSTER", "NODES"]);
+            (!nodes.contains("connected\n")).then_some(())
+        });
+    }
+}
+
 /// A cluster started by `kontiki up`. Dropping it shuts it down gracefully.
 ///
 /// Nodes are addressed by their index in `nodes`. [`Cluster::up`] and [`Cluster::any`] follow
