@@ -62,7 +62,7 @@ fn ratio_to_redis(results: &Value) -> String {
     let valkey =
         results["versions"]["valkey"].as_str().map(|version| format!(", Valkey {version}"));
     out + &format!(
-        "\n`python3 bench/ratio-to-redis.py`: medians of {} interleaved rounds, latency runs of {} s; \
+        "\n`python3 bench/ratio-to-redis.py`: medians of {} interleaved rounds of at least {} s; \
          etcd {}, Redis {}{}; {}\n",
         setting["rounds"],
         setting["seconds"],
@@ -81,7 +81,8 @@ fn cpu_times(results: &Value) -> String {
     let (systems, titles): (Vec<&str>, Vec<&str>) =
         SYSTEMS.into_iter().filter(|(system, _)| first["cpu_us"][system].is_number()).unzip();
     let (titles, rule) = (titles.join(" | "), "---:|".repeat(systems.len()));
-    let mut out = format!("\n| µs of CPU time at the busiest node | {titles} |\n|---|{rule}\n");
+    let mut out =
+        format!("\n| µs of CPU time per request at the busiest node | {titles} |\n|---|{rule}\n");
     for workload in workloads {
         let micros = systems.iter().map(|it| format_number(&workload["cpu_us"][it], 1.0, 1));
         let micros = micros.collect::<Vec<_>>().join(" | ");
@@ -112,8 +113,9 @@ fn network_delay(results: &Value) -> String {
         out.push('\n');
     }
     out + &format!(
-        "\n`python3 bench/network-delay.py`: medians of {} interleaved rounds; {}\n",
+        "\n`python3 bench/network-delay.py`: medians of {} interleaved rounds of at least {} s; {}\n",
         results["setting"]["rounds"],
+        results["setting"]["seconds"],
         format_servers(results),
     )
 }
