@@ -82,8 +82,8 @@ impl MetadataView {
     ///
     /// Clients see a crash as early as the peers do, and ask before the failover. node-redis never
     /// stops dialling the address that it gets, so a `disconnected` master yields to its likely successor.
-    /// So does a sick one, since this node may be unable to learn of the failover, and a silent one if too
-    /// few nodes are left for a failover.
+    /// A sick master yields too, since this node may never learn of the failover. A silent master yields
+    /// only if too few nodes are left for a failover.
     pub fn master<'a>(
         &self,
         routing: &'a RoutingTable,
