@@ -14,6 +14,10 @@ const SLOW_MICROS: u64 = 50_000;
 /// The factor by which a slow disk trails its peers.
 const SLOW_FACTOR: u64 = 4;
 
+/// The latency from which a disk is slow however little it trails. A coordinator sees a vote only after
+/// up to two syncs of its own log, and must see all of them within a second.
+const COORDINATOR_MICROS: u64 = 400_000;
+
 /// The latency from which a disk is stalled.
 const STALLED_MICROS: u64 = 1_000_000;
 
@@ -24,7 +28,8 @@ const SHARED_STALL_MICROS: u64 = 5_000_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Sickness {
-    /// In each of the node's groups, half of the running voters sync several times faster.
+    /// In each of the node's groups, half of the running voters sync several times faster, or are
+    /// fast enough to coordinate transactions while this node is not.
     SlowDisk,
     /// The disk has room for deletions at most.
     FullDisk,
@@ -71,7 +76,7 @@ pub(crate) fn judge(
 /// Returns whether idle nodes should measure their disks, to confirm or refute a suspicion.
 pub(crate) fn needs_samples(reports: &Reports<'_>) -> bool {
     let fastest = reports.values().map(|it| it.sync.latest).min().unwrap_or(0);
-    let threshold = fastest.saturating_mul(SLOW_FACTOR).clamp(SLOW_MICROS, STALLED_MICROS);
+    let threshold = fastest.saturating_mul(SLOW_FACTOR).clamp(SLOW_MICROS, COORDINATOR_MICROS);
     reports.values().any(|it| weighted(it, it.sync.worst()) >= threshold)
 }
 
@@ -89,7 +94,9 @@ fn judge_disk(
     let own_groups = groups.iter().filter(|voters| voters.contains(&report.node));
     let baseline = own_groups.filter_map(|voters| median_latency(voters, reports)).max();
     let outlier = baseline.unwrap_or(u64::MAX).saturating_mul(SLOW_FACTOR);
-    let median = weighted(report, report.sync.median);
+    let is_outlier = weighted(report, report.sync.median) >= outlier.max(SLOW_MICROS);
+    let cannot_coordinate = report.sync.median >= COORDINATOR_MICROS
+        && baseline.is_some_and(|it| it < COORDINATOR_MICROS);
     if report.is_full {
         Some(Sickness::FullDisk)
     } else if report.sync.median >= STALLED_MICROS
@@ -97,7 +104,7 @@ fn judge_disk(
     {
         Some(Sickness::StalledDisk)
     } else {
-        (median >= outlier.max(SLOW_MICROS)).then_some(Sickness::SlowDisk)
+        (is_outlier || cannot_coordinate).then_some(Sickness::SlowDisk)
     }
 }
 

@@ -43,6 +43,18 @@ fn a_disk_is_slow_only_if_it_trails_its_groups() {
 }
 
 #[test]
+fn a_disk_is_slow_if_only_its_peers_can_coordinate() {
+    let mut trailing = nodes(&[300, 450, 300]);
+    assert_eq!(sick(&trailing, THREE), [(1, SlowDisk)]);
+    assert!(needs_samples(&reports(&trailing)));
+    (trailing[1].is_sick, trailing[1].sync) = (true, trailing[0].sync);
+    assert_eq!(sick(&trailing, THREE), [], "it has caught up with them");
+    for millis in [&[300, 390, 300], &[450, 600, 450]] {
+        assert_eq!(sick(&nodes(millis), THREE), [], "{millis:?}");
+    }
+}
+
+#[test]
 fn recovery_needs_half_the_latency() {
     let mut nodes = nodes(&[1, 40, 1]);
     nodes[1].is_sick = true;

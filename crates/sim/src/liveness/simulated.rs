@@ -214,4 +214,19 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    #[ignore = "nightly"]
+    fn a_disk_that_trails_slow_ones_does_not_stop_transactions() {
+        let mut failures = Vec::new();
+        for (seed, millis) in (1..).zip([350, 390, 450, 600, 900].repeat(3)) {
+            let mut trial = Trial::new(5, 5, 5, Random::new(seed)).unwrap();
+            let health = trial.operator.await_stability(&mut trial.fleet).unwrap();
+            trial.latency_max = FOREVER;
+            (2..=5).for_each(|node| trial.inject(NodeId(node), Fault::SlowDisk(SLOW_SYNC)));
+            trial.inject(NodeId(1), Fault::SlowDisk(Duration::from_millis(millis)));
+            failures.extend(trial.check(&health).err().map(|it| (seed, millis, it)));
+        }
+        assert!(failures.is_empty(), "{failures:#?}");
+    }
 }
