@@ -2,7 +2,6 @@
 
 pub(crate) mod database_keys;
 pub(crate) mod databases;
-mod deferred_pages;
 pub(crate) mod delta_log;
 pub(crate) mod digest;
 mod empty_ranges;
@@ -17,7 +16,6 @@ mod key_table;
 mod memory_rows;
 pub(crate) mod name_index;
 pub(crate) mod overlay;
-pub(crate) mod page_loader;
 pub(crate) mod pages;
 mod range_read;
 pub(crate) mod row_totals;

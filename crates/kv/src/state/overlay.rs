@@ -13,7 +13,7 @@ use kontiki_values::{BadBytes, KeyMeta, Row, Store, StoreError, StoreView};
 
 use super::key_lists::KeyLists;
 use super::memory_rows::MemoryRows;
-use super::page_loader::StoredPages;
+use super::pages::loader::StoredPages;
 use super::range_read::RangeRead;
 use crate::MachineError;
 
