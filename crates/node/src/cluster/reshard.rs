@@ -268,14 +268,31 @@ pub(crate) async fn reshape(
             }
             set_placement(node, |state, _| Ok(planner.plan_spread(&state.configuration))).await
         }
-        Change::Drain(drain) => {
-            let planner = planner(&node.local).await?;
-            set_placement(node, |state, _| {
-                planner.plan_drain(&state.configuration, NodeId(drain.node)).map_err(conflict)
-            })
-            .await
-        }
+        Change::Drain(drain) => drain_node(node, NodeId(drain.node)).await,
     }
+}
+
+/// Plans to move all replicas off a node.
+async fn drain_node(node: &ControlPlane, id: NodeId) -> Result<proto::ReshapeResponse, Status> {
+    let planner = planner(&node.local).await?;
+    let routing = node.local.routing_table();
+    let is_known = planner.roster().state(id).is_some()
+        || routing.nodes.contains_key(&id)
+        || routing.groups.values().any(|placement| placement.nodes.contains(&id));
+    set_placement(node, |state, _| {
+        let placements = planner.plan_drain(&state.configuration, id).map_err(conflict)?;
+        let was_removed = state.configuration.gone().iter().any(|(gone, _)| *gone == id);
+        // After a mistyped id, success would invite stopping a node that still has its replicas.
+        if placements.is_empty() && !is_known && !was_removed {
+            return Err(no_such_node(id));
+        }
+        Ok(placements)
+    })
+    .await
+}
+
+fn no_such_node(id: NodeId) -> Status {
+    Failure::not_applied(FailureCode::NotFound, format!("there is no node {id}")).into()
 }
 
 /// Adds a node to a group's desired placement, or removes it, so that the reconciler does not undo
@@ -340,8 +357,7 @@ async fn remove_node(node: &ControlPlane, id: NodeId) -> Result<proto::ReshapeRe
         if routing.configuration.iter().flat_map(|it| it.gone()).any(|(gone, _)| *gone == id) {
             return Ok(reshape_response(routing.epoch(), [], []));
         }
-        let message = format!("there is no node {id}");
-        return Err(Failure::not_applied(FailureCode::NotFound, message).into());
+        return Err(no_such_node(id));
     };
     if !routing.is_sharded() {
         return Err(not_sharded());
