@@ -120,7 +120,7 @@ fn nightly_schedule_degrades_the_verdict_and_downloads_fail() {
     let mut nodes = Nodes::new();
     let archive = nodes.dir.join("backups");
     let start = |nodes: &mut Nodes, request_timeout| {
-        let mut node = nodes.command(1, 1, &["--groups=32", "--request-timeout", request_timeout]);
+        let mut node = nodes.command(1, 1, &["--groups=2", "--request-timeout", request_timeout]);
         node.arg("--backup-to").arg(&archive);
         nodes.spawn(1, node);
     };
@@ -129,8 +129,8 @@ fn nightly_schedule_degrades_the_verdict_and_downloads_fail() {
     };
     let problem = "scheduled backups get no snapshot barrier";
 
-    // The timeout bounds the barrier, and is too short to open all views.
-    start(&mut nodes, "2ms");
+    // The timeout bounds the barrier, and is too short to log its locks on any disk.
+    start(&mut nodes, "1us");
     nodes.await_ready();
     let mut client = nodes.client(1);
     client.text(&["REPLCONF", "capa", "eof", "rdb-only", "1"]);
@@ -142,7 +142,7 @@ fn nightly_schedule_degrades_the_verdict_and_downloads_fail() {
 
     // After a restart, the torn file neither counts as a backup nor is written again.
     nodes.kill(1);
-    start(&mut nodes, "2ms");
+    start(&mut nodes, "1us");
     await_probe(&nodes.http(1), "/health", 200, problem);
     assert_eq!(files(), torn);
 
