@@ -17,7 +17,7 @@ use kontiki_values::layout;
 
 use super::Machine;
 use crate::query::QueryView;
-use crate::state::pages::loader::{StoredPages, ViewPages};
+use crate::state::page_loader::{StoredPages, ViewPages};
 use crate::{MachineError, QueryAnswer};
 use kontiki_commands::TransferredValue;
 use kontiki_commands::command::{LARGE, Read, ScanPosition, Write};

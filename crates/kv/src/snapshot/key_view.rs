@@ -17,7 +17,7 @@ use crate::MachineError;
 use crate::state::databases;
 use crate::state::delta_log::DeltaLog;
 use crate::state::overlay::Viewed;
-use crate::state::pages::loader::{StoredPages, ViewPages};
+use crate::state::page_loader::{StoredPages, ViewPages};
 use crate::state::pages::materialize;
 use crate::state::scan::{LiveRow, LiveRows};
 use crate::state::slots::{SlotState, Slots};

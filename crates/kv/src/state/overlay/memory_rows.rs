@@ -16,11 +16,11 @@ use kontiki_values::layer::{KeyedRow, Layer};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::{BadBytes, Row, layout};
 
+use super::deferred_pages::DeferredPages;
 use super::empty_ranges::EmptyRanges;
 use super::key_table::KeyTable;
-use super::name_index;
-use super::pages::deferred::DeferredPages;
-use super::pages::loader::{PageLoads, StoredPages};
+use crate::state::name_index;
+use crate::state::page_loader::{PageLoads, StoredPages};
 
 /// The assumed size of a page that has not been read or written.
 const PAGE_BYTES: usize = 2 << 10;

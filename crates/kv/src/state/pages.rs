@@ -5,9 +5,6 @@
 //! its node has been loaded, so an unloaded node always matches its page. A caller that keeps a
 //! collection while entries are applied must load all its pages first, or load them from a view.
 
-pub(super) mod deferred;
-pub(crate) mod loader;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -16,7 +13,7 @@ use kontiki_types::Slot;
 
 use crate::MachineError;
 use crate::state::overlay::{Merged, Rows};
-use crate::state::pages::loader::StoredPages;
+use crate::state::page_loader::StoredPages;
 pub(crate) use kontiki_values::collection::pages::{PageLoader, PageLocation, Pages, Source};
 use kontiki_values::layer::KeyedRow;
 use kontiki_values::layout::{self, read_data_key, successor};

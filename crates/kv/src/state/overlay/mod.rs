@@ -1,5 +1,11 @@
 //! The overlay: the rows in memory, layered over the store.
 
+mod deferred_pages;
+mod empty_ranges;
+mod key_table;
+mod memory_rows;
+mod range_read;
+
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -11,10 +17,10 @@ use kontiki_values::layout::{self, successor};
 use kontiki_values::store::TableUsage;
 use kontiki_values::{BadBytes, KeyMeta, Row, Store, StoreError, StoreView};
 
+use self::memory_rows::MemoryRows;
+use self::range_read::RangeRead;
 use super::key_lists::KeyLists;
-use super::memory_rows::MemoryRows;
-use super::pages::loader::StoredPages;
-use super::range_read::RangeRead;
+use super::page_loader::StoredPages;
 use crate::MachineError;
 
 /// A source of ordered rows: a store, a store view, or a store with an overlay.

@@ -21,12 +21,12 @@ pub(crate) struct PageLoads {
 
 impl PageLoads {
     #[inline]
-    pub(in crate::state) fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
     }
 
     /// Takes the row keys of the collections that have grown.
-    pub(in crate::state) fn take(&self) -> BTreeSet<Bytes> {
+    pub(super) fn take(&self) -> BTreeSet<Bytes> {
         self.bytes.store(0, Relaxed);
         std::mem::take(&mut self.row_keys.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -65,12 +65,12 @@ impl StoredPages {
     }
 
     /// Reports each load to `loads`.
-    pub(in crate::state) fn charged_to(self, loads: &Arc<PageLoads>) -> Self {
+    pub(super) fn charged_to(self, loads: &Arc<PageLoads>) -> Self {
         Self { loads: Some(Arc::clone(loads)), ..self }
     }
 
     /// Adds the collection's pages in `dirty`.
-    pub(in crate::state) fn with_uncommitted(mut self, dirty: &mut Layer) -> Self {
+    pub(super) fn with_uncommitted(mut self, dirty: &mut Layer) -> Self {
         let (from, to) = layout::pages_of(self.slot, self.incarnation, self.generation);
         dirty.sort(&from, &to, usize::MAX);
         self.uncommitted.extend(dirty.range(&from, &to).filter_map(|row| {
