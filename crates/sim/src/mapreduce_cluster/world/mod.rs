@@ -118,7 +118,8 @@ pub(super) struct World {
     disk_free_at: Instant,
     last_sync_start: Instant,
     workers: BTreeMap<WorkerId, Worker>,
-    mapped: u32,
+    /// The number of map attempts that each worker has completed.
+    mapped: BTreeMap<WorkerId, u32>,
     /// The maps whose acceptance was sent to their workers.
     accepted: BTreeSet<u32>,
     reruns: u32,
@@ -219,7 +220,7 @@ impl World {
             disk_free_at: Instant(0),
             last_sync_start: Instant(0),
             workers,
-            mapped: 0,
+            mapped: BTreeMap::new(),
             accepted: BTreeSet::new(),
             reruns: 0,
             poison,
@@ -282,7 +283,8 @@ impl World {
         for worker in self.workers.values() {
             let is_affected =
                 !worker.is_up || worker.is_unreachable || self.wiped.contains(&worker.id);
-            shuffle.affected_maps += u32::from(is_affected) * worker.disk.outputs.len() as u32;
+            shuffle.affected_maps +=
+                u32::from(is_affected) * self.mapped.get(&worker.id).unwrap_or(&0);
             shuffle.affected_workers += u32::from(!worker.is_up || worker.reaches_nobody);
         }
         Ok(RunStats {
@@ -290,7 +292,7 @@ impl World {
             maps: run.toy.maps(),
             reduces: run.toy.reduces,
             is_complete: directory.sealed_by == Some(0),
-            mapped: self.mapped,
+            mapped: self.mapped.values().sum(),
             reruns: self.reruns,
             backups,
             starts: self.starts,
@@ -606,7 +608,7 @@ impl World {
                 }
                 WorkerAction::Mapped(attempt) => {
                     debug_assert_eq!(attempt.task.phase, Phase::Map);
-                    self.mapped += 1;
+                    *self.mapped.entry(by).or_default() += 1;
                 }
                 WorkerAction::Botched => self.botched += 1,
                 WorkerAction::Crash => {
@@ -688,7 +690,7 @@ impl World {
                 self.trace.add_worker(self.now, id, "has a map output corrupted");
             }
             6 | 7 => {
-                self.shuffle.affected_maps += std::mem::take(&mut worker.disk.outputs).len() as u32;
+                worker.disk.outputs.clear();
                 self.wiped.insert(id);
                 self.trace.add_worker(self.now, id, "loses its scratch space");
             }
