@@ -41,6 +41,8 @@ pub(crate) struct Job {
     pub(crate) errors: VecDeque<TaskError>,
     /// The failed attempts, which a delayed heartbeat must not revive.
     pub(crate) failed_attempts: BTreeSet<AttemptId>,
+    /// The map attempts whose output could not be copied, which a retransmitted report must not revive.
+    discarded: BTreeSet<AttemptId>,
     /// The attempt whose worker has run the job commit.
     pub(crate) committed_by: Option<AttemptId>,
     pub(crate) submitted_at: Instant,
@@ -81,6 +83,7 @@ impl Job {
             active_at: now,
             errors: VecDeque::new(),
             failed_attempts: BTreeSet::new(),
+            discarded: BTreeSet::new(),
             committed_by: None,
             submitted_at: now,
             ended: None,
@@ -148,6 +151,18 @@ impl Job {
         id.task.phase == Phase::Reduce && id.attempt < self.restarts.valid_from
     }
 
+    /// Discards a map's output that a reducer could not copy, so that the map runs again.
+    pub(crate) fn discard_output(&mut self, map: u32) {
+        let accepted = self.maps.get(map).and_then(|task| task.accepted);
+        self.discarded.extend(accepted.map(|(attempt, _)| attempt));
+        self.maps.counts.lost += 1;
+        self.maps.lose(map);
+    }
+
+    pub(crate) fn is_discarded(&self, id: AttemptRef) -> bool {
+        self.discarded.contains(&id.attempt)
+    }
+
     /// Records the digest among an attempt's counters. Adds the others to the job's, unless the task
     /// was already counted.
     pub(crate) fn add_counters(&mut self, task: TaskId, counters: &Counters) {
@@ -189,5 +204,6 @@ impl Job {
         self.old_grants.clear();
         self.health.clear();
         self.failed_attempts.clear();
+        self.discarded.clear();
     }
 }

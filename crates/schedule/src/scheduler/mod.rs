@@ -479,7 +479,9 @@ impl Scheduler {
         }
         let is_useless =
             job.is_stale(attempt_ref) && job.grant(attempt_ref.task) != Some(attempt_ref.attempt);
-        if running.is_probe || is_useless || job.failed_attempts.contains(&attempt_ref.attempt) {
+        let has_failed =
+            job.failed_attempts.contains(&attempt_ref.attempt) || job.is_discarded(attempt_ref);
+        if running.is_probe || is_useless || has_failed {
             return false;
         }
         self.start_attempt(attempt_ref, worker, now, None, false);

@@ -32,6 +32,7 @@ impl Scheduler {
         };
         let commits = job.is_some_and(|job| job.commits(attempt_ref.task.phase));
         let is_stale = job.is_some_and(|job| job.is_stale(attempt_ref));
+        let is_discarded = job.is_some_and(|job| job.is_discarded(attempt_ref));
         let accepted = task.accepted.map(|(accepted, _)| accepted);
         let verdict = match (report, accepted) {
             (Report::Failed(failure), _) => {
@@ -51,6 +52,7 @@ impl Scheduler {
             (Report::Ready, Some(first)) if first == attempt_ref.attempt => Some(Verdict::Granted),
             (_, Some(first)) if first == attempt_ref.attempt => Some(Verdict::Accepted),
             (_, Some(_)) => Some(Verdict::Superseded),
+            (_, None) if is_discarded => Some(Verdict::Superseded),
             (Report::MapDone(counters), None) if !commits => {
                 let is_accepted = self.accept(worker, attempt_ref, &counters, now);
                 Some(if is_accepted { Verdict::Accepted } else { Verdict::Superseded })
@@ -467,8 +469,7 @@ impl Scheduler {
         task.fetch_failures = task.fetch_failures.saturating_add(1);
         // A single failure may be the reducer's own network problem, so wait for a second one.
         if corrupt || task.fetch_failures >= 2 {
-            job.maps.counts.lost += 1;
-            job.maps.lose(map);
+            job.discard_output(map);
             self.changed = true;
         }
     }

@@ -177,8 +177,7 @@ impl Scheduler {
         job.record_error(TaskError { task, attempt, worker, error: error.clone() });
         self.changed = true;
         for &map in maps {
-            job.maps.counts.lost += 1;
-            job.maps.lose(map);
+            job.discard_output(map);
             let Some(task) = job.maps.get_mut(map) else { continue };
             task.undelivered += 1;
             if task.undelivered == UNDELIVERED_MAX {

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use kontiki_schedule::{
-    AttemptRef, CopyReport, CopyStage, JobLimits, TaskId, UnreachableWorker, WorkerEpoch,
+    AttemptRef, Cause, CopyReport, CopyStage, Failure, JobLimits, MapOutput, Report, TaskId,
+    UnreachableWorker, Verdict, WorkerEpoch,
 };
 
 use crate::harness::{Harness, worker};
@@ -66,4 +67,34 @@ fn silent_and_unreachable_worker_is_replaced_within_its_lease() {
     harness.advance(Duration::from_secs(2), &[(2, &reducers), (3, &[])]);
     report(&mut harness, reducers[0], CopyStage::Waiting, &[1]);
     assert_eq!([harness.take(3).task, harness.take(3).task], [TaskId::map(0), stranded.task]);
+}
+
+#[test]
+fn retransmission_does_not_revive_a_discarded_output() {
+    for fault in ["unreachable", "unreadable", "failed fetch"] {
+        let (mut harness, reducers) = shuffling(4);
+        let map = harness.assigned[0].1.attempt;
+        // Worker 1 has missed its verdict, so it still lists the attempt.
+        harness.advance(Duration::from_secs(4), &[(1, &[map]), (2, &reducers), (3, &[])]);
+        if fault == "failed fetch" {
+            let cause = Cause::Fetch { map: 0, from: map.attempt, corrupt: true };
+            harness.report(2, reducers[0], Report::Failed(Failure { error: fault.into(), cause }));
+        } else {
+            let output = MapOutput { map: 0, attempt: map.attempt, worker: worker(1) };
+            let duration = Duration::from_secs(4);
+            let outage = UnreachableWorker { worker: worker(1), duration, error: fault.into() };
+            let report = CopyReport {
+                stage: CopyStage::Waiting,
+                unreadable: Vec::from_iter((fault == "unreadable").then(|| (output, fault.into()))),
+                unreachable: Vec::from_iter((fault == "unreachable").then_some(outage)),
+                reaches_nobody: false,
+            };
+            harness.scheduler.report_copy(worker(2), reducers[0], &report, harness.now);
+        }
+        let rerun = harness.take(3);
+        assert_eq!(rerun.task, map.task, "{fault}");
+        assert_eq!(harness.map_done(1, map), Some(Verdict::Superseded), "{fault}");
+        assert_eq!(harness.heartbeat(1, &[map]).unwrap().cancel, [map], "{fault}");
+        assert_eq!(harness.map_done(3, rerun), Some(Verdict::Accepted), "{fault}");
+    }
 }
