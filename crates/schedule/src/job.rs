@@ -41,8 +41,8 @@ pub(crate) struct Job {
     pub(crate) errors: VecDeque<TaskError>,
     /// The failed attempts, which a delayed heartbeat must not revive.
     pub(crate) failed_attempts: BTreeSet<AttemptId>,
-    /// The map attempts whose output could not be copied, which a retransmitted report must not revive.
-    discarded: BTreeSet<AttemptId>,
+    /// The map attempts whose output was given up, which a delayed report must not revive.
+    pub(crate) discarded: BTreeSet<AttemptId>,
     /// The attempt whose worker has run the job commit.
     pub(crate) committed_by: Option<AttemptId>,
     pub(crate) submitted_at: Instant,

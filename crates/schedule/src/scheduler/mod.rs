@@ -462,7 +462,7 @@ impl Scheduler {
         if running.progress > attempt.progress {
             (attempt.progress, attempt.progressed_at) = (running.progress, now);
         }
-        true
+        !self.end_if_unneeded(running.attempt)
     }
 
     /// Adopts an attempt that the scheduler does not know, because the coordinator restarted or the

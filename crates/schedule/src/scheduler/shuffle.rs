@@ -57,6 +57,21 @@ impl Scheduler {
         job.reduces.waiting() > 0 || stages.any(|stage| stage != CopyStage::Copied)
     }
 
+    /// Ends a map's rerun if all reducers have copied their partitions, and returns whether it did. Such
+    /// a map gets no backup, so if it hung, it would keep a reducer's slot forever.
+    pub(super) fn end_if_unneeded(&mut self, id: AttemptRef) -> bool {
+        let is_unneeded =
+            |job: &Job| id.task.phase == Phase::Map && !self.is_runnable(job, Phase::Map);
+        if !self.jobs.get(&id.job).is_some_and(is_unneeded) {
+            return false;
+        }
+        if let Some(job) = self.jobs.get_mut(&id.job) {
+            job.discarded.insert(id.attempt);
+        }
+        self.end_attempt(id.attempt);
+        true
+    }
+
     /// Returns whether a slot that a worker has offered is usable for a phase. The worker also offers
     /// those of its waiting reducers. They serve the lost maps of any job, or two jobs could deadlock.
     pub(super) fn has_slot(&self, worker: WorkerId, job: &Job, phase: Phase) -> bool {

@@ -98,3 +98,21 @@ fn retransmission_does_not_revive_a_discarded_output() {
         assert_eq!(harness.map_done(3, rerun), Some(Verdict::Accepted), "{fault}");
     }
 }
+
+#[test]
+fn rerun_that_no_reducer_needs_returns_its_slot() {
+    let (mut harness, reducers) = shuffling(4);
+    assert!(reducers[1..].iter().all(|id| report(&mut harness, *id, CopyStage::Copied, &[])));
+    report(&mut harness, reducers[0], CopyStage::Waiting, &[]);
+    harness.scheduler.leave(worker(1), WorkerEpoch(1), harness.now);
+    let map = harness.take(2);
+    let running = [&reducers[..], &[map]].concat();
+    assert_eq!(harness.heartbeat(2, &running).unwrap().cancel, []);
+    // A call that was in flight delivers the lost output after all.
+    assert!(!report(&mut harness, reducers[0], CopyStage::Copied, &[]), "the slot is in use");
+    for _ in 0..2 {
+        assert_eq!(harness.heartbeat(2, &running).unwrap().cancel, [map]);
+    }
+    assert!(report(&mut harness, reducers[0], CopyStage::Copied, &[]));
+    assert_eq!(harness.map_done(2, map), Some(Verdict::Superseded), "its output is deleted");
+}
