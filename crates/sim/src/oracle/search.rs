@@ -42,6 +42,7 @@ pub(super) fn check(history: &History) -> Checked {
         order: Vec::new(),
         visited: BTreeSet::new(),
         ranks: vec![0; history.operations.len()],
+        expires_eagerly: false,
         states_left: 0,
         longest: None,
         discrepancies_left: usize::MAX,
@@ -76,6 +77,8 @@ struct Search<'a> {
     visited: BTreeSet<u64>,
     /// The order in which this attempt tries the operations: that of their replies, with jitter.
     ranks: Vec<u64>,
+    /// Whether this attempt prefers that keys expire as soon as their time has come.
+    expires_eagerly: bool,
     /// The number of states that this attempt may still visit.
     states_left: usize,
     longest: Option<DeadEnd>,
@@ -103,6 +106,7 @@ impl Search<'_> {
             for (rank, &id) in (0..).zip(&self.by_reply) {
                 self.ranks[id] = rank + random.between(0, attempt % 16);
             }
+            self.expires_eagerly = attempt % 2 == 1 && self.history.deadline.is_some();
             self.states_left = STATES_PER_ATTEMPT;
             if self.extend(&State::default()) {
                 return true;
@@ -237,7 +241,9 @@ impl Search<'_> {
                 {
                     continue;
                 }
-                if self.place(id, &next, discrepancies) {
+                if !is_late && self.try_after_expiry(state, (id, model), &next)
+                    || self.place(id, &next, discrepancies)
+                {
                     return true;
                 }
                 // An observer that fits now constrains nothing, so deferring it cannot help.
@@ -255,6 +261,26 @@ impl Search<'_> {
             self.longest = Some(DeadEnd { order: self.order.clone(), mismatches, suspects });
         }
         false
+    }
+
+    /// Tries a write after the deadline first, if that gives the same reply but other data than
+    /// `unexpired`. Only a much later read may tell which is right.
+    fn try_after_expiry(
+        &mut self,
+        state: &State,
+        (id, model): (usize, usize),
+        unexpired: &State,
+    ) -> bool {
+        let operation = &self.history.operations[id];
+        let is_due = operation.returned >= self.history.expected_expiry;
+        if !self.expires_eagerly || !is_due || operation.is_optional() || is_observer(operation) {
+            return false;
+        }
+        self.models[model].step(state, id, true).is_some_and(|(outcome, next)| {
+            outcome == operation.outcome
+                && !next.differs_only_in_time(unexpired)
+                && self.place(id, &next, 0)
+        })
     }
 
     fn place(&mut self, id: usize, next: &State, discrepancies: usize) -> bool {
