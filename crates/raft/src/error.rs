@@ -42,7 +42,7 @@ pub enum Reason {
     TooLarge,
     /// The storage is full; see [`Raft::set_storage_full`](crate::Raft::set_storage_full).
     StorageFull,
-    /// A leadership transfer is in progress. Retry shortly.
+    /// A leadership transfer is in progress, or the leader is committing its own removal. Retry shortly.
     Transferring,
     /// This replica was removed from the group.
     Removed,

@@ -7,6 +7,8 @@
 //!   configuration.
 //! - Only one change may be in progress, and none before the leader has committed an entry in its
 //!   term.
+//! - A leader accepts no proposals after the configuration that removes it, since it would never
+//!   apply them.
 //! - Changes are compare-and-swap: each names the log id of the configuration that it replaces.
 
 use alloc::sync::Arc;

@@ -71,7 +71,7 @@ impl<P: Payload> Raft<P> {
         let max = self.config.max_uncommitted_bytes as u64;
         if self.storage_space < space_min {
             Err(Reason::StorageFull)
-        } else if self.is_transferring() {
+        } else if self.is_transferring() || !self.membership().contains(self.config.me) {
             Err(Reason::Transferring)
         } else if cost > max {
             Err(Reason::TooLarge)

@@ -1,6 +1,6 @@
 //! Membership changes and member identity (paper §6, thesis §4).
 
-use kontiki_raft::{AppendResult, Body, ChangeError, Membership, Message, Output, Role};
+use kontiki_raft::{AppendResult, Body, ChangeError, Membership, Message, Output, Reason, Role};
 use kontiki_types::{Incarnation, Index, Member, ReplicaId, Term};
 
 use crate::cluster::{Cluster, isolate, log_id, membership, ms, n};
@@ -88,6 +88,23 @@ fn truncated_configuration_is_rolled_back() {
     cluster.run_all(ms(100));
     assert_eq!(*cluster.status(1).membership, membership(&[1, 2, 3], &[]));
     assert_eq!(cluster.status(1).membership_id, log_id(1, 1));
+}
+
+#[test]
+fn leader_proposes_nothing_after_its_own_removal() {
+    let mut cluster = five_nodes(&[1, 2, 3]);
+    cluster.change(1, &[2, 3, 4], &[]);
+    cluster.propose(1, "in the joint configuration");
+    while cluster.status(1).membership.is_joint() {
+        cluster.deliver_at(0);
+    }
+    assert_eq!(cluster.raft(1).role(), Role::Leader);
+    let now = cluster.now;
+    let refused = cluster.raft(1).propose(now, b"too late".to_vec()).unwrap_err();
+    assert_eq!(refused.reason, Reason::Transferring);
+    cluster.run_all(ms(300));
+    assert_eq!(cluster.raft(1).role(), Role::Removed);
+    assert_eq!(cluster.commands(), [1, 1, 1, 1, 0]);
 }
 
 /// A new leader completes its predecessor's membership change.
