@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Duration;
 
 use kontiki_types::Instant;
 
@@ -205,6 +206,10 @@ impl Attempt {
     /// Returns whether the attempt waits for map output, so that a lost map may use its slot.
     pub(crate) fn is_waiting(&self) -> bool {
         self.copy_stage == Some(CopyStage::Waiting)
+    }
+
+    pub(crate) fn is_stalled(&self, time: Duration, now: Instant) -> bool {
+        !self.is_waiting() && now.since(self.progressed_at) >= time
     }
 
     /// Stores a status message from user code.

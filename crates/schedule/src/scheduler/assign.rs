@@ -184,15 +184,18 @@ impl Scheduler {
     /// forever, so some worker qualifies: at worst one on which the task has failed, or its own. Waiting
     /// tasks are no obstacle, since they may be waiting for its slot.
     fn may_relieve(&self, job: &Job, attempt: &Attempt, worker: WorkerId, now: Instant) -> bool {
-        // Backups may fail merely because the first attempt runs, so they become rarer.
-        let failures = job.task(attempt.id.task).map_or(0, |task| task.failures);
-        let stall = self.backup_after.max(self.config.lease / 5);
-        let stall = stall.saturating_mul(2_u32.saturating_pow(failures.into()));
         let rank =
             |id: WorkerId| (id == attempt.worker, Penalty::of(job, attempt.id.task, id, now));
-        !attempt.is_waiting()
-            && now.since(attempt.progressed_at) >= stall
+        attempt.is_stalled(self.stall_time(job, attempt.id.task), now)
             && self.workers.keys().all(|other| rank(*other) >= rank(worker))
+    }
+
+    /// Returns the time after which a task no longer waits for an attempt without progress. It doubles
+    /// with each failure, since backups may fail merely because the first attempt runs.
+    pub(super) fn stall_time(&self, job: &Job, task: TaskId) -> Duration {
+        let failures = job.task(task).map_or(0, |task| task.failures);
+        let stall = self.backup_after.max(self.config.lease / 5);
+        stall.saturating_mul(2_u32.saturating_pow(failures.into()))
     }
 
     /// Builds the assignment for an attempt from its task's current state.

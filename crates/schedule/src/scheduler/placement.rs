@@ -1,7 +1,10 @@
 //! Placement: which job a free slot goes to, and which of its waiting tasks the worker may run.
 //!
 //! A worker may run a task unless another registered worker has a lower [`Penalty`] for it. Some
-//! worker therefore qualifies for every task, and a job whose workers all fail still ends.
+//! worker therefore qualifies for every task, and a job whose workers all fail still ends. A lost map
+//! does not wait for a better worker whose slots all hang.
+
+use std::time::Duration;
 
 use kontiki_types::Instant;
 
@@ -128,7 +131,24 @@ impl Scheduler {
 
     fn may_run(&self, job: &Job, task: TaskId, worker: WorkerId, now: Instant) -> bool {
         let penalty = Penalty::of(job, task, worker, now);
-        penalty == Penalty::default()
-            || self.workers.keys().all(|other| Penalty::of(job, task, *other, now) >= penalty)
+        let yields = |other: &WorkerId| {
+            Penalty::of(job, task, *other, now) >= penalty
+                || self.needs_rerun(job, task, worker)
+                    && self.is_blocked(*other, self.stall_time(job, task), now)
+        };
+        penalty == Penalty::default() || self.workers.keys().all(yields)
+    }
+
+    /// Returns whether `task` is a lost map, and a reducer waits on a worker that is not broken. That
+    /// reducer may be the backup of an attempt that occupies the map's preferred worker.
+    fn needs_rerun(&self, job: &Job, task: TaskId, worker: WorkerId) -> bool {
+        task.phase == Phase::Map
+            && job.health.get(&worker).is_some_and(|health| health.has_succeeded)
+            && self.attempts_on(worker).any(|it| it.id.job == job.id && it.is_waiting())
+    }
+
+    /// Returns whether all of a worker's slots have made no progress for `time`.
+    fn is_blocked(&self, worker: WorkerId, time: Duration, now: Instant) -> bool {
+        self.attempts_on(worker).filter(|it| it.is_stalled(time, now)).count() >= self.slots(worker)
     }
 }

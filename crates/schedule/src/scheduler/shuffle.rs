@@ -46,7 +46,7 @@ impl Scheduler {
         may_reduce
     }
 
-    fn slots(&self, worker: WorkerId) -> usize {
+    pub(super) fn slots(&self, worker: WorkerId) -> usize {
         self.workers.get(&worker).map_or(0, |it| it.slots as usize)
     }
 

@@ -116,3 +116,31 @@ fn rerun_that_no_reducer_needs_returns_its_slot() {
     assert!(report(&mut harness, reducers[0], CopyStage::Copied, &[]));
     assert_eq!(harness.map_done(2, map), Some(Verdict::Superseded), "its output is deleted");
 }
+
+#[test]
+fn lost_map_does_not_wait_for_a_worker_whose_slots_hang() {
+    let (mut harness, hung) = shuffling(5);
+    harness.scheduler.leave(worker(3), WorkerEpoch(1), harness.now);
+    let waiting = harness.take(1);
+    harness.advance(Duration::from_secs(4), &[(1, &[waiting]), (2, &hung)]);
+    // Worker 1 is excluded from maps, and its own reducer lacks the discarded output.
+    let duration = Duration::from_secs(4);
+    let mut copy = CopyReport {
+        stage: CopyStage::Copying,
+        unreadable: Vec::new(),
+        unreachable: vec![UnreachableWorker { worker: worker(1), duration, error: "lost".into() }],
+        reaches_nobody: false,
+    };
+    harness.scheduler.report_copy(worker(2), hung[0], &copy, harness.now);
+    assert!(hung.iter().all(|id| report(&mut harness, *id, CopyStage::Copied, &[])));
+    (copy.stage, copy.unreachable) = (CopyStage::Waiting, Vec::new());
+    harness.scheduler.report_copy(worker(1), waiting, &copy, harness.now);
+    assert_eq!(harness.pull(1, 1, &[waiting]), [], "worker 2 may soon have a slot");
+    for _ in 0..11 {
+        let mut heartbeat = harness.next_heartbeat(worker(2), &hung);
+        heartbeat.running.iter_mut().for_each(|it| it.progress = 0);
+        harness.scheduler.heartbeat(&heartbeat, harness.now).unwrap();
+        harness.advance(Duration::from_secs(1), &[(1, &[waiting])]);
+    }
+    assert_eq!(harness.take(1).task, TaskId::map(0));
+}
