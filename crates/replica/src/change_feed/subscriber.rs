@@ -72,6 +72,11 @@ impl Subscriber {
         self.live.contains_key(&group)
     }
 
+    /// Returns whether there is a subscription, but not to this group.
+    pub(crate) fn omits(&self, group: GroupId) -> bool {
+        self.renew_at.is_some() && !self.groups.contains(&group)
+    }
+
     fn live_groups(&self) -> impl Iterator<Item = GroupId> {
         self.live.keys().copied()
     }

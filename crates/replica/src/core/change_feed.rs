@@ -39,6 +39,18 @@ impl Core {
         }
     }
 
+    /// Subscribes to a group as soon as its local replica stops serving. Writes are forwarded from
+    /// then on, and their answers must not overtake their invalidations.
+    pub(super) fn subscribe_if_unserved(&mut self, group: GroupId) {
+        let has_keys = || match self.gossip.configuration() {
+            Some(known) => known.group(group).is_some(),
+            None => group == FIRST_GROUP,
+        };
+        if self.feed_subscriber.omits(group) && !self.replicas.serves(group) && has_keys() {
+            self.renew_subscription();
+        }
+    }
+
     fn renew_subscription(&mut self) {
         let mut groups: BTreeSet<GroupId> = match self.gossip.configuration() {
             Some(known) => known.groups().map(|(group, _)| group).collect_btree(),

@@ -437,6 +437,7 @@ impl Core {
             for &group in &dirty {
                 self.with_group_clean(group, Group::flush);
                 self.replicas.reindex(group, self.now, &mut self.failure_detector);
+                self.subscribe_if_unserved(group);
             }
             self.replicas.recycle_dirty(dirty);
             self.drain_returned();

@@ -1,10 +1,10 @@
-//! Tests of the invalidations for a gateway without replicas.
+//! Tests of the invalidations for the groups that a gateway does not serve.
 
 use bytes::Bytes;
 use kontiki_kv::command::Write;
 use kontiki_kv::command::numbers::IncrBy;
 use kontiki_replica::{Answer, Ask, Target};
-use kontiki_types::{ClusterVersion, NodeId, Slot, SplitMix64};
+use kontiki_types::{ClusterVersion, GroupId, NodeId, Slot, SplitMix64};
 
 use crate::world::{World, client, session, set};
 
@@ -72,6 +72,33 @@ fn failover_empties_no_cache() {
     found.sort();
     keys.sort();
     assert_eq!(found, keys);
+}
+
+#[test]
+fn feed_starts_as_soon_as_the_local_replica_falls_behind() {
+    let mut world = World::with_version(4, &[(1, &[1, 2, GATEWAY])], ClusterVersion::NEWEST);
+    world.partitioned.insert(NodeId(GATEWAY));
+    world.wait_for_leaders(&[1]);
+    let leader = world.leader(1).expect("a leader");
+    let write = |world: &mut World, node, seq| {
+        let ask = Ask::Write(set(client(node), seq, "k", "v", world));
+        let ticket = world.request(node, Target::Group(GroupId(1)), ask);
+        assert!(matches!(world.answer(node, ticket), Answer::Reply(_)));
+    };
+    (1..=1500).for_each(|seq| write(&mut world, leader, seq));
+    world.stall_apply(GATEWAY);
+    world.partitioned.clear();
+    // Keep the periodic renewal from starting the feed.
+    world.until("the gateway knows the leader", |world| {
+        let knows_leader = world.core(GATEWAY).leader(GroupId(1)).is_some();
+        if !knows_leader {
+            world.core(GATEWAY).subscribe_to_changes();
+        }
+        knows_leader
+    });
+    world.run(20);
+    write(&mut world, GATEWAY, 1);
+    assert_eq!(invalidated(&mut world), [None, Some("k".into())]);
 }
 
 /// Whatever is lost, the invalidation of a key or of all keys follows each change.
