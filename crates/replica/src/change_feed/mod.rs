@@ -2,8 +2,9 @@
 //!
 //! A gateway with tracking clients subscribes to those groups at all peers, and every replica sends
 //! it [reports](crate::peer::ChangeReport). A report is a true statement about the log: the entries
-//! of this range changed these keys. The gateway therefore takes the first report of each entry and
-//! drops the others, and neither an election nor the crash of one replica interrupts a feed. The
+//! of this range changed these keys. The gateway therefore takes every report that has a new entry and
+//! drops the others, and neither an election nor the crash of one replica interrupts a feed. Replicas
+//! batch differently, so a report may overlap an earlier one, and invalidate its keys again. The
 //! replica that serves a forwarded write also reports it before it answers.
 //!
 //! Nothing is retransmitted. A gap between ranges, or silence, empties the caches instead.

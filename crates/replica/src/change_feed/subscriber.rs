@@ -137,3 +137,27 @@ impl Subscriber {
         std::mem::take(&mut self.output)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overlapping_report_invalidates_all_its_keys() {
+        let (group, now, mut subscriber) = (GroupId(1), Instant(0), Subscriber::default());
+        subscriber.want(now);
+        subscriber.renew([group].into(), now);
+        let mut invalidated_by = |after, upto, keys: &[&'static str]| {
+            let keys = Some(keys.iter().map(|&key| (None, key.into())).collect());
+            let (after, upto) = (Index(after), Index(upto));
+            subscriber.on_report(None, ChangeReport { group, after, upto, keys, txn: None }, now);
+            let changes = subscriber.take_output().changes.into_iter();
+            changes.flat_map(|(_, changed)| changed.keys).map(|(_, key)| key).collect::<Vec<_>>()
+        };
+        invalidated_by(10, 10, &[]);
+        assert_eq!(invalidated_by(10, 11, &["a"]), ["a"]);
+        assert_eq!(invalidated_by(10, 11, &["a"]), [""; 0]);
+        // Entry 12 may have changed `a` again.
+        assert_eq!(invalidated_by(10, 12, &["a"]), ["a"]);
+    }
+}

@@ -90,7 +90,9 @@ fn groups_without_a_local_replica_are_cached_and_invalidated() {
         for pair in keys.windows(2).take(10) {
             let (first, second) = (&*pair[0], &*pair[1]);
             for write in [&["SET", second, "2"][..], &["MSET", first, "3", second, "3"]] {
-                assert_eq!(invalidations_by(&mut reader, &["GET", second]), [""; 0]);
+                // The other two replicas may each report the last write again, in a longer batch.
+                let is_cached = |_| invalidations_by(&mut reader, &["GET", second]).is_empty();
+                assert!((0..3).any(is_cached), "{second} is cached");
                 assert_eq!(invalidations_by(&mut reader, write), [format!("${second}")]);
             }
         }
