@@ -3,7 +3,7 @@
 //! - Once faults heal, a subscriber has every message that was published after its confirmation, once,
 //!   or was disconnected.
 //! - The plain messages of one connection arrive in order, without gaps. So do the logged ones on a
-//!   node with a replica of their group.
+//!   node that had a replica of their group when they were sent.
 //! - Only a fault, or a snapshot that skips its keyspace notifications, disconnects a subscriber.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -258,6 +258,8 @@ impl Subscriber {
                 };
                 (is_related(sent) && is_misplaced).then_some(other)
             }),
+            // Its proposer forwards it, and may be slower than a replica that the node has gained since.
+            MessageKind::Logged if message.forwarded_to.contains(&node) => None,
             MessageKind::Logged => {
                 let routing = cluster.routing_of(node);
                 let epoch =
