@@ -48,6 +48,10 @@ impl Command {
             .contains(&self.name())
     }
 
+    pub(super) fn spans_databases(&self) -> bool {
+        ["COPY", "MOVE", "FLUSHALL", "SWAPDB"].contains(&self.name())
+    }
+
     /// Returns the number of keys that the command waits on.
     fn blocking_keys(&self) -> usize {
         table::blocking(&self.0, 0).ok().flatten().map_or(0, |blocking| blocking.attempts.len())

@@ -32,29 +32,14 @@ const MODEL_VERSIONS: [ClusterVersion; 3] =
 /// No order exists, or the search exceeds its limit. The message lists the longest valid order, and
 /// the operations that cannot follow it.
 pub(super) fn check(history: &History) -> Checked {
-    let mut by_reply: Vec<_> = (0..history.operations.len()).collect();
-    by_reply.sort_by_key(|&id| history.operations[id].returned);
-    let mut search = Search {
-        history,
-        models: MODEL_VERSIONS.map(|it| Model::new(history, it)),
-        is_placed: vec![false; by_reply.len()],
-        by_reply,
-        order: Vec::new(),
-        visited: BTreeSet::new(),
-        ranks: vec![0; history.operations.len()],
-        expires_eagerly: false,
-        states_left: 0,
-        longest: None,
-        discrepancies_left: usize::MAX,
-        tabu: BTreeSet::new(),
-    };
+    let mut search = Search::new(history);
     let mut is_exhausted = true;
     for attempts in [0..ATTEMPTS / 10, ATTEMPTS / 10..ATTEMPTS] {
         if is_exhausted && search.run(attempts.clone()) {
             return Ok(());
         }
         is_exhausted &= search.states_left == 0;
-        if is_exhausted && search.avoid_dead_ends(&attempts) {
+        if is_exhausted && (search.look_ahead(&attempts) || search.avoid_dead_ends(&attempts)) {
             return Ok(());
         }
     }
@@ -86,6 +71,8 @@ struct Search<'a> {
     discrepancies_left: usize,
     /// The values that no state may have; see [`Search::avoid_dead_ends`].
     tabu: BTreeSet<RowValue>,
+    /// The reads to check early, each with the writes that it may see; see [`Search::look_ahead`].
+    lookahead: Vec<(usize, Vec<usize>)>,
 }
 
 /// A valid order that cannot be extended.
@@ -97,7 +84,27 @@ struct DeadEnd {
     suspects: Vec<RowValue>,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    fn new(history: &'a History) -> Self {
+        let mut by_reply: Vec<_> = (0..history.operations.len()).collect();
+        by_reply.sort_by_key(|&id| history.operations[id].returned);
+        Self {
+            history,
+            models: MODEL_VERSIONS.map(|it| Model::new(history, it)),
+            is_placed: vec![false; by_reply.len()],
+            by_reply,
+            order: Vec::new(),
+            visited: BTreeSet::new(),
+            ranks: vec![0; history.operations.len()],
+            expires_eagerly: false,
+            states_left: 0,
+            longest: None,
+            discrepancies_left: usize::MAX,
+            tabu: BTreeSet::new(),
+            lookahead: Vec::new(),
+        }
+    }
+
     /// Searches with randomized restarts, which keep the refuted states. A wrong early choice may show
     /// only in the final reads, and backtracking would revise it last.
     fn run(&mut self, attempts: Range<u64>) -> bool {
@@ -116,6 +123,37 @@ impl Search<'_> {
             }
         }
         false
+    }
+
+    /// Searches again, and checks each read as soon as all writes that it may see are placed (forward
+    /// checking). It refutes a wrong choice even if many operations on other keys precede that read.
+    fn look_ahead(&mut self, attempts: &Range<u64>) -> bool {
+        let operations = &self.history.operations;
+        let visible_writes = |read: &Operation| {
+            (0..operations.len()).filter(|&id| may_affect(&operations[id], read)).collect()
+        };
+        let reads = operations.iter().enumerate().filter(|(_, it)| is_answered_read(it));
+        self.lookahead = reads.map(|(id, read)| (id, visible_writes(read))).collect();
+        // Only the plain search may refute a history, since it also finds the longest order.
+        let visited = self.visited.clone();
+        let is_complete = self.run(attempts.clone());
+        (self.visited, self.lookahead) = (visited, Vec::new());
+        is_complete
+    }
+
+    /// Returns whether `state` fits the pending reads that can see no write after `last`.
+    fn fits_later_reads(&mut self, last: usize, state: &State) -> bool {
+        let Self { history, models, lookahead, is_placed, .. } = self;
+        let mut due = lookahead.iter().filter(|(read, writes)| {
+            !is_placed[*read] && writes.contains(&last) && writes.iter().all(|&id| is_placed[id])
+        });
+        due.all(|&(read, _)| {
+            models[..model_count(history, read)].iter_mut().any(|model| {
+                let mut steps =
+                    [false, true].into_iter().filter_map(|it| model.step(state, read, it));
+                steps.any(|(outcome, _)| outcome == history.operations[read].outcome)
+            })
+        })
     }
 
     /// Searches again without the values at which the longest order is stuck (tabu search). A wrong value
@@ -287,7 +325,7 @@ impl Search<'_> {
         self.is_placed[id] = true;
         self.order.push(id);
         self.discrepancies_left -= discrepancies;
-        let is_complete = self.extend(next);
+        let is_complete = self.fits_later_reads(id, next) && self.extend(next);
         self.discrepancies_left += discrepancies;
         self.order.pop();
         self.is_placed[id] = false;
@@ -320,6 +358,23 @@ fn is_observer(operation: &Operation) -> bool {
     }
 }
 
+/// Returns whether an operation only reads, and has returned data.
+fn is_answered_read(operation: &Operation) -> bool {
+    matches!((&operation.action, &operation.outcome), (Action::Run(_), Outcome::Replies(_)))
+        && is_observer(operation)
+}
+
+/// Returns whether `write` may precede `read` and change its result.
+fn may_affect(write: &Operation, read: &Operation) -> bool {
+    let Action::Run(unit) = &write.action else { return false };
+    let reaches = |command: &Command| {
+        command.may_write() && (write.database == read.database || command.spans_databases())
+    };
+    write.invoked <= read.returned
+        && write.keys & read.keys != 0
+        && unit.commands.iter().any(reaches)
+}
+
 impl DeadEnd {
     fn describe(&self, history: &History) -> String {
         let mut text = format!("the keys are {:?}", history.keyspace.names());
@@ -339,5 +394,54 @@ impl DeadEnd {
             let _ = write!(text, "\n  later: {}", history.operations[id]);
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_resp::Reply;
+
+    use super::super::keyspace::Keyspace;
+    use super::super::program::Unit;
+    use super::*;
+
+    /// Returns two concurrent writes of a key, many of another, and a read that gets `value`.
+    fn history_with_late_read(value: &'static str) -> History {
+        let keyspace = Keyspace::new(&mut Random::new(1));
+        let operation = |invoked, words: &[&str], reply| {
+            let command = Command::new(words);
+            Operation {
+                client: 0,
+                database: 0,
+                keys: command.footprint(&keyspace),
+                action: Action::Run(Unit::plain(command)),
+                outcome: Outcome::Replies(vec![reply]),
+                invoked: Instant(invoked),
+                returned: Instant(invoked + 1),
+                predecessors: Vec::new(),
+                is_blocked_attempt: false,
+            }
+        };
+        let set = |at, key, value| operation(at, &["SET", key, value], Reply::Simple("OK".into()));
+        let (key, other) = (&*keyspace.strings()[0], &*keyspace.strings()[1]);
+        let mut operations = vec![set(0, key, "first"), set(0, key, "second")];
+        operations.extend(vec![set(10, other, "1"); 12]);
+        operations.push(operation(20, &["GET", key], Reply::Bulk(value.into())));
+        History {
+            keyspace,
+            deadline: None,
+            expected_expiry: Instant::MAX,
+            initial_version: ClusterVersion::NEWEST,
+            operations,
+            may_be_sharded: false,
+            is_ordered_per_slot: false,
+        }
+    }
+
+    #[test]
+    fn lookahead_revises_an_early_choice_within_one_attempt() {
+        assert!(!Search::new(&history_with_late_read("first")).run(0..1));
+        assert!(Search::new(&history_with_late_read("first")).look_ahead(&(0..1)));
+        assert!(!Search::new(&history_with_late_read("third")).look_ahead(&(0..1)));
     }
 }
