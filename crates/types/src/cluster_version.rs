@@ -30,8 +30,11 @@ impl ClusterVersion {
     /// Version 6: staged loading of large keys, and the name index of slots with several databases.
     pub const SIXTH: Self = Self(6);
 
+    /// Version 7: script calls that carry their random seed.
+    pub const SEVENTH: Self = Self(7);
+
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self::SIXTH;
+    pub const NEWEST: Self = Self::SEVENTH;
 
     /// The last version that added a client command. From this version on, the request path skips
     /// its version checks. Later versions still change the results of commands.

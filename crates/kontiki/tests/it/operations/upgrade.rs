@@ -488,6 +488,18 @@ fn nightly_sharded_rolling_upgrade_from_version_4() {
 
 #[test]
 #[ignore = "nightly"]
+fn nightly_rolling_upgrade_from_version_5() {
+    check_rolling_upgrade(Release::Fifth, 1);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn nightly_sharded_rolling_upgrade_from_version_5() {
+    check_rolling_upgrade(Release::Fifth, 3);
+}
+
+#[test]
+#[ignore = "nightly"]
 fn nightly_rolling_upgrade_from_previous_version() {
     check_rolling_upgrade(Release::PREVIOUS, 1);
 }

@@ -17,11 +17,13 @@ pub(crate) enum Release {
     Fourth,
     /// Commit be10e32a, with cluster version 5.
     Fifth,
+    /// Commit 650845d6, with cluster version 6.
+    Sixth,
 }
 
 impl Release {
     /// The newest release, whose cluster version is the one before the current one.
-    pub(crate) const PREVIOUS: Self = Self::Fifth;
+    pub(crate) const PREVIOUS: Self = Self::Sixth;
 
     pub(crate) fn cluster_version(self) -> u8 {
         self as u8 + 1
@@ -36,6 +38,7 @@ impl Release {
             Self::Third => ("KONTIKI_RELEASED_97F334E2", "kontiki-97f334e2"),
             Self::Fourth => ("KONTIKI_RELEASED_611DD214", "kontiki-611dd214"),
             Self::Fifth => ("KONTIKI_RELEASED_BE10E32A", "kontiki-be10e32a"),
+            Self::Sixth => ("KONTIKI_RELEASED_650845D6", "kontiki-650845d6"),
         };
         let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(name);
         let program = std::env::var_os(variable).map_or_else(built, PathBuf::from);
