@@ -167,6 +167,32 @@ mod s3 {
     }
 
     #[test]
+    fn only_transient_bad_requests_are_retried() {
+        let (_root, dir) = temp_dir();
+        let (server, cluster) = (S3Server::start(), Cluster::with_settings(1, &dir, 1, &[]));
+        cluster.client(0).fill(10, "v");
+        let url = format!("s3://{BUCKET}/store.backup");
+        let run = |verb: &str, flag: &str| {
+            let mut command = command(&cluster, &[verb, flag, &url]);
+            configure(&mut command, &server.url());
+            run(command.current_dir(&dir)).expect("a binary")
+        };
+        for (code, count) in [("RequestTimeout", 4), ("BadDigest", 1), ("Throttling", 1)] {
+            server.fail_with_400(code, &["PUT", "POST"], count);
+            let (is_done, output) = run("backup", "--force");
+            assert!(is_done && server.failures_left() == 0, "{code}: {output}");
+        }
+        server.fail_with_400("RequestTimeout", &["GET"], 1);
+        let (_, output) = run("restore", "--check");
+        assert!(output.starts_with("sound: 10 keys") && server.failures_left() == 0, "{output}");
+
+        server.fail_with_400("InvalidArgument", &["PUT"], 2);
+        let (is_done, output) = run("backup", "--force");
+        assert!(!is_done && output.contains("InvalidArgument"), "{output}");
+        assert_eq!((server.failures_left(), server.uploads_open()), (1, 0));
+    }
+
+    #[test]
     fn overwrite_succeeds_only_if_the_object_is_replaced() {
         let (_root, dir) = temp_dir();
         let (server, cluster) = (S3Server::start(), Cluster::up(&dir, 1));

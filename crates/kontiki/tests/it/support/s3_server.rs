@@ -1,4 +1,7 @@
 //! A minimal mock S3 server on loopback HTTP, with fault injection.
+//!
+//! Like a bucket with Object Lock, it refuses uploads without a checksum. Like some compatible
+//! services, it knows only `Content-MD5`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -56,6 +59,8 @@ struct Shared {
     unavailable: AtomicU64,
     /// Number of upcoming object responses that are truncated.
     truncations: AtomicU64,
+    /// An error code, and the number of upcoming requests of each method that get it with a 400.
+    bad_requests: Mutex<(&'static str, BTreeMap<String, u64>)>,
     /// All requests get a 503 until this time.
     slow_until: Mutex<Option<Instant>>,
     /// Number of upcoming uploads that complete without a response.
@@ -125,6 +130,12 @@ impl S3Server {
         self.shared.truncations.store(truncations, SeqCst);
     }
 
+    /// Answers the next `count` requests of each of these methods with status 400 and this code.
+    pub(crate) fn fail_with_400(&self, code: &'static str, methods: &[&str], count: u64) {
+        let counts = methods.iter().map(|&method| (method.to_owned(), count)).collect();
+        *self.shared.bad_requests.lock().expect("a lock") = (code, counts);
+    }
+
     /// Answers every request with `SlowDown` for this long.
     pub(crate) fn slow_down(&self, time: Duration) {
         *self.shared.slow_until.lock().expect("a lock") = Some(Instant::now() + time);
@@ -157,7 +168,8 @@ impl S3Server {
 
     /// Returns the number of injected failures that have not occurred yet.
     pub(crate) fn failures_left(&self) -> u64 {
-        self.shared.unavailable.load(SeqCst) + self.shared.truncations.load(SeqCst)
+        let bad_requests: u64 = self.shared.bad_requests.lock().expect("a lock").1.values().sum();
+        self.shared.unavailable.load(SeqCst) + self.shared.truncations.load(SeqCst) + bad_requests
     }
 
     /// Returns the number of uploaded parts.
@@ -253,6 +265,22 @@ impl Shared {
         Ok(())
     }
 
+    /// Returns the error for an upload without a signed checksum, or an injected 400.
+    fn refusal(&self, Request { method, headers, .. }: &Request) -> Option<Response> {
+        if headers.keys().any(|name| name.starts_with("x-amz-checksum-")) {
+            return Some(Response::error("501 Not Implemented", "NotImplemented"));
+        }
+        let has_checksum =
+            headers.contains_key("content-md5") && headers["authorization"].contains("content-md5");
+        if method == "PUT" && !has_checksum {
+            return Some(Response::error("400 Bad Request", "InvalidRequest"));
+        }
+        let (code, counts) = &mut *self.bad_requests.lock().expect("a lock");
+        let left = counts.get_mut(method)?;
+        *left = left.checked_sub(1)?;
+        Some(Response::error("400 Bad Request", code))
+    }
+
     fn respond(&self, request: &Request) -> Response {
         let signed = request.headers.get("authorization").is_some_and(|value| {
             value.starts_with(&format!("AWS4-HMAC-SHA256 Credential={KEY_ID}/"))
@@ -266,6 +294,9 @@ impl Shared {
         }
         if self.broken_key.lock().expect("a lock").as_ref() == Some(&request.key) {
             return Response::error("400 Bad Request", "InvalidRequest");
+        }
+        if let Some(refusal) = self.refusal(request) {
+            return refusal;
         }
         let mut contents = self.contents.lock().expect("a lock");
         if let Some((key, bytes, left)) = contents.replacement.take_if(|it| it.0 == request.key) {

@@ -2,6 +2,8 @@
 //!
 //! - Arbitrary keys can be listed and read: see [`keys`](super::keys).
 //! - Completing a large multipart upload can take minutes, so it has a longer timeout.
+//! - An upload has a checksum, which a bucket with Object Lock requires. Its timeout follows its size.
+//! - S3 reports some transient errors with status 400. They are retried, as in the AWS SDKs.
 //! - Requests fail fast if the service has never responded, and are retried longer otherwise.
 
 use std::io;
@@ -11,20 +13,47 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use md5::{Digest, Md5};
 use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    ReqwestConnector,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService, ReqwestConnector,
 };
 use reqwest::StatusCode;
+use reqwest::header::CONTENT_LENGTH;
 
 use super::keys::{ESCAPE, decode_escape, escape_key};
 
+/// The timeout of one request, besides the time to send its payload.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The lowest upload rate that does not time out, about 1 Mbit/s.
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 128 << 10;
+/// The fewest attempts to upload a part. A single one can outlast the client's retry deadline.
+const PART_ATTEMPTS: u32 = 3;
+/// The delay before a part's second attempt. It doubles for each further one.
+const PART_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The timeout for completing a multipart upload.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How long to retry a service that has never responded.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The error codes that are transient even with status 400. `BadDigest` means corruption in transit.
+const TRANSIENT_CODES: [&str; 11] = [
+    "BadDigest",
+    "BandwidthLimitExceeded",
+    "PriorRequestNotComplete",
+    "RequestLimitExceeded",
+    "RequestThrottled",
+    "RequestThrottledException",
+    "RequestTimeout",
+    "RequestTimeoutException",
+    "SlowDown",
+    "Throttling",
+    "ThrottlingException",
+];
 
 /// A connector that wraps HTTP clients in this middleware.
 #[derive(Debug, Clone, Default)]
@@ -35,10 +64,11 @@ pub(super) struct Connector {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let completion_options = options.clone().with_timeout(COMPLETION_TIMEOUT);
+        let untimed = options.clone().with_timeout_disabled();
         Ok(HttpClient::new(S3Middleware {
             default_client: ReqwestConnector::default().connect(options)?,
-            completion_client: ReqwestConnector::default().connect(&completion_options)?,
+            untimed_client: ReqwestConnector::default().connect(&untimed)?,
+            call_timeout: CALL_TIMEOUT,
             credentials: Arc::clone(&self.credentials),
             has_responded: AtomicBool::new(false),
             first_failure: OnceLock::new(),
@@ -49,7 +79,9 @@ impl HttpConnector for Connector {
 #[derive(Debug)]
 struct S3Middleware {
     default_client: HttpClient,
-    completion_client: HttpClient,
+    /// The client for requests that have a timeout of their own.
+    untimed_client: HttpClient,
+    call_timeout: Duration,
     credentials: Arc<OnceLock<AwsCredentialProvider>>,
     has_responded: AtomicBool,
     first_failure: OnceLock<Instant>,
@@ -82,20 +114,77 @@ impl S3Middleware {
         let (_, query) = uri.split_once('?').unwrap_or_default();
         let is_list = method == "GET" && query.contains("list-type=2");
         let is_completion = method == "POST" && query.contains("uploadId=");
-        let client = if is_completion { &self.completion_client } else { &self.default_client };
-        let mut response =
-            client.execute(request).await.map_err(|error| self.limit_first_contact(error))?;
-        self.has_responded.store(true, Relaxed);
-        if response.status() == StatusCode::NOT_IMPLEMENTED {
-            // `object_store` retries every 5xx status, but this one is permanent.
-            *response.status_mut() = StatusCode::BAD_REQUEST;
+        // The client also sends a `PUT` to the instance metadata service, but without a payload.
+        if method == "PUT" && request.headers().contains_key(CONTENT_LENGTH) {
+            // Only a part is always idempotent: a whole object may be written conditionally.
+            let attempts = if query.contains("partNumber=") { PART_ATTEMPTS } else { 1 };
+            return self.upload(request, attempts).await;
         }
+        let response = self.send(request, is_completion.then_some(COMPLETION_TIMEOUT)).await?;
         if !is_list || !response.status().is_success() {
             return Ok(response);
         }
         let (head, body) = response.into_parts();
         let list = String::from_utf8_lossy(&body.bytes().await?).into_owned();
         Ok(HttpResponse::from_parts(head, escape_listing(&list).into()))
+    }
+
+    /// Sends a payload with its checksum, in up to `attempts` attempts.
+    async fn upload(
+        &self,
+        mut request: HttpRequest,
+        attempts: u32,
+    ) -> Result<HttpResponse, HttpError> {
+        let bytes = request.body().content_length() as u64;
+        let timeout = self.call_timeout + Duration::from_secs(bytes / UPLOAD_BYTES_PER_SECOND_MIN);
+        let has_header =
+            |prefix| request.headers().keys().any(|it| it.as_str().starts_with(prefix));
+        // A directory bucket supports neither MD5 nor Object Lock, and only the client can sign for
+        // its session.
+        if has_header("x-amz-s3session-token") {
+            return self.send(request, Some(timeout)).await;
+        }
+        // Compatible services differ in the `x-amz-checksum-` headers that they reject, but all know
+        // `Content-MD5`. The former are sent only if `AWS_CHECKSUM_ALGORITHM` is set.
+        if !has_header("x-amz-checksum-") {
+            let payload = HttpResponseBody::new(request.body().clone()).bytes().await?;
+            let checksum = BASE64.encode(Md5::digest(&payload)).parse();
+            let checksum = checksum.map_err(|_| request_error("invalid checksum header"))?;
+            request.headers_mut().insert("content-md5", checksum);
+        }
+        let mut attempt = 1;
+        loop {
+            // A signature expires after 15 minutes, so each attempt needs its own.
+            self.sign(&mut request).await?;
+            let result = self.send(request.clone(), Some(timeout)).await;
+            if attempt == attempts || !is_transient(&result) {
+                return result;
+            }
+            tokio::time::sleep(PART_RETRY_DELAY * (1 << (attempt - 1))).await;
+            attempt += 1;
+        }
+    }
+
+    /// Sends a request once, with the default timeout unless it has its own.
+    async fn send(
+        &self,
+        request: HttpRequest,
+        timeout: Option<Duration>,
+    ) -> Result<HttpResponse, HttpError> {
+        let result = match timeout {
+            None => self.default_client.execute(request).await,
+            Some(timeout) => {
+                let exchange = async {
+                    let (head, body) = self.untimed_client.execute(request).await?.into_parts();
+                    Ok(HttpResponse::from_parts(head, body.bytes().await?.into()))
+                };
+                let result = tokio::time::timeout(timeout, exchange).await;
+                result.unwrap_or_else(|error| Err(HttpError::new(HttpErrorKind::Timeout, error)))
+            }
+        };
+        let response = result.map_err(|error| self.limit_first_contact(error))?;
+        self.has_responded.store(true, Relaxed);
+        correct_status(response).await
     }
 
     /// Makes `error` non-retryable if the service has never responded and `FIRST_CONTACT_TIMEOUT`
@@ -116,8 +205,13 @@ impl S3Middleware {
                 "keys with `.` or `..` segments cannot be requested over HTTP",
             ));
         }
-        let failed = |error| HttpError::new(HttpErrorKind::Unknown, error);
         *request.uri_mut() = uri.parse().map_err(|_| request_error("invalid URI for key"))?;
+        self.sign(request).await
+    }
+
+    /// Replaces a request's signature, if it has one.
+    async fn sign(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
+        let failed = |error| HttpError::new(HttpErrorKind::Unknown, error);
         let Some(signature) = request.headers_mut().remove("authorization") else { return Ok(()) };
         // AWS4-HMAC-SHA256 Credential=KEY/DATE/REGION/s3/aws4_request, ...
         let signature = signature.to_str().unwrap_or_default().to_owned();
@@ -135,6 +229,32 @@ impl S3Middleware {
             .with_sign_payload(digest.is_some())
             .try_authorize(request, digest.as_deref())
             .map_err(failed)
+    }
+}
+
+/// Changes an error's status where it would mislead `object_store`, which retries 408, 429 and 5xx.
+async fn correct_status(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (mut head, mut body) = response.into_parts();
+    if head.status == StatusCode::NOT_IMPLEMENTED {
+        head.status = StatusCode::BAD_REQUEST;
+    } else if head.status == StatusCode::BAD_REQUEST {
+        let bytes = body.bytes().await?;
+        let text = String::from_utf8_lossy(&bytes);
+        let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
+        if code.is_some_and(|(code, _)| TRANSIENT_CODES.contains(&code.trim())) {
+            head.status = StatusCode::REQUEST_TIMEOUT;
+        }
+        body = bytes.into();
+    }
+    Ok(HttpResponse::from_parts(head, body))
+}
+
+/// Returns whether an idempotent request may succeed if it is repeated.
+fn is_transient(result: &Result<HttpResponse, HttpError>) -> bool {
+    match result.as_ref().map(HttpResponse::status) {
+        Ok(StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS) => true,
+        Ok(status) => status.is_server_error(),
+        Err(error) => !matches!(error.kind(), HttpErrorKind::Unknown | HttpErrorKind::Decode),
     }
 }
 
@@ -205,7 +325,53 @@ fn decode_control_references(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
     use super::*;
+
+    /// A service that responds after a delay, and records the checksum of each request.
+    #[derive(Debug)]
+    struct SlowService(Duration, Arc<Mutex<Vec<String>>>);
+
+    #[tonic::async_trait]
+    impl HttpService for SlowService {
+        async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+            let checksum = request.headers()["content-md5"].to_str().expect("text").to_owned();
+            self.1.lock().expect("a lock").push(checksum);
+            tokio::time::sleep(self.0).await;
+            Ok(HttpResponse::new(String::new().into()))
+        }
+    }
+
+    #[tokio::test]
+    async fn upload_has_a_checksum_and_a_timeout_that_follows_its_size() {
+        let upload = async |delay, query: &str, payload: Vec<u8>| {
+            let checksums = Arc::default();
+            let client = HttpClient::new(SlowService(delay, Arc::clone(&checksums)));
+            let middleware = S3Middleware {
+                default_client: client.clone(),
+                untimed_client: client,
+                call_timeout: Duration::from_millis(10),
+                credentials: Arc::default(),
+                has_responded: AtomicBool::new(true),
+                first_failure: OnceLock::new(),
+            };
+            let (length, mut request) = (payload.len(), HttpRequest::new(payload.into()));
+            request.headers_mut().insert(CONTENT_LENGTH, length.into());
+            *request.method_mut() = reqwest::Method::PUT;
+            *request.uri_mut() = format!("/bucket/key{query}").parse().expect("a URI");
+            let result = middleware.execute(request).await.map(drop).map_err(|error| error.kind());
+            (result, checksums.lock().expect("a lock").clone())
+        };
+        let (hang, part) = (Duration::from_secs(3600), "?partNumber=1&uploadId=u");
+        // The digest of "abc" in RFC 1321.
+        let timeouts =
+            |n| (Err(HttpErrorKind::Timeout), vec!["kAFQmDzST7DWlj99KOF/cg==".into(); n]);
+        assert_eq!(upload(hang, part, "abc".into()).await, timeouts(3));
+        assert_eq!(upload(hang, "", "abc".into()).await, timeouts(1));
+        let (result, attempts) = upload(Duration::from_millis(200), part, vec![0; 1 << 20]).await;
+        assert_eq!((result, attempts.len()), (Ok(()), 1));
+    }
 
     #[test]
     fn listed_keys_round_trip_to_uris() {

@@ -1,8 +1,8 @@
 //! The `s3://BUCKET/KEY` backend for S3 and compatible services, configured by the standard `AWS_*`
 //! variables and profiles.
 //!
-//! Transient errors (failed or broken connections, 5xx and 429) are retried for up to three
-//! minutes.
+//! Transient errors (failed or broken connections, timeouts, throttling and 5xx) are retried for
+//! three minutes.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 
 use super::Store;
-use super::middleware::Connector;
+use super::middleware::{CALL_TIMEOUT, Connector};
 use super::profile::Profile;
 
 /// The retry limit, which is high enough that only `RETRY_TIMEOUT` matters.
@@ -20,8 +20,6 @@ const RETRIES: usize = 1000;
 /// The retry deadline. It outlasts `SlowDown` throttling, which takes seconds, and stays below the
 /// five minutes for which credentials are guaranteed to be valid.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
-/// The timeout of one request, which may upload an 8 MiB part.
-const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The environment variables that select a credential source.
