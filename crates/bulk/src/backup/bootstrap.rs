@@ -14,7 +14,7 @@ use kontiki_terminal::{client_error, error_chain};
 use tracing::warn;
 
 use super::choice::{self, Candidate, Choice, Contents};
-use super::file::{BackupError, EXTENSION, Header, SPLIT_WARNING, Summary};
+use super::file::{EXTENSION, Header, SPLIT_WARNING, Summary};
 use super::location::{ListedFile, Location};
 use super::restore::{Source, Verified};
 use crate::loader::{BulkLoader, OtherClients, runtime};
@@ -60,31 +60,36 @@ impl RestoreSource for BootstrapSource {
 
 /// The choices that are left to the operator, without and with their locations.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "{private}\nhint: set restore-from to one of these files and restart this node, or move the \
-     other clusters' backups away"
-)]
+#[error("{private}\nhint: name a file in restore-from and restart this node, or {remedy}")]
 struct Ambiguity {
     public: String,
     private: String,
+    /// The alternative to naming a file.
+    remedy: String,
 }
 
 impl Ambiguity {
-    fn new(directory: &Location, choices: &[&Candidate]) -> Self {
+    fn new(directory: &Location, reason: &str, choices: &[&Candidate], remedy: String) -> Self {
         let list = |name: &dyn Fn(&Candidate) -> String| {
             let line =
                 |it: &&Candidate| format!("{} ({})", name(it), describe(&it.header, it.keys));
             let lines: Vec<_> = choices.iter().map(line).collect();
-            format!(
-                "the backups are of forked or unrelated clusters, so name {}",
-                lines.join(" or ")
-            )
+            format!("{reason}, so name {}", lines.join(" or "))
         };
         Self {
             public: list(&|_| "the file of this backup".to_owned()),
             private: list(&|it| directory.child(&it.name).to_string()),
+            remedy,
         }
     }
+}
+
+/// A backup that is corrupt or cannot be read.
+struct Unusable<'a> {
+    file: &'a ListedFile,
+    /// The time in its header, if that is intact.
+    taken_at_ms: Option<u64>,
+    error: anyhow::Error,
 }
 
 /// Returns the id of the backup at `name`, or of the best intact one in it.
@@ -102,59 +107,64 @@ fn choose(name: &Path) -> Result<String> {
 fn choose_in(directory: &Location) -> Result<(Verified, Location)> {
     let mut files = directory.list().with_context(|| format!("cannot list {directory}"))?;
     files.retain(|file| file.name.as_bytes().ends_with(EXTENSION.as_bytes()));
-    let (mut candidates, mut unreadable) = (Vec::new(), Vec::new());
+    let (mut candidates, mut unusable) = (Vec::new(), Vec::new());
     for file in &files {
         match inspect(directory, &file.name) {
-            Ok(candidate) => candidates.extend(candidate),
-            Err(error) => unreadable.push((file, error)),
-        }
-    }
-    // Verifying reads a whole file, so only the winner is verified. If it is corrupt, choose again.
-    loop {
-        let (chosen, passed_over) = match choice::choose(&candidates) {
-            None => match unreadable.pop() {
-                Some((_, error)) => return Err(error),
-                None => bail!("{directory} has no intact backup"),
-            },
-            Some(Choice::Ambiguous(choices)) => bail!(Ambiguity::new(directory, &choices)),
-            Some(Choice::Restore(chosen, passed_over)) => (chosen, passed_over),
-        };
-        let (name, backup) = (chosen.name.clone(), directory.child(&chosen.name));
-        let listed = files.iter().find(|file| file.name == name).context("the file is unlisted")?;
-        let is_obstacle = |file| !is_older(file, listed, &chosen.header);
-        if let Some((_, error)) = unreadable.iter().find(|(file, _)| is_obstacle(file)) {
-            bail!(
-                "an unreadable backup may be newer than {backup}: {}\nhint: make it readable, or \
-                 name a file in restore-from and restart this node",
-                error_chain(error)
-            );
-        }
-        let Some(verified) = verify_or_skip(&backup)? else {
-            candidates.retain(|it| it.name != name);
-            continue;
-        };
-        if verified.user_keys == 0 {
-            ensure!(
-                candidates.len() == files.len(),
-                "{backup} has no keys, and {directory} has a corrupt or unreadable backup that \
-                 may have some\nhint: name a file, or move that one away"
-            );
-            if candidates.iter().any(|it| it.contents == Contents::Keys) {
-                warn!(
-                    "{backup} has no keys, but an older backup has; to restore that, name it in \
-                     restore-from, and empty the data directories of all nodes"
-                );
+            Ok(candidate) => candidates.push(candidate),
+            Err(error) => {
+                let taken_at_ms = header(&directory.child(&file.name)).map(|it| it.taken_at_ms);
+                unusable.push(Unusable { file, taken_at_ms, error });
             }
         }
-        for (Candidate { name, header, keys, .. }, objection) in passed_over {
-            let (newer, facts) = (directory.child(name), describe(header, *keys));
-            warn!("restore-from passes over the newer {newer} ({facts}): {objection}");
-        }
-        for (_, error) in unreadable {
-            warn!("restore-from skips an older backup that is unreadable: {}", error_chain(&error));
-        }
-        return Ok((verified, backup));
     }
+    let (chosen, passed_over) = match choice::choose(&candidates) {
+        None => match unusable.pop() {
+            Some(Unusable { error, .. }) => {
+                return Err(error.context(format!("{directory} has no intact backup")));
+            }
+            None => bail!("{directory} has no intact backup"),
+        },
+        Some(Choice::Ambiguous(choices)) => {
+            let reason = "the backups are of forked or unrelated clusters";
+            let remedy = "move the other clusters' backups away".to_owned();
+            bail!(Ambiguity::new(directory, reason, &choices, remedy))
+        }
+        Some(Choice::MassDeletion(choices)) => {
+            let reason = "the newest backup follows a mass deletion, such as a FLUSHALL";
+            let remedy = "move the backups before or after the deletion away".to_owned();
+            bail!(Ambiguity::new(directory, reason, &choices, remedy))
+        }
+        Some(Choice::Restore(chosen, passed_over)) => (chosen, passed_over),
+    };
+    let backup = directory.child(&chosen.name);
+    let listed = files.iter().find(|it| it.name == chosen.name).context("the file is unlisted")?;
+    // Restoring an older backup loses data, and restoring an empty one loses all of it.
+    let is_obstacle = |it: &&Unusable| match it.taken_at_ms {
+        _ if chosen.contents != Contents::Keys => true,
+        Some(time) => time >= chosen.header.taken_at_ms,
+        None => !is_older(it.file, listed, &chosen.header),
+    };
+    if let Some(Unusable { error, .. }) = unusable.iter().find(is_obstacle) {
+        let reason = "a corrupt or an unreadable backup may be newer or have more keys";
+        let remedy = format!("repair that backup or move it away: {}", error_chain(error));
+        bail!(Ambiguity::new(directory, reason, &[chosen], remedy));
+    }
+    // Verifying reads a whole file, so only the winner is verified.
+    let verified = verify(&backup).map_err(|error| {
+        let reason = "the newest backup is corrupt or unreadable";
+        let private = format!("{reason}: {}", error_chain(&error));
+        let remedy = "repair that backup or move it away".to_owned();
+        Ambiguity { public: format!("{reason}, so name an older one"), private, remedy }
+    })?;
+    for (Candidate { name, header, keys, .. }, objection) in passed_over {
+        let (newer, facts) = (directory.child(name), describe(header, *keys));
+        warn!("restore-from passes over the newer {newer} ({facts}): {objection}");
+    }
+    for Unusable { error, .. } in unusable {
+        let error = error_chain(&error);
+        warn!("restore-from skips an older backup that is unreadable or corrupt: {error}");
+    }
+    Ok((verified, backup))
 }
 
 /// Returns whether the listing shows `file` to be older than the chosen backup.
@@ -180,42 +190,31 @@ fn digits(text: &str) -> String {
     text.chars().filter(char::is_ascii_digit).collect()
 }
 
-/// Reads the facts on which the choice depends. Returns `None` if the backup is corrupt.
-fn inspect(directory: &Location, name: &OsStr) -> Result<Option<Candidate>> {
+/// Reads the facts on which the choice depends.
+fn inspect(directory: &Location, name: &OsStr) -> Result<Candidate> {
     let backup = directory.child(name);
     let summary = backup.summary().with_context(|| format!("cannot read {backup}"))?;
-    let Some(Summary { header, keys }) = summary else {
-        warn!("restore-from skips {backup}, which is corrupt");
-        return Ok(None);
-    };
+    let Summary { header, keys } = summary.with_context(|| format!("{backup} is corrupt"))?;
     // The end frame also counts system keys, so a small count may stand for an empty store.
     let (keys, contents) = if keys > SYSTEM_KEYS_MAX {
         (keys, Contents::Keys)
     } else {
-        match verify_or_skip(&backup)?.map(|it| it.user_keys) {
-            None => return Ok(None),
-            Some(0) if keys == 0 => (0, Contents::Nothing),
-            Some(0) => (0, Contents::SystemKeys),
-            Some(keys) => (keys, Contents::Keys),
+        match verify(&backup)?.user_keys {
+            0 if keys == 0 => (0, Contents::Nothing),
+            0 => (0, Contents::SystemKeys),
+            keys => (keys, Contents::Keys),
         }
     };
-    Ok(Some(Candidate { name: name.to_owned(), header, keys, contents }))
+    Ok(Candidate { name: name.to_owned(), header, keys, contents })
+}
+
+/// Returns a backup's header, which may be intact even if the rest is not.
+fn header(location: &Location) -> Option<Header> {
+    Some(Source::new(location.clone(), true).ok()?.open().ok()?.1)
 }
 
 fn verify(location: &Location) -> Result<Verified> {
     Source::new(location.clone(), true)?.verify()
-}
-
-/// Verifies a backup. Returns `None` if it is corrupt.
-fn verify_or_skip(location: &Location) -> Result<Option<Verified>> {
-    match verify(location) {
-        // A read error may be transient, and is no reason to lose the newer data.
-        Err(error) if error.downcast_ref().is_some_and(BackupError::is_corruption) => {
-            warn!("restore-from skips a backup: {}", error_chain(&error));
-            Ok(None)
-        }
-        result => result.map(Some),
-    }
 }
 
 fn describe(Header { cluster, taken_at_ms, .. }: &Header, keys: u64) -> String {
@@ -363,9 +362,40 @@ mod tests {
     }
 
     #[test]
+    fn corrupt_backup_is_skipped_only_if_it_is_older() {
+        let damages: [fn(&mut Vec<u8>); 3] = [
+            |bytes| bytes.truncate(bytes.len() - 1),
+            |bytes| *bytes.iter_mut().nth_back(30).unwrap() ^= 1,
+            Vec::clear,
+        ];
+        for (damage, keys, second) in (0..12).map(|n| (n % 3, [2, 10][n / 3 % 2], [19, 21][n / 6]))
+        {
+            let dir = tempfile::tempdir().unwrap();
+            write_backup(&dir.path().join("good.backup"), 20_000, 2);
+            // Only an empty file needs its name to tell the time.
+            let name = format!("kontiki-01-19700101T0000{second}.000Z.backup");
+            let corrupt = dir.path().join(if damage == 2 { &name } else { "bad.backup" });
+            write_backup(&corrupt, second * 1000, if second == 19 { keys.min(4) } else { keys });
+            let mut bytes = fs::read(&corrupt).unwrap();
+            damages[damage](&mut bytes);
+            fs::write(&corrupt, bytes).unwrap();
+
+            let source = BootstrapSource::new(dir.path().to_owned());
+            if second == 21 {
+                let error = source.choose().unwrap_err();
+                assert!(error.contains(corrupt.to_str().unwrap()), "{error}");
+                let public = source.public_reason().unwrap();
+                assert!(public.contains("corrupt") && !public.contains(".backup"), "{public}");
+                fs::remove_file(corrupt).unwrap();
+            }
+            assert!(source.choose().unwrap().ends_with("good.backup@20000"), "{damage} {keys}");
+        }
+    }
+
+    #[test]
     fn newest_sound_backup_is_chosen() {
         let dir = tempfile::tempdir().unwrap();
-        let add = |name: &str, taken_at_ms, may_split, damage: fn(&mut Vec<u8>)| {
+        let add = |name: &str, taken_at_ms, may_split| {
             let header = Header { taken_at_ms, may_split, ..Header::default() };
             let mut writer = Writer::new(Vec::new(), &header).unwrap();
             let row =
@@ -373,21 +403,17 @@ mod tests {
             let rows = (0..10).map(|key| AnyRow { row: row(key), kind: 0 });
             let rows: Vec<_> = rows.filter(|_| !name.starts_with("empty")).collect();
             writer.write_rows(&rows).unwrap();
-            let (mut bytes, _) = writer.finish().unwrap();
-            damage(&mut bytes);
-            fs::write(dir.path().join(name), bytes).unwrap();
+            fs::write(dir.path().join(name), writer.finish().unwrap().0).unwrap();
             choose(dir.path()).ok().and_then(|id| Some(id.rsplit_once('/')?.1.to_owned()))
         };
-        assert_eq!(add("truncated.backup", 9, false, |bytes| bytes.truncate(50)), None);
-        assert_eq!(add("flipped.backup", 8, false, |bytes| bytes[51] ^= 1), None);
-        assert_eq!(add("empty.backup", 0, false, |_| {}), None);
-        assert_eq!(add("split.backup", 7, true, |_| {}).unwrap(), "split.backup@7");
-        assert_eq!(add("z.backup", 1, false, |_| {}).unwrap(), "z.backup@1");
-        assert_eq!(add("a.backup", 2, false, |_| {}).unwrap(), "a.backup@2");
-        assert_eq!(add("b.backup.partial", 3, false, |_| {}).unwrap(), "a.backup@2");
+        assert_eq!(add("empty.backup", 0, false).unwrap(), "empty.backup@0");
+        assert_eq!(add("split.backup", 7, true).unwrap(), "split.backup@7");
+        assert_eq!(add("z.backup", 1, false).unwrap(), "z.backup@1");
+        assert_eq!(add("a.backup", 2, false).unwrap(), "a.backup@2");
+        assert_eq!(add("b.backup.partial", 3, false).unwrap(), "a.backup@2");
 
         let chosen = choose(dir.path()).unwrap();
-        add("a.backup", 4, false, |_| {});
+        add("a.backup", 4, false);
         let error = restore(&chosen, &[], Options::default()).unwrap_err();
         assert!(error.to_string().contains("was replaced"), "{error}");
     }

@@ -5,6 +5,7 @@
 //! 2. Each cluster is represented by its newest backup, preferably one with a snapshot barrier.
 //! 3. Backups without a recorded lineage compete by that same rule, across clusters.
 //! 4. A cluster yields to its descendants. If several remain, only an operator can choose.
+//! 5. The same holds if the winner follows a mass deletion, which may be what the restore is to undo.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,7 @@ use std::fmt;
 use kontiki_types::{CollectBTree, IndirectSort};
 
 use super::file::Header;
+use super::retention::is_sharp_drop;
 
 /// The contents of a backup, in order of value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +60,8 @@ pub(super) enum Choice<'a> {
     Restore(&'a Candidate, Vec<(&'a Candidate, Objection)>),
     /// The best backup of each fork or unrelated cluster, newest first.
     Ambiguous(Vec<&'a Candidate>),
+    /// The best backup, which lacks most keys of an earlier one, and that one.
+    MassDeletion([&'a Candidate; 2]),
 }
 
 /// Chooses the backup to restore. Returns `None` if there are no backups.
@@ -90,6 +94,10 @@ pub(super) fn choose(backups: &[Candidate]) -> Option<Choice<'_>> {
         return Some(Choice::Ambiguous(if tips.is_empty() { heads } else { tips }));
     };
 
+    if let Some(before) = before_mass_deletion(chosen, &clusters[&chosen.header.cluster]) {
+        return Some(Choice::MassDeletion([chosen, before]));
+    }
+
     let objection = |Candidate { header, .. }: &Candidate| {
         if !eligible.contains(&header.cluster) {
             Objection::EmptyCluster
@@ -101,6 +109,20 @@ pub(super) fn choose(backups: &[Candidate]) -> Option<Choice<'_>> {
     };
     let newer = backups.iter().filter(|it| it.header.taken_at_ms > chosen.header.taken_at_ms);
     Some(Choice::Restore(chosen, newer.map(|it| (it, objection(it))).collect()))
+}
+
+/// Returns the last of a cluster's backups before a sharp drop from which `chosen` has not recovered.
+/// An empty backup is not enough of a test, since clients keep writing after a `FLUSHALL`.
+fn before_mass_deletion<'a>(
+    chosen: &Candidate,
+    backups: &[&'a Candidate],
+) -> Option<&'a Candidate> {
+    let mut history = backups.to_vec();
+    history.retain(|it| it.header.taken_at_ms <= chosen.header.taken_at_ms);
+    history.sort_indirect_by_key(|it| (it.header.taken_at_ms, &it.name));
+    let mut pairs = history.iter().zip(history.iter().skip(1));
+    let drop = pairs.rfind(|(before, next)| is_sharp_drop(before.keys, next.keys.max(chosen.keys)));
+    drop.map(|(before, _)| *before)
 }
 
 /// Returns the newest backup with a barrier, or else the newest. A barrier does not make up for
@@ -122,7 +144,7 @@ mod tests {
 
     /// Parses a backup: its cluster's letter and its time, as in `a1`. Flags follow: `-` has nothing,
     /// `~` only system keys, `?` no barrier, and `*` no recorded lineage. Each `<a2` is an ancestor
-    /// and the time of its restore, where `_` is any cluster.
+    /// and the time of its restore, where `_` is any cluster. A final `=7` is the number of keys.
     fn backup(word: &str) -> Candidate {
         let parse = |it: &str| {
             let cluster = if it.starts_with('_') { 0 } else { it.as_bytes()[0].into() };
@@ -137,7 +159,9 @@ mod tests {
             (_, true) => Contents::SystemKeys,
             _ => Contents::Keys,
         };
-        Candidate { name: word[..2].into(), header, keys: 0, contents }
+        let default = if contents == Contents::Keys { 100 } else { 0 };
+        let keys = word.split_once('=').map_or(default, |(_, keys)| keys.parse().unwrap());
+        Candidate { name: word[..2].into(), header, keys, contents }
     }
 
     fn outcome(backups: &[Candidate]) -> String {
@@ -145,6 +169,9 @@ mod tests {
             None => "none".to_owned(),
             Some(Choice::Ambiguous(all)) => {
                 all.iter().map(|it| it.name.to_str().unwrap()).collect::<Vec<_>>().join(" or ")
+            }
+            Some(Choice::MassDeletion([after, before])) => {
+                format!("{} or the larger {}", after.name.display(), before.name.display())
             }
             Some(Choice::Restore(chosen, passed)) => {
                 let mut words: Vec<_> = passed
@@ -163,10 +190,20 @@ mod tests {
             ("", "none"),
             // One cluster.
             ("a1- a2 a3", "a3"),
-            ("a1 a2-", "a2"),
             ("a1 a2?", "a1, not a2 NoBarrier"),
             ("a1? a2?", "a2"),
             ("a1- a2? a3?", "a3"),
+            // Mass deletions, but neither a gradual decline nor a store that has grown again.
+            ("a1 a2-", "a2 or the larger a1"),
+            ("a1=1 a2~", "a2 or the larger a1"),
+            ("a1? a2-", "a2 or the larger a1"),
+            ("a1 a2 a3- a4-", "a4 or the larger a2"),
+            ("a1 a2=1 a3=2 a4=49", "a4 or the larger a1"),
+            ("a1 b3<a2 b4-<a2", "b4 or the larger b3"),
+            ("a1 a2=50 a3=25", "a3"),
+            ("a1 a2- a3=50", "a3"),
+            ("a1 a2-?", "a1, not a2 NoBarrier"),
+            ("a1- a2~", "a2"),
             // False starts.
             ("a1 b2- c3~", "a1, not b2 EmptyCluster, not c3 EmptyCluster"),
             ("a1? b2-", "a1, not b2 EmptyCluster"),

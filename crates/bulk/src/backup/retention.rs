@@ -3,8 +3,8 @@
 //! The policy depends only on the backups that exist, so any node can apply it. Besides the newest
 //! ones, it keeps the last backup before a sharp drop: one with over twice the keys of the next. That
 //! next one stays too, as the evidence of the drop once the store has grown again. A backup that may
-//! split transactions never displaces the last one that does not. One whose barrier has failed
-//! displaces none, and is itself kept only until the next backup.
+//! split transactions never displaces the last one that does not. Unless its store is
+//! [very large](ALWAYS_ATOMIC_GROUPS_MAX), it displaces none, and is kept only until the next backup.
 //!
 //! A file that cannot be read, as in an archive storage class, is never deleted, and does not count.
 //! If it is the newest, nothing proves that the older ones are expendable, so all stay.
@@ -16,6 +16,10 @@ use std::io;
 use kontiki_types::{CollectBTree, IndirectSort};
 
 use super::file::{Header, Summary};
+
+/// The most groups for which every release tries a snapshot barrier. Up to 0.6.0, a larger store has
+/// no atomic backups at all, so its others must not be deleted as failed attempts.
+const ALWAYS_ATOMIC_GROUPS_MAX: usize = 128;
 
 /// The outcome of the policy.
 #[derive(Debug, Default)]
@@ -67,7 +71,9 @@ fn plan_readable(backups: Vec<(String, Option<Summary>)>, keep: usize) -> Retent
     let (drops, mut kept, mut needs_atomic) = (sharp_drops(&backups, keep), 0, true);
     let mut is_newest = true;
     for (index, (name, summary)) in backups.into_iter().enumerate().rev() {
-        let has_failed = summary.as_ref().is_some_and(|it| it.header.has_barrier_failed());
+        let has_failed = summary.as_ref().is_some_and(|Summary { header, .. }| {
+            header.may_split && header.groups.len() <= ALWAYS_ATOMIC_GROUPS_MAX
+        });
         let is_recent = if has_failed { is_newest } else { kept < keep.max(1) };
         let Some(Summary { keys, header: Header { may_split, .. } }) = summary else {
             retention.expired.extend((!is_recent).then_some(name));
@@ -95,6 +101,11 @@ fn plan_readable(backups: Vec<(String, Option<Summary>)>, keep: usize) -> Retent
     retention
 }
 
+/// Returns whether a change in the number of keys suggests a mass deletion.
+pub(super) fn is_sharp_drop(before: u64, after: u64) -> bool {
+    before > after.saturating_mul(2)
+}
+
 /// Maps the position of the backup before each drop to the position and key count of the next. Only
 /// the latest drop and the `keep` largest others count, or a queue would fill the disk with them.
 fn sharp_drops(
@@ -105,7 +116,7 @@ fn sharp_drops(
     let intact = counts.enumerate().filter_map(|(index, keys)| Some((index, keys?)));
     let pairs = intact.clone().zip(intact.skip(1));
     let mut drops: Vec<_> =
-        pairs.filter(|((_, keys), (_, next))| *keys > next.saturating_mul(2)).collect();
+        pairs.filter(|((_, keys), (_, next))| is_sharp_drop(*keys, *next)).collect();
     let latest = drops.pop();
     drops.sort_indirect_by_key(|&((index, keys), (_, next))| Reverse((keys - next, index)));
     drops
@@ -118,17 +129,15 @@ fn sharp_drops(
 
 #[cfg(test)]
 mod tests {
-    use kontiki_client::BARRIER_GROUPS_MAX;
-
     use super::*;
 
     /// Takes backups one by one, and returns those that remain. Each is given by its key count, with
-    /// `?` if the store has too many groups for a barrier, or `!` if the barrier failed. Any other
+    /// `?` if it lacks a barrier and the store is very large, or `!` if it is not. Any other
     /// word is a corrupt backup.
     fn remaining(history: &str, keep: usize) -> String {
         let mut backups = Vec::new();
         for name in history.split(' ') {
-            let groups = vec![(1, 1); BARRIER_GROUPS_MAX + usize::from(name.ends_with('?'))];
+            let groups = vec![(1, 1); ALWAYS_ATOMIC_GROUPS_MAX + usize::from(name.ends_with('?'))];
             let header =
                 Header { groups, may_split: name.ends_with(['?', '!']), ..Header::default() };
             let summary = |keys| Summary { header, keys };

@@ -181,6 +181,41 @@ fn directory_yields_the_last_descendant_despite_a_false_start_and_waits_on_a_for
 }
 
 #[test]
+fn directory_waits_for_a_choice_after_a_flush_and_behind_a_corrupt_backup() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
+    let mut nodes = Nodes::new();
+    let archive = nodes.dir.join("backups");
+    fs::create_dir(&archive).expect("a directory");
+    let old = Cluster::with_settings(1, &nodes.dir, 1, &[]);
+    let back_up = |name| tool(&archive, &format!("backup {name} --addr {}", old.nodes[0].grpc));
+    old.client(0).fill(100, "v");
+    back_up("full.backup");
+    old.client(0).text(&["FLUSHALL"]);
+    back_up("empty.backup");
+    drop(old);
+    let start = |nodes: &mut Nodes, source: &Path| {
+        nodes.start(1, 1, &["--restore-from", source.to_str().expect("UTF-8")]);
+    };
+
+    start(&mut nodes, &archive);
+    let reason = await_probe(&nodes.http(1), "/readyz", 503, "follows a mass deletion");
+    assert!(reason.contains("(0 keys") && reason.contains("(100 keys"), "{reason}");
+    let log = nodes.process(1).stderr();
+    assert!(log.contains("empty.backup") && log.contains("full.backup"), "{log}");
+
+    let bytes = fs::read(archive.join("empty.backup")).expect("a backup");
+    fs::write(archive.join("empty.backup"), &bytes[..bytes.len() - 1]).expect("a file");
+    await_probe(&nodes.http(1), "/readyz", 503, "backup may be newer");
+
+    nodes.kill(1);
+    start(&mut nodes, &archive.join("full.backup"));
+    nodes.await_ready();
+    assert_eq!(nodes.client(1).text(&["DBSIZE"]), "100");
+}
+
+#[test]
 #[ignore = "slow"]
 fn cluster_that_has_served_clients_is_not_restored() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
