@@ -6,9 +6,8 @@ use kontiki_net::proto::Resting;
 
 use crate::error::{Error, Reason};
 
-/// The most groups that a snapshot barrier can cover. In a larger store,
-/// [`Views::are_whole`](crate::Views::are_whole) is always `false`.
-pub const BARRIER_GROUPS_MAX: usize = 128;
+/// The most groups that a snapshot barrier can cover, which is the most that a store can have.
+pub const BARRIER_GROUPS_MAX: usize = 4096;
 
 /// The shortest delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -55,7 +54,7 @@ pub async fn open_consistent_views<S: ViewSource>(
         // A first pass without a barrier finds the replicas, so that nothing is paused while a
         // node that is slow or lacks a group is tried.
         let views = open_in_one_epoch(source, deadline).await?;
-        if views.len() == 1 || views.len() > BARRIER_GROUPS_MAX || !may_lock {
+        if views.len() == 1 || !may_lock {
             let are_whole = views.len() == 1;
             return Ok((views, are_whole));
         }
@@ -64,7 +63,7 @@ pub async fn open_consistent_views<S: ViewSource>(
         let start = source.elapsed();
         match open_under_barrier(source).await {
             Ok(Some(views)) => return Ok((views, true)),
-            // Older nodes have no barrier.
+            // Older nodes have no barrier, or none for this many groups.
             Err(Error::NotApplied { .. }) => may_lock = false,
             Ok(None) | Err(_) => may_lock = source.elapsed() < deadline,
         }

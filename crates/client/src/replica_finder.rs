@@ -23,7 +23,7 @@ const CONNECT_GRACE: Duration = Duration::from_secs(2);
 const FIRST_GROUP: u32 = 0;
 
 /// The most calls on views that run at once. Further calls would spend their timeout queued behind
-/// a connection's limit. It covers a snapshot barrier's groups, so that those need one round trip.
+/// a connection's limit. With more groups, a snapshot barrier lasts for further round trips.
 const CALLS_MAX: usize = 128;
 
 /// Keep-alives per view idle timeout.

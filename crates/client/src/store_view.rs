@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::client::Client;
-use crate::consistent_views::{BARRIER_GROUPS_MAX, ViewSource, open_consistent_views};
+use crate::consistent_views::{ViewSource, open_consistent_views};
 use crate::error::Error;
 use crate::nodes::Node;
 use crate::replica_finder::{GroupView, ReplicaFinder, close, handles, keepalive_interval, renew};
@@ -36,10 +36,9 @@ impl Views {
         Self { groups, are_whole, keepalive }
     }
 
-    /// Returns whether the views may split a cross-group transaction, although the store has few
-    /// enough groups for a snapshot barrier. Opening them again may help.
+    /// Returns whether the views may split a cross-group transaction. Opening them again may help.
     pub fn has_barrier_failed(&self) -> bool {
-        !self.are_whole && self.groups.len() <= BARRIER_GROUPS_MAX
+        !self.are_whole
     }
 
     /// Closes all views. Failures are ignored, because an idle view expires anyway.

@@ -205,12 +205,18 @@ impl RoutingTable {
         candidate_key: impl Fn(u32) -> Bytes,
     ) -> BTreeMap<GroupId, Bytes> {
         let Some(configuration) = &self.configuration else { return BTreeMap::new() };
-        let key = |group| {
-            let mut keys = (0..).map(&candidate_key);
-            Some((group, keys.find(|key| configuration.owner(Slot::of(key)) == Some(group))?))
-        };
         // Not `data_groups`, which lacks a group without a local replica until its leader gossips.
-        self.owners().into_iter().filter_map(key).collect_btree()
+        let (owners, mut keys) = (self.owners().len(), BTreeMap::new());
+        // One pass serves all groups. A search for each would take quadratic time.
+        for key in (0..).map(candidate_key) {
+            if keys.len() == owners {
+                break;
+            }
+            if let Some(group) = configuration.owner(Slot::of(&key)) {
+                keys.entry(group).or_insert(key);
+            }
+        }
+        keys
     }
 
     /// Returns the first reason why some slots may be unavailable. Returns `None` if every slot's

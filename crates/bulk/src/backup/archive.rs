@@ -48,7 +48,7 @@ impl Archive {
         }
     }
 
-    /// Takes a backup. Returns whether it got a snapshot barrier, or the store can have none.
+    /// Takes a backup. Returns whether it is atomic.
     fn write(
         &self,
         addresses: &[String],
@@ -66,13 +66,13 @@ impl Archive {
             let output = location.create().with_context(|| format!("cannot write {location}"))?;
             let (header, views) = open_snapshot(&client).await?;
             // Every node retries each minute. One torn copy of the store per interval is enough.
-            if header.has_barrier_failed() && self.has_recent_torn_backup(prefix, name) {
+            if header.may_split && self.has_recent_torn_backup(prefix, name) {
                 views.close().await;
             } else {
                 let (output, _) = write_backup(&header, &views, output, &location).await?;
                 output.finish().with_context(|| format!("cannot write {location}"))?;
             }
-            Ok(!header.has_barrier_failed())
+            Ok(!header.may_split)
         })
     }
 
@@ -82,7 +82,7 @@ impl Archive {
         let last = own_files(files, prefix, name).0.pop();
         last.and_then(|(last, _)| block_in_place(|| self.header(&last))).is_some_and(|header| {
             let age = Duration::from_millis(now_ms().abs_diff(header.taken_at_ms));
-            header.has_barrier_failed() && age < self.interval
+            header.may_split && age < self.interval
         })
     }
 
@@ -159,7 +159,7 @@ impl BackupDestination for Archive {
         let is_current = |name: &str| {
             let time = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(EXTENSION));
             time.is_some_and(|time| time.len() == timestamp.len() && time >= timestamp)
-                && !self.header(name).is_some_and(|header| header.has_barrier_failed())
+                && !self.header(name).is_some_and(|header| header.may_split)
         };
         self.directory
             .list()

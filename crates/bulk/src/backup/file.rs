@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use crc32c::Crc32cReader;
-use kontiki_client::{AnyRow, BARRIER_GROUPS_MAX, Lineage, Row};
+use kontiki_client::{AnyRow, Lineage, Row};
 use kontiki_types::ByteReader;
 use tempfile::SpooledData;
 
@@ -62,11 +62,6 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Returns whether the backup may split transactions although its store could have had a barrier.
-    pub(super) fn has_barrier_failed(&self) -> bool {
-        self.may_split && self.groups.len() <= BARRIER_GROUPS_MAX
-    }
-
     /// Returns the lineage, in which an unrecorded one may include any older cluster.
     pub(super) fn ancestors(&self) -> Lineage {
         self.lineage.clone().unwrap_or_else(|| Lineage::unknown_before(self.taken_at_ms))
@@ -111,7 +106,7 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    fn count(&mut self, rows: &[AnyRow]) {
+    pub(super) fn count(&mut self, rows: &[AnyRow]) {
         self.keys += rows.iter().filter(|row| !row.is_later_part()).count() as u64;
         self.bytes += rows
             .iter()
@@ -213,13 +208,6 @@ pub(super) enum BackupError {
     Truncated(u64),
     #[error("corrupt: the frame at byte {at} {problem}")]
     Corrupt { at: u64, problem: &'static str },
-}
-
-impl BackupError {
-    /// Returns whether the error proves that the file is damaged.
-    pub(super) fn is_corruption(&self) -> bool {
-        !matches!(self, Self::Io(_) | Self::Version(_))
-    }
 }
 
 /// A backup reader. Every returned row has passed its checksum, but the file is only known to be

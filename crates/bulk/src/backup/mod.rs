@@ -21,9 +21,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use kontiki_client::{AnyRow, BARRIER_GROUPS_MAX, Client, GroupView, Lineage, Views};
+use kontiki_client::{AnyRow, Client, GroupView, Lineage, Views};
 use kontiki_terminal::calendar::now_ms;
-use kontiki_terminal::progress::print_stderr;
 use kontiki_terminal::{Connector, client_error};
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, block_in_place};
@@ -132,29 +131,21 @@ async fn protect_existing(location: &Location, views: &Views) -> Result<()> {
     }
     let is_replaceable = match block_in_place(|| location.summary()) {
         Ok(Some(summary)) => summary.header.may_split,
-        // An RDB file has no mark. A store that never gets a barrier must still be able to renew it.
-        Ok(None) => !views.has_barrier_failed(),
+        // An RDB file has no mark.
+        Ok(None) => false,
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
     if is_replaceable {
         return Ok(());
     }
     views.close().await;
-    let (reason, remedy) = match views.has_barrier_failed() {
-        true => (
-            "no snapshot barrier was established".to_owned(),
-            "check `kontiki cluster status` and try again, or choose another name",
-        ),
-        false => (
-            format!("a store of over {BARRIER_GROUPS_MAX} groups has no snapshot barrier"),
-            "choose another name, or delete the file",
-        ),
-    };
-    bail!("{reason}, so {location} is not replaced by a copy that {SPLIT_WARNING}\nhint: {remedy}")
+    bail!(
+        "no snapshot barrier was established, so {location} is not replaced by a copy that \
+         {SPLIT_WARNING}\nhint: check `kontiki cluster status` and try again, or choose another name"
+    )
 }
 
-/// Reports a finished file that has no snapshot barrier: with an error, unless the store has too many
-/// groups to get one.
+/// Fails if a finished file has no snapshot barrier.
 fn check_barrier(views: &Views) -> Result<()> {
     if views.has_barrier_failed() {
         bail!(
@@ -162,12 +153,6 @@ fn check_barrier(views: &Views) -> Result<()> {
              kept, and has every key; for a consistent one, check `kontiki cluster status`, and try \
              again, or raise --timeout and the nodes' request-timeout"
         );
-    }
-    if !views.are_whole {
-        print_stderr(format_args!(
-            "warning: a store of over {BARRIER_GROUPS_MAX} groups has no snapshot barrier, so the \
-             file {SPLIT_WARNING}"
-        ));
     }
     Ok(())
 }

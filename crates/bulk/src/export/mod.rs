@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 use kontiki_client::{AnyRow, Views};
 use kontiki_resp::Reply;
 use kontiki_terminal::Connector;
-use kontiki_terminal::progress::{ProgressLine, notice};
+use kontiki_terminal::progress::ProgressLine;
 use kontiki_types::{SYSTEM_DATABASE, split_key};
 
 use crate::contents::{self, StoredKey};
@@ -96,9 +96,6 @@ impl Export<'_> {
              they are listed on stdout; --allow-partial accepts this"
         );
         ensure!(!views.has_barrier_failed(), "{NO_BARRIER}\nhint: export again with --mirror");
-        if !views.are_whole {
-            notice(format_args!("warning: {NO_BARRIER}"));
-        }
         Ok(())
     }
 

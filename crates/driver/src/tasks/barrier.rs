@@ -23,6 +23,8 @@ use kontiki_types::{ClientId, ClusterVersion, GroupId, Instant, LogTime, Seq, Sl
 use crate::context::{Context, Requester};
 use crate::output::{Completion, Notice};
 
+const _: () = assert!(BARRIER_GROUPS_MAX >= kontiki_shard::GROUPS_MAX);
+
 /// The polling interval while a group's transactions drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -114,9 +116,6 @@ impl Barriers {
         let groups = context.routing.configuration.as_ref().map_or(0, |it| it.groups().count());
         if groups < 2 {
             return complete(context, call, Completion::BarrierAcquired(Ok(Resting::default())));
-        }
-        if groups > BARRIER_GROUPS_MAX {
-            return complete(context, call, Completion::BarrierAcquired(Err(too_many_groups())));
         }
         let keys = context.routing.key_in_each_group(barrier_key).into_iter();
         let client = context.new_session();

@@ -86,9 +86,6 @@ async fn export(
              transactions; try again, or use `kontiki export`",
         ));
     }
-    if !views.are_whole {
-        warn!("too many groups for a snapshot barrier: the RDB download may split transactions");
-    }
     export_views(&views, write).await
 }
 

@@ -45,8 +45,18 @@ async fn forward(caller: TcpStream, node: String) -> anyhow::Result<()> {
 
 #[test]
 fn commands_keep_their_file_but_fail() {
+    expect_failures(2);
+}
+
+#[test]
+#[ignore = "slow"]
+fn commands_fail_on_a_store_of_many_groups_too() {
+    expect_failures(130);
+}
+
+fn expect_failures(groups: u32) {
     let ((_root, dir), runtime) = (temp_dir(), Runtime::new().expect("a runtime"));
-    let cluster = Cluster::with_settings(1, &dir, 2, &[]);
+    let cluster = Cluster::with_settings(1, &dir, groups, &[]);
     cluster.client(0).fill(100, "v");
     let address = start_proxy(&runtime, cluster.nodes[0].grpc.clone()).to_string();
     let tool = |line: &str| {

@@ -1,9 +1,8 @@
 //! The tools that read a whole store, on a node with more groups than a group may have views.
 
-use std::fs;
 use std::process::Command;
 
-use kontiki_client::{BARRIER_GROUPS_MAX, Client, Options};
+use kontiki_client::{Client, Options};
 
 use crate::support::{Cluster, kontiki, run, temp_dir};
 
@@ -47,16 +46,11 @@ fn every_tool_reads_a_node_with_many_groups() {
     }
     drop(cluster);
 
-    // Without a barrier, a copy replaces any file but an atomic backup.
-    let cluster = start("large", BARRIER_GROUPS_MAX + 2);
-    for _ in 0..2 {
-        expect(&cluster, "backup --force large.backup", "200 keys");
-    }
+    // More groups than the client calls at once.
+    let cluster = start("large", 130);
+    expect(&cluster, "backup --force atomic.backup", "of 130 groups");
+    expect(&cluster, "restore --check atomic.backup", "sound: 200 keys");
     expect(&cluster, "export --force dump.rdb", "200 keys");
-    let atomic = fs::read(dir.join("atomic.backup")).expect("a file");
-    let (is_done, output) = tool(&cluster, "backup --force atomic.backup");
-    assert!(!is_done && output.contains("is not replaced"), "{output}");
-    assert_eq!(fs::read(dir.join("atomic.backup")).expect("a file"), atomic);
 }
 
 #[test]

@@ -8,7 +8,6 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use kontiki_client::{Client, ElementPage, ElementRow, GroupView, ViewId};
-use tracing::warn;
 
 use super::{StoreUrl, block_on, client, lines, to_io_error};
 use crate::input_plan::{InputError, InputFile, KeyRange, ListedKeys};
@@ -42,9 +41,6 @@ pub(crate) fn list(url: &[u8]) -> Result<Vec<InputFile>, InputError> {
                 "no snapshot barrier was established, so the job could see only part of a \
                  cross-group transaction; run it again",
             ));
-        }
-        if !views.are_whole {
-            warn!("too many groups for a snapshot barrier: the job's input may split transactions");
         }
         let mut files = Vec::new();
         for GroupView { address, node, opened, .. } in views.groups.iter().cloned() {
