@@ -3,19 +3,23 @@
 //! The whole file is verified before anything is written. A pipe is therefore spooled to a temporary
 //! file first.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use kontiki_terminal::Connector;
+use kontiki_client::{AnyRow, Client, Lineage};
+use kontiki_kv::command::SYSTEM_KEYS;
 use kontiki_terminal::calendar::{format_utc, now_ms};
 use kontiki_terminal::progress::{print_stderr, show_progress};
+use kontiki_terminal::{Connector, client_error};
 use kontiki_types::{SYSTEM_DATABASE, split_key};
 
 use super::file::{Header, Reader, SPLIT_WARNING, Totals};
 use super::location::Location;
+use crate::contents;
 use crate::loader::{BulkLoader, LargeString, Overwrite, PartCounts, runtime};
 
 /// A verified backup.
@@ -37,7 +41,7 @@ impl Backup {
         Ok(format!(
             "{}: {}, of {} group{}, taken {} from cluster {:016x}",
             if header.may_split { "intact but not atomic" } else { "sound" },
-            backup.describe_size(),
+            describe_size(backup.verified.totals),
             header.groups.len(),
             if header.groups.len() == 1 { "" } else { "s" },
             format_utc(header.taken_at_ms),
@@ -45,14 +49,8 @@ impl Backup {
         ))
     }
 
-    /// Returns the numbers of keys and bytes, as text.
-    pub fn describe_size(&self) -> String {
-        let Totals { keys, bytes } = self.verified.totals;
-        format!("{keys} keys, {bytes} bytes")
-    }
-
-    /// Loads the backup into a running store.
-    pub fn restore(&self, connector: &Connector, overwrite: Overwrite) -> Result<()> {
+    /// Loads the backup into a running store. Returns the numbers of keys and bytes, as text.
+    pub fn restore(&self, connector: &Connector, overwrite: Overwrite) -> Result<String> {
         runtime()?.block_on(restore_into_store(self, connector, overwrite))
     }
 
@@ -78,6 +76,8 @@ pub(super) struct Verified {
     totals: Totals,
     /// The number of keys besides the system keys, which hold users and function libraries.
     pub(super) user_keys: u64,
+    /// The [`SYSTEM_KEYS`] that the backup has.
+    system_keys: BTreeSet<&'static Bytes>,
     largest_string: Option<LargeString>,
     pub(super) part_counts: PartCounts,
 }
@@ -103,16 +103,19 @@ impl Source {
     pub(super) fn verify(&self) -> Result<Verified> {
         let ((mut reader, header), mut largest_string) = (self.open()?, None);
         let (mut user_keys, mut part_counts) = (0, PartCounts::new());
+        let mut system_keys = BTreeSet::new();
         while let Some(rows) = reader.next_rows().with_context(|| self.unusable())? {
             let keys = rows.iter().filter(|it| !it.is_later_part()).map(|it| &it.row.key);
             user_keys += keys.filter(|key| split_key(key).0 != SYSTEM_DATABASE).count() as u64;
+            system_keys.extend(rows.iter().filter_map(system_key));
             for part in rows.iter().filter(|it| it.is_later_part()) {
                 *part_counts.entry(Bytes::copy_from_slice(&part.row.key)).or_insert(1) += 1;
             }
             let strings = rows.iter().filter_map(LargeString::of_row);
             largest_string = strings.chain(largest_string).max_by_key(LargeString::entry_bytes);
         }
-        Ok(Verified { header, totals: reader.totals(), user_keys, largest_string, part_counts })
+        let totals = reader.totals();
+        Ok(Verified { header, totals, user_keys, system_keys, largest_string, part_counts })
     }
 
     pub(super) fn open(&self) -> Result<(Reader<impl Read>, Header)> {
@@ -134,7 +137,7 @@ async fn restore_into_store(
     Backup { source, verified }: &Backup,
     connector: &Connector,
     overwrite: Overwrite,
-) -> Result<()> {
+) -> Result<String> {
     let partial_hint = "the backup was only partly restored\nhint: fix the cause, and restore again with --replace or --mirror";
     let name = source.location.to_string();
     let mut loader =
@@ -142,18 +145,63 @@ async fn restore_into_store(
     if let Some(string) = &verified.largest_string {
         string.ensure_fits(loader.client())?;
     }
-    let (mut reader, _) = source.open()?;
-    while let Some(rows) = reader.next_rows()? {
+    let client = loader.client().clone();
+    let kept = match overwrite.replace || overwrite.mirror {
+        true => BTreeSet::new(),
+        false => system_keys_to_keep(&client, verified).await?,
+    };
+    let ((mut reader, _), mut restored) = (source.open()?, Totals::default());
+    while let Some(mut rows) = reader.next_rows()? {
+        rows.retain(|row| !kept.contains(&row.row.key));
+        restored.count(&rows);
         let written = loader.add_interleaved(rows, &verified.part_counts).await?;
         show_progress(format_args!("{written} of {} keys", verified.totals.keys));
     }
-    let client = loader.client().clone();
     loader.finish().await?;
+    for key in kept {
+        let name = String::from_utf8_lossy(split_key(key).1);
+        println!("the store keeps its {name}; --replace restores those of the backup");
+    }
     if let Err(error) = client.merge_lineage(&verified.header.restored_lineage(now_ms())).await {
         print_stderr(format_args!(
             "warning: the store has not recorded its source, so restore-from will take their \
              backups for unrelated: {error}"
         ));
     }
-    Ok(())
+    Ok(describe_size(restored))
+}
+
+/// Returns those of the backup's system keys that a plain restore must not write, because the store
+/// has or had its own. Writing them would undo a revocation, or drop later additions.
+async fn system_keys_to_keep(
+    client: &Client,
+    Verified { header, system_keys, .. }: &Verified,
+) -> Result<BTreeSet<&'static Bytes>> {
+    let mut kept = BTreeSet::new();
+    if system_keys.is_empty() {
+        return Ok(kept);
+    }
+    // Deleting the last function library leaves no key. But the backup proves that its own cluster
+    // had some, and a descendant has inherited them.
+    let cluster = client.status().await.map_err(client_error)?.cluster_id;
+    let lineage = client.merge_lineage(&Lineage::default()).await.map_err(client_error)?;
+    let mut ancestors = lineage.iter().flat_map(Lineage::iter);
+    if cluster == header.cluster || ancestors.any(|(id, _)| id == header.cluster) {
+        return Ok(system_keys.clone());
+    }
+    // The store is empty, so the scan is short.
+    let visit = async |row| {
+        kept.extend(system_key(&row).filter(|key| system_keys.contains(key)));
+        Ok(())
+    };
+    contents::rows(&contents::open(client).await?, visit).await?;
+    Ok(kept)
+}
+
+fn system_key(row: &AnyRow) -> Option<&'static Bytes> {
+    SYSTEM_KEYS.into_iter().find(|key| **key == row.row.key)
+}
+
+fn describe_size(Totals { keys, bytes }: Totals) -> String {
+    format!("{keys} keys, {bytes} bytes")
 }

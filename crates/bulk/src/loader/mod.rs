@@ -185,7 +185,7 @@ impl BulkLoader {
     }
 
     /// Returns a loader that overwrites keys of the same name if it `replaces`, and otherwise keeps
-    /// them. System keys are always overwritten.
+    /// them.
     pub(crate) fn new(
         client: Client,
         replaces: bool,
@@ -294,17 +294,13 @@ impl BulkLoader {
             string.ensure_fits(self.client())?;
         }
         let key = &row.row.key;
-        let is_system_key = split_key(key).0 == SYSTEM_DATABASE;
-        self.has_user_keys |= !is_system_key;
+        self.has_user_keys |= split_key(key).0 != SYSTEM_DATABASE;
         if let Some(keys) = &mut self.source_keys {
             keys.add(Side::Source, key).with_context(spill_error)?;
         }
-        let replaces = self.writer.replaces || is_system_key;
         if parts > 1 || is_split_string(&row) {
-            self.start_large_value(key.clone(), parts, replaces).await?;
+            self.start_large_value(key.clone(), parts).await?;
             self.add_part(row).await
-        } else if replaces != self.writer.replaces {
-            self.start_batch(vec![to_op(row)], replaces).await
         } else {
             self.push(Slot::of(key), to_op(row)).await
         }
@@ -336,15 +332,15 @@ impl BulkLoader {
         }
     }
 
-    async fn start_batch(&mut self, batch: Vec<Op>, replaces: bool) -> Result<()> {
+    async fn start_batch(&mut self, batch: Vec<Op>) -> Result<()> {
         self.drain_to(BATCHES_IN_FLIGHT_MAX - 1).await?;
-        let writer = Writer { client: self.client().clone(), replaces };
+        let writer = self.writer.clone();
         if self.can_stage().await? {
             self.in_flight.spawn(staged::write_batch(writer, batch));
         } else if self.other_clients == OtherClients::Writers {
             self.in_flight.spawn(in_place::write_batch_guarded(writer, batch));
         } else {
-            if !replaces {
+            if !writer.replaces {
                 self.warn_in_place();
             }
             self.in_flight.spawn(in_place::write_batch(writer.client, batch));
@@ -353,7 +349,7 @@ impl BulkLoader {
     }
 
     /// Starts the task that writes a value of `parts` rows.
-    async fn start_large_value(&mut self, key: Bytes, parts: u64, replaces: bool) -> Result<()> {
+    async fn start_large_value(&mut self, key: Bytes, parts: u64) -> Result<()> {
         self.large_values.retain(|_, value| value.pending.is_some() || !value.task.is_finished());
         // A scan may return a key twice, and its second upload would end the first.
         let earlier = self.large_values.get(&key);
@@ -364,7 +360,7 @@ impl BulkLoader {
         if !can_stage {
             self.warn_in_place();
         }
-        let (writer, name) = (Writer { client: self.client().clone(), replaces }, key.clone());
+        let (writer, name) = (self.writer.clone(), key.clone());
         let is_guarded = self.other_clients == OtherClients::Writers;
         let (sender, rows) = mpsc::channel(1);
         let task = self.in_flight.spawn(async move {
@@ -409,7 +405,7 @@ impl BulkLoader {
         self.buffered_bytes = 0;
         let parts = self.owners.partition(std::mem::take(&mut self.buffer));
         for batch in parts.flat_map(split_into_batches) {
-            self.start_batch(batch, self.writer.replaces).await?;
+            self.start_batch(batch).await?;
         }
         Ok(())
     }

@@ -36,11 +36,11 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
         };
         return undelete.run(&backup, &args.address.connector()?);
     }
-    match &args.dir {
+    let size = match &args.dir {
         Some(dir) => restore_into_dir(args, dir, &backup)?,
         None => backup.restore(&args.address.connector()?, args.overwrite.policy())?,
-    }
-    println!("{} restored", backup.describe_size());
+    };
+    println!("{size} restored");
     if let Some(dir) = &args.dir {
         println!("hint: kontiki up --nodes {} --dir {}", args.nodes, dir.display());
     }
@@ -49,7 +49,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
 
 /// Restores into a new local cluster. Its directory is renamed to `dir` only once the restore is
 /// complete.
-fn restore_into_dir(args: &RestoreArgs, dir: &Path, backup: &Backup) -> Result<()> {
+fn restore_into_dir(args: &RestoreArgs, dir: &Path, backup: &Backup) -> Result<String> {
     let staging = with_suffix(dir, "restoring");
     for path in [dir, &staging] {
         if path.exists() {
@@ -63,11 +63,12 @@ fn restore_into_dir(args: &RestoreArgs, dir: &Path, backup: &Backup) -> Result<(
     let mut cluster = TemporaryCluster::start(args, &staging)?;
     let connector =
         Connector::local(&cluster.address).with_min_timeout(args.address.call_timeout());
-    backup.restore(&connector, args.overwrite.policy())?;
+    let size = backup.restore(&connector, args.overwrite.policy())?;
     cluster.stop()?;
     fs::rename(&staging, dir)
         .with_context(|| format!("cannot rename the directory to {}", dir.display()))?;
-    sync_parent(dir).with_context(|| format!("cannot sync the parent of {}", dir.display()))
+    sync_parent(dir).with_context(|| format!("cannot sync the parent of {}", dir.display()))?;
+    Ok(size)
 }
 
 /// A temporary `kontiki up` cluster, which runs for the duration of the restore.

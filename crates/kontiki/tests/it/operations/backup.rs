@@ -225,8 +225,7 @@ fn restore_replaces_or_mirrors_keys_and_users() {
     assert_eq!(other.text(&["STRLEN", "long"]), STRING_BYTES_MAX.to_string());
     assert_eq!(other.text(&["GETRANGE", "long", "-3", "-1"]), "end");
     assert_ne!(other.text(&["TTL", "long"]), "-1");
-    assert!(store.client(0).run(&["AUTH", "app", "new"]).is_err(), "the backup's users count");
-    store.client(0).text(&["AUTH", "app", "old"]);
+    store.client(0).text(&["AUTH", "app", "new"]);
 
     client.text(&["DEL", "key"]);
     client.text(&["RPUSH", "key", "another type"]);
@@ -235,9 +234,67 @@ fn restore_replaces_or_mirrors_keys_and_users() {
     assert_fails(&restore(&[]), "already has 4 keys");
     expect_success(&restore(&["--replace"]));
     assert_eq!(client.text(&["MGET", "key", "later"]), "saved\nv");
+    assert!(store.client(0).run(&["AUTH", "app", "new"]).is_err(), "the backup's users count");
+    store.client(0).text(&["AUTH", "app", "old"]);
     assert!(expect_success(&restore(&["--mirror"])).starts_with("2 keys deleted"));
     assert_eq!((client.text(&["DBSIZE"]), other.text(&["DBSIZE"])), ("1".into(), "1".into()));
     assert_eq!(client.text(&["FCALL", "f", "0"]), "1", "the backup has no functions");
+}
+
+#[test]
+fn plain_restore_writes_users_and_libraries_only_where_there_never_were_any() {
+    let (_root, dir) = temp_dir();
+    let backup = dir.join("store.backup");
+    let start = |name: &str, groups| {
+        fs::create_dir(dir.join(name)).expect("a directory");
+        Cluster::with_settings(1, &dir.join(name), groups, &[])
+    };
+    let add_user = |store: &Cluster, name| store.client(0).text(&["ACL", "SETUSER", name, "on"]);
+    let add_library = |store: &Cluster, name: &str| {
+        let code = format!("#!lua name={name}\nredis.register_function('{name}', function() end)");
+        store.client(0).text(&["FUNCTION", "LOAD", &code]);
+    };
+    // Restores into the emptied store, and returns its users and libraries.
+    let restore = |store: &Cluster, flags: &[&str], output: &str| {
+        let mut client = store.client(0);
+        client.text(&["FLUSHALL"]);
+        let arguments = [&["restore", "--addr", &store.nodes[0].grpc], flags].concat();
+        let printed = expect_success(&run(&arguments, &[&backup]));
+        assert!(printed.contains(output), "{printed}");
+        assert_eq!(client.text(&["GET", "key"]), "saved");
+        let names = client.text(&["ACL", "USERS"]) + "\n" + &client.text(&["FUNCTION", "LIST"]);
+        let exists = |name: &&str| names.lines().any(|line| line == *name);
+        ["leaked", "fresh", "first", "second"].into_iter().filter(exists).collect::<Vec<_>>()
+    };
+    let origin = start("origin", 3);
+    origin.client(0).text(&["SET", "key", "saved"]);
+    add_user(&origin, "leaked");
+    add_library(&origin, "first");
+    expect_success(&run(&["backup", "--addr", &origin.nodes[0].grpc], &[&backup]));
+
+    // Deletions last, even if nothing is left.
+    let delete_all = |store: &Cluster| {
+        store.client(0).text(&["ACL", "DELUSER", "leaked"]);
+        store.client(0).text(&["FUNCTION", "FLUSH"]);
+    };
+    delete_all(&origin);
+    assert_eq!(restore(&origin, &[], "1 keys, "), [""; 0]);
+    add_user(&origin, "fresh");
+    add_library(&origin, "second");
+    assert_eq!(restore(&origin, &[], "keeps its users"), ["fresh", "second"]);
+    assert_eq!(restore(&origin, &["--mirror"], "3 keys, "), ["leaked", "first"]);
+
+    let new = start("new", 2);
+    assert_eq!(restore(&new, &[], "3 keys, "), ["leaked", "first"]);
+    delete_all(&new);
+    assert_eq!(restore(&new, &[], "keeps its functions"), [""; 0]);
+
+    let with_users = start("with-users", 1);
+    add_user(&with_users, "fresh");
+    assert_eq!(restore(&with_users, &[], "keeps its users"), ["fresh", "first"]);
+    let with_libraries = start("with-libraries", 1);
+    add_library(&with_libraries, "second");
+    assert_eq!(restore(&with_libraries, &[], "keeps its functions"), ["leaked", "second"]);
 }
 
 #[test]
