@@ -1,6 +1,7 @@
 //! The conversion of the core's answers to the results of native calls.
 
 use kontiki_kv::Reply;
+use kontiki_kv::command::import::{LOADING, LOADING_LINE};
 use kontiki_net::{Failure as NetFailure, FailureCode};
 use kontiki_replica::{Answer, Failure};
 use kontiki_types::LogTime;
@@ -11,6 +12,9 @@ use kontiki_types::LogTime;
 /// The request has failed, or its reply is an error.
 pub fn answer_to_reply(answer: Answer, log_time: LogTime) -> Result<Reply, NetFailure> {
     match answer {
+        Answer::Reply(reply) if reply == LOADING => {
+            Err(NetFailure::may_retry(FailureCode::NoLeader, LOADING_LINE).at(log_time.0))
+        }
         Answer::Reply(Reply::Error(line)) => {
             let line = String::from_utf8_lossy(&line).into_owned();
             Err(NetFailure::not_applied(FailureCode::Invalid, line).at(log_time.0))

@@ -36,7 +36,8 @@ pub fn resolve_group(
     Ok((GroupId(group), groups))
 }
 
-pub(crate) fn list_groups(routing: &RoutingTable) -> Vec<u32> {
+/// Returns the ids of all data groups.
+pub fn list_groups(routing: &RoutingTable) -> Vec<u32> {
     match &routing.configuration {
         None => vec![FIRST_GROUP.0],
         Some(configuration) => configuration.groups().map(|(id, _)| id.0).collect(),
@@ -47,6 +48,7 @@ pub(crate) fn list_groups(routing: &RoutingTable) -> Vec<u32> {
 pub trait DynKeyView: Send + Sync {
     fn applied(&self) -> u64;
     fn keys(&self) -> u64;
+    fn is_loading(&self) -> bool;
     fn cuts(&self, prefix: &[u8], parts: u32) -> Vec<u64>;
     fn page(
         &self,
@@ -72,6 +74,10 @@ impl<V: StoreView + Sync> DynKeyView for KeyView<V> {
 
     fn keys(&self) -> u64 {
         self.keys()
+    }
+
+    fn is_loading(&self) -> bool {
+        self.is_loading()
     }
 
     fn cuts(&self, prefix: &[u8], parts: u32) -> Vec<u64> {

@@ -153,7 +153,7 @@ impl<S: Store> Machine<S> {
         let locks = Locks::open(&rows)?;
         let progress = EntryProgress::open(&store)?;
         tables.markers = WatchMarkers::open(&rows)?;
-        tables.import = ImportEpoch::open(&store)?;
+        tables.import = ImportEpoch::decode(store.get(&layout::IMPORT_EPOCH)?)?;
         tables.scripts = ScriptCache::decode(store.get(&layout::SCRIPT_CACHE)?)?;
         tables.slots.has_databases = databases::has_counters(&rows)?;
         let totals = databases::count(&rows, &tables.slots, None)?;
@@ -479,7 +479,8 @@ impl<S: Store> Machine<S> {
             let slot = self.locks.read_conflict(read, since, is_expired)?;
             Some(QueryAnswer::Closed { slot, gate: Gate::Frozen })
         };
-        self.reject_if_closed(read).or_else(locked).map_or(Ok(read), Err)
+        let loading = || read.import_refusal(self.import_epoch()).map(QueryAnswer::Reply);
+        self.reject_if_closed(read).or_else(locked).or_else(loading).map_or(Ok(read), Err)
     }
 
     /// Returns the rejection for a read that touches an unserved slot.

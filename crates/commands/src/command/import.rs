@@ -26,6 +26,19 @@ pub const READ_ONLY: Reply = Reply::Error(Bytes::from_static(
       the cutover.",
 ));
 
+/// The reply to reads while the importer replaces the keys with a snapshot.
+pub const LOADING: Reply = Reply::Error(Bytes::from_static(LOADING_LINE.as_bytes()));
+
+/// The text of [`LOADING`].
+pub const LOADING_LINE: &str =
+    "LOADING the store is loading a snapshot of the Redis server that it follows";
+
+/// The phase with which an importer begins an epoch in which the store [is loading](is_loading).
+pub const COPYING_PHASE: &str = "copying";
+
+/// The first epoch that is loading. Earlier cluster versions count up from 0, and never reach it.
+const FIRST_LOADING_EPOCH: u64 = (1 << 32) + 3;
+
 /// The reply to a bulk write with an outdated [`ImportFence`].
 pub const FENCED: Reply = Reply::Error(Bytes::from_static(
     b"FENCED the import has ended, or another importer has taken over",
@@ -35,13 +48,28 @@ pub(crate) const ENCODINGS: [CommandEncoding; 3] =
     [ImportStep::ENCODING, ImportFence::ENCODING, RaiseImportEpoch::ENCODING];
 
 /// Returns whether a group with this import epoch follows a source. The epoch starts at 0 and only
-/// grows: to the next odd number for each importer, and to the next even one at the end.
+/// grows: to an odd number for each importer, and to the next even one at the end.
 #[inline]
 pub fn is_following(epoch: u64) -> bool {
     epoch % 2 == 1
 }
 
-/// The importer's position in its source. The store only displays it.
+/// Returns whether a group with this import epoch has incomplete data, and so refuses reads. That
+/// holds for every second odd epoch from 2³² on, so it travels wherever the epoch does.
+#[inline]
+pub fn is_loading(epoch: u64) -> bool {
+    epoch >= FIRST_LOADING_EPOCH && epoch % 4 == 3
+}
+
+/// Returns the first epoch after `current` that follows a source or not, and is loading or not.
+pub(crate) fn next_epoch(current: u64, follows: bool, loads: bool) -> u64 {
+    let first = current.saturating_add(1).max(if loads { FIRST_LOADING_EPOCH } else { 0 });
+    (first..=u64::MAX)
+        .find(|epoch| (is_following(*epoch), is_loading(*epoch)) == (follows, loads))
+        .unwrap_or(u64::MAX)
+}
+
+/// The importer's position in its source. The store interprets only [`COPYING_PHASE`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImportCheckpoint {
     /// The source's name.

@@ -12,6 +12,7 @@ use kontiki_values::position::ScanPosition;
 
 use super::framework::reply::key_name;
 use super::glob;
+use crate::command::import::{LOADING, is_loading};
 use crate::{Access, AccessMut, Meter};
 
 /// Sorted, disjoint, inclusive slot ranges.
@@ -22,6 +23,9 @@ const PAGE: usize = 1024;
 
 pub(crate) fn count(state: &dyn Access, slots: &[(Slot, Slot)]) -> Reply {
     let (served, remaining) = split_served(state, slots);
+    if is_loading(state.import_epoch()) {
+        return partial_reply(LOADING, &remaining);
+    }
     let count = state.count_in(&served).min(i64::MAX as u64);
     partial_reply(Reply::Integer(count.cast_signed()), &remaining)
 }

@@ -25,6 +25,19 @@ impl Speculation<'_> {
         refusal
     }
 
+    /// Returns the error for a client's request that the import epoch forbids. Any other request is
+    /// fenced too, since the importer may begin to replace the keys while it reads them.
+    pub(super) fn check_request(&mut self, write: &Write) -> Option<Reply> {
+        let refusal = self.check_import_epoch(write);
+        if refusal.is_none() && !self.is_import && self.source.level >= ClusterVersion::SEVENTH {
+            self.push_effect(
+                self.source.own,
+                ImportFence { epoch: self.source.import_epoch }.into(),
+            );
+        }
+        refusal
+    }
+
     /// Executes a step and its commands, or none of them.
     pub(super) fn execute_import(&mut self, step: &ImportStep, commands: &[Parsed]) -> Reply {
         // Gateways accept the commands of a cluster version just before the groups log it.
@@ -51,13 +64,17 @@ impl Speculation<'_> {
             Some(ImportState { epoch, revision, checkpoint: step.checkpoint.clone() })
         };
         let next = match (step.action, &current) {
-            (ImportAction::Begin, _) if is_expected => state(self.raise_epoch(true), 0),
+            (ImportAction::Begin, _) if is_expected => {
+                let loads = self.source.level >= ClusterVersion::SEVENTH
+                    && step.checkpoint.phase == import::COPYING_PHASE;
+                state(self.raise_epoch(true, loads), 0)
+            }
             (ImportAction::Apply, Some(current)) if is_expected => {
                 state(current.epoch, current.revision.wrapping_add(1))
             }
             (ImportAction::End, None) if is_expected => return ImportOutcome::Committed(None),
             (ImportAction::End, Some(_)) if is_expected || step.expected.is_none() => {
-                self.raise_epoch(false);
+                self.raise_epoch(false, false);
                 None
             }
             _ => return ImportOutcome::Conflict(current),
@@ -85,10 +102,10 @@ impl Speculation<'_> {
         decode_field(&bytes).ok()
     }
 
-    /// Moves all groups to the next epoch in which they follow a source, or do not. Returns it.
-    fn raise_epoch(&mut self, follows: bool) -> u64 {
+    /// Moves all groups to the [next epoch](import::next_epoch) of this kind, and returns it.
+    fn raise_epoch(&mut self, follows: bool, loads: bool) -> u64 {
         let current = self.source.import_epoch;
-        let epoch = current.saturating_add(1 + u64::from(import::is_following(current) == follows));
+        let epoch = import::next_epoch(current, follows, loads);
         self.push_effect(self.source.own, ImportFence { epoch: current }.into());
         for (group, _) in self.read_keyspace() {
             self.push_effect(group, RaiseImportEpoch { epoch }.into());

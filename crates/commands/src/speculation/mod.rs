@@ -713,7 +713,7 @@ impl<'a> Speculation<'a> {
             if let Some((step, commands)) = ImportStep::of(write) {
                 return self.execute_import(step, commands);
             }
-            if let Some(refusal) = self.check_import_epoch(write) {
+            if let Some(refusal) = self.check_request(write) {
                 return refusal;
             }
         }

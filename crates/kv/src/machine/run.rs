@@ -65,6 +65,9 @@ impl<S: Store> Machine<S> {
     }
 
     fn read_in_run(&mut self, read: &Read) -> Result<Option<Reply>, MachineError> {
+        if let Some(refusal) = read.import_refusal(self.import_epoch()) {
+            return Ok(Some(refusal));
+        }
         let usage = Usage::new(Budget::LOGGED_READ, Scope::Query);
         let lookups = self.applied_lookups.counts();
         let mut batch = self.batch();
@@ -97,6 +100,8 @@ impl<S: Store> Machine<S> {
             };
             match admitted {
                 Ok(()) if !prefix.is_full() && !self.is_long_read(read, clock) => {}
+                // A refusal answers one read, which the gateway then sends on its own.
+                Err(QueryAnswer::Reply(_)) => break,
                 // Keys in many slots may never all be unlocked. A snapshot read copes with that.
                 Err(locked)
                     if prefix.is_empty()

@@ -6,16 +6,17 @@
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use kontiki_commands::command::import::IMPORT_KEY;
+use kontiki_commands::command::import::{IMPORT_KEY, is_loading};
 use kontiki_commands::command::staging::is_staging_key;
 use kontiki_commands::key_row::{KeyRow, restorable_part};
 use kontiki_types::{LogId, LogTime, SLOTS, SYSTEM_DATABASE, Slot};
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{Kind, Row, StoreView, Value};
+use kontiki_values::{Kind, Row, StoreView, Value, layout};
 
 use crate::MachineError;
 use crate::state::databases;
 use crate::state::delta_log::DeltaLog;
+use crate::state::import_epoch::ImportEpoch;
 use crate::state::overlay::Viewed;
 use crate::state::page_loader::{StoredPages, ViewPages};
 use crate::state::pages::materialize;
@@ -37,6 +38,7 @@ pub struct KeyView<V> {
     applied: LogId,
     slots: Slots,
     log_time: LogTime,
+    is_loading: bool,
     /// The large collection last read, cached because its parts are requested in sequence.
     cached_collection: Mutex<Option<(Bytes, Value)>>,
 }
@@ -78,12 +80,14 @@ impl<V: StoreView> KeyView<V> {
         let (_, mut tables) = DeltaLog::open(&Viewed(&view))?;
         tables.slots.has_databases = databases::has_counters(&Viewed(&view))?;
         databases::load_markers(&mut tables.slots, |key| view.get(key))?;
+        let is_loading = is_loading(ImportEpoch::decode(view.get(&layout::IMPORT_EPOCH)?)?.get());
         let collection = Mutex::default();
         Ok(Self {
             view,
             applied,
             slots: tables.slots,
             log_time: tables.log_time,
+            is_loading,
             cached_collection: collection,
         })
     }
@@ -97,6 +101,11 @@ impl<V: StoreView> KeyView<V> {
         let hidden = SlotState { incarnation: u64::MAX, ..SlotState::default() };
         others.into_iter().for_each(|slot| self.slots.install(slot, hidden));
         self
+    }
+
+    /// Returns whether a live import was replacing the keys, so that the view has only some.
+    pub fn is_loading(&self) -> bool {
+        self.is_loading
     }
 
     /// Returns the log id of the last entry included in the view.

@@ -3,7 +3,7 @@
 use kontiki_commands::command::import;
 use kontiki_types::LogTime;
 use kontiki_values::encoding::Cursor;
-use kontiki_values::{Store, layout};
+use kontiki_values::{Row, layout};
 
 use crate::MachineError;
 use crate::state::overlay::Overlay;
@@ -17,8 +17,7 @@ pub(crate) const TOMBSTONE_TIME: LogTime = LogTime(1);
 pub(crate) struct ImportEpoch(u64);
 
 impl ImportEpoch {
-    pub(crate) fn open(store: &impl Store) -> Result<Self, MachineError> {
-        let row = store.get(&layout::IMPORT_EPOCH)?;
+    pub(crate) fn decode(row: Option<Row>) -> Result<Self, MachineError> {
         let epoch = row.map_or(Ok(0), |row| Cursor::new(&row.into_bytes()).u64())?;
         Ok(Self(epoch))
     }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kontiki_kv::command::import::{
-    FENCED, IMPORT_TIME, ImportAction, ImportCheckpoint, ImportFence, ImportOutcome, ImportStep,
-    READ_ONLY,
+    COPYING_PHASE, FENCED, IMPORT_TIME, ImportAction, ImportCheckpoint, ImportFence, ImportOutcome,
+    ImportStep, LOADING, READ_ONLY,
 };
 use kontiki_kv::command::run::WriteRun;
 use kontiki_kv::{
@@ -28,7 +28,17 @@ impl Base for Unexpired<'_> {
 
 /// Commits a step that expects this epoch and revision.
 fn step(group: &mut Group, action: ImportAction, expected: Option<(u64, u64)>) {
-    let write = ImportStep::request(action, expected, ImportCheckpoint::default(), Vec::new());
+    step_into(group, action, expected, "");
+}
+
+fn step_into(
+    group: &mut Group,
+    action: ImportAction,
+    expected: Option<(u64, u64)>,
+    phase: &'static str,
+) {
+    let checkpoint = ImportCheckpoint { phase: phase.into(), ..ImportCheckpoint::default() };
+    let write = ImportStep::request(action, expected, checkpoint, Vec::new());
     let write = Write::from_command(100 + group.log.len() as u64, 1, Slot::default(), &write);
     let entry = entry_on(&Unexpired(&group.machine), IMPORT_TIME.0, &[write]);
     let Verdict::Done(reply) = group.write(entry) else { panic!("{action:?} has no reply") };
@@ -77,6 +87,27 @@ fn script_from_another_epoch_is_stale() {
     assert_eq!(group.write(refused), done(Reply::Array(vec![READ_ONLY])));
     step(&mut group, ImportAction::End, None);
     assert_eq!(group.write(late), Verdict::Stale);
+}
+
+#[test]
+fn reads_are_refused_during_a_copy() {
+    let mut group = following();
+    let early = entry(&group, NOW, &[speculation::write(1, &["GET a"])]);
+    step_into(&mut group, ImportAction::Begin, Some((1, 0)), COPYING_PHASE);
+    // It might have read on after the flush.
+    assert_eq!(group.write(early), Verdict::Stale);
+    let epoch = group.machine.import_epoch();
+    assert_eq!(load(&mut group, epoch, "SET a 1"), Reply::Ok);
+    group.machine = group.reopened();
+    assert_eq!(["GET a", "DBSIZE"].map(|read| group.query(read)), [LOADING, LOADING]);
+    let run = WriteRun::new(vec![parsed("SET a 1"), parsed("GET a")]);
+    assert_eq!(group.execute(&run.into()), Reply::Array(vec![READ_ONLY, LOADING]));
+    step(&mut group, ImportAction::Begin, Some((epoch, 0)));
+    assert_eq!(group.query("GET a"), bulk("1"));
+    // Further takeovers do not reach an epoch that is loading.
+    let epoch = group.machine.import_epoch();
+    step(&mut group, ImportAction::Begin, Some((epoch, 0)));
+    assert_eq!(group.query("GET a"), bulk("1"));
 }
 
 #[test]

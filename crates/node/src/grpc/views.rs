@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_driver::views::{DynKeyView, resolve_group};
 use kontiki_driver::{Call, Completion};
+use kontiki_kv::command::import::LOADING_LINE;
 use kontiki_kv::{KeyRow, Kind};
 use kontiki_net::proto::{self, Element, KeyAndValue};
 use kontiki_net::{Failure, FailureCode};
@@ -37,6 +38,10 @@ impl KvService {
         };
         let (pending, epoch) = taken?;
         let keys = blocking(pending.open).await?;
+        if keys.is_loading() {
+            // Not retried, since a backup's barrier would hold up the importer meanwhile.
+            return Err(invalid(LOADING_LINE));
+        }
         let (view, applied_index, count) = (self.0.local.random(), keys.applied(), keys.keys());
         if !self.0.views.insert(view, group, keys) {
             return Err(too_many_views(group));

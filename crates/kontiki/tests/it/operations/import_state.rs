@@ -1,7 +1,10 @@
 //! The server's side of a live import, driven through the native client.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kontiki_client::{Checkpoint, Client, ImportCommand, ImportError, ImportState, Op, Options};
+use kontiki_kv::command::import::COPYING_PHASE;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
@@ -58,6 +61,13 @@ impl Importer {
         for result in self.load() {
             assert!(format!("{result:?}").contains("FENCED"), "{result:?}");
         }
+    }
+
+    /// Begins a new epoch in this phase.
+    fn enter(&mut self, phase: &str) {
+        let checkpoint = Checkpoint { phase: phase.into(), ..checkpoint(0) };
+        let begun = self.client.begin_import(Some(&self.state), checkpoint);
+        self.state = self.runtime.block_on(begun).unwrap();
     }
 
     fn end(&self) {
@@ -135,6 +145,94 @@ fn batches_are_atomic_and_other_writers_are_refused() {
         importer.assert_fenced();
         assert_eq!(status().unwrap()["import"], Value::Null);
     }
+}
+
+fn check_loading(client: &mut WireClient) {
+    for read in [
+        "GET a",
+        "GET b",
+        "MGET a b c",
+        "EXISTS a b",
+        "SUNION x y b2",
+        "SORT x",
+        "OBJECT REFCOUNT a",
+        "DBSIZE",
+        "KEYS *",
+        "SCAN 0",
+        "RANDOMKEY",
+        "XREAD BLOCK 0 STREAMS x $",
+        "FUNCTION LIST",
+        "FCALL f 0",
+        "EVAL_RO return(redis.call('get','b')) 1 a",
+        "MULTI; GET a; EXEC",
+        "MULTI; GET a; GET b; EXEC",
+        "MULTI; GET a; PUBLISH x y; EXEC",
+        "SELECT 1; GET a",
+        "DBSIZE",
+    ] {
+        check(client, read, "-LOADING");
+    }
+    check(client, "SELECT 0; SET a 1", "READONLY");
+    for pipeline in [["GET a", "GET b", "GET a"], ["GET a", "SET a 1", "GET a"]] {
+        let replies = client.pipeline(&pipeline.map(str::to_owned));
+        assert!([0, 2].iter().all(|at| replies[*at][0].starts_with("-LOADING")), "{replies:?}");
+    }
+    check(client, "ACL SETUSER ann on; ACL USERS", "ann");
+}
+
+#[test]
+fn readers_get_loading_while_the_keys_are_replaced() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::up(&dir, 3);
+    let mut importer = Importer::begin(&cluster);
+    importer.enter(COPYING_PHASE);
+    importer.apply("FLUSHALL; SET a 1; SET b 2").unwrap();
+    cluster.nodes.iter().for_each(|node| check_loading(&mut WireClient::new(&node.resp)));
+    importer.runtime.block_on(async {
+        let options = Options { timeout: Duration::from_secs(2), ..Options::default() };
+        let client = Client::connect([&cluster.nodes[1].grpc], options).await.unwrap();
+        let reads = ["a", "b"].map(|key| Op::Get { key: key.into() });
+        let errors = [
+            client.get("a").await.err(),
+            client.batch(reads.to_vec()).await.err(),
+            importer.client.open_views().await.err(),
+        ];
+        assert!(errors.iter().all(|error| format!("{error:?}").contains("LOADING")), "{errors:?}");
+    });
+
+    importer.enter("following");
+    for node in &cluster.nodes {
+        let mut client = WireClient::new(&node.resp);
+        check(&mut client, "DBSIZE", ":2");
+        check(&mut client, "MGET a b", "$1 $2");
+        check_read_only(&mut client);
+    }
+    importer.enter(COPYING_PHASE);
+    importer.end();
+    assert_eq!(cluster.client(0).text(&["INCR", "b"]), "3");
+}
+
+#[test]
+#[ignore = "slow"]
+fn loading_survives_restarts_and_new_groups() {
+    let (_root, dir) = temp_dir();
+    let mut cluster = Cluster::up(&dir, 1);
+    let mut importer = Importer::begin(&cluster);
+    importer.enter(COPYING_PHASE);
+    importer.apply("SET b 2").unwrap();
+    // A node of an unsharded store finds out at startup whether its group has all slots.
+    cluster.kill(0);
+    cluster.await_exit(0).unwrap();
+    cluster.restart(0).unwrap();
+    cluster.await_healthy(0).unwrap();
+    let mut client = WireClient::new(&cluster.nodes[0].resp);
+    check_loading(&mut client);
+    cluster.cluster(0, &["enable-sharding"]);
+    cluster.cluster(0, &["join", "--group", "2"]);
+    cluster.cluster(0, &["move", "--slots", "3300-3301", "--to", "2"]);
+    check_loading(&mut client);
+    importer.enter("following");
+    check(&mut client, "GET b", "$2");
 }
 
 #[test]

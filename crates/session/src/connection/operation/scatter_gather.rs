@@ -297,6 +297,11 @@ impl ScatterGather {
         {
             return self.failed(line, false);
         }
+        if let (Merge::Count(_), Reply::Array(parts)) = (&self.merge, &reply)
+            && let Some(Reply::Error(line)) = parts.first()
+        {
+            return self.failed(line, false);
+        }
         self.is_applied |= self.is_write;
         let Some(part) = self.parts.get_mut(index) else { return };
         match self.merge.merge_reply(reply, &part.positions, routing) {
