@@ -33,7 +33,7 @@ pub(super) mod codes {
     pub(in crate::rdb) const END: u8 = 0xff;
 }
 
-const MODULE_METADATA: &str = "the metadata of modules, such as search indexes";
+pub(super) const MODULE_METADATA: &str = "the metadata of modules, such as search indexes";
 
 /// An item of an RDB file.
 #[derive(Clone, Debug, PartialEq)]

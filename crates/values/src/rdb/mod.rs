@@ -160,9 +160,17 @@ pub fn open(payload: &Bytes) -> Option<Reader> {
 /// # Errors
 /// Fails if the payload is corrupt, or its value is [`Unsupported`] or of an unknown type.
 pub fn value(payload: &Bytes) -> Result<Value, BadBytes> {
+    value_with_warning(payload).map(|(value, _)| value)
+}
+
+/// Like [`value`], and also returns a description of any metadata that it drops.
+///
+/// # Errors
+/// As for [`value`].
+pub fn value_with_warning(payload: &Bytes) -> Result<(Value, Option<&'static str>), BadBytes> {
     let mut reader = open(payload).ok_or_else(|| BadBytes::new("RDB: checksum mismatch"))?;
     reader.set_budget(file::BUDGET);
-    reader.payload()?.into_value()
+    Ok((reader.payload()?.into_value()?, reader.dropped))
 }
 
 impl Reader {
@@ -178,6 +186,7 @@ impl Reader {
     pub fn payload(&mut self) -> Result<Decoded, BadBytes> {
         let mut value_type = self.byte()?;
         if value_type == types::KEY_METADATA && !self.is_valkey() {
+            self.dropped = Some(file::MODULE_METADATA);
             unsupported::skip_key_metadata(self)?;
             value_type = self.byte()?;
         }
