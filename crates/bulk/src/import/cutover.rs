@@ -5,6 +5,7 @@
 //!    paused ones, and its offset is final.
 //! 3. Wait for that offset, and open the store for writes.
 //! 4. End the pause.
+//! 5. Write the demotion to the source's configuration file, so that it outlasts a restart.
 //!
 //! Safety rests on the demotion, not on the pause or on any clock: the two sides never accept
 //! writes at the same time. The pause comes first because it undoes itself if the cutover dies, and
@@ -22,6 +23,7 @@ use kontiki_terminal::progress::notice;
 use super::checkpoint::{await_position, ensure_following};
 use super::compare;
 use super::replication::Position;
+use crate::loader::ensure_no_eviction_is_due;
 use crate::redis::connection::{Connection, NO_PRIMARY};
 use crate::redis::source::Source;
 
@@ -36,6 +38,8 @@ pub(super) struct Cutover<'a> {
     pub(super) pause: Duration,
     /// The spool directory of a comparison during the pause, if one is wanted.
     pub(super) compare_in: Option<&'a Path>,
+    /// Whether the store may evict keys once it is opened.
+    pub(super) allow_partial: bool,
 }
 
 impl Cutover<'_> {
@@ -50,6 +54,7 @@ impl Cutover<'_> {
             );
             redis.run(&["CLIENT", "UNPAUSE"]).await?;
             println!("nothing to do: the store accepts writes, and {source} rejects them");
+            self.persist_demotion(&mut redis).await;
             return Ok(());
         };
         ensure_following(&state, &info)?;
@@ -82,7 +87,25 @@ impl Cutover<'_> {
         if let Some(start) = paused_at {
             println!("writes were paused for {} ms", start.elapsed().as_millis());
         }
+        self.persist_demotion(&mut redis).await;
         Ok(())
+    }
+
+    /// Keeps the source read-only across restarts. This comes last, so that a cutover that rolls
+    /// back leaves the file alone.
+    async fn persist_demotion(&self, redis: &mut Connection) {
+        let source = self.source;
+        match redis.run(&["CONFIG", "REWRITE"]).await {
+            Ok(_) => {
+                println!("rewrote the configuration file of {source}, so that it stays read-only")
+            }
+            Err(error) => notice(format_args!(
+                "warning: could not rewrite the configuration of {source}, so it accepts writes \
+                 again after a restart: {error}\nhint: disable its service, or start it with \
+                 `--replicaof {}`",
+                NO_PRIMARY.join(" ")
+            )),
+        }
     }
 
     /// Waits for as long as the lag shrinks quickly, to keep it out of the pause.
@@ -110,6 +133,9 @@ impl Cutover<'_> {
             let mut redis = self.source.connect().await?;
             let goal = Position::latest(&redis.info("replication").await?)?;
             let is_reached = await_position(self.client, &goal, deadline).await?.is_some();
+            if is_reached && !self.allow_partial {
+                ensure_no_eviction_is_due(self.client).await?;
+            }
             if let Some(dir) = self.compare_in.filter(|_| is_reached) {
                 compare::run(self.client, self.source, false, dir, self.timeout).await?;
             }
