@@ -1,4 +1,4 @@
-//! A background task that spools the stream, acknowledges offsets and reconnects.
+//! A background task that spools the stream, sends heartbeats and reconnects.
 //!
 //! It reads independently of the consumer, because the source disconnects a replica whose output
 //! buffer overflows. After a disconnect it continues from the last byte received, so the source's
@@ -31,9 +31,10 @@ const CHUNK_BYTES: u64 = 256 << 10;
 pub(crate) struct Receiver {
     spool: Arc<Mutex<Spool>>,
     received: watch::Receiver<Position>,
-    committed: watch::Sender<u64>,
     is_connected: Arc<AtomicBool>,
     task: JoinSet<Result<Link>>,
+    /// The link with which the task has ended, until the consumer gets it.
+    resync: Option<Box<Link>>,
 }
 
 pub(crate) enum Received {
@@ -48,18 +49,15 @@ impl Receiver {
     pub(crate) fn spawn(link: Link, spool_dir: &Path) -> Self {
         let spool = Arc::new(Mutex::new(Spool::new(spool_dir)));
         let (received_sender, received) = watch::channel(link.start);
-        // Offset 0 keeps the link alive without claiming that the snapshot is loaded.
-        let (committed, committed_receiver) = watch::channel(0);
         let is_connected = Arc::new(AtomicBool::new(true));
         let pump = Pump {
             spool: spool.clone(),
             received: received_sender,
-            committed: committed_receiver,
             is_connected: is_connected.clone(),
         };
         let mut task = JoinSet::new();
         task.spawn(pump.run(link.server, link.connection));
-        Self { spool, received, committed, is_connected, task }
+        Self { spool, received, is_connected, task, resync: None }
     }
 
     /// Returns whether the link is up. If not, the source may be far ahead of [`Self::position`].
@@ -72,19 +70,21 @@ impl Receiver {
         self.received.borrow().clone()
     }
 
-    /// Acknowledges `offset` to the source, whose `WAIT` relies on it: it must be committed.
-    pub(crate) fn acknowledge(&self, offset: u64) {
-        self.committed.send_replace(offset);
-    }
-
     /// Returns the next bytes, waiting at most [`HEARTBEAT`] for them. Must not be called again
     /// after an error or a resync.
     pub(crate) async fn next(&mut self) -> Result<Received> {
         if let Some(result) = self.task.try_join_next() {
-            return Ok(Received::Resync(Box::new(result??)));
+            self.resync = Some(Box::new(result??));
         }
         self.received.mark_unchanged();
         let bytes = self.spool.lock().await.pop(CHUNK_BYTES)?;
+        // A snapshot of the same history supersedes the spool. After a restart of the source, the
+        // spool may have the only copy of its last writes.
+        let is_due =
+            |link: &mut Box<Link>| bytes.is_empty() || link.start.id == self.received.borrow().id;
+        if let Some(link) = self.resync.take_if(is_due) {
+            return Ok(Received::Resync(link));
+        }
         if !bytes.is_empty() {
             return Ok(Received::Bytes(bytes));
         }
@@ -98,7 +98,6 @@ impl Receiver {
 struct Pump {
     spool: Arc<Mutex<Spool>>,
     received: watch::Sender<Position>,
-    committed: watch::Receiver<u64>,
     is_connected: Arc<AtomicBool>,
 }
 
@@ -147,22 +146,19 @@ impl Pump {
                     result?;
                     continue;
                 }
-                // Every commit is acknowledged, which also answers `REPLCONF GETACK`.
-                Ok(()) = self.committed.changed() => {}
                 _ = heartbeat.tick() => {}
             }
-            let committed = *self.committed.borrow_and_update();
-            let offset = acknowledged_offset(committed, self.received.borrow().offset).to_string();
-            connection.send(&[words(&["REPLCONF", "ACK", &offset])]).await?;
+            let offset = acknowledged_offset(self.received.borrow().offset);
+            connection.send(&[words(&["REPLCONF", "ACK", offset])]).await?;
         }
     }
 }
 
-/// Returns the offset to acknowledge, which never equals the source's own.
+/// Returns the offset to acknowledge, which covers no write and never equals the source's own.
 ///
-/// `FAILOVER` picks the first replica whose offset does, and the importer cannot take over. `WAIT`
-/// still counts committed writes, because it appends a `REPLCONF GETACK` to the stream.
-fn acknowledged_offset(committed: u64, received: u64) -> u64 {
+/// No failover can promote the importer. So `WAIT` must not count it, and `FAILOVER`, which picks
+/// the first replica whose offset equals the primary's, must not choose it.
+fn acknowledged_offset(received: u64) -> &'static str {
     // No write ends at offset 1.
-    if received == 0 { 1 } else { committed.saturating_sub(1) }
+    if received == 0 { "1" } else { "0" }
 }

@@ -135,7 +135,7 @@ fn assert_equal_once_expired(migration: &Migration) {
 
 #[test]
 #[ignore = "slow"]
-fn transactions_stay_atomic_and_only_commits_are_acknowledged() {
+fn transactions_stay_atomic() {
     let Some(mut migration) = Migration::start(Reference::Redis7, 1, 3) else { return };
     let mut importer = migration.follow();
     let mut store = migration.store();
@@ -143,9 +143,7 @@ fn transactions_stay_atomic_and_only_commits_are_acknowledged() {
     for _ in 0..3000 {
         migration.write("MULTI; INCR a; INCR b; INCR c; EXEC");
     }
-    let acknowledgements = migration.source.run("WAIT 1 600");
     migration.cluster.thaw(0);
-    assert_eq!(acknowledgements, [":0"]);
     until("the last transaction", || {
         assert!(importer.is_running(), "{}", importer.stderr());
         let values = store.run("MGET a b c");

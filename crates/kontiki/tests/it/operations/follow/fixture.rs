@@ -3,11 +3,13 @@
 use std::cell::Cell;
 use std::process::Command;
 
+use kontiki_client::{Client, Options};
 use kontiki_testkit::process::Process;
 use kontiki_testkit::program::Program;
 use kontiki_testkit::redis::Reference;
 use kontiki_testkit::wait;
 use tempfile::TempDir;
+use tokio::runtime::Runtime;
 
 use crate::support::{Cluster, Redis, TIMEOUT, WireClient, kontiki, run, temp_dir};
 
@@ -90,15 +92,22 @@ impl Migration {
         run_all(&mut self.source, lines);
     }
 
-    /// Waits until the importer has acknowledged all writes so far.
+    /// Waits until the store has committed all writes so far.
     #[track_caller]
     pub(super) fn catch_up(&mut self, importer: &mut Process) {
-        self.write("PUBLISH barrier 1");
-        let is_acknowledged = wait::poll(TIMEOUT, wait::POLL_INTERVAL, || {
+        let info = self.source.fields("INFO replication");
+        let offset: u64 = info["master_repl_offset"].parse().expect("a number");
+        let runtime = Runtime::new().expect("a runtime");
+        let connect =
+            Client::connect(self.cluster.nodes.iter().map(|it| &it.grpc), Options::default());
+        let client = runtime.block_on(connect).expect("a client");
+        let is_committed = wait::poll(TIMEOUT, wait::POLL_INTERVAL, || {
             assert!(importer.is_running(), "{}", importer.stderr());
-            (self.source.run("WAIT 1 200") != [":0"]).then_some(())
+            let at = runtime.block_on(client.import_state()).ok()??.checkpoint;
+            let has_history = at.data.starts_with(info["master_replid"].as_bytes());
+            (at.phase == "following" && has_history && at.offset >= offset).then_some(())
         });
-        assert!(is_acknowledged.is_some(), "{}", importer.stderr());
+        assert!(is_committed.is_some(), "{}", importer.stderr());
     }
 
     /// Returns the number of snapshots that the source has sent.

@@ -1,4 +1,4 @@
-//! The importer's effects on its source: failover, shutdown, memory and eviction order.
+//! The importer's effects on its source: `WAIT`, failover, shutdown, memory and eviction order.
 
 use kontiki_testkit::redis::Reference;
 
@@ -7,7 +7,7 @@ use crate::support::{Client, Redis, WireClient, until};
 
 #[test]
 #[ignore = "slow"]
-fn failover_and_shutdown_do_not_depend_on_the_importer() {
+fn wait_failover_and_shutdown_do_not_depend_on_the_importer() {
     for reference in Reference::ALL {
         let Some(mut migration) = Migration::small(reference) else { continue };
         let mut importer = migration.follow();
@@ -24,6 +24,7 @@ fn failover_and_shutdown_do_not_depend_on_the_importer() {
             assert_eq!(info["role"], "master");
             migration.write("INCR n");
             migration.catch_up(&mut importer);
+            assert_eq!(migration.source.run("WAIT 1 600"), [":0"]);
         }
 
         migration.write("CONFIG SET shutdown-timeout 3600; INCR n");
@@ -45,8 +46,10 @@ fn failover_promotes_the_real_replica() {
     let mut replica = WireClient::new(&second.address);
     run_all(&mut replica, &format!("REPLICAOF {}", migration.redis.address.replace(':', " ")));
     until("the link", || (replica.fields("INFO")["master_link_status"] == "up").then_some(()));
+    migration.write("CONFIG SET min-replicas-to-write 1");
     let mut importer = migration.follow();
-    await_output(&mut importer, "WAIT and min-replicas-to-write count the importer");
+    await_output(&mut importer, "min-replicas-to-write counts the importer");
+    migration.write("CONFIG SET min-replicas-to-write 0");
 
     migration.write("INCR n; FAILOVER");
     until("the promotion", || (replica.fields("INFO")["role"] == "master").then_some(()));
@@ -79,6 +82,7 @@ fn scans_leave_the_eviction_order_alone() {
     let Some(mut migration) = Migration::small(Reference::Redis8) else { return };
     migration.write("CONFIG SET maxmemory-policy allkeys-lfu lfu-decay-time 0; SET k v");
     let frequency = migration.source.run("OBJECT FREQ k");
+    migration.write("ACL SETUSER default -replconf");
     migration.succeeds("URL", "1 keys imported, 0 left out");
     migration.succeeds("--compare URL", "1 equal");
     assert_eq!(migration.source.run("OBJECT FREQ k"), frequency);
