@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use kontiki_client::{Checkpoint, Client, ImportState};
+use kontiki_kv::command::import::COPYING_PHASE;
 use kontiki_terminal::client_error;
 
 use super::replication::Position;
@@ -17,8 +18,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) enum Phase {
     /// The store is read-only, but not yet known to be empty. Nothing may be erased.
     Starting,
-    /// All data is the importer's, and incomplete.
+    /// All data is the importer's, who awaits the first snapshot.
     Loading,
+    /// The data is being replaced with a snapshot of the history `id`. Readers get `LOADING`.
+    Copying { id: String },
     /// The data is the source's as of `position`, where the stream has `database` selected.
     Following { position: Position, database: u64 },
 }
@@ -28,6 +31,7 @@ impl Phase {
         let (phase, offset, data) = match self {
             Self::Starting => ("starting", 0, String::new()),
             Self::Loading => ("loading", 0, String::new()),
+            Self::Copying { id } => (COPYING_PHASE, 0, format!("{id} ")),
             Self::Following { position: Position { id, offset }, database } => {
                 ("following", *offset, format!("{id} {database}"))
             }
@@ -41,6 +45,7 @@ impl Phase {
         Ok(match (checkpoint.phase.as_str(), data) {
             ("starting", None) => Self::Starting,
             ("loading", None) => Self::Loading,
+            (COPYING_PHASE, Some((id, _))) => Self::Copying { id },
             ("following", Some((id, Ok(database)))) => {
                 Self::Following { position: Position { id, offset: checkpoint.offset }, database }
             }
@@ -51,7 +56,7 @@ impl Phase {
     pub(super) fn position(&self) -> Option<&Position> {
         match self {
             Self::Following { position, .. } => Some(position),
-            Self::Starting | Self::Loading => None,
+            Self::Starting | Self::Loading | Self::Copying { .. } => None,
         }
     }
 }
@@ -84,8 +89,7 @@ pub(super) fn ensure_following(state: &ImportState, info: &Info) -> Result<()> {
         Some(position) if position.is_in_history(info) => Ok(()),
         Some(_) => bail!(
             "the store follows {source}, and this server has another replication history\nhint: \
-             check the URL; if the source has restarted, wait for `kontiki import --follow` to \
-             copy it again"
+             check the URL; if the source has restarted, see the output of `kontiki import --follow`"
         ),
         None => bail!(
             "the snapshot of {source} is not loaded yet\nhint: wait until `kontiki import \

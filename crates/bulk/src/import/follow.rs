@@ -3,9 +3,10 @@
 //! Invariants
 //! - Each batch commits with its offset, and ends between two of the source's transactions. The
 //!   importer has no durable state of its own.
-//! - Only committed offsets are acknowledged to the source.
 //! - Data is erased only after [`Phase::Starting`], which ends once the read-only store has been
 //!   found empty. So all erased data came from the source.
+//! - Data is erased only if the source has [kept its own](super::resync), and readers get `LOADING`
+//!   until the new copy is complete.
 
 use std::fs::File;
 use std::io::IsTerminal;
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use kontiki_client::Client;
+use kontiki_resp::Reply;
 use kontiki_terminal::client_error;
 use kontiki_terminal::progress::{ProgressLine, notice};
 
@@ -21,6 +23,7 @@ use super::checkpoint::Phase;
 use super::replication::{
     Command, Decoder, Link, Position, Received, Receiver, Transaction, scratch_file,
 };
+use super::resync::{SourceLostData, StoredCopy};
 use super::target::{RESUME_HINT, Rejected, TakenOver, Target};
 use super::{ImportSummary, file, impact};
 use crate::contents;
@@ -40,7 +43,12 @@ const ROLE_TIMEOUT: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Follows `source` until another command ends the import.
-pub(super) async fn run(client: &Client, source: &Source, spool_dir: &Path) -> Result<()> {
+pub(super) async fn run(
+    client: &Client,
+    source: &Source,
+    spool_dir: &Path,
+    allow_partial: bool,
+) -> Result<()> {
     scratch_file(spool_dir)?;
     let (target, link) = attach(client, source).await?;
     let has_ended = async || matches!(client.import_state().await, Ok(None));
@@ -49,7 +57,7 @@ pub(super) async fn run(client: &Client, source: &Source, spool_dir: &Path) -> R
             tokio::time::sleep(END_POLL_INTERVAL).await;
         }
     };
-    let follower = Follower { target, source, spool_dir };
+    let follower = Follower { target, source, spool_dir, allow_partial };
     let failure = tokio::select! {
         Err(error) = follower.run(link) => Some(error),
         () = end => None,
@@ -57,7 +65,8 @@ pub(super) async fn run(client: &Client, source: &Source, spool_dir: &Path) -> R
     if let Some(error) = failure
         && !has_ended().await
     {
-        let is_explained = error.is::<Rejected>() || error.is::<TakenOver>();
+        let is_explained =
+            error.is::<Rejected>() || error.is::<TakenOver>() || error.is::<SourceLostData>();
         return Err(if is_explained { error } else { anyhow!("{error:#}\n{RESUME_HINT}") });
     }
     println!("the import has ended, and the store accepts writes");
@@ -141,16 +150,17 @@ struct Follower<'a> {
     target: Target<'a>,
     source: &'a Source,
     spool_dir: &'a Path,
+    allow_partial: bool,
 }
 
 impl Follower<'_> {
     async fn run(mut self, mut link: Link) -> Result<std::convert::Infallible> {
         loop {
-            let mut snapshot = None;
+            let (mut snapshot, server) = (None, link.server.clone());
             if link.has_snapshot {
                 if self.target.phase()?.position().is_some() {
                     notice(format_args!(
-                        "copying again: the source has restarted, or its repl-backlog-size did \
+                        "requesting another snapshot: the source has restarted, or its repl-backlog-size did \
                          not cover the interruption\n{}",
                         impact::BACKLOG_HINT
                     ));
@@ -165,40 +175,65 @@ impl Follower<'_> {
             let start = link.start.clone();
             let receiver = Receiver::spawn(link, self.spool_dir);
             if let Some(file) = snapshot {
-                self.load(&file, start).await?;
+                self.load(&file, &server, start).await?;
             }
             link = self.stream(receiver).await?;
         }
     }
 
-    /// Replaces the store's data with the snapshot taken at `position`.
-    async fn load(&mut self, snapshot: &File, position: Position) -> Result<()> {
-        let snapshot = file::RdbFile { file: snapshot, name: "the source's snapshot" };
+    /// Replaces the store's data with the snapshot that `server` has taken at `position`.
+    async fn load(&mut self, snapshot: &File, server: &Source, position: Position) -> Result<()> {
+        let snapshot = file::RdbFile::new(snapshot, "the source's snapshot");
         let mut summary = ImportSummary::new(&self.target.bulk_client());
         file::validate(snapshot, &mut summary)?;
         // Later commands on a missing key would have wrong results, so none may be left out.
+        let skipped_keys = summary.skipped - summary.skipped_metadata;
         ensure!(
-            summary.skipped == 0,
-            "cannot import the {} keys listed on stdout\nhint: have the application change or \
-             drop them, or use the plain import with --allow-partial",
-            summary.skipped
+            skipped_keys == 0,
+            "cannot import the {skipped_keys} keys listed on stdout\nhint: have the application \
+             change or drop them, or use the plain import with --allow-partial"
         );
+        ensure!(
+            summary.skipped_metadata == 0 || self.allow_partial,
+            "cannot import the metadata listed on stdout\nhint: --allow-partial accepts this"
+        );
+        self.ensure_replaceable(server, &position, summary.keys).await?;
         notice(format_args!("loading {} keys", summary.keys));
 
+        // Without keys on either side, readers have nothing to miss.
+        let mut phase = Phase::Loading;
+        if summary.keys > 0 {
+            phase = Phase::Copying { id: position.id.clone() };
+            self.target.fence(&phase).await?;
+        }
         let command = |args| Command { database: 0, args };
         let flush = [words(&["FLUSHALL"]), words(&["FUNCTION", "FLUSH"])].map(command);
-        self.target.commit(&flush.each_ref(), &Phase::Loading).await?;
+        self.target.commit(&flush.each_ref(), &phase).await?;
         for code in &summary.libraries {
             let load = command(vec!["FUNCTION".into(), "LOAD".into(), code.clone()]);
-            self.target.commit(&[&load], &Phase::Loading).await?;
+            self.target.commit(&[&load], &phase).await?;
         }
         let mut loader =
             BulkLoader::replacing(self.target.bulk_client(), "cannot load the snapshot");
         self.with_heartbeat(file::copy(snapshot, summary.keys, &mut loader)).await?;
         loader.finish().await?;
-        self.target.fence().await?;
         let database = file::stream_database(snapshot)?;
-        self.target.commit(&[], &Phase::Following { position, database }).await
+        self.target.fence(&Phase::Following { position, database }).await
+    }
+
+    /// Fails if a snapshot of `keys` keys would erase data that `server` has lost.
+    async fn ensure_replaceable(&self, server: &Source, start: &Position, keys: u64) -> Result<()> {
+        let phase = self.target.phase()?;
+        let copy = match &phase {
+            Phase::Copying { id } => StoredCopy { id: Some(id), keys: None },
+            phase => StoredCopy {
+                id: phase.position().map(|position| position.id.as_str()),
+                keys: Some(count_keys(&self.target.bulk_client()).await?),
+            },
+        };
+        // A server that does not answer offers no evidence.
+        let info = async { server.connect().await?.try_run(&["INFO"]).await }.await;
+        Ok(copy.check(&start.id, keys, &Info::from(&info.unwrap_or(Reply::Null)))?)
     }
 
     /// Renews the checkpoint during a load, so that monitoring can tell it from a dead importer.
@@ -207,7 +242,7 @@ impl Follower<'_> {
         loop {
             match tokio::time::timeout(HEARTBEAT_INTERVAL, &mut load).await {
                 Ok(result) => return result,
-                Err(_) => self.target.commit(&[], &Phase::Loading).await?,
+                Err(_) => self.target.commit(&[], &self.target.phase()?).await?,
             }
         }
     }
@@ -221,7 +256,6 @@ impl Follower<'_> {
         let mut decoder = Decoder::new(position.offset, database);
         let mut last = Transaction { commands: Vec::new(), offset: position.offset, database };
         let (mut progress, mut logged_at) = (ProgressLine::default(), Instant::now());
-        receiver.acknowledge(last.offset);
         loop {
             // Record a new replication id at once, even if the stream is idle.
             let end = receiver.position();
@@ -259,10 +293,7 @@ impl Follower<'_> {
             let position = Position { offset: last.offset, ..receiver.position() };
             let phase = Phase::Following { position, database: last.database };
             match self.target.commit(&commands, &phase).await {
-                Ok(()) => {
-                    receiver.acknowledge(last.offset);
-                    (transactions, size) = (rest, BATCH_TRANSACTIONS.min(2 * size));
-                }
+                Ok(()) => (transactions, size) = (rest, BATCH_TRANSACTIONS.min(2 * size)),
                 Err(error) if error.is::<Rejected>() && batch.len() > 1 => size = batch.len() / 2,
                 Err(error) => return Err(error),
             }

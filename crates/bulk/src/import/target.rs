@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
-use kontiki_client::{Checkpoint, Client, Error, ImportCommand, ImportError, ImportState};
+use kontiki_client::{Client, Error, ImportCommand, ImportError, ImportState};
 use kontiki_terminal::progress::notice;
 use kontiki_types::DATABASES;
 
@@ -84,11 +84,16 @@ impl<'a> Target<'a> {
         self.client.with_import_epoch(self.state.epoch)
     }
 
-    /// Starts a new epoch, so that a delayed duplicate of a bulk write cannot undo a later command.
-    pub(super) async fn fence(&mut self) -> Result<()> {
-        // The tag tells an unacknowledged attempt from another importer's takeover.
-        let tag = RandomState::new().hash_one(self.state.epoch).to_string();
-        let checkpoint = Checkpoint { data: tag.into(), ..Phase::Loading.encode(self.source) };
+    /// Enters `phase` with a new epoch, which decides whether the store serves reads. A delayed
+    /// duplicate of a bulk write can then no longer undo a later command.
+    pub(super) async fn fence(&mut self, phase: &Phase) -> Result<()> {
+        let mut checkpoint = phase.encode(self.source);
+        // The tag tells an unacknowledged attempt from another importer's takeover. With a
+        // position, no bulk write follows, and each batch has its own compare-and-set.
+        if phase.position().is_none() {
+            let tag = RandomState::new().hash_one(self.state.epoch).to_string();
+            checkpoint.data = [&checkpoint.data, tag.as_bytes()].concat().into();
+        }
         let result = retry(|| self.client.begin_import(Some(&self.state), checkpoint.clone()));
         self.state = match result.await {
             Err(ImportError::Conflict(Some(actual))) if actual.checkpoint == checkpoint => actual,

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::command::import::{
-    IMPORT_KEY, ImportAction, ImportCheckpoint, ImportOutcome, ImportState, ImportStep,
+    COPYING_PHASE, IMPORT_KEY, ImportAction, ImportCheckpoint, ImportOutcome, ImportState,
+    ImportStep, LOADING_LINE,
 };
 use kontiki_kv::command::{Write, parse_in};
 use kontiki_replica::ownership::{self, CONTROLLER};
@@ -39,6 +40,7 @@ struct Importer {
     cluster: StoreCluster,
     state: Option<ImportState>,
     requests: u64,
+    phase: &'static str,
 }
 
 impl Importer {
@@ -60,7 +62,11 @@ impl Importer {
     fn step(&mut self, action: ImportAction, commands: &str) -> ImportOutcome {
         let commands = split(commands).iter().map(|args| parse_in(0, args, 0).unwrap()).collect();
         let expected = self.state.as_ref().map(|state| (state.epoch, state.revision));
-        let checkpoint = ImportCheckpoint { offset: self.requests, ..ImportCheckpoint::default() };
+        let checkpoint = ImportCheckpoint {
+            offset: self.requests,
+            phase: self.phase.into(),
+            ..ImportCheckpoint::default()
+        };
         let write = ImportStep::request(action, expected, checkpoint, commands);
         for attempt in 0..40 {
             let (node, ask) = (self.any_node(), self.request(&write));
@@ -120,7 +126,7 @@ impl Importer {
 
 fn import(config: StoreConfig, seed: u64) {
     let mut importer =
-        Importer { cluster: StoreCluster::new(config, seed), state: None, requests: 0 };
+        Importer { cluster: StoreCluster::new(config, seed), state: None, requests: 0, phase: "" };
     importer.cluster.run(Duration::from_secs(3)).unwrap();
     for (round, rival) in (0..ROUNDS).zip(RIVALS.iter().cycle()) {
         if round % 5 == 0 {
@@ -136,6 +142,14 @@ fn import(config: StoreConfig, seed: u64) {
         }
         assert_eq!(importer.call("EXISTS a b c h; DBSIZE"), [0, 0].map(Reply::Integer));
     }
+    importer.phase = COPYING_PHASE;
+    importer.commit(ImportAction::Begin, "");
+    for read in ["GET a", "MGET a b", "DBSIZE", "EVAL return(redis.call('get','b')) 1 a"] {
+        importer.commit(ImportAction::Apply, "DEL c");
+        assert_eq!(importer.call(read), [Reply::Error(LOADING_LINE.into())], "{read}");
+    }
+    importer.phase = "";
+    importer.commit(ImportAction::Begin, "");
     // Reads need a tick for these expiries, although earlier ones are still in the index.
     importer.commit(ImportAction::Apply, "SET c 1 PX 2000; HSETEX h PX 3000 FIELDS 1 f v");
     importer.cluster.run(Duration::from_secs(5)).unwrap();
