@@ -11,8 +11,8 @@ use kontiki_kv::command::users::{DEFAULT, Users};
 use kontiki_resp::Reply;
 use kontiki_terminal::progress::notice;
 
+use super::command_stats;
 use crate::redis::connection::{Connection, Info, bulk};
-use crate::redis::shard::WHOLE_CLUSTER_HINT;
 use crate::redis::source::Source;
 
 const EVENTS: &str = "notify-keyspace-events";
@@ -26,7 +26,12 @@ pub(super) enum Step {
     Cutover,
 }
 
-pub(super) async fn check(client: &Client, source: &Source, step: Step) -> Result<()> {
+pub(super) async fn check(
+    client: &Client,
+    source: &Source,
+    step: Step,
+    allow_partial: bool,
+) -> Result<()> {
     ensure!(
         source.database.is_none(),
         "replication covers all databases\nhint: remove the database from the URL"
@@ -54,7 +59,15 @@ pub(super) async fn check(client: &Client, source: &Source, step: Step) -> Resul
         ensure!(step == Step::Follow, "no cutover: {problem}");
         warn([problem]);
     }
-    or_warn("users and settings", compare_configuration(client, &mut redis, &info, step).await);
+    let stats = or_warn("the commands that clients use", redis.info("commandstats").await);
+    // An interrupted cutover must be able to finish, since neither side takes writes.
+    let refuses = step == Step::Cutover && !allow_partial && !info.is_demoted();
+    if let Some(problem) = stats.as_ref().and_then(command_warning) {
+        ensure!(!refuses, "no cutover: {problem}");
+        warn([problem]);
+    }
+    let compared = compare_configuration(client, &mut redis, (&info, stats.as_ref()), step).await;
+    or_warn("users and settings", compared);
     Ok(())
 }
 
@@ -63,7 +76,7 @@ fn check_server(source: &Source, info: &Info) -> Result<()> {
     ensure!(
         !info.is_cluster(),
         "{source} is one shard of a Redis Cluster, which cannot be followed or cut \
-         over\n{WHOLE_CLUSTER_HINT}"
+         over\nhint: stop the writers, and import all shards with `kontiki import URL`"
     );
     if let Some(version) = info.version_below([6, 2]) {
         anyhow::bail!(
@@ -83,7 +96,7 @@ fn check_server(source: &Source, info: &Info) -> Result<()> {
 async fn compare_configuration(
     client: &Client,
     redis: &mut Connection,
-    info: &Info,
+    (info, stats): (&Info, Option<&Info>),
     step: Step,
 ) -> Result<()> {
     let settings = [EVENTS, "maxmemory", "maxmemory-policy", "redis-mode"];
@@ -109,14 +122,26 @@ async fn compare_configuration(
     }
     warn(eviction_warning(info, maxmemory, policy));
     if mode != "standalone" {
-        let stats = redis.info("commandstats").await;
-        warn(or_warn("whether clients probe for a cluster", stats).and_then(probe_warning));
+        warn(stats.and_then(probe_warning));
     }
     Ok(())
 }
 
+/// Names the commands that would fail after the cutover. The stream does not reveal them: reads are
+/// not replicated, and some writes are rewritten.
+fn command_warning(stats: &Info) -> Option<String> {
+    let names = command_stats::unsupported(stats);
+    (!names.is_empty()).then(|| {
+        format!(
+            "the source's clients have used commands that Kontiki lacks: {}\nhint: once they no \
+             longer do, run CONFIG RESETSTAT on the source; or pass --allow-partial to --cutover",
+            names.join(", ")
+        )
+    })
+}
+
 /// A client that the source has refused `CLUSTER` would get an answer from the store.
-fn probe_warning(stats: Info) -> Option<String> {
+fn probe_warning(stats: &Info) -> Option<String> {
     // Redis counts subcommands from version 7 on.
     let names = ["", "|info", "|nodes", "|shards", "|slots"];
     names.iter().any(|name| stats.get(&format!("cmdstat_cluster{name}")).is_some()).then(|| {

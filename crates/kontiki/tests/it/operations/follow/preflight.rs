@@ -9,6 +9,23 @@ use crate::support::{WireClient, await_probe, run, until};
 
 #[test]
 #[ignore = "slow"]
+fn commands_in_use_that_kontiki_lacks_refuse_the_cutover() {
+    let Some(mut migration) = Migration::small(Reference::Redis8) else { return };
+    // `INCREX` is replicated as `SET`, and a read not at all.
+    migration.write("INCREX rate BYINT 1; MEMORY STATS; HOTKEYS GET; REPLICAOF NO ONE");
+    let mut importer = migration.follow();
+    assert!(importer.stderr().contains("Kontiki lacks: INCREX\n"), "{}", importer.stderr());
+    migration.write("ARLEN nothing");
+    migration.fails("--cutover URL --pause 120", "Kontiki lacks: ARLEN, INCREX\n");
+    migration.write("INCR rate");
+    assert_read_only(&mut migration.store());
+    migration.succeeds("--cutover URL --pause 120 --allow-partial", "cut over");
+    expect_exit(&mut importer, 0, "ended");
+    migration.succeeds("--cutover URL", "nothing to do");
+}
+
+#[test]
+#[ignore = "slow"]
 fn advised_commands_silence_the_warnings_and_sentinel_refuses_the_cutover() {
     for reference in [Reference::Installed, Reference::Valkey] {
         let Some(mut migration) = Migration::small(reference) else { continue };
