@@ -1,13 +1,11 @@
 //! Import from an RDB file.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Seek};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_kv::rdb::{self, Format, Item, Record, VERSION_BYTES};
-use kontiki_terminal::progress::notice;
 
 use super::{ImportSummary, RowBuffer};
 use crate::loader::BulkLoader;
@@ -24,6 +22,19 @@ const CHECKSUM_BYTES: usize = 8;
 pub(super) struct RdbFile<'a> {
     pub(super) file: &'a File,
     pub(super) name: &'a str,
+    /// The only database to read. Function libraries belong to none, and are then ignored too.
+    pub(super) only_database: Option<u64>,
+}
+
+impl<'a> RdbFile<'a> {
+    /// Selects the whole file.
+    pub(super) fn new(file: &'a File, name: &'a str) -> Self {
+        Self { file, name, only_database: None }
+    }
+
+    fn covers(&self, database: u64) -> bool {
+        self.only_database.is_none_or(|only| only == database)
+    }
 }
 
 /// Validates the whole file, counting importable keys and recording skipped ones.
@@ -32,26 +43,32 @@ pub(super) fn validate(input: RdbFile<'_>, summary: &mut ImportSummary) -> Resul
     let mut database = 0;
     loop {
         match dump.next()? {
+            Record::Item(Item::Key { .. }) | Record::Unsupported { .. }
+                if !input.covers(database) => {}
             Record::Item(Item::Key { key, value, ends_at: expires_at }) => {
                 summary.convert_key(database, &key, &value, expires_at);
+                if let Some(metadata) = dump.dropped {
+                    summary.skip_metadata(metadata, Some((database, &key)));
+                }
             }
             Record::Unsupported { key, value } => {
                 summary.skip_key(database, &key, &value.to_string())
             }
-            Record::Item(Item::Library(code)) => summary.libraries.push(code),
-            Record::Item(Item::Database(number)) => database = number,
-            Record::Item(Item::End) => {
-                for metadata in &dump.dropped {
-                    notice(format_args!("warning: not imported: {metadata}"));
-                }
-                return dump.verify_trailer();
+            Record::Item(Item::Library(code)) if input.only_database.is_none() => {
+                summary.libraries.push(code);
             }
-            Record::Item(_) => {}
+            Record::Item(Item::Database(number)) => database = number,
+            Record::Item(Item::End) => return dump.verify_trailer(),
+            Record::Item(_) => {
+                if let Some(metadata) = dump.dropped {
+                    summary.skip_metadata(metadata, None);
+                }
+            }
         }
     }
 }
 
-/// Imports the keys of a file that `read` has validated.
+/// Imports the keys of a file that [`validate`] has validated.
 pub(super) async fn copy(input: RdbFile<'_>, keys: u64, loader: &mut BulkLoader) -> Result<()> {
     let mut dump = RdbReader::open(input)?;
     let mut summary = ImportSummary { is_quiet: true, ..ImportSummary::new(loader.client()) };
@@ -59,6 +76,8 @@ pub(super) async fn copy(input: RdbFile<'_>, keys: u64, loader: &mut BulkLoader)
     let progress_suffix = format!("of {keys} keys");
     loop {
         match dump.next()? {
+            Record::Item(Item::Key { .. }) | Record::Unsupported { .. }
+                if !input.covers(database) => {}
             Record::Item(Item::Key { key, value, ends_at: expires_at }) => {
                 if loader.keep_if_equal(database, &key, &value, expires_at)? {
                     continue;
@@ -107,8 +126,8 @@ struct RdbReader {
     is_eof: bool,
     /// Running checksum of the parsed input.
     checksum: u64,
-    /// The kinds of metadata that were skipped.
-    dropped: BTreeSet<&'static str>,
+    /// The kind of metadata that was skipped in the last record.
+    dropped: Option<&'static str>,
 }
 
 impl RdbReader {
@@ -137,14 +156,15 @@ impl RdbReader {
             buffer: Bytes::new(),
             is_eof: false,
             checksum,
-            dropped: BTreeSet::new(),
+            dropped: None,
         })
     }
 
     fn next(&mut self) -> Result<Record> {
+        self.dropped = None;
         loop {
             let parsed = self.format.record_with_warning(&self.buffer, |metadata| {
-                self.dropped.insert(metadata);
+                self.dropped = Some(metadata);
             });
             match parsed.with_context(|| format!("{} cannot be read", self.name))? {
                 Some((record, rest)) => {

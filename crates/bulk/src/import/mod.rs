@@ -1,10 +1,11 @@
 //! `kontiki import`: loads keys from an RDB file or a live Redis server into a running store.
 //!
 //! A file is read twice. The first pass only validates it, so that a corrupt file does not leave a
-//! partial import. A server is either scanned once ([`Import::server`]), or replicated
+//! partial import. A server is either copied once ([`Import::server`]), or replicated
 //! ([`Switch::follow`]) until the [cutover](Switch::cutover).
 
 mod checkpoint;
+mod command_stats;
 mod compare;
 mod cutover;
 mod file;
@@ -13,6 +14,7 @@ mod impact;
 mod live;
 mod preflight;
 mod replication;
+mod resync;
 mod target;
 
 use std::fs::File;
@@ -30,13 +32,14 @@ use kontiki_terminal::{Connector, client_error};
 use kontiki_types::{DATABASES, LogTime, key_in};
 
 use crate::loader::{
-    BulkLoader, ENTRY_OVERHEAD_BYTES, LargeString, Overwrite, connect, describe_key, runtime,
+    ALLOW_PARTIAL, BulkLoader, ENTRY_OVERHEAD_BYTES, EvictionWatch, LargeString, Overwrite,
+    connect, describe_key, runtime,
 };
 use crate::redis::balancer;
 use crate::redis::connection::Connection;
 use crate::redis::scan::library_title;
 use crate::redis::servers::{REPLICA_HINT, Servers};
-use crate::redis::shard::WHOLE_CLUSTER_HINT;
+use crate::redis::shard::OTHER_SHARDS_HINT;
 use cutover::Cutover;
 use file::RdbFile;
 use preflight::Step;
@@ -56,6 +59,8 @@ pub struct Switch<'a> {
     pub source: &'a Source,
     /// The directory for temporary files.
     pub spool_dir: &'a Path,
+    /// Whether the switch goes on although the server has metadata or commands that Kontiki lacks.
+    pub allow_partial: bool,
 }
 
 impl Switch<'_> {
@@ -64,8 +69,8 @@ impl Switch<'_> {
         runtime()?.block_on(async {
             let client = &self.connect("--follow").await?;
             let source = &balancer::pin(self.source).await?;
-            preflight::check(client, source, Step::Follow).await?;
-            follow::run(client, source, self.spool_dir).await
+            preflight::check(client, source, Step::Follow, self.allow_partial).await?;
+            follow::run(client, source, self.spool_dir, self.allow_partial).await
         })
     }
 
@@ -74,18 +79,19 @@ impl Switch<'_> {
         runtime()?.block_on(async {
             let client = &self.connect("--cutover").await?;
             let (source, timeout) = (&balancer::pin(self.source).await?, self.connector.timeout);
-            preflight::check(client, source, Step::Cutover).await?;
+            preflight::check(client, source, Step::Cutover, self.allow_partial).await?;
             let compare_in = compares_first.then_some(self.spool_dir);
-            Cutover { client, source, timeout, pause, compare_in }.run().await
+            let allow_partial = self.allow_partial;
+            Cutover { client, source, timeout, pause, compare_in, allow_partial }.run().await
         })
     }
 
     /// Lists the keys that differ between the server and the store.
-    pub fn compare(&self, is_whole_cluster: bool) -> Result<()> {
+    pub fn compare(&self, requires_cluster: bool) -> Result<()> {
         runtime()?.block_on(async {
             let client = self.connect("--compare").await?;
             let (source, timeout) = (&balancer::pin(self.source).await?, self.connector.timeout);
-            compare::run(&client, source, is_whole_cluster, self.spool_dir, timeout).await
+            compare::run(&client, source, requires_cluster, self.spool_dir, timeout).await
         })
     }
 
@@ -105,7 +111,7 @@ pub fn abandon(connector: &Connector) -> Result<()> {
 pub fn check_file(name: &str, allow_partial: bool) -> Result<()> {
     let file = &File::open(name).with_context(|| format!("cannot open {name}"))?;
     let mut summary = ImportSummary::default();
-    file::validate(RdbFile { file, name }, &mut summary)?;
+    file::validate(RdbFile::new(file, name), &mut summary)?;
     summary.report(&format!("sound: {} keys", summary.keys), allow_partial)
 }
 
@@ -115,7 +121,7 @@ pub struct Import<'a> {
     pub connector: &'a Connector,
     /// The policy for its existing keys.
     pub overwrite: Overwrite,
-    /// Whether the import succeeds even if it skips keys or function libraries.
+    /// Whether the import succeeds even if it may be incomplete.
     pub allow_partial: bool,
 }
 
@@ -124,53 +130,108 @@ impl Import<'_> {
     pub fn file(&self, name: &str) -> Result<()> {
         let file = &File::open(name).with_context(|| format!("cannot open {name}"))?;
         runtime()?.block_on(async {
-            let mut loader = self.open_loader(name).await?;
+            let (mut loader, evictions) = self.open_loader(name).await?;
             let mut summary = ImportSummary::new(loader.client());
-            file::validate(RdbFile { file, name }, &mut summary)?;
+            file::validate(RdbFile::new(file, name), &mut summary)?;
             loader.index_store(None).await?;
-            file::copy(RdbFile { file, name }, summary.keys, &mut loader).await?;
-            self.finish(loader, "", summary).await
+            file::copy(RdbFile::new(file, name), summary.keys, &mut loader).await?;
+            self.finish(loader, evictions, "", summary).await
         })
     }
 
-    /// Imports one scan of a live server, or of all primaries of its cluster.
-    pub fn server(&self, source: &Source, is_whole_cluster: bool) -> Result<()> {
+    /// Imports a live server, or all primaries of its cluster. Their snapshots are kept in
+    /// `spool_dir`.
+    pub fn server(&self, source: &Source, requires_cluster: bool, spool_dir: &Path) -> Result<()> {
         runtime()?.block_on(async {
-            let mut loader = self.open_loader(&source.to_string()).await?;
-            let mut summary = ImportSummary::new(loader.client());
+            let (mut loader, evictions) = self.open_loader(&source.to_string()).await?;
             let source = &balancer::pin(source).await?;
             if self.overwrite.mirror {
                 // Fail before the store is read, which can outlast the source's idle timeout.
-                self.find_servers(source, is_whole_cluster).await?;
+                self.find_servers(source, requires_cluster).await?;
             }
             loader.index_store(source.database).await?;
-            let mut servers = self.find_servers(source, is_whole_cluster).await?;
-            if servers.is_unsynchronized_replica() {
-                notice(format_args!("warning: {source} is an unsynchronized replica"));
+            let mut spool_dir = Some(spool_dir);
+            loop {
+                let mut servers = self.find_servers(source, requires_cluster).await?;
+                if servers.is_unsynchronized_replica() {
+                    notice(format_args!("warning: {source} is an unsynchronized replica"));
+                }
+                let mut origin = "";
+                if let Some(shard) = servers.only_shard() {
+                    shard.warn(source);
+                    origin = " from one shard of a Redis Cluster";
+                }
+                match self.copy(&mut servers, source.database, spool_dir, &mut loader).await? {
+                    Some(summary) => return self.finish(loader, evictions, origin, summary).await,
+                    None => spool_dir = None,
+                }
             }
-            let mut origin = "";
-            if let Some(shard) = servers.only_shard() {
-                shard.warn(source);
-                origin = " from one shard of a Redis Cluster";
-            }
-            let copy = async |redis: &mut Connection| {
-                live::copy(redis, source.database, &mut summary, &mut loader).await
-            };
-            servers.scan(copy).await?;
-            self.finish(loader, origin, summary).await
         })
     }
 
-    /// Finds the servers to scan. With `--mirror`, they must have all keys of the source.
-    async fn find_servers(&self, source: &Source, is_whole_cluster: bool) -> Result<Servers> {
-        let servers = Servers::find(source, is_whole_cluster).await?;
+    /// Copies each server from a snapshot in `spool_dir` if possible, and otherwise with a scan.
+    /// Returns `None` if a snapshot is unreadable: a value of an unknown type hides all later keys,
+    /// whereas a scan skips only that one.
+    async fn copy(
+        &self,
+        servers: &mut Servers,
+        only_database: Option<u64>,
+        spool_dir: Option<&Path>,
+        loader: &mut BulkLoader,
+    ) -> Result<Option<ImportSummary>> {
+        let (mut summary, mut snapshots) = (ImportSummary::new(loader.client()), Vec::new());
+        let fetch = async |server: &Source, redis: &mut Connection| {
+            if let Some(dir) = spool_dir {
+                match live::snapshot(server, redis, dir).await {
+                    Ok(file) => {
+                        snapshots.push((file, format!("the snapshot of {server}")));
+                        return Ok(());
+                    }
+                    Err(error) => {
+                        notice(format_args!("scanning {server} without a snapshot: {error:#}"))
+                    }
+                }
+            }
+            if let Some(doubt) = live::scan(redis, only_database, &mut summary, loader).await? {
+                let problem = format!("{server} {doubt}, so keys may be missing or outdated");
+                ensure!(
+                    self.allow_partial,
+                    "the import is incomplete: {problem}\nhint: import again with --mirror, after \
+                     you grant `+psync +replconf` for a snapshot, or stop the writers and grant \
+                     `+info`; --allow-partial accepts this"
+                );
+                notice(format_args!("warning: {problem}"));
+            }
+            Ok(())
+        };
+        servers.scan(fetch).await?;
+
+        // The snapshots are loaded last, so that those of a cluster are close in time.
+        let inputs = snapshots.iter().map(|(file, name)| RdbFile { file, name, only_database });
+        for input in inputs.clone() {
+            if let Err(error) = file::validate(input, &mut summary) {
+                notice(format_args!("scanning instead: {error:#}"));
+                return Ok(None);
+            }
+        }
+        for input in inputs {
+            file::copy(input, summary.keys, loader).await?;
+        }
+        Ok(Some(summary))
+    }
+
+    /// Finds the servers to copy. Unless a partial import is allowed, they have all keys of the source.
+    async fn find_servers(&self, source: &Source, requires_cluster: bool) -> Result<Servers> {
+        let servers = Servers::find(source, requires_cluster).await?;
+        // `--mirror` would delete the keys that they lack.
+        let may_lack_keys = self.allow_partial && !self.overwrite.mirror;
         ensure!(
-            servers.only_shard().is_none() || !self.overwrite.mirror,
-            "{source} is one shard of a Redis Cluster, so --mirror would delete the keys of the \
-             others\n{WHOLE_CLUSTER_HINT}"
+            servers.only_shard().is_none() || may_lack_keys,
+            "{source} is one shard of a Redis Cluster, and names no other\n{OTHER_SHARDS_HINT}\nhint: \
+             to import only this one, pass --allow-partial without --mirror"
         );
         ensure!(
-            !servers.is_unsynchronized_replica() || self.allow_partial && !self.overwrite.mirror,
+            !servers.is_unsynchronized_replica() || may_lack_keys,
             "{source} is an unsynchronized replica, and may lack keys\n{REPLICA_HINT}\nhint: to \
              import what it has, run REPLICAOF NO ONE on it, or pass --allow-partial without \
              --mirror"
@@ -178,21 +239,27 @@ impl Import<'_> {
         Ok(servers)
     }
 
-    async fn open_loader(&self, name: &str) -> Result<BulkLoader> {
+    async fn open_loader(&self, name: &str) -> Result<(BulkLoader, EvictionWatch)> {
         let hint = "the keys were only partly imported\nhint: fix the cause, and import again with --mirror or --replace";
-        BulkLoader::open(self.connector, ["import", name], self.overwrite, hint).await
+        let loader =
+            BulkLoader::open(self.connector, ["import", name], self.overwrite, hint).await?;
+        let watch =
+            EvictionWatch::start(loader.client(), self.allow_partial, ALLOW_PARTIAL).await?;
+        Ok((loader, watch))
     }
 
     /// Completes the import. `origin` qualifies the count of keys in the report.
     async fn finish(
         &self,
         loader: BulkLoader,
+        evictions: EvictionWatch,
         origin: &str,
         mut summary: ImportSummary,
     ) -> Result<()> {
         let client = loader.client().clone();
         let keys = loader.finish().await?;
         summary.load_libraries(&client, self.overwrite.replace || self.overwrite.mirror).await?;
+        evictions.check().await?;
         summary.report(&format!("{keys} keys imported{origin}"), self.allow_partial)
     }
 }
@@ -204,8 +271,10 @@ struct ImportSummary {
     keys: u64,
     /// The code of the function libraries.
     libraries: Vec<Bytes>,
-    /// Number of skipped keys and libraries.
+    /// Number of skipped keys, libraries and pieces of metadata.
     skipped: u64,
+    /// Number of the skipped items that are metadata.
+    skipped_metadata: u64,
     /// Whether an earlier pass has listed the skipped items.
     is_quiet: bool,
     /// The store's limit, or 0 if there is no store.
@@ -271,6 +340,13 @@ impl ImportSummary {
         self.skip(&describe_key(database, key), reason);
     }
 
+    /// Records metadata that is dropped, and the key to which it belongs, if any.
+    fn skip_metadata(&mut self, metadata: &str, key: Option<(u64, &[u8])>) {
+        self.skipped_metadata += 1;
+        let key = key.map(|(database, key)| format!(" in {}", describe_key(database, key)));
+        self.skip(&format!("{metadata}{}", key.unwrap_or_default()), "not supported");
+    }
+
     fn skip(&mut self, item: &str, reason: &str) {
         self.skipped += 1;
         if !self.is_quiet {
@@ -282,6 +358,9 @@ impl ImportSummary {
 
     /// Loads the function libraries, skipping those that the store rejects.
     async fn load_libraries(&mut self, client: &Client, may_replace: bool) -> Result<()> {
+        // Each primary of a cluster has its own copy.
+        self.libraries.sort();
+        self.libraries.dedup();
         for code in std::mem::take(&mut self.libraries) {
             let words = ["FUNCTION", "LOAD"].into_iter().chain(may_replace.then_some("REPLACE"));
             match client.command(words.map(str::as_bytes).chain([&code[..]])).await {
@@ -305,8 +384,8 @@ impl ImportSummary {
         println!("{summary}, {count} left out");
         if count > 0 && !allow_partial {
             bail!(
-                "the import is incomplete: {count} keys or function libraries are left out\nhint: \
-                 they are listed on stdout; --allow-partial accepts this"
+                "the import is incomplete: {count} items are left out\nhint: they are \
+                 listed on stdout; --allow-partial accepts this"
             );
         }
         Ok(())

@@ -5,7 +5,6 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use kontiki_resp::Reply;
-use kontiki_terminal::progress::notice;
 
 use super::connection::{Connection, bulk};
 
@@ -153,25 +152,29 @@ async fn dump(
     Ok(dumped)
 }
 
-/// Returns the code of the function libraries, or none if the server rejects `FUNCTION LIST`, as
-/// Redis before 7.0 does.
-pub(crate) async fn libraries(redis: &mut Connection) -> Result<Vec<Bytes>> {
+/// Returns the code of the function libraries, which Redis before 7.0 lacks. Returns `None` if the
+/// server may have some, but refuses to list them.
+pub(crate) async fn libraries(redis: &mut Connection) -> Result<Option<Vec<Bytes>>> {
     let reply = redis.try_run(&["FUNCTION", "LIST", "WITHCODE"]).await?;
     if let Reply::Error(error) = &reply {
         redis.ensure_permanent("FUNCTION", error)?;
-        if error.starts_with(b"NOPERM") {
-            notice(format_args!(
-                "warning: ignoring any function libraries: FUNCTION LIST is forbidden"
-            ));
-        }
+        // A renamed command looks like an unknown one, so only the count tells them apart.
+        let is_hidden = match redis.info_if_available("memory").await?.number("number_of_libraries")
+        {
+            Ok(count) => count > 0,
+            Err(_) => error.starts_with(b"NOPERM"),
+        };
+        return Ok((!is_hidden).then(Vec::new));
     }
-    let Reply::Array(libraries) = reply else { return Ok(Vec::new()) };
+    let Reply::Array(libraries) = reply else {
+        bail!("{} sent a malformed reply to FUNCTION LIST", redis.address);
+    };
     let code = |library: &Reply| {
         let Reply::Array(fields) = library else { return None };
         let name = Reply::Bulk("library_code".into());
         bulk(&fields.as_chunks::<2>().0.iter().find(|pair| pair[0] == name)?[1])
     };
-    Ok(libraries.iter().filter_map(code).collect())
+    Ok(Some(libraries.iter().filter_map(code).collect()))
 }
 
 /// Returns the milliseconds since the Unix epoch.

@@ -19,30 +19,39 @@ pub(crate) const REPLICA_HINT: &str =
 
 /// The servers that a scan covers.
 pub(crate) enum Servers {
-    /// One server, and the connection on which it was examined.
-    Single { redis: Box<Connection>, shard: Option<Shard>, is_unsynchronized_replica: bool },
+    /// One pinned server, and the connection on which it was examined.
+    Single {
+        server: Source,
+        redis: Box<Connection>,
+        shard: Option<Shard>,
+        is_unsynchronized_replica: bool,
+    },
     /// All primaries of a Redis Cluster, with their node ids.
     Cluster { primaries: Vec<(String, Source)>, slot_map: SlotMap },
 }
 
 impl Servers {
-    /// Examines the server that `source` reaches, or all primaries of its cluster.
-    pub(crate) async fn find(source: &Source, is_whole_cluster: bool) -> Result<Self> {
+    /// Examines the server that `source` reaches, or all primaries of its cluster. A cluster node
+    /// stands alone only if it names no other primary.
+    pub(crate) async fn find(source: &Source, requires_cluster: bool) -> Result<Self> {
         let mut redis = source.connect().await?;
         let info = redis.info_if_available("default").await?;
-        if is_whole_cluster && !info.is_kontiki() {
+        if requires_cluster && !info.is_kontiki() {
             return Self::find_primaries(source, Shard::of_node(&mut redis).await?).await;
         }
-        let shard = Shard::of(&mut redis, &info).await?;
+        let shard = match Shard::of(&mut redis, &info).await? {
+            Some(seed) if seed.knows_other_primaries() => {
+                return Self::find_primaries(source, seed).await;
+            }
+            shard => shard,
+        };
         if let Some(shard) = &shard {
-            ensure!(
-                shard.slot_count() != Some(0),
-                "{source} is a replica in a Redis Cluster, or has no slots\nhint: pass --cluster"
-            );
+            ensure!(shard.slot_count() != Some(0), "{source} is a cluster node without slots");
             ensure!(!shard.is_migrating, "{source} is migrating a slot\n{RESHARDING_HINT}");
         }
         let is_unsynchronized_replica = info.is_unsynchronized_replica();
-        Ok(Self::Single { redis: Box::new(redis), shard, is_unsynchronized_replica })
+        let server = source.pinned_to(info.get("run_id").filter(|_| !info.is_kontiki()));
+        Ok(Self::Single { server, redis: Box::new(redis), shard, is_unsynchronized_replica })
     }
 
     async fn find_primaries(source: &Source, seed: Shard) -> Result<Self> {
@@ -79,17 +88,17 @@ impl Servers {
         matches!(self, Self::Single { is_unsynchronized_replica: true, .. })
     }
 
-    /// Calls `scan` with a connection to each server.
+    /// Calls `scan` with each server, and a connection to it.
     ///
     /// # Errors
     /// Also fails if a slot migration, a failover or a resynchronization may have hidden keys.
     pub(crate) async fn scan(
         &mut self,
-        mut scan: impl AsyncFnMut(&mut Connection) -> Result<()>,
+        mut scan: impl AsyncFnMut(&Source, &mut Connection) -> Result<()>,
     ) -> Result<()> {
         match self {
-            Self::Single { redis, shard, is_unsynchronized_replica } => {
-                scan(redis).await?;
+            Self::Single { server, redis, shard, is_unsynchronized_replica } => {
+                scan(server, redis).await?;
                 let info = redis.info_if_available("default").await?;
                 ensure!(
                     *is_unsynchronized_replica || !info.is_unsynchronized_replica(),
@@ -104,7 +113,7 @@ impl Servers {
             Self::Cluster { primaries, slot_map } => {
                 for (id, address) in primaries {
                     let (mut redis, before) = connect_primary(address, id, slot_map).await?;
-                    scan(&mut redis).await?;
+                    scan(address, &mut redis).await?;
                     let after = Shard::of_node(&mut redis).await?;
                     ensure_unchanged(&redis, &before, &after)?;
                 }

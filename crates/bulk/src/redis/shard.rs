@@ -11,8 +11,8 @@ use kontiki_types::{SLOTS, Slot};
 use super::connection::{Connection, Info, bulk};
 use super::source::Source;
 
-pub(crate) const WHOLE_CLUSTER_HINT: &str =
-    "hint: stop the writers, and import all shards with `kontiki import URL --cluster`";
+/// Advice for a cluster node that names no other primary.
+pub(crate) const OTHER_SHARDS_HINT: &str = "hint: to find the other shards, grant the user `+cluster|nodes`, and check `redis-cli --cluster check`";
 
 /// The slots of each primary that has any, by node id.
 pub(super) type SlotMap = BTreeMap<String, Vec<RangeInclusive<u16>>>;
@@ -109,6 +109,11 @@ impl Shard {
             && (has_collision || self.slot_map.keys().all(has_same_epoch))
     }
 
+    /// Returns whether the node lists another one that serves slots.
+    pub(super) fn knows_other_primaries(&self) -> bool {
+        self.slot_map.keys().any(|id| Some(id) != self.id.as_ref())
+    }
+
     /// Returns the node's slots, if they are known.
     fn slots(&self) -> Option<&[RangeInclusive<u16>]> {
         Some(self.slot_map.get(self.id.as_ref()?).map_or(&[], Vec::as_slice))
@@ -129,7 +134,7 @@ impl Shard {
     pub(crate) fn warn(&self, source: &Source) {
         let share = self.slot_count().map(|count| format!(", with {count} of {SLOTS} slots"));
         notice(format_args!(
-            "warning: {source} is only one shard of a Redis Cluster{}\nhint: --cluster covers all shards",
+            "warning: {source} is only one shard of a Redis Cluster{}\n{OTHER_SHARDS_HINT}",
             share.unwrap_or_default()
         ));
     }

@@ -18,15 +18,17 @@ pub(crate) fn run(args: &ImportArgs) -> Result<()> {
     if abandon {
         return import::abandon(connector);
     }
+    let spool_dir = &args.spool_dir.clone().unwrap_or_else(std::env::temp_dir);
     if !(follow || compare || cutover) {
         let (overwrite, allow_partial) = (args.overwrite.policy(), args.allow_partial);
         let import = Import { connector, overwrite, allow_partial };
-        return source
-            .map_or_else(|| import.file(from), |source| import.server(&source, args.cluster));
+        return source.map_or_else(
+            || import.file(from),
+            |source| import.server(&source, args.cluster, spool_dir),
+        );
     }
     let source = &source.context("--follow, --compare and --cutover require a redis:// URL")?;
-    let spool_dir = &args.spool_dir.clone().unwrap_or_else(std::env::temp_dir);
-    let switch = Switch { connector, source, spool_dir };
+    let switch = Switch { connector, source, spool_dir, allow_partial: args.allow_partial };
     if follow {
         switch.follow()
     } else if cutover {

@@ -41,12 +41,12 @@ const CLOCK_SKEW_MS: u64 = 1000;
 pub(super) async fn run(
     client: &Client,
     source: &Source,
-    is_whole_cluster: bool,
+    requires_cluster: bool,
     spool_dir: &Path,
     timeout: Duration,
 ) -> Result<()> {
     // Fail before the store is read, which can outlast the source's idle timeout.
-    Servers::find(source, is_whole_cluster).await?;
+    Servers::find(source, requires_cluster).await?;
     let mut join = Join::new(spool_dir)?;
     let mut writes = None;
     if let Some(state) = client.import_state().await.map_err(client_error)? {
@@ -70,7 +70,7 @@ pub(super) async fn run(
     }
     let start = LogTime(unix_ms() - CLOCK_SKEW_MS);
     scan_store(client, source.database, &mut join).await?;
-    let mut servers = Servers::find(source, is_whole_cluster).await?;
+    let mut servers = Servers::find(source, requires_cluster).await?;
     if let Some(shard) = servers.only_shard() {
         shard.warn(source);
     }
@@ -78,7 +78,7 @@ pub(super) async fn run(
         notice(format_args!("warning: {source} is an unsynchronized replica"));
     }
     let mut old_version = None;
-    let scan = async |redis: &mut Connection| {
+    let scan = async |_: &Source, redis: &mut Connection| {
         let server = redis.info_if_available("server").await?;
         if let Some(version) = server.version_below([7, 0]) {
             old_version = Some(version.to_owned());
@@ -120,7 +120,13 @@ async fn scan_source(
     join: &mut Join,
 ) -> Result<()> {
     if only.is_none() {
-        for code in scan::libraries(redis).await? {
+        let libraries = scan::libraries(redis).await?;
+        if libraries.is_none() {
+            notice(format_args!(
+                "warning: ignoring the source's function libraries: FUNCTION LIST is forbidden"
+            ));
+        }
+        for code in libraries.into_iter().flatten() {
             join.add(Side::Source, LIBRARIES, library_title(&code), Digest::opaque(&code))?;
         }
     }

@@ -20,7 +20,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 pub(crate) struct Link {
     pub(super) connection: Connection,
     /// The source, pinned to the server at the other end.
-    pub(super) server: Source,
+    pub(crate) server: Source,
     /// Where the stream starts.
     pub(crate) start: Position,
     /// Whether a snapshot precedes the stream.
@@ -31,11 +31,7 @@ impl Link {
     /// Attaches as a replica, asking to continue from `position`.
     pub(crate) async fn open(source: &Source, position: Option<&Position>) -> Result<Self> {
         let mut connection = source.connect().await?;
-        // No port is announced, so that Sentinel cannot reach and promote this replica.
-        let capabilities = ["REPLCONF", "capa", "eof", "capa", "psync2"];
-        connection.run(&capabilities).await.map_err(explain_refusal)?;
-        // Redis rejects this. Without it, Valkey sends no snapshot that has expiring fields.
-        connection.try_run(&["REPLCONF", "version", "9.0.0"]).await?;
+        announce(&mut connection).await.map_err(explain_refusal)?;
         let (id, next) = match position {
             Some(Position { id, offset }) => (id.as_str(), (offset + 1).to_string()),
             None => ("?", "-1".to_owned()),
@@ -74,22 +70,53 @@ impl Link {
     }
 
     /// Receives the snapshot.
-    pub(crate) async fn download(&mut self, mut file: impl Write) -> Result<()> {
+    pub(crate) async fn download(&mut self, file: impl Write) -> Result<()> {
         let header = self.connection.line().await?;
-        let mut framing = Framing::parse(&header)?;
-        let (mut progress, mut received) = (ProgressLine::default(), 0);
-        loop {
-            let input = &mut self.connection.input;
-            let (length, trailer) = framing.advance(input);
-            let bytes = input.split_to(length + trailer.unwrap_or(0));
-            file.write_all(&bytes[..length]).context("cannot write the snapshot to --spool-dir")?;
-            if trailer.is_some() {
-                return Ok(());
-            }
-            received += length;
-            progress.update(format_args!("{} MiB received", received >> 20));
-            self.connection.receive().await?;
+        receive_snapshot(&mut self.connection, &header, file).await
+    }
+}
+
+/// Downloads a snapshot without the stream behind it, which the source thus need not buffer.
+pub(crate) async fn download_snapshot(source: &Source, file: impl Write) -> Result<()> {
+    let mut connection = source.connect().await?;
+    announce(&mut connection).await?;
+    connection.run(&["REPLCONF", "rdb-only", "1"]).await?;
+    connection.send(&[words(&["PSYNC", "?", "-1"])]).await?;
+    if connection.line().await?.starts_with('-') {
+        // A Kontiki store, or a user that is meant for `redis-cli --rdb`, has only this command.
+        connection.send(&[words(&["SYNC"])]).await?;
+    }
+    let header = connection.line().await?;
+    if let Some(error) = header.strip_prefix('-') {
+        return Err(connection.rejection(b"PSYNC and SYNC", error.as_bytes()));
+    }
+    receive_snapshot(&mut connection, &header, file).await
+}
+
+/// Announces the replica's capabilities, but no port, so that Sentinel cannot reach and promote it.
+async fn announce(connection: &mut Connection) -> Result<()> {
+    connection.run(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
+    // Redis rejects this. Without it, Valkey sends no snapshot that has expiring fields.
+    connection.try_run(&["REPLCONF", "version", "9.0.0"]).await.map(drop)
+}
+
+async fn receive_snapshot(
+    connection: &mut Connection,
+    header: &str,
+    mut file: impl Write,
+) -> Result<()> {
+    let mut framing = Framing::parse(header)?;
+    let (mut progress, mut received) = (ProgressLine::default(), 0);
+    loop {
+        let (length, trailer) = framing.advance(&connection.input);
+        let bytes = connection.input.split_to(length + trailer.unwrap_or(0));
+        file.write_all(&bytes[..length]).context("cannot write the snapshot to --spool-dir")?;
+        if trailer.is_some() {
+            return Ok(());
         }
+        received += length;
+        progress.update(format_args!("{} MiB received", received >> 20));
+        connection.receive().await?;
     }
 }
 

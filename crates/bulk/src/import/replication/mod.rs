@@ -12,7 +12,7 @@ mod shutdown;
 mod spool;
 
 pub(super) use decoder::{Command, Decoder, Transaction};
-pub(super) use handshake::Link;
+pub(super) use handshake::{Link, download_snapshot};
 pub(super) use position::Position;
 pub(super) use receiver::{Received, Receiver};
 pub(super) use spool::scratch_file;

@@ -6,6 +6,8 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
+use kontiki_testkit::redis::Reference;
+
 use crate::support::{Cluster, Redis, WireClient, golden, kontiki, scaled, temp_dir};
 
 /// Creates keys of all types: several with an expiry, some in other databases, and one large key
@@ -34,6 +36,10 @@ const FILL: &str = "
 const PAGE_ENTRIES: usize = 100_000;
 /// Commands per pipeline.
 const BATCH_COMMANDS: usize = 256;
+
+fn start_source() -> Option<Redis> {
+    Redis::start_reference(Reference::Redis7, &["--repl-diskless-sync-delay", "0"])
+}
 
 fn import(from: &str, cluster: &Cluster, flags: &[&str]) -> Output {
     let mut command = Command::new(kontiki());
@@ -99,7 +105,7 @@ fn compare(redis: &Redis, cluster: &Cluster, count: usize, large: usize) {
 #[test]
 #[ignore = "slow"]
 fn imports_from_rdb_file_and_live_server() {
-    let Some(redis) = Redis::start() else { return };
+    let Some(redis) = start_source() else { return };
     let (count, large) = (scaled(3000, 150), scaled(100_000, 20_000));
     let mut client = WireClient::new(&redis.address);
     let filled = client.call(&["EVAL", FILL, "0", &count.to_string(), &large.to_string()]);
@@ -127,10 +133,13 @@ fn imports_from_rdb_file_and_live_server() {
     let url = format!("redis://{}", redis.address);
     let rejected = import(&url, &cluster, &[]);
     assert!(String::from_utf8_lossy(&rejected.stderr).contains("--replace"));
-    assert_eq!(WireClient::new(&cluster.nodes[0].resp).call(&["FLUSHALL"]), ["+OK"]);
-    let output = expect_imported(&import(&url, &cluster, &[]));
-    assert!(output.contains(&keys), "{output}");
-    compare(&redis, &cluster, count, large);
+    for snapshots in ["+replconf", "-replconf"] {
+        assert_eq!(WireClient::new(&cluster.nodes[0].resp).call(&["FLUSHALL"]), ["+OK"]);
+        assert_eq!(client.call(&["ACL", "SETUSER", "default", snapshots]), ["+OK"]);
+        let output = expect_imported(&import(&url, &cluster, &[]));
+        assert!(output.contains(&keys), "{output}");
+        compare(&redis, &cluster, count, large);
+    }
 }
 
 fn small_cluster(dir: &Path) -> Cluster {
@@ -162,7 +171,11 @@ fn imports_newer_rdb_versions_and_lists_skipped_keys() {
             expected.push(("vectors", "a value of the module type vectorset"));
         }
         let line = |(key, reason): &(&str, &str)| format!("key \"{key}\" of database 0: {reason}");
-        let expected: Vec<_> = expected.iter().map(line).collect();
+        let mut expected: Vec<_> = expected.iter().map(line).collect();
+        if name == "redis-8.8" {
+            let state = "the deduplication state of XADD IDMP";
+            expected.push(format!("{state} in key \"idempotent\" of database 0: not supported"));
+        }
         for flags in [&["--check"][..], &[]] {
             let output = import(&file, &store, flags);
             if expected.is_empty() {
@@ -227,7 +240,7 @@ const UNIMPORTABLE: &str = r"
 #[test]
 #[ignore = "slow"]
 fn skips_overlong_and_reserved_keys() {
-    let Some(redis) = Redis::start() else { return };
+    let Some(redis) = start_source() else { return };
     let mut source = WireClient::new(&redis.address);
     assert_eq!(source.call(&["EVAL", UNIMPORTABLE, "0"]), ["+filled"]);
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
@@ -238,7 +251,9 @@ fn skips_overlong_and_reserved_keys() {
     let mut client = store.client(0);
     client.text(&["ACL", "SETUSER", "app", "on"]);
     let file = redis.dir.path().join("dump.rdb").display().to_string();
-    for from in [file, format!("redis://{}", redis.address)] {
+    source.run("ACL SETUSER scanner on nopass ~* +@all -replconf");
+    let urls = ["", "scanner:any@"].map(|user| format!("redis://{user}{}", redis.address));
+    for from in urls.into_iter().chain([file]) {
         let lines = skipped_items(&import(&from, &store, &[]));
         let count = |word| lines.iter().filter(|line| line.contains(word)).count();
         let counts = ["kkk", "long string", "long element", "reserved"].map(count);
@@ -262,7 +277,7 @@ fn skips_overlong_and_reserved_keys() {
 #[test]
 #[ignore = "slow"]
 fn mirror_deletes_keys_missing_from_source() {
-    let Some(redis) = Redis::start() else { return };
+    let Some(redis) = start_source() else { return };
     let (_root, dir) = temp_dir();
     let store = small_cluster(&dir);
     let mut clients =

@@ -24,7 +24,7 @@ fn cluster_is_imported_whole_whichever_node_answers() {
         run_all(&mut store, "SET surplus 1; DEL foo bar");
         migration.succeeds(&format!("{url} --cluster --mirror"), "1 keys deleted");
         migration.succeeds(&format!("{url} --cluster --compare"), "4 equal, 0 different");
-        migration.fails(&format!("{url} --mirror"), "--cluster");
+        migration.succeeds(&format!("{url} --mirror"), "4 keys unchanged");
         assert_eq!(dataset::read(&mut store), keys);
     };
     [[0, 1, 2], [1, 2, 0], [2, 0, 1], [1, 0, 0]].into_iter().for_each(&mut check);

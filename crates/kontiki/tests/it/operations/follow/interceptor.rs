@@ -19,6 +19,10 @@ pub(super) enum Verdict {
     Disconnect,
     /// Replies like a server that is running a long script.
     Busy,
+    /// Replies like a server whose ACL forbids the command.
+    Forbid,
+    /// Replies to `PSYNC` with a snapshot whose only key has an unknown type.
+    UnknownSnapshot,
 }
 
 /// The start of a request as text, and the channel for its verdict.
@@ -84,15 +88,31 @@ fn relay(mut client: &TcpStream, destination: &str, held: &Sender<HeldRequest>) 
         let _ = held.send((words.collect::<Vec<_>>().join(" "), sender));
         let mut reply = Vec::new();
         match verdict.recv().unwrap_or(Verdict::Disconnect) {
+            Verdict::Forward if request[0] == b"PSYNC" => {
+                return relay_snapshot(client, destination);
+            }
             Verdict::Forward => {
                 server.send(&request)?;
                 encode(&server.read_frame()?, &mut reply);
             }
             Verdict::Disconnect => return Ok(()),
             Verdict::Busy => reply.extend(b"-BUSY Redis is busy running a script.\r\n"),
+            Verdict::Forbid => reply.extend(b"-NOPERM this user has no permissions\r\n"),
+            Verdict::UnknownSnapshot => {
+                reply.extend(b"+FULLRESYNC id 0\r\n$13\r\nREDIS0099\x63\x01k\xff");
+            }
         }
         client.write_all(&reply)?;
     }
+}
+
+/// Relays a snapshot, which is no RESP frame. The server closes the connection behind it.
+fn relay_snapshot(mut client: &TcpStream, destination: &str) -> io::Result<()> {
+    let mut server = BufReader::new(TcpStream::connect(destination)?);
+    server.get_ref().write_all(b"REPLCONF capa eof rdb-only 1\r\n")?;
+    server.read_line(&mut String::new())?;
+    server.get_ref().write_all(b"PSYNC ? -1\r\n")?;
+    io::copy(&mut server, &mut client).map(drop)
 }
 
 fn read_request(input: &mut impl BufRead) -> io::Result<Vec<Vec<u8>>> {

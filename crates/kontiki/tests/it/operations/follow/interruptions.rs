@@ -53,11 +53,18 @@ struct Trial {
     mode: &'static str,
     fault: Fault,
     request: usize,
+    /// Whether the source grants snapshots. An import scans it otherwise.
+    has_snapshots: bool,
 }
 
 /// Runs trials for each request, until one is past the last. Unless `is_exhaustive`, the first fault
 /// strikes at every request and one of the others at every second, and the modes take turns.
-fn for_every_request(faults: &[Fault], is_exhaustive: bool, mut run: impl FnMut(Trial) -> bool) {
+fn for_every_request(
+    faults: &[Fault],
+    has_snapshots: bool,
+    is_exhaustive: bool,
+    mut run: impl FnMut(Trial) -> bool,
+) {
     for request in 0.. {
         let mut has_struck = false;
         for (index, &fault) in faults.iter().enumerate() {
@@ -65,12 +72,15 @@ fn for_every_request(faults: &[Fault], is_exhaustive: bool, mut run: impl FnMut(
             let turn = (request + request / MODES.len()) % MODES.len();
             for (number, mode) in MODES.into_iter().enumerate() {
                 if is_exhaustive || has_turn && number == turn {
-                    has_struck |= run(Trial { mode, fault, request });
+                    has_struck |= run(Trial { mode, fault, request, has_snapshots });
                 }
             }
         }
         if !has_struck {
-            return assert!(request > 20, "only {request} requests");
+            return assert!(
+                request > if has_snapshots { 8 } else { 20 },
+                "only {request} requests"
+            );
         }
     }
 }
@@ -94,6 +104,9 @@ impl Trial {
         let (mut count, mut previous) = (0_usize, String::new());
         let process = migration.spawn_command(&format!("{line}{}", self.mode));
         let (is_success, output) = interceptor.run(process, |request| {
+            if !self.has_snapshots && request.starts_with("REPLCONF") {
+                return Verdict::Forbid;
+            }
             // The samples of the URL are alike, and count once.
             if std::mem::replace(&mut previous, request.to_owned()) == request
                 && request.starts_with("INFO")
@@ -119,7 +132,9 @@ impl Outcome {
     fn check(&self, source: [&Dataset; 2], [old, new]: [&Dataset; 2], written: &Dataset) -> bool {
         let Self { trial, has_struck, is_success, output } = self;
         let is_mirror = trial.mode == " --mirror";
-        let is_harmless = trial.fault == Fault::Writes && !output.contains("already has");
+        let is_noticed = !trial.has_snapshots && output.contains("changed during the scan");
+        let is_harmless =
+            trial.fault == Fault::Writes && !is_noticed && !output.contains("already has");
         assert!(*is_success || *has_struck && !is_harmless, "{trial:?}: {output}");
         let all = source.into_iter().chain([old, new, written]);
         for key in all.flat_map(Dataset::keys).collect::<BTreeSet<_>>() {
@@ -180,7 +195,7 @@ fn import_from_a_server() {
     run_all(&mut source, SOURCE);
     source.call(&["FUNCTION", "LOAD", LIBRARY]);
     let before = dataset::read(&mut source);
-    for_every_request(&[Fault::Disconnect, Fault::Writes, Fault::Busy], is_full(), |trial| {
+    let mut run = |trial: Trial| {
         let (old, mut written) = (reset_target(&mut store, trial), Dataset::new());
         let outcome = trial.run((&migration, &interceptor), &line, |distance| {
             if distance == 0 {
@@ -190,17 +205,23 @@ fn import_from_a_server() {
         let after = reset_source(&mut source, &written);
         let source = [&before, after.as_ref().unwrap_or(&before)];
         outcome.check(source, [&old, &dataset::read(&mut store)], &written)
-    });
+    };
+    for has_snapshots in [true, false] {
+        let faults = [Fault::Disconnect, Fault::Writes, Fault::Busy];
+        for_every_request(&faults, has_snapshots, is_full(), &mut run);
+    }
 
     // The small form may skip the one request at which a write separates a value from its deadline.
     let mut previous = String::new();
-    let (is_success, output) =
-        interceptor.run(migration.spawn_command(&format!("{line} --mirror")), |request| {
+    let (is_success, output) = interceptor.run(
+        migration.spawn_command(&format!("{line} --mirror --allow-partial")),
+        |request| {
             if std::mem::replace(&mut previous, request.to_owned()) == "DUMP changed" {
                 run_all(&mut source, SOURCE_WRITES);
             }
-            Verdict::Forward
-        });
+            without_snapshots(request)
+        },
+    );
     assert!(is_success, "{output}");
     assert_eq!(store.run("GET changed"), ["$new"]);
 }
@@ -217,7 +238,7 @@ fn nightly_import_from_a_cluster() {
         format!("import --cluster redis://{}", interceptor.listen(&cluster.nodes[2].address));
     let keys = cluster.keys();
     let moves = [Fault::SlotMove, Fault::KeyMove, Fault::RoundTrip].map(|fault| [0, 1].map(fault));
-    for_every_request(&[&[Fault::Disconnect], moves.as_flattened()].concat(), is_full(), |trial| {
+    let mut run = |trial: Trial| {
         let mut old = reset_target(&mut store, trial);
         if !trial.mode.is_empty() {
             run_all(&mut store, "MSET bar stale foo stale");
@@ -242,7 +263,11 @@ fn nightly_import_from_a_cluster() {
         }
         move_back(&mut cluster, away);
         outcome.check([&keys; 2], [&old, &dataset::read(&mut store)], &Dataset::new())
-    });
+    };
+    for has_snapshots in [true, false] {
+        let faults = [&[Fault::Disconnect], moves.as_flattened()].concat();
+        for_every_request(&faults, has_snapshots, is_full(), &mut run);
+    }
 
     // Returns whether `--mirror` succeeds, if `change` is called from its first `SCAN` on.
     let mut mirror = |change: &mut dyn FnMut(usize)| {
@@ -252,7 +277,7 @@ fn nightly_import_from_a_cluster() {
                 change(distance);
                 distance += 1;
             }
-            Verdict::Forward
+            without_snapshots(request)
         });
         assert_eq!(dataset::read(&mut store), keys, "{output}");
         is_success
@@ -273,6 +298,10 @@ fn nightly_import_from_a_cluster() {
         cluster.add_replica();
         cluster.fail_over();
     }));
+}
+
+fn without_snapshots(request: &str) -> Verdict {
+    if request.starts_with("REPLCONF") { Verdict::Forbid } else { Verdict::Forward }
 }
 
 fn move_back(cluster: &mut RedisCluster, home: Option<usize>) {
@@ -317,7 +346,7 @@ fn check_exports(reference: Reference, is_exhaustive: bool) {
     };
     let mut abandoned = 0;
     let faults = [Fault::Disconnect, Fault::Writes, Fault::Eviction, Fault::Full];
-    for_every_request(&faults, is_exhaustive, |trial| {
+    for_every_request(&faults, false, is_exhaustive, |trial| {
         let (old, mut written) = (reset_target(&mut target, trial), Dataset::new());
         run_all(&mut target, "HSET earlier:kontiki-export:0123456789abcdef a 1");
         run_all(&mut target, "EXPIRE earlier:kontiki-export:0123456789abcdef 600");

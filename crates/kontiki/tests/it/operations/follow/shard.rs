@@ -19,12 +19,12 @@ fn every_mode_names_the_shard() {
     until("the cluster", || (client.run("SET bar 1") == ["+OK"]).then_some(()));
 
     let expected = "one shard of a Redis Cluster";
-    for flag in ["--follow", "--cutover", "--mirror"] {
-        let output = migration.fails(&format!("{url} {flag}"), expected);
-        assert!(output.contains("--cluster"), "{output}");
+    for flags in [" --follow", " --cutover", " --mirror", " --mirror --allow-partial", ""] {
+        migration.fails(&format!("{url}{flags}"), expected);
     }
-    let output = migration.succeeds(&url, &format!("1 keys imported from {expected}"));
-    assert!(output.contains("8192 of 16384 slots") && output.contains("--cluster"), "{output}");
+    let line = format!("{url} --allow-partial");
+    let output = migration.succeeds(&line, &format!("1 keys imported from {expected}"));
+    assert!(output.contains("8192 of 16384 slots"), "{output}");
 
     // Only the second key belongs to this shard.
     run_all(&mut migration.store(), "SET foo 1");
@@ -33,9 +33,10 @@ fn every_mode_names_the_shard() {
     migration.fails(&format!("{url} --compare"), "1 equal, 1 different");
 
     run_all(&mut client, "ACL SETUSER default -cluster");
-    migration.succeeds(&format!("{url} --replace"), expected);
+    migration.fails(&format!("{url} --replace"), "+cluster|nodes");
+    migration.succeeds(&format!("{url} --replace --allow-partial"), expected);
     run_all(&mut client, "ACL SETUSER default +cluster -info");
-    migration.succeeds(&format!("{url}/0 --replace"), expected);
+    migration.fails(&format!("{url}/0 --replace"), expected);
     run_all(&mut client, "CLUSTER ADDSLOTSRANGE 8192 16383");
     migration.succeeds(&format!("{url}/0 --replace"), "1 keys imported, 0 left out");
 }
@@ -50,10 +51,10 @@ fn whole_cluster_is_imported_and_compared_from_any_node() {
         Redis::start_reference(Reference::Redis7, &flags).expect("a server")
     });
     let mut clients = nodes.each_ref().map(|node| WireClient::new(&node.address));
-    let urls = nodes.each_ref().map(|node| format!("redis://{} --cluster", node.address));
+    let urls = nodes.each_ref().map(|node| format!("redis://{}", node.address));
     run_all(&mut clients[0], "CLUSTER ADDSLOTSRANGE 0 8191");
     run_all(&mut clients[1], "CLUSTER ADDSLOTSRANGE 8192 16383");
-    migration.fails(&urls[0], "8192 of 16384 slots");
+    migration.fails(&format!("{} --cluster", urls[0]), "8192 of 16384 slots");
     for (next, client) in [1, 2, 0].into_iter().zip(&mut clients) {
         run_all(
             client,
@@ -68,6 +69,8 @@ fn whole_cluster_is_imported_and_compared_from_any_node() {
     run_all(&mut clients[1], "SET foo 1");
     migration.succeeds(&urls[2], "2 keys imported, 0 left out");
     run_all(&mut clients[1], "RENAME foo {foo}2");
+    // From here on, one shard is scanned.
+    run_all(&mut clients[1], "ACL SETUSER default -replconf");
     migration.fails(&format!("{} --compare", urls[0]), "2 equal, 2 different");
     migration.succeeds(&format!("{} --mirror", urls[0]), "1 keys unchanged\n1 keys imported");
     migration.succeeds(&format!("{} --compare", urls[1]), "3 equal, 0 different");

@@ -47,7 +47,12 @@ fn stops_at_what_it_cannot_apply() {
     migration.write("SETRANGE huge 47000000 x; XADD events IDMP producer 1 * f v");
     let output = migration.fails("--follow URL", "key \"huge\" of database 0");
     assert!(output.contains("state of XADD IDMP"), "{output}");
-    migration.write("DEL huge events; CONFIG SET repl-backlog-size 64mb");
+    migration.write("DEL huge");
+    migration.fails("--follow URL", "--allow-partial accepts this");
+    await_output(&mut migration.spawn("--follow URL --allow-partial"), "following");
+    migration.succeeds("--abandon", "abandoned");
+    assert_eq!(store.run("DEL events"), [":1"]);
+    migration.write("DEL events; CONFIG SET repl-backlog-size 64mb");
     let oversized = format!("SET bad {}", "x".repeat(45 << 20));
     for (command, name) in [
         ("SETRANGE bad 34000000 x", "SETRANGE"),
@@ -89,7 +94,7 @@ fn follows_a_replica_and_survives_its_promotion() {
     store.run("SELECT 5");
     until("the write", || (store.run("GET n") == ["$2"]).then_some(()));
     let mut importer = migration.follow();
-    run_all(&mut replica, "REPLICAOF NO ONE; SELECT 5; INCR n; WAIT 1 0");
+    run_all(&mut replica, "REPLICAOF NO ONE; SELECT 5; INCR n");
     expect_exit(&mut first, 1, "another importer has taken over");
     migration.fails(&format!("--follow {primary}"), "does not continue its history");
     migration.fails(&format!("--cutover {primary}"), "another replication history");
@@ -181,4 +186,5 @@ fn version_1_certificates_work_if_pinned() {
 
 /// The permissions that the guide lists.
 const RULES: &str = "~* +ping +info +psync +replconf +select +scan +dump +pexpiretime \
-                     +pubsub|numsub +acl|list +config|get +function|list +client|pause +client|unpause +replicaof";
+                     +pubsub|numsub +acl|list +config|get +function|list +client|pause +client|unpause \
+                     +replicaof +config|rewrite";
