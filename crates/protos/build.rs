@@ -20,7 +20,8 @@ const SOURCES: [(&str, &[&str]); 3] = [
 ];
 
 /// The RPCs that a service gained after its first release.
-const ADDED_RPCS: [(&str, &str); 13] = [
+const ADDED_RPCS: [(&str, &str); 14] = [
+    ("Kv", "key_usage"),
     ("Kv", "describe_store"),
     ("Coordinator", "describe_task"),
     ("Coordinator", "report_copy"),

@@ -44,6 +44,7 @@ mod consistent_views;
 mod describe;
 mod error;
 mod import;
+mod key_usage;
 mod lineage;
 mod nodes;
 mod options;

@@ -17,10 +17,13 @@ use super::choice::{self, Candidate, Choice, Contents};
 use super::file::{EXTENSION, Header, SPLIT_WARNING, Summary};
 use super::location::{ListedFile, Location};
 use super::restore::{Source, Verified};
-use crate::loader::{BulkLoader, OtherClients, runtime};
+use crate::loader::{BulkLoader, Evicted, EvictionWatch, OtherClients, runtime};
 
 /// The most system keys in a backup: the permanent ones, and the state of a live import.
 const SYSTEM_KEYS_MAX: u64 = SYSTEM_KEYS.len() as u64 + 1;
+
+/// The setting that accepts evictions.
+const ALLOW_PARTIAL: &str = "restore-allow-partial";
 
 /// The end of a backup id whose location is percent-encoded.
 const ENCODED_MARK: char = '%';
@@ -30,23 +33,32 @@ const ENCODED_MARK: char = '%';
 #[derive(Debug)]
 pub struct BootstrapSource {
     name: PathBuf,
+    allow_partial: bool,
     public_reason: Mutex<Option<String>>,
 }
 
 impl BootstrapSource {
-    /// Returns the source of that name, without accessing it.
-    pub fn new(name: PathBuf) -> Self {
-        Self { name, public_reason: Mutex::default() }
+    /// Returns the source of that name, without accessing it. Its restore fails if the store evicts
+    /// keys, unless `allow_partial` is set.
+    pub fn new(name: PathBuf, allow_partial: bool) -> Self {
+        Self { name, allow_partial, public_reason: Mutex::default() }
+    }
+
+    /// Records the part of an error that clients without credentials may see.
+    fn report<T>(&self, result: Result<T>) -> Result<T, String> {
+        let public = |error: &anyhow::Error| match error.downcast_ref::<Evicted>() {
+            Some(it) => Some(format!("{}, so raise that, or set {ALLOW_PARTIAL}", it.fact)),
+            None => error.downcast_ref::<Ambiguity>().map(|it| it.public.clone()),
+        };
+        *self.public_reason.lock().unwrap_or_else(PoisonError::into_inner) =
+            result.as_ref().err().and_then(public);
+        result.map_err(|error| error_chain(&error))
     }
 }
 
 impl RestoreSource for BootstrapSource {
     fn choose(&self) -> Result<String, String> {
-        let chosen = choose(&self.name);
-        let ambiguity = chosen.as_ref().err().and_then(|error| error.downcast_ref::<Ambiguity>());
-        *self.public_reason.lock().unwrap_or_else(PoisonError::into_inner) =
-            ambiguity.map(|it| it.public.clone());
-        chosen.map_err(|error| error_chain(&error))
+        self.report(choose(&self.name))
     }
 
     fn public_reason(&self) -> Option<String> {
@@ -54,7 +66,7 @@ impl RestoreSource for BootstrapSource {
     }
 
     fn restore(&self, backup: &str, addresses: &[String], options: Options) -> Result<(), String> {
-        restore(backup, addresses, options).map_err(|error| error_chain(&error))
+        self.report(restore(backup, addresses, options, self.allow_partial))
     }
 }
 
@@ -255,7 +267,7 @@ fn name_in_id(id: &str) -> Option<OsString> {
     Some(OsString::from_vec(bytes))
 }
 
-fn restore(id: &str, addresses: &[String], options: Options) -> Result<()> {
+fn restore(id: &str, addresses: &[String], options: Options, allow_partial: bool) -> Result<()> {
     const HINT: &str = "an interrupted restore needs the same backup\nhint: to restore another, \
                         empty the data directories of all nodes";
     let location = Location::parse(name_in_id(id).unwrap_or_else(|| id.into()).as_ref())?;
@@ -270,24 +282,24 @@ fn restore(id: &str, addresses: &[String], options: Options) -> Result<()> {
     runtime()?.block_on(async {
         let client = Client::connect(addresses, options).await.map_err(client_error)?;
         // Only for the log, so a failure must not stop the restore.
-        if let Ok(status) = client.cluster_status().await {
-            // Group 0 is the controller.
-            let groups = status.groups.iter().filter(|group| group.id != 0).count();
-            if groups != header.groups.len() {
-                warn!(
-                    backup_groups = header.groups.len(),
-                    groups,
-                    "restore-from keeps this store's number of groups, which is not the backup's; \
-                     the setting groups decides it"
-                );
-            }
+        if let Ok(Some(usage)) = client.key_usage().await
+            && usage.groups.len() != header.groups.len()
+        {
+            warn!(
+                backup_groups = header.groups.len(),
+                groups = usage.groups.len(),
+                "restore-from keeps this store's number of groups, which is not the backup's; the \
+                 setting groups decides it"
+            );
         }
+        let evictions = EvictionWatch::start(&client, allow_partial, ALLOW_PARTIAL).await?;
         let hint = "the backup was only partly restored";
         let mut loader = BulkLoader::new(client.clone(), true, OtherClients::None, hint);
         while let Some(rows) = reader.next_rows()? {
             loader.add_interleaved(rows, &part_counts).await?;
         }
         loader.finish().await?;
+        evictions.check().await?;
         let lineage = header.restored_lineage(now_ms());
         client.merge_lineage(&lineage).await.map(drop).map_err(client_error)
     })
@@ -380,7 +392,7 @@ mod tests {
             damages[damage](&mut bytes);
             fs::write(&corrupt, bytes).unwrap();
 
-            let source = BootstrapSource::new(dir.path().to_owned());
+            let source = BootstrapSource::new(dir.path().to_owned(), false);
             if second == 21 {
                 let error = source.choose().unwrap_err();
                 assert!(error.contains(corrupt.to_str().unwrap()), "{error}");
@@ -414,7 +426,7 @@ mod tests {
 
         let chosen = choose(dir.path()).unwrap();
         add("a.backup", 4, false);
-        let error = restore(&chosen, &[], Options::default()).unwrap_err();
+        let error = restore(&chosen, &[], Options::default(), false).unwrap_err();
         assert!(error.to_string().contains("was replaced"), "{error}");
     }
 }

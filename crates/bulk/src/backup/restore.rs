@@ -20,7 +20,9 @@ use kontiki_types::{SYSTEM_DATABASE, split_key};
 use super::file::{Header, Reader, SPLIT_WARNING, Totals};
 use super::location::Location;
 use crate::contents;
-use crate::loader::{BulkLoader, LargeString, Overwrite, PartCounts, runtime};
+use crate::loader::{
+    ALLOW_PARTIAL, BulkLoader, EvictionWatch, LargeString, Overwrite, PartCounts, runtime,
+};
 
 /// A verified backup.
 pub struct Backup {
@@ -50,8 +52,14 @@ impl Backup {
     }
 
     /// Loads the backup into a running store. Returns the numbers of keys and bytes, as text.
-    pub fn restore(&self, connector: &Connector, overwrite: Overwrite) -> Result<String> {
-        runtime()?.block_on(restore_into_store(self, connector, overwrite))
+    /// Fails if the store evicts keys meanwhile, unless `allow_partial` is set.
+    pub fn restore(
+        &self,
+        connector: &Connector,
+        overwrite: Overwrite,
+        allow_partial: bool,
+    ) -> Result<String> {
+        runtime()?.block_on(restore_into_store(self, connector, overwrite, allow_partial))
     }
 
     fn verify(source: Source) -> Result<Self> {
@@ -137,6 +145,7 @@ async fn restore_into_store(
     Backup { source, verified }: &Backup,
     connector: &Connector,
     overwrite: Overwrite,
+    allow_partial: bool,
 ) -> Result<String> {
     let partial_hint = "the backup was only partly restored\nhint: fix the cause, and restore again with --replace or --mirror";
     let name = source.location.to_string();
@@ -150,6 +159,7 @@ async fn restore_into_store(
         true => BTreeSet::new(),
         false => system_keys_to_keep(&client, verified).await?,
     };
+    let evictions = EvictionWatch::start(&client, allow_partial, ALLOW_PARTIAL).await?;
     let ((mut reader, _), mut restored) = (source.open()?, Totals::default());
     while let Some(mut rows) = reader.next_rows()? {
         rows.retain(|row| !kept.contains(&row.row.key));
@@ -158,6 +168,7 @@ async fn restore_into_store(
         show_progress(format_args!("{written} of {} keys", verified.totals.keys));
     }
     loader.finish().await?;
+    evictions.check().await?;
     for key in kept {
         let name = String::from_utf8_lossy(split_key(key).1);
         println!("the store keeps its {name}; --replace restores those of the backup");

@@ -12,7 +12,8 @@ use kontiki_types::{ClusterVersion, SYSTEM_DATABASE, split_key};
 use super::restore::Backup;
 use crate::contents;
 use crate::loader::{
-    BulkLoader, Fingerprints, OtherClients, connect, describe_stored_key, runtime,
+    ALLOW_PARTIAL, BulkLoader, EvictionWatch, Fingerprints, OtherClients, connect,
+    describe_stored_key, runtime,
 };
 
 const STOPPED_HINT: &str = "the restore has stopped\nhint: run it again";
@@ -28,6 +29,8 @@ pub struct Undelete<'a> {
     pub replace: bool,
     /// Whether to list the keys instead of writing them.
     pub dry_run: bool,
+    /// Whether the restore succeeds even if the store evicts keys.
+    pub allow_partial: bool,
 }
 
 /// The numbers of the backup's matching keys.
@@ -57,6 +60,8 @@ impl Undelete<'_> {
         let can_stage = version >= ClusterVersion::SIXTH.get().into();
         let hint = if can_stage { STOPPED_HINT } else { INCOMPLETE_HINT };
         let existing = self.existing_keys(&client).await?;
+        let is_accepted = self.allow_partial || self.dry_run;
+        let evictions = EvictionWatch::start(&client, is_accepted, ALLOW_PARTIAL).await?;
         let mut loader = BulkLoader::new(client, self.replace, OtherClients::Writers, hint);
         let Tally { missing, existing, expired } = self.copy(backup, existing, &mut loader).await?;
         let loaded = loader.complete().await?;
@@ -78,7 +83,7 @@ impl Undelete<'_> {
         println!(
             "{restored} keys {verb}, {kept} kept as they are, {expired} expired since the backup"
         );
-        Ok(())
+        evictions.check().await
     }
 
     fn matches(&self, stored_key: &[u8]) -> bool {

@@ -4,6 +4,7 @@
 //! entries is [`staged`], so every key changes atomically. All writes are idempotent, and are retried.
 //! A store below cluster version 6 is written [`in_place`] instead.
 
+mod evictions;
 mod fingerprints;
 mod in_place;
 mod key_difference;
@@ -28,6 +29,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::contents::{self, StoredKey};
 use crate::digest::Digest;
+pub(crate) use evictions::{ALLOW_PARTIAL, Evicted, EvictionWatch, ensure_no_eviction_is_due};
 pub(crate) use fingerprints::Fingerprints;
 pub(crate) use key_difference::{KeyDifference, Side};
 pub(crate) use large_string::LargeString;

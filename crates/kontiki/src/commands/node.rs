@@ -309,7 +309,8 @@ pub(super) fn management(config: &Config, settings: &Settings) -> Result<Managem
         management.backups = Some(BackupSchedule { interval, destination });
     }
     if let Some(name) = &config.restore_from {
-        management.restore = Some(Arc::new(BootstrapSource::new(name.clone())));
+        let source = BootstrapSource::new(name.clone(), config.restore_allow_partial);
+        management.restore = Some(Arc::new(source));
     }
     Ok(management)
 }

@@ -33,12 +33,17 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
             patterns: &args.patterns,
             replace: args.overwrite.replace,
             dry_run: args.dry_run,
+            allow_partial: args.allow_partial,
         };
         return undelete.run(&backup, &args.address.connector()?);
     }
     let size = match &args.dir {
         Some(dir) => restore_into_dir(args, dir, &backup)?,
-        None => backup.restore(&args.address.connector()?, args.overwrite.policy())?,
+        None => backup.restore(
+            &args.address.connector()?,
+            args.overwrite.policy(),
+            args.allow_partial,
+        )?,
     };
     println!("{size} restored");
     if let Some(dir) = &args.dir {
@@ -63,7 +68,7 @@ fn restore_into_dir(args: &RestoreArgs, dir: &Path, backup: &Backup) -> Result<S
     let mut cluster = TemporaryCluster::start(args, &staging)?;
     let connector =
         Connector::local(&cluster.address).with_min_timeout(args.address.call_timeout());
-    let size = backup.restore(&connector, args.overwrite.policy())?;
+    let size = backup.restore(&connector, args.overwrite.policy(), args.allow_partial)?;
     cluster.stop()?;
     fs::rename(&staging, dir)
         .with_context(|| format!("cannot rename the directory to {}", dir.display()))?;

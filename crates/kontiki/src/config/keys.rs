@@ -384,6 +384,9 @@ sections! {
         /// object, or a directory or S3 prefix for its newest backup. One initial member with the
         /// setting is enough. It has no effect on an existing cluster.
         restore_from: Option<PathBuf> = None, "\"s3://my-bucket/kontiki\"";
+        /// Serve clients after `restore-from` even if the store has evicted keys, because the backup
+        /// exceeds `maxmemory`.
+        restore_allow_partial: bool = false, "true";
     }
     "Console" {
         /// Serve the [web console](../operate/monitor.md) and `/api` on `listen-http`.

@@ -698,6 +698,33 @@ pub struct DescribeStoreResponse {
     #[prost(message, repeated, tag = "6")]
     pub latencies: ::prost::alloc::vec::Vec<NodeLatencies>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyUsageRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyUsageResponse {
+    /// The responding node.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// All data groups of the store.
+    #[prost(uint32, repeated, tag = "2")]
+    pub groups: ::prost::alloc::vec::Vec<u32>,
+    #[prost(message, repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaUsage>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaUsage {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(bool, tag = "2")]
+    pub is_leader: bool,
+    /// The size of its keys, as maxmemory counts it. Absent without a maxmemory, and until the keys are
+    /// counted.
+    #[prost(uint64, optional, tag = "3")]
+    pub bytes: ::core::option::Option<u64>,
+    /// The number of keys that it has evicted since the node started.
+    #[prost(uint64, tag = "4")]
+    pub evicted_keys: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeLatencies {
     #[prost(uint64, tag = "1")]
@@ -1138,6 +1165,17 @@ pub mod kv_client {
         > {
             crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/DescribeStore", request.into_request()).await
         }
+        /// Returns the sizes and evictions of the responding node's replicas, so that a restore or an
+        /// import can tell whether its keys fit into maxmemory.
+        pub async fn key_usage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeyUsageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyUsageResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/KeyUsage", request.into_request()).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1306,6 +1344,17 @@ pub mod kv_server {
         > {
             Err(tonic::Status::unimplemented("describe_store"))
         }
+        /// Returns the sizes and evictions of the responding node's replicas, so that a restore or an
+        /// import can tell whether its keys fit into maxmemory.
+        async fn key_usage(
+            &self,
+            request: tonic::Request<super::KeyUsageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyUsageResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("key_usage"))
+        }
     }
     #[derive(Debug)]
     pub struct KvServer<T> {
@@ -1449,6 +1498,9 @@ pub mod kv_server {
                 }
                 "/kontiki.v1.Kv/DescribeStore" => {
                     crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::describe_store(s, r))
+                }
+                "/kontiki.v1.Kv/KeyUsage" => {
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::key_usage(s, r))
                 }
                 _ => {
                     Box::pin(async move {

@@ -183,7 +183,9 @@ impl BootstrapRestore {
             chosen.iter().for_each(|backup| warn!(backup, "restore-from resumes its restore"));
             let backup = chosen.map_or_else(|| source.choose(), Ok)?;
             directory().set_note(BACKUP_NOTE, &backup).map_err(|error| error.to_string())?;
-            node.backups.send_modify(|it| it.loading = Some("restoring a backup".to_owned()));
+            let last = source.public_reason().map(|it| format!(" again, because {it}"));
+            let reason = format!("restoring a backup{}", last.unwrap_or_default());
+            node.backups.send_modify(|it| it.loading = Some(reason));
             info!(backup, "restoring a backup");
             // No other gateway may hold these writes: it could retry them after a crash of this node.
             let (addresses, options) = local_client_settings(&node);

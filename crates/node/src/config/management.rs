@@ -132,8 +132,8 @@ pub trait RestoreSource: Debug + Send + Sync {
     /// Returns the reason why there is no usable backup. The call is retried.
     fn choose(&self) -> Result<String, String>;
 
-    /// Returns why the last [`choose`](Self::choose) failed, in one line for clients without
-    /// credentials. It must not name a location.
+    /// Returns why the last call failed, in one line for clients without credentials. It must not
+    /// name a location.
     fn public_reason(&self) -> Option<String> {
         None
     }

@@ -1,11 +1,15 @@
 //! The description of the store for the command line.
 
 use kontiki_driver::metadata::value;
+use kontiki_driver::views::list_groups;
 use kontiki_kv::command::users::{self, AllUsers, Home};
-use kontiki_net::proto::{DescribeStoreRequest, DescribeStoreResponse, NodeLatencies, RoundTrip};
+use kontiki_net::proto::{
+    DescribeStoreRequest, DescribeStoreResponse, KeyUsageResponse, NodeLatencies, ReplicaUsage,
+    RoundTrip,
+};
 use kontiki_replica::health::NodeVitals;
 use kontiki_replica::host::{AccessControl, ServerConfig};
-use kontiki_types::NodeId;
+use kontiki_types::{GroupId, NodeId};
 use tonic::Status;
 
 use crate::grpc::service::{KvService, error_reply_status};
@@ -30,6 +34,26 @@ impl KvService {
             response.users = users::split_reply(reply).map_err(error_reply_status)?.1.to_bytes();
         }
         Ok(response)
+    }
+
+    pub(super) fn usage(&self) -> KeyUsageResponse {
+        let local = &self.0.local;
+        // Sizes first: they are published after the evictions that reduce them.
+        let (sizes, evictions) = (local.key_counts(), local.evictions());
+        let routing = local.routing_table();
+        let groups = list_groups(&routing);
+        let replica = |&number: &u32| {
+            let group = GroupId(number);
+            let counts = sizes.get(&group)?;
+            Some(ReplicaUsage {
+                group: number,
+                is_leader: routing.leader(group) == Some(local.id),
+                bytes: (counts.size > 0 || counts.keys == 0).then_some(counts.size),
+                evicted_keys: evictions.get(&group).copied().unwrap_or(0),
+            })
+        };
+        let replicas = groups.iter().filter_map(replica).collect();
+        KeyUsageResponse { node: local.id.0, groups, replicas }
     }
 }
 

@@ -388,6 +388,13 @@ impl Kv for KvService {
         merged.map(Response::new).map_err(Status::unavailable)
     }
 
+    async fn key_usage(
+        &self,
+        _: tonic::Request<proto::KeyUsageRequest>,
+    ) -> RpcResult<proto::KeyUsageResponse> {
+        Ok(Response::new(self.usage()))
+    }
+
     async fn describe_store(
         &self,
         request: tonic::Request<proto::DescribeStoreRequest>,
