@@ -23,7 +23,8 @@ fn only_missing_or_matching_keys_are_restored() {
     let mut client = WireClient::new(&store.nodes[0].resp);
     let fill = "for n = 1, 3000 do redis.call('ZADD', 'o:z', n, n) \
         redis.call('RPUSH', 'o:l', string.rep('x', 1000)) end";
-    client.call(&["EVAL", fill, "0"]);
+    let filled = client.call(&["EVAL", fill, "0"]);
+    assert!(!filled[0].starts_with('-'), "{filled:?}");
     let mut run =
         |lines: &str| lines.split("; ").flat_map(|it| client.run(it)).collect::<Vec<_>>().join(" ");
     run("MSET o:1 old o:2 old other old gone old; SETRANGE o:s 8388607 x; EXPIRE o:l 9000");
