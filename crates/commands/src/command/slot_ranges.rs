@@ -12,7 +12,6 @@ use kontiki_values::position::ScanPosition;
 
 use super::framework::reply::key_name;
 use super::glob;
-use crate::command::import::{LOADING, is_loading};
 use crate::{Access, AccessMut, Meter};
 
 /// Sorted, disjoint, inclusive slot ranges.
@@ -23,11 +22,13 @@ const PAGE: usize = 1024;
 
 pub(crate) fn count(state: &dyn Access, slots: &[(Slot, Slot)]) -> Reply {
     let (served, remaining) = split_served(state, slots);
-    if is_loading(state.import_epoch()) {
-        return partial_reply(LOADING, &remaining);
-    }
     let count = state.count_in(&served).min(i64::MAX as u64);
     partial_reply(Reply::Integer(count.cast_signed()), &remaining)
+}
+
+/// Replies like [`count`], but with `error` in place of the number.
+pub(crate) fn refuse_count(state: &dyn Access, slots: &[(Slot, Slot)], error: Reply) -> Reply {
+    partial_reply(error, &split_served(state, slots).1)
 }
 
 pub(crate) fn keys(

@@ -12,7 +12,7 @@ use kontiki_values::{Kind, Reply, Value};
 use super::load_limit;
 use crate::budget::logical_bytes;
 use crate::command::framework::{blocking, error};
-use crate::command::import::is_following;
+use crate::command::import::{LOADING, is_following, is_loading};
 use crate::command::txn::encoding::encode_field;
 use crate::command::txn::shipped_values;
 use crate::command::txn::values::{TransferredValue, Values};
@@ -107,6 +107,9 @@ impl Read {
                 Some(_) => error::fixed(error::WRONG_TYPE),
                 None => absent.clone(),
             },
+            Self::CountSlots { slots } if is_loading(state.import_epoch()) => {
+                slot_ranges::refuse_count(state, slots, LOADING)
+            }
             Self::CountSlots { slots } => slot_ranges::count(state, slots),
             Self::KeysOfSlots { slots, pattern, limit } => {
                 slot_ranges::keys(state, slots, pattern.as_deref(), *limit).unwrap_or_else(identity)
