@@ -161,6 +161,7 @@ impl Engine {
             name: &function.name,
             keys: &call.keys,
             args: &call.args,
+            seed: call.seed,
             is_read_only: only_reads,
             database: call.database,
             user: &call.user,

@@ -34,6 +34,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kontiki_commands::command::functions::{Fcall, Function as LibraryFunction, Library, Running};
 use kontiki_commands::command::scripting::read_report;
+use kontiki_commands::command::scripting::seed::Seed;
 use kontiki_commands::command::scripts::{Eval, NO_SCRIPT, Source};
 use kontiki_commands::command::users;
 use kontiki_commands::{Access as _, Interpreter, Speculation, sha1_hex};
@@ -77,6 +78,7 @@ struct Invocation<'a> {
     name: &'a [u8],
     keys: &'a [Bytes],
     args: &'a [Bytes],
+    seed: Seed,
     is_read_only: bool,
     /// The client's selected database.
     database: u8,
@@ -105,7 +107,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Creates an interpreter. All its randomness derives from `seed`.
+    /// Creates an interpreter. `seed` seeds the calls that have no seed of their own.
     ///
     /// # Errors
     /// There is not enough memory.
@@ -258,6 +260,7 @@ impl Engine {
             name: &sha1,
             keys: &script.keys,
             args: &script.args,
+            seed: script.seed,
             is_read_only: script.only_reads || declared == AccessMode::ReadOnly,
             database: script.database,
             user: &script.user,
@@ -280,6 +283,9 @@ impl Engine {
             invocation.user.as_ref().map_or((None, false), read_report::split_request);
         self.calls.read_keys.replace(reports_reads.then(Default::default));
         *self.calls.user.borrow_mut() = user.as_ref().map(users::decode_script_user);
+        if let Seed(Some(seed)) = invocation.seed {
+            self.calls.seed.set(seed);
+        }
         self.settings.reset(self.calls.random());
         let (Self { lua, watchdog, .. }, &Invocation { keys, args, .. }) = (self, invocation);
         let small = arguments::build_if_small(lua, watchdog, keys, args);

@@ -23,7 +23,15 @@ impl Base for MemoryState {
 
 fn eval(text: &str) -> Eval {
     let source = Source::Text(Bytes::copy_from_slice(text.as_bytes()));
-    Eval { source, keys: Vec::new(), args: Vec::new(), only_reads: false, database: 0, user: None }
+    Eval {
+        source,
+        keys: Vec::new(),
+        args: Vec::new(),
+        only_reads: false,
+        seed: Seed(None),
+        database: 0,
+        user: None,
+    }
 }
 
 /// Runs scripts sequentially in one interpreter, each against an empty state.

@@ -155,6 +155,12 @@ impl<'a> Reader<'a> {
         self.input.u8().ok_or(DecodeError::Truncated)
     }
 
+    /// Returns the next byte without consuming it.
+    #[inline]
+    pub fn peek(&self) -> Option<u8> {
+        self.input.remaining().first().copied()
+    }
+
     /// Returns whether all input has been read.
     #[inline]
     pub fn is_empty(&self) -> bool {

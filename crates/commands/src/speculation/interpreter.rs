@@ -24,6 +24,7 @@ impl Speculation<'_> {
     /// A batch has one timestamp, in milliseconds, but programs name things by `TIME`. So each script
     /// gets a later microsecond than the one before it.
     pub fn script_time(&mut self) -> u64 {
+        self.batch.has_read_time = true;
         let offset = u64::from(self.source.own.0.saturating_sub(1)) * GROUP_OFFSET_MICROS % 1000;
         let earliest = self.now.millis().saturating_mul(1000).saturating_add(offset);
         self.script_micros =

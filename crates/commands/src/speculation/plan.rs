@@ -33,6 +33,8 @@ pub struct Plan {
     pub needs_memory: bool,
     /// Whether the coordinator's payload is instead a complete proposal of cluster version 2.
     pub is_legacy: bool,
+    /// Whether a script has called `TIME`.
+    pub has_read_time: bool,
 }
 
 /// A group's share of a [`Plan`].
@@ -63,6 +65,7 @@ impl Plan {
             participants: BTreeMap::new(),
             needs_memory: false,
             is_legacy: false,
+            has_read_time: false,
         }
     }
 }
@@ -81,6 +84,8 @@ pub(super) struct Batch {
     pub(super) effort: u64,
     /// Whether a full store would have rejected one of the writes.
     pub(super) needs_memory: bool,
+    /// Whether a script has called `TIME`.
+    pub(super) has_read_time: bool,
 }
 
 impl Batch {
@@ -158,6 +163,7 @@ impl Batch {
             participants: participants.collect_btree(),
             needs_memory: self.needs_memory,
             is_legacy,
+            has_read_time: self.has_read_time,
         })
     }
 }

@@ -70,7 +70,7 @@ impl WriteProbe {
     /// Returns the input for [`execute_batch`](super::execute_batch). Its plan must not be committed.
     pub fn to_proposal(&self) -> Option<Bytes> {
         let mut command = Vec::new();
-        self.write()?.encode(&mut command);
+        self.write().filter(|write| !write.has_unseeded_call())?.encode(&mut command);
         Some(Proposal::encode_write(anonymous_request(self.slot), &command))
     }
 }
@@ -84,7 +84,10 @@ impl Plan {
         own: GroupId,
     ) -> Option<(Reply, BTreeMap<GroupId, ValidateReads>)> {
         let parts = self.participants.values().chain([&self.own]);
-        if self.is_legacy || parts.map(|part| part.payload.len()).sum::<usize>() > BYTES_MAX {
+        let is_large = parts.map(|part| part.payload.len()).sum::<usize>() > BYTES_MAX;
+        // Scripts seed `math.random` with `TIME`. Keeping only the executions without effects would
+        // bias them.
+        if self.is_legacy || is_large || self.has_read_time {
             return None;
         }
         let ScriptEffects { keys, versions, scripts, mut runs, .. } =

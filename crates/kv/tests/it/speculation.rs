@@ -2,6 +2,7 @@
 //! passed as its arguments.
 
 use bytes::Bytes;
+use kontiki_kv::command::scripting::seed::Seed;
 use kontiki_kv::command::scripts::{self, Eval, Source};
 use kontiki_kv::command::{self, Parsed, parse};
 use kontiki_kv::{
@@ -68,7 +69,16 @@ pub fn script(requests: &[Vec<Bytes>]) -> command::Write {
     let join = |words: &Vec<Bytes>| Bytes::from(words.join(&SPACE));
     let args = requests.iter().map(join).collect();
     let source = Source::Text(Bytes::new());
-    Eval { source, keys: Vec::new(), args, only_reads: false, database: 0, user: None }.into()
+    Eval {
+        source,
+        keys: Vec::new(),
+        args,
+        only_reads: false,
+        seed: Seed(None),
+        database: 0,
+        user: None,
+    }
+    .into()
 }
 
 /// Builds a client's script from requests with space-separated words.

@@ -107,7 +107,7 @@ fn parse_command(ImportCommand { database, args }: &ImportCommand) -> Result<Par
             Err(error("ERR connection and server commands cannot be imported"))
         }
         // A replication stream has no random commands, and every retry must be identical.
-        _ => parse_in(database, args, 0),
+        _ => parse_in(database, args, 0).map(Parsed::without_seed),
     }
 }
 

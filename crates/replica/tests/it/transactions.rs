@@ -1,6 +1,7 @@
 //! Tests of the coordinator's decision on a cross-group transaction.
 
 use kontiki_kv::command::numbers::IncrBy;
+use kontiki_kv::command::scripting::seed::Seed;
 use kontiki_kv::command::scripts::{Eval, Source};
 use kontiki_kv::command::{Parsed, Write};
 use kontiki_kv::{Control, Reply, Txn, TxnId, barrier_key};
@@ -149,8 +150,15 @@ fn script_that_spans_groups_waits_for_an_imminent_upgrade() {
     world.run(1000);
     assert_eq!(world.node(1).machines[&GroupId(1)].cluster_version(), ClusterVersion::SECOND);
     let (source, keys) = (Source::Text("".into()), KEYS.into_iter().map(Into::into).collect());
-    let script =
-        Eval { source, keys, args: Vec::new(), only_reads: false, database: 0, user: None };
+    let script = Eval {
+        source,
+        keys,
+        args: Vec::new(),
+        only_reads: false,
+        seed: Seed(None),
+        database: 0,
+        user: None,
+    };
     let write = session(client(1), 1, None, KEYS[0], &script.into(), &world);
     let ticket = send(&mut world, write);
     world.run(100);

@@ -15,7 +15,7 @@ pub(super) fn execute_all(requests: &[&[&str]]) -> Vec<Reply> {
         let state = MemoryState(Machine::open(MemStore::new()).unwrap());
         let mut speculation = Speculation::new(&state, &mut engine, LogTime(1_800_000_000_000));
         let run = |words: &Vec<Bytes>| match parse(words, 0) {
-            Ok(command) => speculation.execute_command(&command),
+            Ok(command) => speculation.execute_command(&command.without_seed()),
             Err(refusal) => refusal,
         };
         owned.iter().map(run).collect()

@@ -111,6 +111,25 @@ fn random_seed_differs_per_script() {
     assert_ne!(replies[0], replies[1]);
 }
 
+/// After a leader change, another interpreter with another history executes the call.
+#[test]
+fn seeded_call_draws_the_same_numbers_in_every_interpreter() {
+    let text = "redis.call('sadd', 's', unpack({1, 2, 3, 4, 5, 6, 7, 8, 9}))
+        return {math.random(1e9), redis.call('srandmember', 's', -20), math.random(1e9)}";
+    let draw = |engine: &mut Engine, seed| {
+        let state = MemoryState(Machine::open(MemStore::new()).unwrap());
+        let mut unused = Engine::new(0, ()).unwrap();
+        let mut speculation = Speculation::new(&state, &mut unused, LogTime(1));
+        engine.run(&Eval { seed: Seed(Some(seed)), ..eval(text) }, &mut speculation)
+    };
+    let [mut first, mut second] = [1, 2].map(|seed| Engine::new(seed, ()).unwrap());
+    let reply = draw(&mut first, 7);
+    assert!(matches!(reply, Reply::Array(_)), "{reply:?}");
+    assert_ne!(draw(&mut second, 8), reply);
+    assert_eq!(draw(&mut second, 7), reply);
+    assert_eq!(draw(&mut first, 7), reply);
+}
+
 #[test]
 fn unsafe_globals_are_absent() {
     for name in "getfenv setfenv newproxy debug io package require dofile loadfile".split(' ') {
@@ -133,7 +152,7 @@ fn bytecode_is_never_loaded() {
     let mut speculation = Speculation::new(&state, &mut engine, LogTime(1));
     let mut send = |words: &[&[u8]]| {
         let words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-        speculation.execute_command(&parse(&words, 0).unwrap())
+        speculation.execute_command(&parse(&words, 0).unwrap().without_seed())
     };
     let Reply::Bulk(code) = send(&[b"EVAL", b"return string.dump(function() end)", b"0"]) else {
         panic!("no bytecode");

@@ -1,6 +1,7 @@
 //! An in-memory state for running scripts.
 
 use bytes::Bytes;
+use kontiki_commands::command::scripting::seed::Seed;
 use kontiki_commands::command::scripts::{Eval, Source};
 use kontiki_commands::{Access, Base, Speculation};
 use kontiki_kv::{Machine, Proposal};
@@ -31,7 +32,8 @@ pub fn run(texts: Vec<Vec<u8>>) -> Vec<Reply> {
             let source = Source::Text(Bytes::from(text));
             let (keys, args, only_reads) = (Vec::new(), Vec::new(), false);
             speculation.execute_command(
-                &Eval { source, keys, args, only_reads, database: 0, user: None }.into(),
+                &Eval { source, keys, args, only_reads, seed: Seed(None), database: 0, user: None }
+                    .into(),
             )
         };
         texts.into_iter().map(run).collect()

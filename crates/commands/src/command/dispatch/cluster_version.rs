@@ -15,7 +15,9 @@ use crate::command::generic::dump::LargeRestore;
 use crate::command::generic::dump::Restore;
 use crate::command::generic::keys::{Exists, ObjectUse, Touch};
 use crate::command::generic::keyspace::ScanRequest;
-use crate::command::scripting::scripts::ExecScripts;
+use crate::command::scripting::functions::Fcall;
+use crate::command::scripting::scripts::{Eval, ExecScripts};
+use crate::command::scripting::seed::Seed;
 use crate::command::table::tags;
 use crate::command::types::bit_fields::BitField;
 use crate::command::types::bits::SetBit;
@@ -35,6 +37,9 @@ impl Parsed {
     /// Downgrades the command to an encoding that `version` supports, if one exists.
     #[must_use]
     pub fn downgrade_to(self, version: ClusterVersion) -> Self {
+        if version < ClusterVersion::SEVENTH && matches!(&self, Self::Write(it) if has_seed(it)) {
+            return self.without_seed();
+        }
         if let Some(Touch { keys }) = self.data().filter(|_| version < ClusterVersion::FOURTH) {
             return Exists { keys: keys.clone() }.into();
         }
@@ -50,9 +55,36 @@ impl Parsed {
         }
         if version == ClusterVersion::FIRST { downgrade_to_version_1(self) } else { self }
     }
+
+    /// Removes the [`Seed`] of a script or function call.
+    #[must_use]
+    pub fn without_seed(self) -> Self {
+        let seed = Seed::default();
+        let call: Self = match (self.data::<Eval>(), self.data::<Fcall>()) {
+            (Some(script), _) => Eval { seed, ..script.clone() }.into(),
+            (_, Some(call)) => Fcall { seed, ..call.clone() }.into(),
+            _ => return self,
+        };
+        call.with_no_touch(self.is_no_touch())
+    }
 }
 
 impl Write {
+    /// Returns the seed of a script or function call, or `None` for any other write.
+    fn seed(&self) -> Option<Seed> {
+        let of_script = self.data().map(|script: &Eval| script.seed);
+        of_script.or_else(|| self.data().map(|call: &Fcall| call.seed))
+    }
+
+    /// Returns whether the write calls a script without a seed, as below cluster version 7. Each
+    /// execution of it draws other numbers, so it must not be probed.
+    pub fn has_unseeded_call(&self) -> bool {
+        let Some(ExecScripts { commands, .. }) = self.data() else {
+            return self.seed() == Some(Seed(None));
+        };
+        commands.iter().any(|it| matches!(it, Parsed::Write(write) if write.has_unseeded_call()))
+    }
+
     /// Returns the error for a bit offset beyond the strings of `version`. Replicas do not check
     /// offsets, and the parser knows only the newest limit.
     pub(crate) fn bit_offset_refusal(&self, version: ClusterVersion) -> Option<Reply> {
@@ -68,6 +100,7 @@ impl Write {
     /// commands are opaque here, so only the ownership component knows their real requirement.
     pub fn min_cluster_version(&self) -> ClusterVersion {
         let required = match self {
+            _ if has_seed(self) => ClusterVersion::SEVENTH,
             _ if has_field_deadlines(self) => ClusterVersion::FOURTH,
             Self::Data(command) if command.is_no_touch() => ClusterVersion::FOURTH,
             Self::Data(command) => {
@@ -127,6 +160,10 @@ impl Read {
         };
         required.max(version_of_keys(|visit| self.each_key(visit)))
     }
+}
+
+fn has_seed(write: &Write) -> bool {
+    write.seed().is_some_and(|seed| seed.0.is_some())
 }
 
 /// Returns whether a write carries a whole hash in the encoding with deadlines.
@@ -220,6 +257,31 @@ mod tests {
         let words: Vec<Bytes> =
             line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         parse_in(0, &words, 0).unwrap()
+    }
+
+    #[test]
+    fn only_version_7_has_seeds() {
+        let encode = |command: &Parsed| {
+            let mut bytes = Vec::new();
+            kontiki_values::codec::Field::put(command, &mut bytes);
+            bytes
+        };
+        for (line, released) in [
+            ("EVAL s 0", &[1, 146, 0, 1, b's', 0, 0, 0, 0, 0][..]),
+            ("FCALL_RO f 0", &[1, 168, 1, b'f', 0, 0, 1, 0, 0, 0]),
+        ] {
+            let seeded = parse_line(line).downgrade_to(ClusterVersion::SEVENTH);
+            assert_eq!(seeded.min_cluster_version(), ClusterVersion::SEVENTH);
+            let unseeded = seeded.clone().downgrade_to(ClusterVersion::SIXTH);
+            assert_eq!(unseeded.min_cluster_version(), ClusterVersion::SECOND);
+            assert_eq!(encode(&unseeded), released, "{line}");
+            let marked = seeded.clone().with_no_touch(true);
+            assert!(marked.downgrade_to(ClusterVersion::SIXTH).is_no_touch());
+            for (call, is_unseeded) in [(seeded, false), (unseeded, true)] {
+                let exec = crate::command::scripts::exec(Vec::new(), vec![call]);
+                assert_eq!(exec.has_unseeded_call(), is_unseeded);
+            }
+        }
     }
 
     #[test]

@@ -4,3 +4,4 @@ pub mod functions;
 pub mod no_writes;
 pub mod read_report;
 pub mod scripts;
+pub mod seed;

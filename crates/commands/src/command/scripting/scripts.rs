@@ -14,6 +14,7 @@ use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group
 use crate::command::framework::error;
 use crate::command::framework::no_touch::command_tag;
 use crate::command::numeric::text;
+use crate::command::scripting::seed::Seed;
 use crate::command::txn::legacy_v2::TxnStep;
 use crate::command::{Parsed, Read, Write};
 use crate::{Access, AccessMut, sha1_hex};
@@ -155,6 +156,7 @@ command! {
         source: Source,
         keys: Vec<Bytes>,
         args: Vec<Bytes>,
+        seed: Seed,
         only_reads: bool,
         /// The client's selected database, which the keys refer to.
         database: u8,
@@ -340,8 +342,9 @@ fn parse_eval(args: &Args<'_>, source: Source, only_reads: bool) -> Result<Parse
     let Ok(keys) = usize::try_from(keys) else {
         return fail("ERR Number of keys can't be negative");
     };
+    let seed = Seed(Some(args.random()));
     let (keys, args) = (args[3..3 + keys].to_vec(), args[3 + keys..].to_vec());
-    Ok(Eval { source, keys, args, only_reads, database: 0, user: None }.into())
+    Ok(Eval { source, keys, args, seed, only_reads, database: 0, user: None }.into())
 }
 
 fn parse_debug(args: &Args<'_>) -> Result<Parsed, Reply> {

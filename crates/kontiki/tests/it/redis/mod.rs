@@ -21,6 +21,7 @@ mod notifications;
 mod overload;
 mod pipelines;
 mod probes;
+mod random_scripts;
 mod resources;
 mod script_effects;
 mod script_limits;

@@ -100,6 +100,7 @@ impl Speculation {
             participants: BTreeMap::new(),
             needs_memory,
             is_legacy: true,
+            has_read_time: false,
         });
         Execution { plan, fates: self.fates, footprints: Vec::new() }
     }

@@ -49,6 +49,7 @@ impl WriteKind {
 fn command_hash(seed: u64, write: &Write) -> Option<u64> {
     let Write::Data(command) = write else { return None };
     match (write.data(), write.data()) {
+        _ if write.has_unseeded_call() => None,
         (Some(Eval { source: Source::Text(name) | Source::Known(name), .. }), _)
         | (_, Some(Fcall { function: name, .. })) => Some(hash64(seed, name)),
         // `SCRIPT KILL` and the like act outside the state, and must not run twice.

@@ -398,6 +398,8 @@ fn coordinator_requests() -> Vec<Parsed> {
         ReadRun { reads: vec![parse_line("GET k")], with_versions: true }.into(),
         parse_line("GET k").with_no_touch(true),
         parse_line("INCR k").with_no_touch(true),
+        parse_line("EVAL_RO text 0 v").without_seed(),
+        parse_line("FCALL f 1 k v").without_seed(),
         StaleVersions { keys: vec![key.clone()] }.into(),
         StaleReadVersions { reads: vec![parse_line("HGET k f")] }.into(),
         WriteProbe::new(txn.home, evalsha()).into(),

@@ -19,6 +19,7 @@ use crate::command::framework::entry::{Category, Entry, Flag, Group};
 use crate::command::framework::error;
 use crate::command::framework::system_keys::{FUNCTIONS_KEY, SYSTEM_KEYS};
 use crate::command::numeric::text;
+use crate::command::scripting::seed::Seed;
 use crate::command::{Parsed, Read, Write, glob};
 use crate::{Access, AccessMut};
 
@@ -174,6 +175,7 @@ command! {
         function: Bytes,
         keys: Vec<Bytes>,
         args: Vec<Bytes>,
+        seed: Seed,
         only_reads: bool,
         /// The client's selected database, which the keys refer to.
         database: u8,
@@ -290,8 +292,10 @@ fn parse_call(args: &Args<'_>, only_reads: bool) -> Result<Parsed, Reply> {
     let Ok(keys) = usize::try_from(keys) else {
         return reject("ERR Number of keys can't be negative");
     };
+    let seed = Seed(Some(args.random()));
     let (keys, args) = (args[3..3 + keys].to_vec(), args[3 + keys..].to_vec());
-    Ok(Fcall { function, keys, args, only_reads, database: 0, library: None, user: None }.into())
+    Ok(Fcall { function, keys, args, seed, only_reads, database: 0, library: None, user: None }
+        .into())
 }
 
 fn parse_load(args: &Args<'_>) -> Result<Parsed, Reply> {
