@@ -2,11 +2,15 @@
 //!
 //! Resolves the address, password and TLS settings from flags, the environment or a node's
 //! configuration file. Every command that contacts a cluster connects through this module.
+//!
+//! Flags come first. `--config` is a flag too, so its file beats the environment, which may describe
+//! another store. A node has the opposite order.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::Args;
 use kontiki_client::{Secret, Tls, blocking};
 use kontiki_net::TlsMode;
@@ -39,14 +43,23 @@ pub(crate) const NODE_VARIABLES: [&str; 17] = [
     "KONTIKI_TLS_MODE",
 ];
 
-/// Connection options. Flags override the environment, which overrides the file.
+/// The variables that only clients read.
+const ADDR: &str = "KONTIKI_ADDR";
+const PASSWORD: &str = "KONTIKI_PASSWORD";
+const PASSWORD_FILE: &str = "KONTIKI_PASSWORD_FILE";
+
+/// The environment variables that determine a connection, by name.
+type Variables = BTreeMap<String, String>;
+
+/// Connection options.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct AddressArgs {
-    /// gRPC address of any node [default: that of the node in --config, or 127.0.0.1:7101].
-    #[arg(long, env = "KONTIKI_ADDR", value_name = "HOST:PORT")]
+    /// gRPC address of any node [default: that of the node in --config, or 127.0.0.1:7101] [env:
+    /// KONTIKI_ADDR].
+    #[arg(long, value_name = "HOST:PORT")]
     pub(crate) addr: Option<String>,
     /// A node's configuration file, from which to take the address, password, secret and TLS
-    /// settings.
+    /// settings. It overrides the environment.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Timeout in seconds.
@@ -60,17 +73,11 @@ pub(crate) struct AddressArgs {
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct CredentialArgs {
     /// The client password or the cluster secret. A flag is visible in the process list, so prefer
-    /// a file or the environment.
-    #[arg(long, env = "KONTIKI_PASSWORD", hide_env_values = true, help_heading = "Access")]
+    /// a file or the environment [env: KONTIKI_PASSWORD].
+    #[arg(long, help_heading = "Access")]
     pub(crate) password: Option<String>,
-    /// File whose first line is the client password.
-    #[arg(
-        long,
-        env = "KONTIKI_PASSWORD_FILE",
-        alias = "requirepass-file",
-        value_name = "FILE",
-        help_heading = "Access"
-    )]
+    /// File whose first line is the client password [env: KONTIKI_PASSWORD_FILE].
+    #[arg(long, alias = "requirepass-file", value_name = "FILE", help_heading = "Access")]
     pub(crate) password_file: Option<PathBuf>,
     /// File whose first line is the cluster secret, used if there is no password [env:
     /// KONTIKI_CLUSTER_SECRET_FILE].
@@ -102,32 +109,20 @@ impl AddressArgs {
         &self,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Connector> {
-        let environment: Vec<_> = environment
-            .into_iter()
-            .filter(|(name, value)| NODE_VARIABLES.contains(&name.as_str()) && !value.is_empty())
-            .collect();
-        let has_authority = self.credentials.tls_authority.is_some()
-            || environment.iter().any(|(name, _)| name == "KONTIKI_TLS_AUTHORITY");
-        let config =
-            Config::load(self.config.as_deref(), environment, &self.credentials.settings())?;
-        let token = self.credentials.token(&config)?;
-        // A node serves TLS only if it has a certificate, so a CA in its file alone does not enable
-        // TLS. A CA given by flag or environment does.
-        let tls = match has_authority || config.tls_certificate.is_some() {
-            // Other nodes may not have TLS yet.
-            true if config.tls_mode == TlsMode::Allow
-                && self.credentials.tls_authority.is_none() =>
-            {
-                None
+        let variables = connection_variables(environment);
+        let file = self.config.as_deref();
+        let (config, token, tls) = self.credentials.resolve(file, usable(file, &variables)?)?;
+        let addr = match (&self.addr, variables.get(ADDR), file) {
+            (Some(addr), _, _) | (None, Some(addr), None) => addr.clone(),
+            // The file may be that of a node on the default port, or hold only credentials.
+            (None, Some(addr), Some(file)) if !has_address(&config) && addr != DEFAULT_ADDRESS => {
+                bail!(
+                    "{} sets no address, which means {DEFAULT_ADDRESS}, but {ADDR} is {addr}\n\
+                     hint: choose the store with --addr",
+                    file.display()
+                )
             }
-            true => {
-                Some(tls(&config, self.credentials.tls_certificate.is_some() || token.is_none())?)
-            }
-            false => None,
-        };
-        let addr = match &self.addr {
-            Some(addr) => addr.clone(),
-            None => own_address(&config, tls.is_some())?,
+            _ => own_address(&config, tls.is_some())?,
         };
         Connector::new(addr, self.call_timeout(), token, tls)
     }
@@ -138,14 +133,68 @@ impl AddressArgs {
     }
 }
 
+/// Selects the non-empty variables that determine a connection.
+pub(crate) fn connection_variables(
+    environment: impl IntoIterator<Item = (String, String)>,
+) -> Variables {
+    let is_known = |name: &str| {
+        NODE_VARIABLES.contains(&name) || [ADDR, PASSWORD, PASSWORD_FILE].contains(&name)
+    };
+    environment.into_iter().filter(|(name, value)| is_known(name) && !value.is_empty()).collect()
+}
+
+/// Returns the variables that `--config` does not override.
+///
+/// They can only supply what the file lacks altogether, as for a node whose secrets are in its
+/// environment. If they include an address, they describe a store of their own, and none applies.
+pub(crate) fn usable(file: Option<&Path>, variables: &Variables) -> Result<Variables> {
+    if file.is_none() {
+        return Ok(variables.clone());
+    }
+    if variables.contains_key(ADDR) {
+        return Ok(Variables::new());
+    }
+    let config = Config::read(file)?;
+    let has_token = config.requirepass.is_some()
+        || config.requirepass_file.is_some()
+        || config.cluster_secret.is_some()
+        || config.cluster_secret_file.is_some();
+    let is_overridden = |name: &str| match name.trim_start_matches("KONTIKI_") {
+        "ID" => config.id.is_some(),
+        "LISTEN" | "LISTEN_GRPC" | "TLS_LISTEN" | "ADVERTISE" => has_address(&config),
+        name if name.starts_with("TLS_") => config.tls_key.is_some(),
+        _ => has_token,
+    };
+    let mut usable = variables.clone();
+    usable.retain(|name, _| !is_overridden(name));
+    Ok(usable)
+}
+
+fn has_address(config: &Config) -> bool {
+    config.listen_grpc.is_some() || config.listen.is_some() || config.id.is_some()
+}
+
 impl CredentialArgs {
-    /// Reads the credentials from the environment, for commands that lack these flags.
-    pub(crate) fn from_env() -> Self {
-        Self {
-            password: std::env::var("KONTIKI_PASSWORD").ok(),
-            password_file: std::env::var_os("KONTIKI_PASSWORD_FILE").map(PathBuf::from),
-            ..Self::default()
-        }
+    /// Returns the node's settings, the credential and the TLS settings. These flags override
+    /// `variables`, which override the file.
+    pub(crate) fn resolve(
+        &self,
+        file: Option<&Path>,
+        variables: Variables,
+    ) -> Result<(Config, Option<Secret>, Option<Tls>)> {
+        let has_authority =
+            self.tls_authority.is_some() || variables.contains_key("KONTIKI_TLS_AUTHORITY");
+        let config = Config::load(file, variables.clone(), &self.settings())?;
+        let token = self.token(&variables, &config)?;
+        // A node serves TLS only if it has a certificate, so a CA in its file alone does not enable
+        // TLS. A CA given by flag or environment does.
+        let tls = match has_authority || config.tls_certificate.is_some() {
+            // Other nodes may not have TLS yet.
+            true if config.tls_mode == TlsMode::Allow && self.tls_authority.is_none() => None,
+            true => Some(tls(&config, self.tls_certificate.is_some() || token.is_none())?),
+            false => None,
+        };
+        Ok((config, token, tls))
     }
 
     /// Returns the flags that are also node settings.
@@ -165,7 +214,7 @@ impl CredentialArgs {
 
     /// Returns the password if there is one, otherwise the cluster secret. Either authorizes CLI
     /// calls.
-    fn token(&self, config: &Config) -> Result<Option<Secret>> {
+    fn token(&self, variables: &Variables, config: &Config) -> Result<Option<Secret>> {
         let config_with = |password_file: Option<&PathBuf>, secret_file: Option<&PathBuf>| Config {
             requirepass_file: password_file.cloned(),
             cluster_secret_file: secret_file.cloned(),
@@ -180,6 +229,12 @@ impl CredentialArgs {
         }
         if let Some(path) = &self.cluster_secret_file {
             return Ok(config_with(None, Some(path)).shared_secret()?);
+        }
+        if let Some(password) = variables.get(PASSWORD) {
+            return Ok(Some(Secret::new(password.as_bytes())));
+        }
+        if let Some(path) = variables.get(PASSWORD_FILE) {
+            return Ok(config_with(Some(&path.into()), None).password()?);
         }
         match config.password()? {
             Some(password) => Ok(Some(password)),
@@ -312,16 +367,66 @@ mod tests {
         assert_eq!(connector(&args, &[]).addr, "127.0.0.1:7101");
     }
 
+    fn token(args: &AddressArgs, environment: &[(&str, &str)]) -> Option<String> {
+        let token = connector(args, environment).options().token?;
+        Some(String::from_utf8(token.as_bytes().to_vec()).expect("text"))
+    }
+
     #[test]
-    fn flags_override_environment_and_file() {
-        let (_dir, mut args) = file("requirepass = \"file\"\ncluster-secret = \"secret\"");
-        let token = |args: &AddressArgs, environment: &[(&str, &str)]| {
-            let token = connector(args, environment).options().token.expect("token is set");
-            String::from_utf8(token.as_bytes().to_vec()).expect("text")
-        };
-        assert_eq!(token(&args, &[]), "file");
-        assert_eq!(token(&args, &[("KONTIKI_REQUIREPASS", "environment")]), "environment");
+    fn environment_applies_without_a_file() {
+        let environment = [(ADDR, "other:1"), (PASSWORD, "environment")];
+        let mut args = AddressArgs::default();
+        assert_eq!(connector(&args, &environment).addr, "other:1");
+        assert_eq!(token(&args, &environment).as_deref(), Some("environment"));
+        (args.addr, args.credentials.password) = (Some("flag:1".into()), Some("flag".into()));
+        assert_eq!(connector(&args, &environment).addr, "flag:1");
+        assert_eq!(token(&args, &environment).as_deref(), Some("flag"));
+    }
+
+    #[test]
+    fn file_overrides_every_address_in_the_environment() {
+        for text in ["port = 7002", "id = 2", "listen-grpc = \"127.0.0.1:7102\""] {
+            let (_dir, args) = file(text);
+            for variable in [
+                (ADDR, "other:1"),
+                ("KONTIKI_LISTEN", "127.0.0.1:9001"),
+                ("KONTIKI_LISTEN_GRPC", "127.0.0.1:9101"),
+                ("KONTIKI_ID", "5"),
+            ] {
+                let addr = connector(&args, &[variable]).addr;
+                assert_eq!(addr, "127.0.0.1:7102", "{text}, {variable:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn file_without_an_address_conflicts_with_the_variable() {
+        let (_dir, args) = file("requirepass = \"file\"");
+        let resolved = args.connector_with_env([(ADDR.to_owned(), "other:1".to_owned())]);
+        assert!(resolved.is_err_and(|error| error.to_string().contains("--addr")));
+        assert_eq!(connector(&args, &[(ADDR, DEFAULT_ADDRESS)]).addr, DEFAULT_ADDRESS);
+    }
+
+    #[test]
+    fn flags_override_the_file_which_overrides_the_environment() {
+        let (_dir, mut args) = file("cluster-secret = \"file\"");
+        for name in [PASSWORD, PASSWORD_FILE, "KONTIKI_REQUIREPASS", "KONTIKI_CLUSTER_SECRET"] {
+            assert_eq!(token(&args, &[(name, "environment")]).as_deref(), Some("file"), "{name}");
+        }
         args.credentials.password = Some("flag".to_owned());
-        assert_eq!(token(&args, &[("KONTIKI_REQUIREPASS", "environment")]), "flag");
+        assert_eq!(token(&args, &[(PASSWORD, "environment")]).as_deref(), Some("flag"));
+    }
+
+    #[test]
+    fn environment_completes_a_file_unless_it_names_a_store() {
+        let (_dir, args) = file("");
+        let own = [("KONTIKI_ID", "2"), ("KONTIKI_REQUIREPASS", "environment")];
+        assert_eq!(connector(&args, &own).addr, "127.0.0.1:7102");
+        assert_eq!(token(&args, &own).as_deref(), Some("environment"));
+
+        let (_dir, args) = file("port = 7002");
+        let other = [(ADDR, "other:1"), (PASSWORD, "other"), ("KONTIKI_TLS_AUTHORITY", "none")];
+        let options = connector(&args, &other).options();
+        assert!(options.token.is_none() && options.tls.is_none());
     }
 }

@@ -40,8 +40,8 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
         ClusterCommand::SafeToStop { node, wait, address } => {
             if let (None, Some(addr), Some(_)) = (node, &address.addr, &address.config) {
                 eprintln!(
-                    "warning: checking the node at {addr}, since --addr or KONTIKI_ADDR overrides \
-                     --config\nhint: pass --node with the id of the node to stop"
+                    "warning: checking the node at {addr}, since --addr overrides --config\
+                     \nhint: pass --node with the id of the node to stop"
                 );
             }
             health::await_safe_to_stop(&address.connector()?, *node, Duration::from_secs(*wait))

@@ -80,6 +80,21 @@ impl Config {
         environment: impl IntoIterator<Item = (String, String)>,
         flags: &ConfigArgs,
     ) -> Result<Self, ConfigError> {
+        let mut config = Self::read(file)?;
+        config.apply_environment(environment)?;
+        flags.apply(&mut config)?;
+        config.apply_port()?;
+        config.check()?;
+        config.derive_identity();
+        Ok(config)
+    }
+
+    /// Returns the defaults, overridden by the file alone. The result may be incomplete, so it is not
+    /// checked.
+    ///
+    /// # Errors
+    /// The file is unreadable, or has an invalid setting.
+    pub(crate) fn read(file: Option<&Path>) -> Result<Self, ConfigError> {
         let memory = Size(memory::share(memory::NODE_BYTES, 1));
         let mut config = Self { memory, ..Self::default() };
         if let Some(path) = file {
@@ -89,11 +104,6 @@ impl Config {
             file::apply(&mut config, &location, &text)?;
             config.apply_port()?;
         }
-        config.apply_environment(environment)?;
-        flags.apply(&mut config)?;
-        config.apply_port()?;
-        config.check()?;
-        config.derive_identity();
         Ok(config)
     }
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -12,7 +13,7 @@ use kontiki_mapreduce::storage::store;
 use kontiki_platform::names::FileName;
 use kontiki_terminal::error_chain;
 
-use crate::connect::{AddressArgs, CredentialArgs};
+use crate::connect::{CredentialArgs, connection_variables, usable};
 
 /// Credentials and TLS files.
 #[derive(Args, Debug, Default)]
@@ -60,32 +61,36 @@ pub(super) struct StoreArgs {
 
 impl StoreArgs {
     /// Installs these store credentials for the whole process. Without a coordinator, its `flags`
-    /// apply to stores too.
-    pub(super) fn apply(&self, flags: Option<&AccessArgs>) {
-        let mut credentials = CredentialArgs::from_env();
-        if let Some(flags) = flags {
-            credentials = flags.merge_into(credentials);
-        }
-        let args =
-            AddressArgs { config: self.config.clone(), credentials, ..AddressArgs::default() };
+    /// apply to stores too. A child's environment holds its parent's flags, so it overrides the file.
+    pub(super) fn apply(&self, flags: Option<&AccessArgs>, is_child: bool) {
+        let credentials = flags.map(AccessArgs::credentials).unwrap_or_default();
+        let file = self.config.clone();
         store::set_access_provider(move || {
-            let connector =
-                args.connector().map_err(|error| io::Error::other(error_chain(&error)))?;
-            Ok(connector.access())
+            let variables = connection_variables(std::env::vars());
+            usable(file.as_deref().filter(|_| !is_child), &variables)
+                .and_then(|variables| credentials.resolve(file.as_deref(), variables))
+                .map(|(_, token, tls)| (token, tls))
+                .map_err(|error| io::Error::other(error_chain(&error)))
         });
+    }
+
+    /// Passes the file to a child process, and hides the variables that it overrides.
+    pub(super) fn pass_to(&self, child: &mut Command) {
+        let Some(file) = &self.config else { return };
+        let variables = connection_variables(std::env::vars());
+        for name in variables.keys() {
+            child.env_remove(name);
+        }
+        // The child reports an invalid file if it needs a store.
+        child.arg("--config").arg(file).envs(usable(Some(file), &variables).unwrap_or_default());
     }
 }
 
 impl AccessArgs {
-    /// Returns `credentials` with these flags overriding it.
-    fn merge_into(&self, credentials: CredentialArgs) -> CredentialArgs {
-        let has_token = self.password_file.is_some() || self.secret_file.is_some();
+    fn credentials(&self) -> CredentialArgs {
         CredentialArgs {
-            password: credentials.password.filter(|_| !has_token),
-            password_file: self
-                .password_file
-                .clone()
-                .or(credentials.password_file.filter(|_| !has_token)),
+            password: None,
+            password_file: self.password_file.clone(),
             cluster_secret_file: self.secret_file.clone(),
             tls_authority: self.tls_authority.clone(),
             tls_certificate: self.tls_certificate.clone(),

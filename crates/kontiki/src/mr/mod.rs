@@ -463,10 +463,10 @@ struct DumpArgs {
 pub(crate) fn run(args: MrArgs) -> Result<()> {
     match &args.command {
         MrCommand::Run(args) => {
-            args.store.apply(Some(&args.access).filter(|_| args.coordinator.is_none()));
+            args.store.apply(Some(&args.access).filter(|_| args.coordinator.is_none()), false);
         }
-        MrCommand::Coordinator(args) => args.store.apply(None),
-        MrCommand::Worker(args) => args.store.apply(None),
+        MrCommand::Coordinator(args) => args.store.apply(None, false),
+        MrCommand::Worker(args) => args.store.apply(None, args.parent.is_some()),
         _ => {}
     }
     match args.command {

@@ -112,13 +112,12 @@ pub(super) fn print_summary(status: &JobStatus, output: &Path, seconds: f64, is_
 
 /// Returns the command of a local worker process.
 fn worker_command(args: &RunArgs, url: &str, dir: &Path) -> std::io::Result<Command> {
-    let config =
-        args.store.config.iter().flat_map(|config| ["--config".as_ref(), config.as_os_str()]);
     let mut command = Command::new(std::env::current_exe()?);
     command
         .args(["mr", "worker", "--coordinator", url, "--memory", &args.memory.to_string(), "--dir"])
-        .arg(dir)
-        .args(config)
+        .arg(dir);
+    args.store.pass_to(&mut command);
+    command
         .envs(args.access.to_env())
         .args(["--parent", &std::process::id().to_string()])
         .stdin(Stdio::null())
