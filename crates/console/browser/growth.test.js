@@ -7,7 +7,7 @@ import { cardOf, openPage, startBrowser, startCluster, until } from "./support.j
 
 let browser, cluster;
 before(async () => {
-  [browser, cluster] = await Promise.all([startBrowser(), startCluster({ args: ["--groups", "auto"] })]);
+  [browser, cluster] = await Promise.all([startBrowser(), startCluster({ args: [] })]);
 });
 after(() => Promise.all([browser?.close(), cluster?.stop()]));
 

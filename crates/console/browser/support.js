@@ -66,8 +66,9 @@ export async function startProcess(args, ready, env) {
 /**
  * Starts `kontiki up` on free ports.
  * @param {{ config?: string, args?: string[] }} [options] The nodes' configuration file, and further flags.
+ * Without flags, the store has three groups.
  */
-export async function startCluster({ config = "", args = [] } = {}) {
+export async function startCluster({ config = "", args = ["--groups", "3"] } = {}) {
   const dir = scratchDirectory();
   const file = join(dir, "kontiki.toml");
   writeFileSync(file, config);

@@ -122,7 +122,7 @@ pub(crate) struct UpArgs {
     pub(crate) nodes: Option<u64>,
     /// Number of data groups in a new store. With more than 1, the store is sharded and has a
     /// controller. With `auto`, also for an existing store, it follows the number of nodes,
-    /// which a larger --nodes then raises [default: 3].
+    /// which a larger --nodes then raises [default: auto for a new store].
     #[arg(long)]
     pub(crate) groups: Option<Groups>,
     /// Replicas per group in a new store, at most the number of nodes [default: 3, or the number of
@@ -272,7 +272,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) nodes: u64,
     /// With --dir: number of data groups, or `auto`.
-    #[arg(long, default_value = "3")]
+    #[arg(long, default_value = "auto")]
     pub(crate) groups: Groups,
     /// Restore only the missing keys that match this glob pattern, and touch nothing else. With
     /// --replace, also overwrite the matching keys. May be repeated.
@@ -281,6 +281,9 @@ pub(crate) struct RestoreArgs {
     /// With --match: list the keys instead of writing them.
     #[arg(long, requires = "patterns", conflicts_with_all = ["dir", "check", "mirror"])]
     pub(crate) dry_run: bool,
+    /// Exit with 0 even if the store evicts keys during the restore.
+    #[arg(long, conflicts_with = "check")]
+    pub(crate) allow_partial: bool,
     /// Verify the file without restoring it.
     #[arg(long, conflicts_with = "dir")]
     pub(crate) check: bool,
@@ -318,10 +321,12 @@ pub(crate) struct ImportArgs {
     pub(crate) from: Option<String>,
     #[command(flatten)]
     pub(crate) overwrite: OverwriteArgs,
-    /// Exit with 0 even if keys or functions were skipped. They are listed either way.
-    #[arg(long)]
+    /// Accept an incomplete import: items that are left out, evictions, or a server that changes
+    /// during a scan. With --follow, accept lost metadata; with --cutover, evictions and commands in
+    /// use that Kontiki lacks.
+    #[arg(long, conflicts_with = "abandon")]
     pub(crate) allow_partial: bool,
-    /// Import or compare the whole Redis Cluster to which the server belongs.
+    /// Fail unless the server belongs to a Redis Cluster. All shards are covered either way.
     #[arg(long, conflicts_with_all = ["follow", "cutover", "abandon", "check"])]
     pub(crate) cluster: bool,
     /// Verify the file without importing it.
@@ -329,7 +334,7 @@ pub(crate) struct ImportArgs {
     pub(crate) check: bool,
     #[command(flatten)]
     pub(crate) switch: SwitchArgs,
-    /// Directory for the temporary files of --follow and --compare [default: TMPDIR, or /tmp].
+    /// Directory for a server's snapshot and other temporary files [default: TMPDIR, or /tmp].
     #[arg(long, value_name = "DIR")]
     pub(crate) spool_dir: Option<PathBuf>,
     /// Longest pause of the server's writers during --cutover, in seconds.
@@ -348,7 +353,7 @@ fn parse_pause(text: &str) -> Result<Duration, &'static str> {
 
 /// The steps of a switch from a live server.
 #[derive(Args, Debug)]
-#[group(conflicts_with_all = ["replace", "mirror", "allow_partial", "check"])]
+#[group(conflicts_with_all = ["replace", "mirror", "check"])]
 pub(crate) struct SwitchArgs {
     /// Replicate the server into an empty store, which is read-only until --cutover or --abandon.
     /// Resumes where it left off.

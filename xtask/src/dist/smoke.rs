@@ -48,7 +48,7 @@ fn in_temporary_dir(work: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
 
 fn run_example(binary: &Path, dir: &Path) -> Result<()> {
     let mut up = Command::new(binary);
-    up.args(["up", "--groups", "auto", "--base-port", "0"]).current_dir(dir);
+    up.args(["up", "--base-port", "0"]).current_dir(dir);
     let cluster = LocalCluster::launch(Process::start(up, &dir.join("up")).with_drop_signal("INT"));
     let call = |node: usize, args: &[&str]| {
         Client::connect_with(&cluster.nodes[node].resp, REPLY_TIMEOUT)?.call(args)

@@ -23,7 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cli::{LogArgs, UpArgs};
 use crate::commands::node::DEBUG_BUILD_NOTICE;
 use crate::commands::reload::Terminals;
-use crate::config::{Config, ConfigArgs, Groups};
+use crate::config::{Config, ConfigArgs};
 use children::{Children, Event, LocalNode, NodeState};
 use ports::plan_nodes;
 use topology::Topology;
@@ -47,9 +47,6 @@ pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
     }
     let mut nodes = plan_nodes(args, 1..=topology.nodes + topology.added)?;
     format_directories(args, &topology, &mut nodes)?;
-    if args.groups == Some(Groups::Auto) {
-        fs::write(args.dir.join(topology::AUTO_FILE), "").context("cannot record --groups auto")?;
-    }
     let (events, inbox) = mpsc::channel();
     watch_signals(events.clone())?;
     let mut children = Children::start(nodes, (args, log), events.clone())?;
@@ -71,6 +68,8 @@ pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
 fn format_directories(args: &UpArgs, topology: &Topology, nodes: &mut [LocalNode]) -> Result<()> {
     fs::create_dir_all(&args.dir)
         .with_context(|| format!("cannot use the directory {}", args.dir.display()))?;
+    // This comes first, since a formatted store without the record would keep its groups.
+    topology.record_auto_groups(&args.dir)?;
     let formatted: Vec<bool> = nodes
         .iter()
         .map(|node| kontiki_node::is_formatted(&node.dir).map_err(anyhow::Error::from))
@@ -87,7 +86,7 @@ fn format_directories(args: &UpArgs, topology: &Topology, nodes: &mut [LocalNode
             topology.replicas,
             topology.groups,
         )?;
-    } else if args.groups == Some(Groups::Auto) || topology::has_auto_groups(&args.dir) {
+    } else if topology.has_auto_groups {
         let member = formatted.iter().position(|it| *it).map(|index| nodes[index].grpc);
         let empty = nodes.iter_mut().zip(&formatted).filter(|(_, formatted)| !**formatted);
         empty.for_each(|(node, _)| node.join = member);

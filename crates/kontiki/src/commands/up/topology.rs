@@ -1,9 +1,10 @@
 //! Cluster topology for `kontiki up`: the numbers of nodes, groups and replicas, taken from the
 //! existing store or from the flags.
 
+use std::fs;
 use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use kontiki_node::{Bootstrapped, auto_group_count, initial_layout, is_formatted};
 use kontiki_types::NodeId;
 
@@ -12,14 +13,13 @@ use crate::config::Groups;
 
 /// Defaults for a new store.
 const NODES: u64 = 3;
-const GROUPS: u32 = 3;
 const REPLICAS: u64 = 3;
 
 /// The maximum that `--nodes` accepts.
 pub(super) const NODES_MAX: u64 = 9;
 
-/// The empty file by which a local cluster remembers `--groups auto`.
-pub(super) const AUTO_FILE: &str = "auto-groups";
+/// The empty file by which a local cluster remembers `--groups auto`. A store without it keeps its groups.
+const AUTO_FILE: &str = "auto-groups";
 
 pub(super) fn has_auto_groups(dir: &Path) -> bool {
     dir.join(AUTO_FILE).exists()
@@ -33,6 +33,8 @@ pub(super) struct Topology {
     pub(super) replicas: usize,
     /// The number of nodes that join an existing store.
     pub(super) added: u64,
+    /// Whether the groups follow the number of nodes.
+    pub(super) has_auto_groups: bool,
 }
 
 impl Topology {
@@ -48,6 +50,18 @@ impl Topology {
             ),
             None => new_topology(args),
         }
+    }
+
+    /// Records in `dir` whether the groups follow the number of nodes.
+    pub(super) fn record_auto_groups(&self, dir: &Path) -> Result<()> {
+        let file = dir.join(AUTO_FILE);
+        match (self.has_auto_groups, file.exists()) {
+            (true, false) => fs::write(&file, ""),
+            // It was left by a store whose nodes' directories have been deleted.
+            (false, true) => fs::remove_file(&file),
+            _ => Ok(()),
+        }
+        .with_context(|| format!("cannot update {}", file.display()))
     }
 
     /// Returns the explanation for a number of nodes that is neither the default nor requested.
@@ -69,12 +83,11 @@ fn new_topology(args: &UpArgs) -> Result<Topology> {
     if replicas > nodes {
         bail!("--replicas {replicas} on {nodes} nodes\nhint: at most one replica per node");
     }
-    let groups = match args.groups {
-        Some(Groups::Auto) => auto_group_count(nodes as usize, replicas as usize),
-        Some(Groups::Fixed(count)) => count,
-        None => GROUPS as usize,
+    let (groups, has_auto_groups) = match args.groups {
+        Some(Groups::Fixed(count)) => (count, false),
+        Some(Groups::Auto) | None => (auto_group_count(nodes as usize, replicas as usize), true),
     };
-    Ok(Topology { nodes, groups, replicas: replicas as usize, added: 0 })
+    Ok(Topology { nodes, groups, replicas: replicas as usize, added: 0, has_auto_groups })
 }
 
 /// An existing store in `--dir`.
@@ -113,7 +126,7 @@ impl ExistingStore {
         let nodes = self.nodes(args.nodes.map(|nodes| nodes - added))?;
         let (groups, replicas) = match bootstrap {
             Some(bootstrap) => (bootstrap.groups, bootstrap.replicas),
-            None => (GROUPS as usize, REPLICAS as usize),
+            None => (auto_group_count(nodes as usize, REPLICAS as usize), REPLICAS as usize),
         };
         if matches!(args.groups, Some(Groups::Fixed(_))) && has_auto_groups(&args.dir) {
             bail!(
@@ -145,7 +158,7 @@ impl ExistingStore {
                  {replicas}\nhint: omit --replicas, or choose another --dir"
             );
         }
-        Ok(Topology { nodes, groups, replicas, added })
+        Ok(Topology { nodes, groups, replicas, added, has_auto_groups: may_grow })
     }
 
     /// Returns the node count. It includes initial members that lost their directory, for which
@@ -189,12 +202,17 @@ mod tests {
     #[test]
     fn new_store_uses_flags_or_defaults() {
         let dir = tempfile::tempdir().expect("create temp dir");
-        let expected = |nodes, groups, replicas| Topology { nodes, groups, replicas, added: 0 };
-        assert_eq!(resolve(dir.path(), &[]).expect("new"), expected(3, 3, 3));
-        assert_eq!(resolve(dir.path(), &["--groups", "1"]).expect("new"), expected(3, 1, 3));
-        assert_eq!(resolve(dir.path(), &["--nodes", "1"]).expect("new"), expected(1, 3, 1));
-        let five = resolve(dir.path(), &["--nodes", "5", "--replicas", "5"]);
-        assert_eq!(five.expect("new"), expected(5, 3, 5));
+        for (words, nodes, groups, replicas, has_auto_groups) in [
+            (&[][..], 3, 1, 3, true),
+            (&["--groups", "3"], 3, 3, 3, false),
+            (&["--groups", "1"], 3, 1, 3, false),
+            (&["--nodes", "1"], 1, 1, 1, true),
+            (&["--nodes", "5"], 5, 5, 3, true),
+            (&["--nodes", "5", "--replicas", "5"], 5, 1, 5, true),
+        ] {
+            let expected = Topology { nodes, groups, replicas, added: 0, has_auto_groups };
+            assert_eq!(resolve(dir.path(), words).expect("new"), expected, "{words:?}");
+        }
         assert!(resolve(dir.path(), &["--nodes", "2", "--replicas", "3"]).is_err());
     }
 
@@ -202,7 +220,8 @@ mod tests {
     fn existing_store_keeps_its_topology() {
         let dir = tempfile::tempdir().expect("create temp dir");
         format_store(dir.path(), 5, 3, 1);
-        let existing = Topology { nodes: 5, groups: 1, replicas: 3, added: 0 };
+        let existing =
+            Topology { nodes: 5, groups: 1, replicas: 3, added: 0, has_auto_groups: false };
         assert_eq!(resolve(dir.path(), &[]).expect("exists"), existing);
         let same = ["--nodes", "5", "--groups", "1", "--replicas", "3"];
         assert_eq!(resolve(dir.path(), &same).expect("exists"), existing);

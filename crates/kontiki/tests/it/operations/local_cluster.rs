@@ -73,6 +73,30 @@ fn store_of_a_single_node_is_explained() {
 }
 
 #[test]
+fn only_a_new_store_gets_auto_groups() {
+    let (_root, dir) = temp_dir();
+    let start_and_count = |flags: &str| {
+        let line = format!("up --nodes 1 --base-port 0 --dir {flags}");
+        let cluster = LocalCluster::launch(start(&dir, "up", &line).with_drop_signal("INT"));
+        Client::new(&cluster.nodes[0].resp).text(&["DBSIZE"]);
+        let mut status = Command::new(kontiki());
+        status.args(["cluster", "status", "--json", "--addr", &cluster.nodes[0].grpc]);
+        let status: serde_json::Value =
+            serde_json::from_slice(&status.output().expect("a run").stdout).expect("JSON");
+        status["groups"].as_array().expect("groups").iter().filter(|it| it["id"] != 0).count()
+    };
+    assert_eq!(start_and_count("new"), 1);
+    assert!(dir.join("new/auto-groups").exists());
+    assert_eq!(start_and_count("fixed --groups 3"), 3);
+    assert_eq!(start_and_count("fixed"), 3);
+    assert!(!dir.join("fixed/auto-groups").exists());
+
+    fs::remove_dir_all(dir.join("new/node-1")).expect("a directory");
+    assert_eq!(start_and_count("new --groups 2"), 2);
+    assert!(!dir.join("new/auto-groups").exists());
+}
+
+#[test]
 fn join_waits_for_a_node_that_starts_later() {
     let ((_root, dir), base) = (temp_dir(), free_base_port());
     let line = format!("node --id 2 --dir b --port {} --join 127.0.0.1:{}", base + 2, base + 101);
@@ -89,7 +113,7 @@ fn node_without_a_directory_joins_an_auto_store() {
     let up = |flags: &str| {
         LocalCluster::launch(start(&dir, "up", &format!("up {flags}")).with_drop_signal("INT"))
     };
-    drop(up("--groups auto --base-port 0"));
+    drop(up("--base-port 0"));
     drop(up("--nodes 5 --base-port 0"));
     fs::remove_dir_all(dir.join("kontiki-data/node-4")).expect("a directory");
     let cluster = up("--base-port 0");

@@ -15,7 +15,7 @@ fn killed_cluster_restarts_with_its_data() {
 fn run(context: &Context) -> Result<Measurements> {
     let data = Dataset { keys: context.scaled(200_000, 50_000), value_bytes: 1024 };
     let base = free_base_port()?;
-    let mut cluster = context.cluster_at(base, &[], &[])?;
+    let mut cluster = context.cluster_at(base, &["--groups", "3"], &[])?;
     fill(&cluster.resp_addresses(), data)?;
     for node in 0..2 {
         cluster.kill_all();

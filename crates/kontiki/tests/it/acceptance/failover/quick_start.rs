@@ -1,5 +1,4 @@
-//! Quick start: `cargo run -- up --groups auto`, a key read from all three nodes, Ctrl-C,
-//! and a restart.
+//! Quick start: `cargo run -- up`, a key read from all three nodes, Ctrl-C, and a restart.
 
 use anyhow::{Result, ensure};
 use kontiki_testkit::http;
@@ -9,8 +8,6 @@ use crate::acceptance::free_base_port;
 use crate::acceptance::{Context, Measurements, require_programs};
 use crate::support::{Cluster, TIMEOUT};
 use kontiki_testkit::program::Program;
-
-const GROUPS: [&str; 2] = ["--groups", "auto"];
 
 #[test]
 #[ignore = "slow"]
@@ -23,7 +20,7 @@ fn run(context: &Context) -> Result<Measurements> {
     let base = free_base_port()?;
     let started = Instant::now();
     let cluster = match context.small {
-        true => context.cluster_at(base, &GROUPS, &[])?,
+        true => context.cluster_at(base, &[], &[])?,
         false => cargo_run_up(context, base)?,
     };
     let ready = started.elapsed();
@@ -39,7 +36,7 @@ fn run(context: &Context) -> Result<Measurements> {
     cluster.stop()?;
 
     let restart = Instant::now();
-    let cluster = context.cluster_at(base, &GROUPS, &[])?;
+    let cluster = context.cluster_at(base, &[], &[])?;
     let ready_again = restart.elapsed();
     expect_everywhere(base)?;
     cluster.stop()?;
@@ -57,7 +54,6 @@ fn cargo_run_up(context: &Context, base: u16) -> Result<Cluster> {
     let up = Program::new("cargo")
         .args(["run", "--release", "--quiet", "--locked", "--"])
         .args(context.up_arguments(base))
-        .args(GROUPS)
         .current_dir(&context.root)
         .spawn_logged(&log)?;
     Ok(Cluster::launch(up, &context.scratch)?)

@@ -112,7 +112,7 @@ pub(super) fn permanent_majority(context: &Context) -> Result<Value> {
     );
     let data = context.scratch.join("data");
     Program::new(&context.binary)
-        .args(["restore"])
+        .args(["restore", "--groups", "3"])
         .args([&backup])
         .args(["--dir"])
         .args([&data])
