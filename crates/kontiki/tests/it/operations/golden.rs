@@ -2,10 +2,10 @@
 //! losing data.
 //!
 //! `tests/golden/version-1` (commit ea28346), `version-2` (3559ac7), `version-3` (97f334e2),
-//! `version-4` (611dd214) and `version-5` (be10e32a) are data directories of single-node clusters. Each
-//! was killed after slot migrations, with some writes in tables and some only in the log. All but the
-//! first have a `.backup` of the same data. `KONTIKI_REWRITE=1` regenerates them with the binaries
-//! from `cargo xtask released`.
+//! `version-4` (611dd214), `version-5` (be10e32a) and `version-6` (650845d6) are data directories of
+//! single-node clusters. Each was killed after slot migrations, with some writes in tables and some only
+//! in the log. All but the first have a `.backup` of the same data. `KONTIKI_REWRITE=1` regenerates them
+//! with the binaries from `cargo xtask released`.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -319,6 +319,48 @@ const VERSION_5: Golden = Golden {
     },
 };
 
+/// Adds a write that spans entries, a string beyond 8 MiB and a slot's name index to the data of version 5.
+const VERSION_6: Golden = Golden {
+    name: "version-6",
+    release: Release::Sixth,
+    write: |client, is_restarted| {
+        (VERSION_5.write)(client, is_restarted);
+        let round = if is_restarted { "2" } else { "1" };
+        client.text(&["SELECT", "10"]);
+        // After the restart, this exceeds `entry-bytes-max`.
+        client.text(&["SET", &format!("spanning:{round}"), &round.repeat(150_000)]);
+        if is_restarted {
+            // A table would hold all of its bytes, so it stays in the log.
+            assert_eq!(client.text(&["SETRANGE", "grown", "9000000", "x"]), "9000001");
+            client.text(&["DEL", "grown"]);
+        }
+        for database in ["11", "12"] {
+            client.text(&["SELECT", database]);
+            client.text(&["MSET", &format!("{{slot}}a{round}"), "a", "{slot}b", round]);
+        }
+        for write in ["SELECT 11", "FLUSHDB", "SET {slot}kept 1", "SELECT 0"] {
+            line(client, write);
+        }
+    },
+    check: |client| {
+        (VERSION_5.check)(client);
+        for (read, expected) in [
+            ("SELECT 10", "OK"),
+            ("DBSIZE", "2"),
+            ("GETRANGE spanning:1 149998 -1", "11"),
+            ("GETRANGE spanning:2 149998 -1", "22"),
+            ("SELECT 11", "OK"),
+            ("KEYS *", "{slot}kept"),
+            ("SELECT 12", "OK"),
+            ("DBSIZE", "3"),
+            ("MGET {slot}a1 {slot}a2 {slot}b", "a\na\n2"),
+            ("SELECT 0", "OK"),
+        ] {
+            assert_eq!(line(client, read), expected, "{read}");
+        }
+    },
+};
+
 const LIBRARY: &str = "#!lua name=golden\n\
     redis.register_function('read', function(keys) return redis.call('GET', keys[1]) end)";
 
@@ -453,4 +495,9 @@ fn opens_version_4_directory_and_backup() {
 #[test]
 fn opens_version_5_directory_and_backup() {
     check_directory_and_backup(&VERSION_5);
+}
+
+#[test]
+fn opens_version_6_directory_and_backup() {
+    check_directory_and_backup(&VERSION_6);
 }
