@@ -122,9 +122,10 @@ impl fmt::Display for Corruption {
         }
         write!(
             f,
-            "\nhint: this node may have lost votes or acknowledged writes and cannot start. Empty \
-             its directory, start it with --join HOST:PORT, and run `kontiki cluster readmit \
-             --node N`"
+            "\nhint: this node may have lost votes or acknowledged writes and cannot start. If \
+             other nodes have its data, empty its directory, start it with --join HOST:PORT, and \
+             run `kontiki cluster readmit --node N`. Otherwise keep the directory, and restore \
+             a backup"
         )
     }
 }

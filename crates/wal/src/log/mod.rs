@@ -20,13 +20,15 @@
 //! - Only the process that created a segment appends to it.
 //! - A file is renamed to `segment-` only after its header is durable, so a bad header always means
 //!   corruption and never a torn write.
+//! - No frame of a segment is acknowledged before its predecessor records that it exists.
 //! - Active segments have consecutive numbers. The oldest is released first, and only once it has
 //!   no live records and their replacements are below the on-disk watermark.
 //! - A record that is copied forward to free its segment is flagged as such. At replay it only
 //!   fills gaps, and never truncates the log or overrides another record.
 //!
 //! # Known limitation
-//! If the last synced frame is corrupted before any later frame reaches the disk, it is
+//! The sync mark that attests to a frame is written before the frame is acknowledged, but is durable
+//! only after the next sync. If the power fails in between *and* that frame is corrupted, it is
 //! indistinguishable from a torn write. A seal ([`Log::seal`]), written when the log is idle,
 //! closes that window.
 
@@ -535,14 +537,6 @@ impl<D: Disk> Log<D> {
             return Err(LogError::Failed);
         }
         if self.synced < self.sequence {
-            let mark = SyncMark { generation: self.current.generation, durable: self.synced };
-            let mark_offset = SyncMark::offset(self.sequence) as u64;
-            match self.current.file.write_at(&mark.encode(), mark_offset) {
-                // The mark is optional: it only duplicates the frame's watermark, in case the frame
-                // is corrupted.
-                Err(error) if is_full(&error) => {}
-                marked => self.check(marked, "write")?,
-            }
             let start = Instant::now();
             let mut synced = self.current.file.sync_data();
             if injected(InjectedBug::SyncErrorIgnored) {
@@ -553,8 +547,20 @@ impl<D: Disk> Log<D> {
             // This sync made the previous watermark durable.
             self.durable_watermark = self.synced;
             self.synced = self.sequence;
+            self.write_sync_mark()?;
         }
         Ok(())
+    }
+
+    /// Records the watermark before anything is acknowledged. The mark outlives the process in the
+    /// page cache, and the next sync makes it durable.
+    fn write_sync_mark(&mut self) -> Result<(), LogError> {
+        let mark = SyncMark { generation: self.current.generation, durable: self.synced };
+        match self.current.file.write_at(&mark.encode(), SyncMark::offset(self.synced) as u64) {
+            // The frames are durable, so this must not be reported as a write without effect.
+            Err(error) if is_full(&error) => Ok(()),
+            marked => self.check(marked, "write"),
+        }
     }
 
     fn next_segment(&mut self, frame: u64) -> Result<(), LogError> {
@@ -589,12 +595,15 @@ impl<D: Disk> Log<D> {
         };
         let last = std::mem::replace(&mut self.current, next);
         self.durable_watermark = self.synced;
-        let CurrentSegment { number, generation, capacity, end, index, .. } = last;
+        let CurrentSegment { file, path, number, generation, capacity, end, index } = last;
         if let Some(index) = index.finish(number, generation) {
             self.write_index(number, &index);
         }
         self.closed.push_back(ClosedSegment { number, generation, capacity, end });
-        Ok(())
+        segment::mark_successor(&file, generation).map_err(|source| {
+            self.failed = true;
+            LogError::Io { action: "write", path, source }
+        })
     }
 
     fn no_space(&mut self, needed: u64) -> LogError {

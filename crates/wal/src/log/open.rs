@@ -39,7 +39,7 @@ impl<D: Disk> Log<D> {
     /// Equivalent to [`Log::open_after`] without any applied positions.
     ///
     /// # Errors
-    /// See [`OpenError`]. The log on disk is unchanged on error.
+    /// See [`OpenError`]. The log's content is unchanged on error.
     pub fn open(
         disk: D,
         directory: &Path,
@@ -57,7 +57,7 @@ impl<D: Disk> Log<D> {
     /// engine.
     ///
     /// # Errors
-    /// See [`OpenError`]. The log on disk is unchanged on error.
+    /// See [`OpenError`]. The log's content is unchanged on error.
     pub fn open_after(
         disk: D,
         directory: &Path,
@@ -114,7 +114,14 @@ impl<D: Disk> Log<D> {
         let mut missing = Vec::new();
         let mut closed = std::collections::VecDeque::new();
         for segment in segments {
-            let scan::Segment { header, end, index } = segment;
+            let scan::Segment { header, end, index, has_successor } = segment;
+            // Besides the last segment, a crash or an earlier release may have left others unmarked.
+            if !has_successor {
+                let path = directory.join(segment::name(header.number));
+                disk.open(&path)
+                    .and_then(|file| segment::mark_successor(&file, header.generation))
+                    .map_err(open_error("write", &path))?;
+            }
             missing.extend(index.map(|index| (header.number, index)));
             let (number, generation, capacity) =
                 (header.number, header.generation, header.capacity);

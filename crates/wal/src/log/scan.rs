@@ -49,6 +49,8 @@ pub(super) struct Segment {
     pub end: u64,
     /// A rebuilt index to be written, if the segment had to be scanned.
     pub index: Option<Vec<u8>>,
+    /// Whether it has its successor mark.
+    pub has_successor: bool,
 }
 
 /// A frame that is not yet known to be durable.
@@ -100,7 +102,8 @@ pub(super) fn scan<D: Disk>(
     incarnation: u64,
     indexes: Indexes,
 ) -> Result<Scan, OpenError> {
-    let headers = read_headers(disk, directory, incarnation)?;
+    let (headers, successors): (Vec<Header>, Vec<bool>) =
+        read_headers(disk, directory, incarnation)?.into_iter().unzip();
     let first = headers.first().map_or((0, 0), |first| (first.follows, first.follows_crc));
     let marks = headers.iter().map(|header| header.durable.max(header.follows));
     let mut scanner = Scanner {
@@ -129,7 +132,8 @@ pub(super) fn scan<D: Disk>(
     let mut segments = Vec::with_capacity(headers.len());
     let next = headers.iter().skip(1).map(|next| Some((next.follows, next.follows_crc)));
     let ends: Vec<_> = next.chain([None]).collect();
-    for ((header, limit), ends_with) in headers.into_iter().zip(limits).zip(ends) {
+    let headers = headers.into_iter().zip(successors);
+    for (((header, has_successor), limit), ends_with) in headers.zip(limits).zip(ends) {
         let path = directory.join(segment::name(header.number));
         let file = disk.open(&path).map_err(io("open", &path))?;
         if indexes == Indexes::Used
@@ -139,13 +143,13 @@ pub(super) fn scan<D: Disk>(
             && index.covered.last.0 <= limit
             && scanner.replay_index(&header, &index)?
         {
-            segments.push(Segment { header, end: index.covered.end, index: None });
+            segments.push(Segment { header, end: index.covered.end, index: None, has_successor });
             continue;
         }
         let bytes = read_file(&file, SEGMENT_MAX).map_err(io("read", &path))?;
         scanner.bytes_read += bytes.len() as u64;
         let end = scanner.scan_segment(&header, &bytes, limit)?;
-        segments.push(Segment { header, end, index: None });
+        segments.push(Segment { header, end, index: None, has_successor });
     }
     scanner.finish(segments)
 }
@@ -335,24 +339,29 @@ impl Scanner<'_> {
     }
 }
 
-/// Reads all segment headers in order, and checks that they are intact, consecutive and from this
-/// data directory.
+/// Reads all segment headers in order, each with whether it has a successor mark. Checks that they
+/// are intact, complete and from this data directory.
 fn read_headers<D: Disk>(
     disk: &D,
     directory: &Path,
     incarnation: u64,
-) -> Result<Vec<Header>, OpenError> {
+) -> Result<Vec<(Header, bool)>, OpenError> {
     let names = disk.list(directory).map_err(io("list", directory))?;
-    let mut headers: Vec<Header> = Vec::new();
+    let missing_after = |previous: &Header| {
+        corrupt_header(
+            &directory.join(segment::name(previous.number + 1)),
+            "the segment is missing",
+        )
+    };
+    let mut headers: Vec<(Header, bool)> = Vec::new();
     for number in names.iter().filter_map(|name| segment::number(name)) {
         let path = directory.join(segment::name(number));
-        if let Some(previous) = headers.last()
+        if let Some((previous, _)) = headers.last()
             && number != previous.number + 1
         {
-            let missing = directory.join(segment::name(previous.number + 1));
-            return Err(corrupt_header(&missing, "the segment is missing"));
+            return Err(missing_after(previous));
         }
-        let header = read_header(disk, &path)?;
+        let (header, has_successor) = read_header(disk, &path)?;
         if header.incarnation != incarnation {
             let found = header.incarnation;
             return Err(OpenError::Foreign { path, found, expected: incarnation });
@@ -360,27 +369,31 @@ fn read_headers<D: Disk>(
         if header.number != number {
             return Err(corrupt_header(&path, "the segment number does not match the file name"));
         }
-        headers.push(header);
+        headers.push((header, has_successor));
     }
-    Ok(headers)
+    match headers.last() {
+        Some((newest, true)) => Err(missing_after(newest)),
+        _ => Ok(headers),
+    }
 }
 
-fn read_header<D: Disk>(disk: &D, path: &Path) -> Result<Header, OpenError> {
+fn read_header<D: Disk>(disk: &D, path: &Path) -> Result<(Header, bool), OpenError> {
     let file = disk.open(path).map_err(io("open", path))?;
-    let mut page = vec![0; segment::PAGE];
+    let mut pages = vec![0; segment::START];
     // A file gets this name only after its header is durable, so a short file is not a torn write.
-    match file.read_exact_at(&mut page, segment::HEADER as u64) {
+    match file.read_exact_at(&mut pages, 0) {
         Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
             return Err(corrupt_header(path, "the segment header is truncated"));
         }
         result => result.map_err(io("read", path))?,
     }
-    Header::decode(&page).map_err(|bad| match bad {
+    let header = Header::decode(&pages[segment::HEADER..]).map_err(|bad| match bad {
         BadHeader::Damaged => corrupt_header(path, "the header of the segment is damaged"),
         BadHeader::Version(found) => {
             OpenError::Version { path: path.to_path_buf(), found, supported: segment::LOG_VERSION }
         }
-    })
+    })?;
+    Ok((header, segment::has_successor(&pages, header.generation)))
 }
 
 fn corrupt_header(file: &Path, detail: &str) -> OpenError {

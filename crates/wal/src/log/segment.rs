@@ -1,11 +1,14 @@
 //! Segment headers, sync marks and file names. See `docs/internals/formats.md` for the layout.
 //!
-//! The first page holds two *sync marks*, which are written alternately and record the watermark at
-//! the start of each sync. The second page holds the header, and the frames follow. With this
-//! order, a single corrupt range either hits the header, which is always detected, or leaves the
-//! marks or the frames intact.
+//! The first page holds two *sync marks*, which are written alternately and record the watermark
+//! after each sync, and the *successor mark*, which records that a later segment exists. The second
+//! page holds the header, and the frames follow. With this order, a single corrupt range either
+//! hits the header, which is always detected, or leaves the marks or the frames intact.
+
+use std::io;
 
 use super::frame::{u32_at, u64_at};
+use crate::disk::{File, is_full};
 
 /// The size of the sync mark page and of the header page.
 pub(super) const PAGE: usize = 4096;
@@ -134,6 +137,33 @@ impl SyncMark {
         });
         marks.max()
     }
+}
+
+/// The offset of the successor mark, in a sector of its own.
+const SUCCESSOR_MARK: usize = PAGE / 4;
+
+fn successor_mark(generation: u64) -> [u8; 16] {
+    let mut bytes = [0; 16];
+    bytes[4..8].copy_from_slice(b"KNXT");
+    bytes[8..].copy_from_slice(&generation.to_le_bytes());
+    let crc = crc32c::crc32c(&bytes[4..]);
+    bytes[..4].copy_from_slice(&crc.to_le_bytes());
+    bytes
+}
+
+/// Durably records in a segment that its successor exists. Nothing else would show that the newest
+/// segments are lost, since the older ones form a complete log.
+pub(super) fn mark_successor(file: &impl File, generation: u64) -> io::Result<()> {
+    match file.write_at(&successor_mark(generation), SUCCESSOR_MARK as u64) {
+        // A full copy-on-write file system must not stop the log. The next startup adds the mark.
+        Err(error) if is_full(&error) => Ok(()),
+        written => written.and_then(|()| file.sync_data()),
+    }
+}
+
+/// Returns whether a segment's first page has the successor mark of `generation`.
+pub(super) fn has_successor(page: &[u8], generation: u64) -> bool {
+    page[SUCCESSOR_MARK..].starts_with(&successor_mark(generation))
 }
 
 /// Returns a segment's file name.

@@ -190,8 +190,8 @@ impl Swarm {
                 injected = self.cluster.damage_state(target, GROUP);
             }
             FaultKind::FlipInLog | FaultKind::FlipInHardState | FaultKind::FlipInSnapshot => {
-                // Corruption of the last, unsealed batch is indistinguishable from a torn write.
-                // That is a documented limit of the log, so avoid it.
+                // After a power loss, corruption of the last, unsealed batch is indistinguishable
+                // from a torn write. That is a documented limit of the log, so avoid it.
                 if !self.cluster.is_running(target) || self.cluster.is_writing(target) {
                     return self.postpone(index);
                 }

@@ -214,7 +214,8 @@ fn uses_short_segments_when_space_is_low() {
 fn verify_is_read_only() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 14)).unwrap();
-    log.update(&[(ONE, append(1..=3, 1)), (TWO, append(1..=1, 1))]).unwrap();
+    log.update(&[(ONE, append(1..=3, 1))]).unwrap();
+    log.write(&[(TWO, append(1..=1, 1))]).unwrap();
     drop(log);
     let files = disk.files();
     let report = verify_log(&disk, directory(), Incarnation(7)).unwrap();

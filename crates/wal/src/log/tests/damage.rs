@@ -17,11 +17,22 @@ struct Fixture {
     files: Vec<PathBuf>,
     expected: Groups,
     /// The state before the last batch, and that batch's location. Losing it is the log's known
-    /// limitation. `None` if the log is sealed.
+    /// limitation. `None` if the log is sealed, or the power did not fail.
     exempt: Option<(Groups, PathBuf, Range<usize>)>,
 }
 
-fn build_fixture(sealed: bool) -> Fixture {
+/// The way in which the log's process ends.
+#[derive(Clone, Copy, PartialEq)]
+enum End {
+    /// A power loss after the seal.
+    Sealed,
+    /// A kill right after the last acknowledgement.
+    Kill,
+    /// A power loss right after the last acknowledgement.
+    PowerLoss,
+}
+
+fn build_fixture(end: End) -> Fixture {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     let filler = "v".repeat(120);
@@ -48,15 +59,16 @@ fn build_fixture(sealed: bool) -> Fixture {
         let start = if log.current.number == segment { start } else { segment::START };
         last = (log.current.path.clone(), start..log.current.end as usize);
     }
-    if sealed {
+    if end == End::Sealed {
         log.seal().unwrap();
     }
     assert!(log.current.number >= 4, "only {} segments", log.current.number);
     assert!(last.1.start > segment::START, "the last frame should have others before it");
     let files = disk.files().into_iter().map(|file| file.0);
     let files = files.filter(|path| path.to_string_lossy().contains("segment-")).collect();
-    let exempt = (!sealed).then_some((before, last.0, last.1));
-    Fixture { disk: disk.crash(Crash::LoseAll), files, expected, exempt }
+    let exempt = (end == End::PowerLoss).then_some((before, last.0, last.1));
+    let crash = if end == End::Kill { Crash::KeepAll } else { Crash::LoseAll };
+    Fixture { disk: disk.crash(crash), files, expected, exempt }
 }
 
 /// Returns what recovery would find, without creating a new segment.
@@ -147,8 +159,8 @@ fn stride() -> usize {
     scaled(1, 7)
 }
 
-fn check_every_offset(sealed: bool) -> Tally {
-    let fixture = build_fixture(sealed);
+fn check_every_offset(end: End) -> Tally {
+    let fixture = build_fixture(end);
     assert_eq!(dry_run_recovery(&fixture.disk).unwrap(), fixture.expected);
     let next = AtomicUsize::new(0);
     const PARTS: usize = 4;
@@ -175,15 +187,22 @@ fn check_every_offset(sealed: bool) -> Tally {
 
 #[test]
 fn sealed_log_never_loses_data_silently() {
-    let tally = check_every_offset(true);
+    let tally = check_every_offset(End::Sealed);
     assert!(tally.refused > 20_000 / stride(), "refused {}", tally.refused);
     assert!(tally.complete > 1_000 / stride(), "complete {}", tally.complete);
     assert_eq!(tally.exempt, 0);
 }
 
 #[test]
-fn unsealed_log_loses_at_most_last_batch() {
-    let tally = check_every_offset(false);
+fn killed_log_never_loses_data_silently() {
+    let tally = check_every_offset(End::Kill);
+    assert!(tally.refused > 20_000 / stride(), "refused {}", tally.refused);
+    assert_eq!(tally.exempt, 0);
+}
+
+#[test]
+fn power_loss_before_the_seal_loses_at_most_last_batch() {
+    let tally = check_every_offset(End::PowerLoss);
     assert!(tally.refused > 20_000 / stride(), "refused {}", tally.refused);
     assert!(
         tally.exempt > 500 / stride(),
@@ -194,7 +213,7 @@ fn unsealed_log_loses_at_most_last_batch() {
 
 #[test]
 fn corruption_error_names_location_and_entries() {
-    let fixture = build_fixture(true);
+    let fixture = build_fixture(End::Sealed);
     let file = &fixture.files[1];
     let at = segment::START + 40;
     assert!(fixture.disk.rot(file, at as u64, |bytes| bytes[0] ^= 1));
@@ -211,7 +230,7 @@ fn corruption_error_names_location_and_entries() {
 #[test]
 fn rejects_missing_segment() {
     for missing in 0..3 {
-        let fixture = build_fixture(true);
+        let fixture = build_fixture(End::Sealed);
         fixture.disk.remove(&fixture.files[missing]).unwrap();
         let Err(OpenError::Corrupt(corruption)) = open(&fixture.disk, config(SEGMENT)) else {
             panic!("missing segment {missing} was not detected");
@@ -220,9 +239,44 @@ fn rejects_missing_segment() {
     }
 }
 
+/// Removes each number of newest segments but all, and checks that recovery names the first.
+fn check_rejects_lost_newest_segments(disk: &SimDisk) {
+    let files = disk.files().into_iter().map(|file| file.0);
+    let files: Vec<_> = files.filter(|path| path.to_string_lossy().contains("segment-")).collect();
+    for kept in 1..files.len() {
+        let disk = disk.fork();
+        files[kept..].iter().for_each(|file| disk.remove(file).unwrap());
+        let Err(OpenError::Corrupt(corruption)) = dry_run_recovery(&disk) else {
+            panic!("the loss of all but {kept} segments was not detected");
+        };
+        assert_eq!(corruption.file, files[kept]);
+    }
+}
+
+#[test]
+fn rejects_lost_newest_segments() {
+    let mut disk = build_fixture(End::PowerLoss).disk;
+    for boot in 2..5 {
+        check_rejects_lost_newest_segments(&disk);
+        open(&disk, config_for_boot(SEGMENT, boot)).unwrap();
+        disk = disk.crash(Crash::LoseAll);
+    }
+}
+
+#[test]
+fn startup_adds_missing_successor_marks() {
+    let fixture = build_fixture(End::Sealed);
+    for file in &fixture.files {
+        assert!(fixture.disk.rot(file, PAGE / 4, |bytes| bytes[..16].fill(0)));
+    }
+    let (_, recovered) = open(&fixture.disk, config_for_boot(SEGMENT, 2)).unwrap();
+    assert_eq!(recovered, fixture.expected);
+    check_rejects_lost_newest_segments(&fixture.disk.crash(Crash::LoseAll));
+}
+
 #[test]
 fn failed_open_changes_nothing() {
-    let fixture = build_fixture(true);
+    let fixture = build_fixture(End::Sealed);
     fixture.disk.rot(&fixture.files[0], segment::START as u64 + 9, |bytes| bytes[0] ^= 1);
     let files = fixture.disk.files();
     assert!(open(&fixture.disk, config(SEGMENT)).is_err());
