@@ -35,17 +35,16 @@ pub(crate) fn was_always_auto(
     Ok(directory.note(AUTO_NOTE).is_some())
 }
 
-/// Passes the free disk space and reloaded settings to the planner.
+/// Passes the free disk space and reloaded settings to the planner, and publishes the former.
 pub(crate) async fn feed_capacity(
     node: Arc<ControlPlane>,
     mut settings: watch::Receiver<AutomationSettings>,
 ) {
     loop {
         let dir = node.local.settings.dir.clone();
-        if let Ok(Ok(disk)) = tokio::task::spawn_blocking(move || rustix::fs::statvfs(dir)).await {
-            node.local
-                .events
-                .send(Input::FreeDiskBytes(disk.f_bavail.saturating_mul(disk.f_frsize)));
+        if let Ok(Ok(space)) = tokio::task::spawn_blocking(move || RealDisk.space(&dir)).await {
+            node.local.published.set_disk_space(space);
+            node.local.events.send(Input::FreeDiskBytes(space.map_or(u64::MAX, |it| it.free)));
         }
         tokio::select! {
             Ok(()) = settings.changed() => {

@@ -147,8 +147,7 @@ async fn resources(node: &Shared) -> Option<Value> {
             Some(json!({ "group": group, "node": node, "sent_bytes": offset, "bytes": bytes }))
         })
     });
-    let disk = rustix::fs::statvfs(&node.local.settings.dir).ok();
-    let disk = disk.map(|it| [it.f_bavail, it.f_blocks].map(|n| n.saturating_mul(it.f_frsize)));
+    let disk = node.local.published.disk_space();
     let usage = node.engine.usage();
     Some(json!({
         "data_bytes": usage.disk + usage.overlay,
@@ -156,8 +155,8 @@ async fn resources(node: &Shared) -> Option<Value> {
         "uptime_seconds": clock::now().since(node.started).as_secs(),
         "memory_bytes": resident_bytes(),
         "memory_limit_bytes": node.budgets.memory,
-        "disk_free_bytes": disk.map(|[free, _]| free),
-        "disk_size_bytes": disk.map(|[_, size]| size),
+        "disk_free_bytes": disk.map(|it| it.free),
+        "disk_size_bytes": disk.map(|it| it.total),
         "certificate_renewal": node.local.metrics.certificate_renewal().map(|seconds| 1000 * seconds),
         "certificate_expiry": node.local.metrics.certificate_expiry().map(|seconds| 1000 * seconds),
         "snapshots": snapshots.collect::<Vec<_>>(),

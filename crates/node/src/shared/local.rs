@@ -13,6 +13,7 @@ use kontiki_replica::membership::AutoGroups;
 use kontiki_replica::{
     Answer, Ask, Caller, Coordination, Failure, RedisMode, RequestLimit, RoutingTable, Target,
 };
+use kontiki_storage::disk::DiskSpace;
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, SplitMix64};
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -74,6 +75,8 @@ pub(crate) struct PublishedState {
     pub(crate) serving: AtomicU32,
     /// The live keys of each local replica.
     keys: Mutex<BTreeMap<GroupId, KeyCounts>>,
+    /// The number of keys that each local replica has evicted, whether or not it was the leader.
+    evictions: Mutex<BTreeMap<GroupId, u64>>,
     /// The live keys of the other groups, as reported by their leaders.
     remote_keys: Mutex<Option<KeyCounts>>,
     /// Whether the log's disk is full or nearly full.
@@ -83,6 +86,7 @@ pub(crate) struct PublishedState {
     /// The policy for cross-group writes, as an index into [`COORDINATIONS`].
     coordination: AtomicUsize,
     auto_groups: Mutex<Option<AutoGroups>>,
+    disk_space: Mutex<Option<DiskSpace>>,
 }
 
 const COORDINATIONS: [Coordination; 3] =
@@ -95,6 +99,16 @@ impl PublishedState {
 
     pub(crate) fn set_auto_groups(&self, groups: Option<AutoGroups>) {
         *self.auto_groups.lock().unwrap_or_else(PoisonError::into_inner) = groups;
+    }
+
+    /// Returns the last measurement of the data directory's file system. Measuring it may block, and
+    /// the event loop shares its thread with the callers.
+    pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
+        *self.disk_space.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_disk_space(&self, space: Option<DiskSpace>) {
+        *self.disk_space.lock().unwrap_or_else(PoisonError::into_inner) = space;
     }
 
     pub(crate) fn coordination(&self) -> Coordination {
@@ -232,6 +246,11 @@ impl LocalNode {
         self.published.keys.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Returns the number of keys that the local replicas of each group have evicted.
+    pub(crate) fn evictions(&self) -> BTreeMap<GroupId, u64> {
+        self.published.evictions.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     pub(crate) fn set_remote_keys(&self, keys: Option<KeyCounts>) {
         *self.published.remote_keys.lock().unwrap_or_else(PoisonError::into_inner) = keys;
     }
@@ -274,6 +293,10 @@ impl LocalNode {
     ) {
         if removed == (0, 0) && before == lookups {
             return;
+        }
+        if let (_, evicted @ 1..) = removed {
+            let mut all = self.published.evictions.lock().unwrap_or_else(PoisonError::into_inner);
+            *all.entry(group).or_default() += evicted;
         }
         let routing = self.routing_table();
         let leads = routing.leader(group) == Some(self.id);

@@ -18,7 +18,7 @@ use std::path::Path;
 pub use injection::DiskState;
 pub use read_only::{ReadOnlyDisk, ReadOnlyFile};
 pub use real::write_out;
-pub use real::{RealDisk, RealFile, RealLock};
+pub use real::{DiskSpace, RealDisk, RealFile, RealLock};
 pub use sim::{Crash, Fault, SimDisk, SimFile, SimLock};
 
 /// Returns whether an error means that the disk is full, or that a user or project quota is
@@ -87,7 +87,8 @@ pub trait Disk: Clone + Send + Sync + 'static {
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
     /// Makes the directory entries of `path` durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Returns the bytes available to an unprivileged process on the file system of `path`.
+    /// Returns the bytes available to an unprivileged process on the file system of `path`, or
+    /// `u64::MAX` if unknown.
     fn free_space(&self, path: &Path) -> io::Result<u64>;
     /// Returns the total size of the file system of `path`, or `u64::MAX` if unknown.
     fn total_space(&self, _path: &Path) -> io::Result<u64> {

@@ -24,6 +24,15 @@ pub struct RealFile(fs::File);
 #[derive(Debug)]
 pub struct RealLock(#[expect(dead_code, reason = "held for its lock")] fs::File);
 
+/// The size of a file system, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The space available to an unprivileged process.
+    pub free: u64,
+    /// The total size.
+    pub total: u64,
+}
+
 /// The chunk size for writing zeros: large enough for throughput, small enough for memory.
 const ZERO_CHUNK_BYTES: usize = 1 << 20;
 /// The unit of `st_blocks`.
@@ -32,6 +41,18 @@ const BLOCK: u64 = 512;
 const PREALLOCATION_PAUSE: std::time::Duration = std::time::Duration::from_millis(2);
 
 impl RealDisk {
+    /// Returns the size of the file system of `path`, or `None` if it reports no blocks, as ramfs
+    /// and many FUSE file systems do. The call may block for as long as the disk does.
+    ///
+    /// # Errors
+    /// Returns I/O errors.
+    pub fn space(self, path: &Path) -> io::Result<Option<DiskSpace>> {
+        let status = statvfs(path)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(status.f_frsize);
+        let (free, total) = (bytes(status.f_bavail), bytes(status.f_blocks));
+        Ok((total > 0).then_some(DiskSpace { free, total }))
+    }
+
     /// Revokes world access to a directory that an earlier release created with the default mode.
     /// Group access is kept, since an operator may rely on it.
     ///
@@ -101,13 +122,11 @@ impl Disk for RealDisk {
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
-        let status = statvfs(path)?;
-        Ok(limit_free_space(status.f_bavail.saturating_mul(status.f_frsize)))
+        Ok(limit_free_space(self.space(path)?.map_or(u64::MAX, |space| space.free)))
     }
 
     fn total_space(&self, path: &Path) -> io::Result<u64> {
-        let status = statvfs(path)?;
-        Ok(status.f_blocks.saturating_mul(status.f_frsize))
+        Ok(self.space(path)?.map_or(u64::MAX, |space| space.total))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<RealLock>> {
