@@ -33,11 +33,13 @@ pub(crate) fn render(node: &Shared) -> String {
     page.sample("memory_budget_bytes", &[("part", "snapshots")], budgets.snapshots);
     page.metric("state_disk_bytes", "gauge", "Size of the state engine's LSM tables");
     page.sample("state_disk_bytes", &[], usage.disk);
-    if let Ok(disk) = rustix::fs::statvfs(&node.local.settings.dir) {
+    let help = "Most unmerged sorted runs in any group's LSM tree";
+    page.gauge("state_runs", help, usage.runs);
+    if let Some(disk) = node.local.published.disk_space() {
         let help = "Space that the node can still use on the data directory's file system";
-        page.gauge("disk_free_bytes", help, disk.f_bavail.saturating_mul(disk.f_frsize));
+        page.gauge("disk_free_bytes", help, disk.free);
         let help = "Size of the data directory's file system";
-        page.gauge("disk_size_bytes", help, disk.f_blocks.saturating_mul(disk.f_frsize));
+        page.gauge("disk_size_bytes", help, disk.total);
     }
     let counters = [
         (

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use kontiki_apply::{Event, StageError};
 use kontiki_storage::disk::RealDisk;
-use kontiki_storage::engine::{Compacted, Effort, EngineMeter, Persist};
+use kontiki_storage::engine::{Compacted, Effort, EngineError, EngineMeter, Persist};
 use kontiki_storage::reserve::Reserve;
 use kontiki_types::GroupId;
 use tracing::{error, warn};
@@ -142,8 +142,7 @@ fn persist_loop<P: Persist>(
                 // would prove nothing.
                 Err(error) => {
                     error!(%group, %error, "state flush failed");
-                    events.send(Input::PersistFailed(format!("the state engine: {error}")));
-                    return;
+                    return events.send(failure(group, &error));
                 }
             }
             compaction.send((group, persister));
@@ -233,12 +232,16 @@ fn compact_loop<P: Persist>(
             }
             Err(error) => {
                 error!(%group, %error, "compaction failed");
-                events.send(match error.is_damage() {
-                    true => Input::StageFailed(StageError::damage(group, error.to_string())),
-                    false => Input::PersistFailed(format!("the state engine: {error}")),
-                });
-                return;
+                return events.send(failure(group, &error));
             }
         }
+    }
+}
+
+/// Returns the input that stops the node. After corruption, it restarts and rebuilds the state.
+fn failure(group: GroupId, error: &EngineError) -> Input {
+    match error.is_damage() {
+        true => Input::StageFailed(StageError::damage(group, error.to_string())),
+        false => Input::PersistFailed(format!("the state engine: {error}")),
     }
 }

@@ -9,20 +9,20 @@
 //! [`find_problem`] has read it back and confirmed the corruption.
 
 use std::fs;
-use std::io::{self, Cursor, ErrorKind};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kontiki_types::ByteReader;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_wal::disk::{hint, is_full};
-use lsm_tree::{Error, TableId};
+use lsm_tree::Error;
 use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::EngineError;
 use super::layout::{CURRENT, CURRENT_BYTES, TABLES_DIR, manifest_path, table_path};
+use super::manifest::{Manifest, TableEntry};
 use super::table_file::TableFile;
 
 /// How long to retry a read that fails for lack of file descriptors or memory. Clients are blocked
@@ -121,7 +121,7 @@ pub(super) fn with_retries<T>(mut read: impl FnMut() -> Result<T, Error>) -> Res
 }
 
 /// Returns the current manifest's version and verified content, or `None` if the tree is empty.
-pub(super) fn read_manifest(tree: &Path) -> Result<Option<(u64, Vec<u8>)>, Problem> {
+fn read_manifest(tree: &Path) -> Result<Option<(u64, Vec<u8>)>, Problem> {
     let current = tree.join(CURRENT);
     let bytes = match fs::read(&current) {
         Err(error) if error.kind() == ErrorKind::NotFound && !has_tables(tree)? => return Ok(None),
@@ -156,49 +156,19 @@ fn has_tables(tree: &Path) -> Result<bool, Problem> {
     }
 }
 
-/// Returns the tables that a manifest references, with their file checksums.
-fn parse_manifest(tree: &Path, version: u64, manifest: &[u8]) -> Result<Vec<TableFile>, Problem> {
-    let parsed = sfa::Reader::from_reader(&mut Cursor::new(manifest)).ok().and_then(|archive| {
-        let section = archive.toc().section(b"tables")?;
-        let start = usize::try_from(section.pos()).ok()?;
-        let end = start.checked_add(usize::try_from(section.len()).ok()?)?;
-        parse_table_section(manifest.get(start..end)?)
-    });
+/// Returns a state's current manifest, or `None` if the tree is empty.
+pub(super) fn load_manifest(tree: &Path) -> Result<Option<Manifest>, Problem> {
+    let Some((version, content)) = read_manifest(tree)? else { return Ok(None) };
     // The checksum matched, so an unparsable manifest is from another release and is not corrupt.
     let unknown = || io::Error::new(ErrorKind::InvalidData, "unsupported manifest version");
-    let tables =
-        parsed.ok_or_else(|| Problem::Unreadable(manifest_path(tree, version), unknown()))?;
-    let file = |(id, checksum)| TableFile { path: table_path(tree, id), checksum };
-    Ok(tables.into_iter().map(file).collect())
-}
-
-/// Parses a manifest's table section: levels of runs of tables. Each table has an id (8), a
-/// checksum kind (1), a checksum (16) and a sequence number (8).
-fn parse_table_section(section: &[u8]) -> Option<Vec<(TableId, u128)>> {
-    let mut reader = ByteReader::new(section);
-    let mut tables = Vec::new();
-    let levels = reader.u8()?;
-    for _ in 0..levels {
-        let runs = reader.u8()?;
-        for _ in 0..runs {
-            for _ in 0..reader.u32_le()? {
-                let id = reader.u64_le()?;
-                let 0 = reader.u8()? else { return None };
-                let checksum = reader.u128_le()?;
-                let _sequence_number = reader.u64_le()?;
-                tables.push((id, checksum));
-            }
-        }
-    }
-    Some(tables)
+    let manifest = Manifest::parse(version, &content);
+    manifest.map(Some).ok_or_else(|| Problem::Unreadable(manifest_path(tree, version), unknown()))
 }
 
 /// Returns the tables that a state's current manifest references.
 pub(super) fn list_tables(tree: &Path) -> Result<Vec<TableFile>, Problem> {
-    match read_manifest(tree)? {
-        Some((version, manifest)) => parse_manifest(tree, version, &manifest),
-        None => Ok(Vec::new()),
-    }
+    let file = |it: &TableEntry| TableFile { path: table_path(tree, it.id), checksum: it.checksum };
+    Ok(load_manifest(tree)?.iter().flat_map(Manifest::tables).map(file).collect())
 }
 
 /// Verifies a table file's checksum.

@@ -36,7 +36,12 @@ pub(super) fn table_path(path: &Path, id: TableId) -> PathBuf {
     path.join(TABLES_DIR).join(id.to_string())
 }
 
+/// Returns the file name of a manifest.
+pub(super) fn manifest_name(version: u64) -> String {
+    format!("v{version}")
+}
+
 /// Returns the path of a manifest of the tree at `tree`.
 pub(super) fn manifest_path(tree: &Path, version: u64) -> PathBuf {
-    tree.join(format!("v{version}"))
+    tree.join(manifest_name(version))
 }

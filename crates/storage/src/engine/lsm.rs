@@ -15,6 +15,7 @@
 //! Its applied position is written last, and makes that tree current. At startup, each group keeps
 //! its highest-numbered tree with an applied position, and the others are removed.
 
+mod flush;
 mod meter;
 mod recovery;
 
@@ -22,7 +23,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use kontiki_types::{CollectBTree, GroupId, LogId};
@@ -37,20 +38,16 @@ use super::budget::Budget;
 use super::cache_pool::CachePool;
 use super::layout::tree_name;
 use super::memtable::deferred_drop;
-use super::memtable::overlay::{EngineCounters, EngineCounts, FlushBatch, Overlay};
+use super::memtable::overlay::{EngineCounters, EngineCounts, Overlay};
 use super::merge::{Merge, Source, source};
-use super::sst::paced_io::with_writeback;
-use super::sst::purge::PURGE_BYTES;
 use super::sst::reader::Reader;
 use super::sst::space_sample::SampledRow;
-use super::sst::tables::{
-    APPLIED_KEY, OPEN_FILES, ROW_PREFIX, Tables, Tree, Trees, encode_applied,
-};
+use super::sst::tables::{OPEN_FILES, ROW_PREFIX, Tables, Tree, Trees};
 use super::table_file::TableFile;
 use super::write_rate;
 use super::{
     Compacted, Effort, Engine, EngineError, GroupStore, Persist, Presence, RestoreOutcome,
-    corruption, io_pause,
+    corruption,
 };
 
 pub use meter::{EngineMeter, EngineUsage};
@@ -59,8 +56,6 @@ pub use recovery::Damage;
 /// Maximum row key length: the tree's limit of 65535 minus the prefix, rounded down. Large enough
 /// for every row of the longest user key.
 const KEY_MAX: usize = 65_500;
-/// How long commits skip flushing after a flush failed on a full disk.
-const DISK_FULL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Memory limits of a [`FjallEngine`].
 #[derive(Clone, Copy, Debug)]
@@ -407,58 +402,23 @@ impl GroupShared {
         self.budget.update_usage(self.charged_bytes.swap(bytes, Ordering::Relaxed), bytes);
     }
 
-    /// Stalls a write: flushes the largest overlay, unless a concurrent flush has already freed
-    /// enough of the budget. Also compacts this tree if it has too many runs.
-    fn stall(&self) -> Result<(), EngineError> {
-        self.make_room();
-        let bytes = |group: &Self| group.charged_bytes.load(Ordering::Relaxed);
-        if let Some(largest) = self.budget.largest(bytes) {
-            let _guard = largest.flush_lock.lock().unwrap_or_else(PoisonError::into_inner);
-            if self.budget.is_exceeded() {
-                largest.persist_locked(false)?;
-                largest.has_stall_flushed.store(true, Ordering::Relaxed);
-            }
-        }
-        let runs = || self.tree.reader().map_or(0, |reader| reader.unmerged_runs);
-        while runs() > write_rate::STOP_RUNS && self.compact(Effort::Needed)? == Compacted::Merged {
-        }
-        Ok(())
+    /// Returns the number of level 0 runs.
+    fn runs(&self) -> usize {
+        self.tree.reader().map_or(0, |reader| reader.unmerged_runs)
     }
 
-    /// Like [`GroupShared::stall`], but tolerates a full disk, which is handled elsewhere. The
-    /// committed data is safe in the log, and a full disk admits few further writes.
-    fn stall_unless_disk_full(&self) -> Result<(), EngineError> {
-        let until = || self.full_until.lock().unwrap_or_else(PoisonError::into_inner);
-        if until().is_some_and(|until| Instant::now() < until) {
-            return Ok(());
-        }
-        let result = self.stall();
-        let is_full = matches!(result, Err(EngineError::Failed { full: true, .. }));
-        *until() = is_full.then(|| Instant::now() + DISK_FULL_BACKOFF);
-        if is_full { Ok(()) } else { result }
-    }
-
-    /// Purges the tables of any group until a flush leaves room for the next purge, if the disk is
-    /// full. A mass deletion could otherwise fill the reserve with tombstones, and free nothing.
-    fn make_room(&self) {
-        let is_short = || {
-            self.tree.trees.is_disk_full.load(Ordering::Relaxed)
-                && self.tree.free_bytes() < PURGE_BYTES + self.budget.used() as u64
-        };
-        if is_short() {
-            for group in self.budget.live_groups() {
-                // A failed purge loses nothing, and the driver's own compactions report the cause.
-                while is_short() && matches!(group.compact(Effort::Space), Ok(Compacted::Reclaimed))
-                {
-                }
-            }
-        }
+    /// Runs the compaction step that is due.
+    fn compact(&self, effort: Effort) -> Result<Compacted, EngineError> {
+        self.compact_with(|tables| self.tree.step(tables, effort))
     }
 
     /// Runs one compaction step, after any that is in progress on another thread.
-    fn compact(&self, effort: Effort) -> Result<Compacted, EngineError> {
+    fn compact_with(
+        &self,
+        step: impl FnOnce(&Tables) -> lsm_tree::Result<Compacted>,
+    ) -> Result<Compacted, EngineError> {
         let _guard = self.compaction_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let outcome = match self.tree.with_writer(|| self.tree.compact(effort)) {
+        let outcome = match self.tree.with_writer(|| self.tree.compact(step)) {
             Err(_) if self.tree.presence.is_gone() => return Ok(Compacted::Nothing),
             outcome => outcome.map_err(|error| self.compaction_error(&error))?,
         };
@@ -516,101 +476,6 @@ impl GroupShared {
                 .fetch_add(tables.take_bytes_written(), Ordering::Relaxed);
         }
     }
-
-    fn persist(&self, force: bool) -> Result<LogId, EngineError> {
-        self.make_room();
-        let _guard = self.flush_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        self.persist_locked(force)
-    }
-
-    fn persist_locked(&self, force: bool) -> Result<LogId, EngineError> {
-        let (batch, persisted) = {
-            let mut overlay = self.overlay();
-            let batch = overlay.prepare_flush();
-            let forced = force.then(|| FlushBatch { layers: Vec::new(), applied: overlay.applied });
-            (batch.or(forced), overlay.persisted)
-        };
-        let Some(batch) = batch else { return Ok(persisted) };
-        match self.write(&batch) {
-            Ok(()) => {}
-            // The state was dropped, so its data is no longer needed.
-            Err(_) if self.tree.presence.is_gone() => return Ok(persisted),
-            Err(FlushError::Tables(error)) => {
-                return Err(engine_error("persist", self.group, &error));
-            }
-            Err(FlushError::Rows(error)) => {
-                let (group, detail) = (self.group, error.to_string());
-                return Err(EngineError::Failed { action: "persist", group, detail, full: false });
-            }
-        }
-        let mut overlay = self.overlay();
-        overlay.finish_flush(&batch);
-        self.charge_budget(&overlay);
-        drop(overlay);
-        // Dropping many rows is slow, so do it outside the lock.
-        let applied = batch.applied;
-        drop(batch);
-        Ok(applied)
-    }
-
-    fn write(&self, batch: &FlushBatch) -> Result<(), FlushError> {
-        let tables = self.tree.ensure_created().map_err(FlushError::Tables)?;
-        let bytes = batch.layers.iter().map(|layer| layer.bytes() as u64).sum();
-        self.tree.with_writer(|| {
-            with_writeback((&tables.tree, &self.tree.path), bytes, || {
-                self.write_rows(batch, tables)
-            })
-        })
-    }
-
-    fn write_rows(&self, batch: &FlushBatch, tables: &Tables) -> Result<(), FlushError> {
-        let mut ingestion = tables.tree.ingestion().map_err(FlushError::Tables)?;
-        if !self.installing.load(Ordering::Acquire) {
-            let value = encode_applied(batch.applied);
-            ingestion.write(APPLIED_KEY, value.as_slice()).map_err(FlushError::Tables)?;
-        }
-        let (mut rows, mut bytes) = (0, 0);
-        let mut key = vec![ROW_PREFIX];
-        for row in batch.rows().map_err(FlushError::Rows)? {
-            let (row_key, value) = row.map_err(FlushError::Rows)?;
-            key.truncate(1);
-            key.extend_from_slice(&row_key);
-            rows += 1;
-            bytes += key.len();
-            if rows % io_pause::ROWS_PER_CHECK as u64 == 0 {
-                // Honour a background I/O pause, unless commits are stalled on this flush.
-                self.tree.trees.pause.wait(|| self.budget.is_exceeded());
-            }
-            match &value {
-                Some(value) => {
-                    let value = value.to_bytes();
-                    bytes += value.len();
-                    ingestion.write(key.as_slice(), &value[..])
-                }
-                None => ingestion.write_tombstone(key.as_slice()),
-            }
-            .map_err(FlushError::Tables)?;
-        }
-        ingestion.finish().map_err(FlushError::Tables)?;
-        // Publish the new tables before the rows are dropped from memory.
-        tables.publish();
-        self.counters.persists.fetch_add(1, Ordering::Relaxed);
-        self.counters.rows_persisted.fetch_add(rows, Ordering::Relaxed);
-        self.counters.bytes_persisted.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.record_bytes_written();
-        Ok(())
-    }
-}
-
-enum FlushError {
-    Tables(lsm_tree::Error),
-    Rows(StoreError),
-}
-
-impl From<lsm_tree::Error> for FlushError {
-    fn from(error: lsm_tree::Error) -> Self {
-        Self::Tables(error)
-    }
 }
 
 impl Drop for GroupShared {
@@ -661,7 +526,7 @@ impl FjallStore {
             && self.shared.budget.exceeds_install_share(group_bytes)
         {
             // Flush early, so that the installation does not stall the writes of live groups.
-            self.shared.persist(false).map_err(StoreError::new)?;
+            self.shared.flush_installation().map_err(StoreError::new)?;
         }
         if self.shared.budget.is_exceeded() {
             let started = Instant::now();

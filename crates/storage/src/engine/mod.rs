@@ -11,6 +11,7 @@ mod corruption;
 mod io_pause;
 mod layout;
 mod lsm;
+mod manifest;
 mod memory;
 pub(crate) mod memtable;
 mod merge;

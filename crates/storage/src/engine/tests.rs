@@ -2,8 +2,10 @@
 
 mod disk;
 mod errors;
+mod node;
 mod purge;
 mod row_indexes;
+mod run_limit;
 mod space;
 mod suite;
 

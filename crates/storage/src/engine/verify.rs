@@ -86,7 +86,9 @@ fn verify_state(
     let trees = Arc::new(Trees::new(0, OPEN_FILES));
     let applied = catch_unwind(AssertUnwindSafe(|| {
         let tree = Tree::new(&trees, links.to_path_buf(), number);
-        tree.open()?;
+        // An empty tree has no manifest, and any other problem with it was reported above.
+        let Ok(Some(manifest)) = corruption::load_manifest(links) else { return Ok(None) };
+        tree.repair_and_open(manifest)?;
         tree.applied()
     }));
     match applied {

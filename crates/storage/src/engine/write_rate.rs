@@ -1,7 +1,7 @@
 //! Write throttling while compaction is behind, after RocksDB's slowdown and stop triggers.
 
 /// The number of level 0 runs from which writes are slowed. Compaction starts at half as many.
-const SLOWDOWN_RUNS: usize = 16;
+pub(super) const SLOWDOWN_RUNS: usize = 16;
 
 /// The number above which a stalled commit also waits for a compaction, since every read probes
 /// all runs.

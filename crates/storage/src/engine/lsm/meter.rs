@@ -20,7 +20,7 @@ pub struct EngineMeter {
     pub(super) counters: Arc<EngineCounters>,
 }
 
-/// An engine's current memory and disk usage, in bytes.
+/// An engine's current memory and disk usage. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineUsage {
     /// Unflushed changes.
@@ -31,6 +31,8 @@ pub struct EngineUsage {
     pub block_cache: u64,
     /// Tables on disk.
     pub disk: u64,
+    /// The highest number of unmerged sorted runs in any group.
+    pub runs: u64,
 }
 
 impl EngineMeter {
@@ -109,6 +111,7 @@ impl EngineMeter {
         };
         for group in self.budget.live_groups() {
             usage.disk += group.tree.reader().map_or(0, |reader| reader.disk_bytes);
+            usage.runs = usage.runs.max(group.runs() as u64);
         }
         usage
     }

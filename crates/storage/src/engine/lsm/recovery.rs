@@ -109,15 +109,15 @@ fn open_checked(
         attempts += 1;
         // `lsm-tree` asserts on file contents, so treat a panic as an error.
         let opened = catch_unwind(AssertUnwindSafe(|| {
-            match corruption::read_manifest(path) {
-                Ok(Some(_)) => {}
+            let manifest = match corruption::load_manifest(path) {
+                Ok(Some(manifest)) => manifest,
                 Ok(None) => return Ok(OpenOutcome::Empty),
                 // `find_corruption` classifies these errors below.
                 Err(Problem::Damaged(_, _, detail)) => return Err(detail),
                 Err(Problem::Unreadable(_, error)) => return Err(error.to_string()),
-            }
+            };
             let tree = Tree::new(trees, path.to_path_buf(), number);
-            tree.open().map_err(|error| corruption::describe(&error))?;
+            tree.repair_and_open(manifest).map_err(|error| corruption::describe(&error))?;
             let complete = tree.applied().map_err(|error| corruption::describe(&error))?.is_some();
             Ok(OpenOutcome::Intact(tree, complete))
         }));

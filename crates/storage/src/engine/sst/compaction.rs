@@ -89,22 +89,26 @@ impl TombstoneStats {
 
 impl Tree {
     /// Runs one compaction step. Calls must not overlap.
-    pub(crate) fn compact(&self, effort: Effort) -> Result<Compacted, lsm_tree::Error> {
+    pub(crate) fn compact(
+        &self,
+        step: impl FnOnce(&Tables) -> Result<Compacted, lsm_tree::Error>,
+    ) -> Result<Compacted, lsm_tree::Error> {
         let Some(tables) = self.tables.get() else { return Ok(Compacted::Nothing) };
         let tree = &tables.tree;
         // Dropping the last reference to a table deletes its file, which takes milliseconds. Hold
         // references here, so that this does not happen under the tree's lock and block readers.
         let before: Vec<Table> = tree.current_version().iter_tables().cloned().collect();
         let bytes = before.iter().map(|table| table.metadata.file_size).sum();
-        let outcome = with_writeback((tree, &self.path), bytes, || self.step(tables, effort));
+        let outcome = with_writeback((tree, &self.path), bytes, || step(tables));
         // Publish even on error, since an earlier compaction in the step may have succeeded.
         if !matches!(outcome, Ok(Compacted::Nothing)) {
             tables.publish();
         }
+        // Drop the versions that no current or future view can see. Each flush leaves one behind,
+        // with its manifest, also while every step fails for lack of space.
+        tree.get_version_history_lock().maintenance(&self.path, self.oldest_view())?;
         let outcome = outcome?;
         tables.published.reader().build_row_indexes();
-        // Drop the versions that no current or future view can see.
-        tree.get_version_history_lock().maintenance(&self.path, self.oldest_view())?;
         let obsolete = ObsoleteFiles::open(&before, (tree, &self.path));
         drop(before);
         obsolete.truncate(&self.trees.pause);
@@ -112,7 +116,12 @@ impl Tree {
         Ok(if outcome == Compacted::Nothing && is_pinned { Compacted::Held } else { outcome })
     }
 
-    fn step(&self, tables: &Tables, effort: Effort) -> Result<Compacted, lsm_tree::Error> {
+    /// Runs the purge or merge that is due, as a step of [`Tree::compact`].
+    pub(crate) fn step(
+        &self,
+        tables: &Tables,
+        effort: Effort,
+    ) -> Result<Compacted, lsm_tree::Error> {
         let is_scarce = self.trees.is_disk_full.load(Ordering::Relaxed);
         if effort >= Effort::Space {
             if is_scarce || self.needs_purge(tables) {
@@ -139,9 +148,14 @@ impl Tree {
     /// Returns whether there is space to reclaim, and a merge might not fit on a disk that is not
     /// yet full.
     fn needs_purge(&self, tables: &Tables) -> bool {
-        let merge_bytes_max = tables.tree.disk_space().min(FULL_COMPACTION_BYTES_MAX);
-        (tables.has_merge_failed.load(Ordering::Relaxed) || self.free_bytes() < merge_bytes_max)
+        !self.has_room_to_merge(tables)
             && (tables.is_purging() || self.has_dead_rows(TombstoneStats::from_tree(&tables.tree)))
+    }
+
+    /// Returns whether any merge should fit on the disk.
+    pub(crate) fn has_room_to_merge(&self, tables: &Tables) -> bool {
+        let merge_bytes_max = tables.tree.disk_space().min(FULL_COMPACTION_BYTES_MAX);
+        !tables.has_merge_failed.load(Ordering::Relaxed) && self.free_bytes() >= merge_bytes_max
     }
 
     fn has_dead_rows(&self, deletions: TombstoneStats) -> bool {

@@ -9,7 +9,9 @@ pub(crate) mod paced_io;
 pub(crate) mod purge;
 pub(crate) mod reader;
 pub(crate) mod row_index;
+pub(crate) mod run_limit;
 pub(crate) mod space_sample;
+mod table_writer;
 pub(crate) mod tables;
 mod version_edit;
 

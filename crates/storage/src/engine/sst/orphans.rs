@@ -16,11 +16,10 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kontiki_types::CollectBTree;
-use kontiki_wal::disk::{RealDisk, replace_file};
 use lsm_tree::{AbstractTree, AnyTree, TableId};
-use xxhash_rust::xxh3::xxh3_128;
 
 use crate::engine::layout::{CURRENT, SCRATCH_DIR, TABLES_DIR, manifest_path, table_path};
+use crate::engine::manifest::set_current;
 
 /// The flushes and compactions in progress on a tree.
 #[derive(Default)]
@@ -109,20 +108,15 @@ fn reset_current(tree: &AnyTree, path: &Path) -> io::Result<()> {
     if pointer.starts_with(&version.to_le_bytes()) {
         return Ok(());
     }
-    let manifest = fs::read(manifest_path(path, version))?;
-    let mut content = version.to_le_bytes().to_vec();
-    content.extend_from_slice(&xxh3_128(&manifest).to_le_bytes());
-    content.push(0);
-    replace_file(&RealDisk, path, CURRENT, &content)
+    set_current(path, version, &fs::read(manifest_path(path, version))?)
 }
 
 /// Removes leftover temporary files. The tree must not be open.
 pub(crate) fn remove_temporary(tree: &Path) -> io::Result<()> {
     for entry in fs::read_dir(tree)? {
         let name = entry?.file_name();
-        let is_temporary = name
-            .to_str()
-            .is_some_and(|name| name.starts_with(".tmp") || name == format!("{CURRENT}.new"));
+        let is_temporary =
+            name.to_str().is_some_and(|name| name.starts_with(".tmp") || name.ends_with(".new"));
         if is_temporary {
             fs::remove_file(tree.join(name))?;
         }

@@ -11,19 +11,19 @@
 
 use std::fs;
 use std::io;
-use std::sync::{Arc, PoisonError};
+use std::sync::PoisonError;
 
 use kontiki_wal::disk::is_full;
-use lsm_tree::table::Writer;
-use lsm_tree::{AbstractTree, AnyTree, Error, InternalValue, Table, TableId};
+use lsm_tree::{AbstractTree, AnyTree, Error, InternalValue, Table};
 
 use super::reader::Reader;
 use super::space_sample::TableSample;
+use super::table_writer;
 use super::tables::{Tables, Tree};
 use super::version_edit::Replacements;
 use crate::engine::Compacted;
 use crate::engine::io_pause::ROWS_PER_CHECK;
-use crate::engine::layout::{BLOCK_BYTES, table_path};
+use crate::engine::layout::table_path;
 
 /// The room in which any table can be purged: the size at which flushes start a new one.
 pub(crate) const PURGE_BYTES: u64 = 64 << 20;
@@ -33,11 +33,6 @@ pub(super) const OBSOLETE_DIVISOR: u64 = 16;
 pub(super) const RECLAIM_BYTES_MIN: u64 = 1 << 20;
 /// A step takes no further table once it has this much input.
 const STEP_BYTES: u64 = 32 << 20;
-/// The bounds on the free space that a step leaves to the log and the manifests.
-const MARGIN_BYTES_MIN: u64 = 64 << 10;
-const MARGIN_BYTES_MAX: u64 = 4 << 20;
-/// The uncompressed bytes between two checks of the output's size.
-const SIZE_CHECK_BYTES: usize = 64 << 10;
 
 impl Tables {
     /// Returns whether tables are queued for purging.
@@ -72,7 +67,7 @@ impl Tree {
                 // The view would keep the old tables on disk, beside the new ones.
                 return Ok(Compacted::Held);
             }
-            let room = free.saturating_sub((free / 8).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX));
+            let room = table_writer::room(free);
             let replacements = self.rewrite_queued(&tables.tree, &reader, &mut queue, room)?;
             if !replacements.is_empty() {
                 self.replace_tables(&tables.tree, &replacements)?;
@@ -114,18 +109,14 @@ impl Tree {
             }
             if sample.obsolete_bytes > 0 || self.has_obsolete_entries(reader, run, table)? {
                 let id = tree.get_next_table_id();
-                let path = table_path(&self.path, id);
-                let entries = self.live_entries(reader, run, table)?;
-                let successor = match self.write_table(tree, id, table, entries, room) {
-                    Err(Error::Io(error)) if is_full(&error) => {
-                        // The file may not have been created.
-                        let _ = fs::remove_file(path);
-                        break;
-                    }
-                    successor => successor?,
+                let entries = self.live_entries(reader, run, table)?.filter_map(Result::transpose);
+                let checksum = match self.write_table(id, table, entries, room) {
+                    Err(Error::Io(error)) if is_full(&error) => break,
+                    checksum => checksum?,
                 };
+                let successor = checksum.map(|it| self.open_table(tree, id, it)).transpose()?;
                 if successor.is_some() {
-                    output_bytes += fs::metadata(path)?.len();
+                    output_bytes += fs::metadata(table_path(&self.path, id))?.len();
                 }
                 replacements.insert(sample.id, successor);
                 input_bytes += sample.bytes;
@@ -166,41 +157,6 @@ impl Tree {
                 is_older_version || reader.is_obsolete(run, key, entry.is_tombstone())?;
             Ok((!is_obsolete).then_some(entry))
         }))
-    }
-
-    /// Writes and syncs the table `id`, in the format of `original`. Returns `None` if it would be
-    /// empty, and [`io::ErrorKind::StorageFull`] as soon as it outgrows `room`.
-    fn write_table(
-        &self,
-        tree: &AnyTree,
-        id: TableId,
-        original: &Table,
-        entries: impl Iterator<Item = lsm_tree::Result<Option<InternalValue>>>,
-        room: u64,
-    ) -> lsm_tree::Result<Option<Table>> {
-        let path = std::path::absolute(table_path(&self.path, id))?;
-        let mut writer = Writer::new(path.clone(), id, 0)?
-            .use_partitioned_index()
-            .use_partitioned_filter()
-            .use_data_block_size(BLOCK_BYTES)
-            .use_data_block_compression(original.metadata.data_block_compression);
-        let mut unchecked_bytes = 0;
-        for entry in entries.filter_map(Result::transpose) {
-            let entry = entry?;
-            unchecked_bytes += entry.key.user_key.len() + entry.value.len();
-            writer.write(entry)?;
-            if unchecked_bytes >= SIZE_CHECK_BYTES {
-                unchecked_bytes = 0;
-                if fs::metadata(&path)?.len() > room {
-                    return Err(io::Error::from(io::ErrorKind::StorageFull).into());
-                }
-            }
-        }
-        let Some((_, checksum)) = writer.finish()? else { return Ok(None) };
-        let config = tree.tree_config();
-        let (cache, descriptors) = (Arc::clone(&config.cache), config.descriptor_table.clone());
-        // The entries carry their full sequence numbers, so the table adds no offset.
-        Table::recover(path, checksum, 0, tree.id(), cache, descriptors, false, false).map(Some)
     }
 }
 

@@ -212,11 +212,8 @@ impl Tree {
         Ok(self.tables.get_or_init(|| tables))
     }
 
-    /// Opens an existing tree at startup.
-    ///
-    /// # Errors
-    /// Returns I/O errors.
-    pub(crate) fn open(&self) -> Result<(), lsm_tree::Error> {
+    /// Opens an existing tree, whose manifest `lsm-tree` can read.
+    pub(super) fn open(&self) -> Result<(), lsm_tree::Error> {
         let tables = self.trees.open(&self.path)?;
         self.tables.get_or_init(|| tables);
         Ok(())

@@ -18,7 +18,8 @@ use super::orphans::remove_scratch;
 use super::tables::Tree;
 use crate::engine::layout::{SCRATCH_DIR, manifest_path};
 
-/// The successor of each replaced table, if it has one. It lies within that table's key range.
+/// The successor of each replaced table, if it has one. Below level 0, it lies within that table's
+/// key range.
 pub(super) type Replacements = BTreeMap<TableId, Option<Table>>;
 
 impl Tree {
