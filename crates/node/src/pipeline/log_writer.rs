@@ -118,8 +118,10 @@ impl LogWriter {
         let mut work = Vec::new();
         let mut receipts = Vec::new();
         let mut space_checked_at = Instant::now();
+        let mut is_recycling = false;
         loop {
-            let idle = if self.log.is_unsealed() { SEAL_AFTER } else { SPACE_INTERVAL };
+            let has_work = is_recycling || self.log.is_unsealed();
+            let idle = if has_work { SEAL_AFTER } else { SPACE_INTERVAL };
             self.meter.idle(|| self.work.receive(&mut work, Some(idle)));
             let result = if work.iter().all(|job| matches!(job, LogJob::Probe)) {
                 let sealed =
@@ -139,18 +141,17 @@ impl LogWriter {
             if !receipts.is_empty() {
                 self.tell(Event::Persisted(std::mem::take(&mut receipts)));
             }
-            match self.log.maintain() {
+            is_recycling = match self.log.maintain() {
+                Ok(has_run) => has_run,
                 // Without space, nothing was written. Maintenance resumes when a segment is freed.
-                Ok(_) | Err(LogError::NoSpace { .. }) => {}
+                Err(LogError::NoSpace { .. }) => false,
                 Err(error) => return self.fail(&error.to_string()),
-            }
+            };
             if space_checked_at.elapsed() >= SPACE_INTERVAL {
                 space_checked_at = Instant::now();
+                self.log.set_reserve_depleted(self.reserve.is_depleted());
                 self.log.refresh_space();
-                self.report_space(match self.log.storage_space() {
-                    StorageSpace::Enough if self.reserve.is_depleted() => StorageSpace::Reserved,
-                    space => space,
-                });
+                self.report_space(self.log.storage_space());
             }
         }
     }

@@ -8,8 +8,11 @@ use kontiki_types::GroupId;
 use super::Core;
 use crate::cluster::disk_space;
 use crate::effect::Effect;
-use crate::group::Group;
+use crate::group::{Group, LogRetention};
 use crate::peer::{GroupUsage, LimitSetting};
+
+/// The log budget of a full disk. The rest of the log is space that deletions could not free.
+const FULL_DISK_LOG_BYTES: u64 = 8 << 20;
 
 // Memory.
 impl Core {
@@ -130,8 +133,11 @@ impl Core {
     /// the most unpersisted log are chosen first, and only as many as necessary, so that each flush
     /// is large.
     pub fn enforce_log_retention(&mut self) -> Vec<GroupId> {
-        self.replicas.truncate_logs(self.config.log_keep_bytes);
-        self.replicas.choose_to_persist(self.config.log_keep_bytes, self.now)
+        let bytes = self.config.log_keep_bytes;
+        let is_full = self.gossip.local_space() != StorageSpace::Enough;
+        let full_disk_bytes = is_full.then(|| bytes.min(FULL_DISK_LOG_BYTES));
+        self.replicas.truncate_logs(LogRetention { bytes, full_disk_bytes });
+        self.replicas.choose_to_persist(full_disk_bytes.unwrap_or(bytes), self.now)
     }
 
     /// Asks all nodes to pause background work briefly, because slots led here are about to be

@@ -19,6 +19,7 @@ mod outbox;
 mod participants;
 mod publications;
 mod reads;
+mod retention;
 mod staging;
 mod throttle;
 mod write_table;
@@ -61,6 +62,7 @@ use writes::{Pending, Writes};
 
 pub use coordinator::Speculation;
 pub(crate) use coordinator::{QUEUED_MAX, SCRIPT_TIMEOUT};
+pub(crate) use retention::{LOG_PARTS, LogRetention};
 pub use writes::required_version;
 pub(crate) use writes::{BYTES_PER_RETRY_EXTENSION, is_valid_write, retry_weight, staging_time};
 
@@ -108,17 +110,8 @@ impl Default for GroupConfig {
     }
 }
 
-/// Divisor of the log retention budget. A follower retains one part. The state engine is persisted
-/// when it is more than one part behind. A truncation that would free less than a quarter of a part
-/// is deferred.
-pub(crate) const LOG_PARTS: u64 = 4;
-
 /// Lag, in entries, above which a replica forwards requests, since other nodes would answer sooner.
 const LAG_ENTRIES_MAX: u64 = 1024;
-
-/// Time after which an unfinished request to persist the state is repeated, as happens on a full
-/// disk.
-const PERSIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The status of a replica, for operators.
 #[derive(Clone, Debug)]
@@ -249,8 +242,7 @@ pub(crate) struct Group {
     eviction: Eviction,
     /// Time of the next check of waiting requests.
     retry_at: Instant,
-    /// This group's share of the log retained for lagging followers, in bytes.
-    log_retention: u64,
+    log_retention: LogRetention,
     /// The index up to which the state engine is durable.
     persisted: Index,
     /// The index and time of the last request to persist the state engine.
@@ -333,7 +325,7 @@ impl Group {
             check_index: Index(0),
             eviction: Eviction::default(),
             retry_at: Instant::MAX,
-            log_retention: config.log_keep_bytes,
+            log_retention: LogRetention { bytes: config.log_keep_bytes, full_disk_bytes: None },
             // A freshly opened state was read from the state engine, so it is durable.
             persisted: applied.index,
             persist_requested: None,
@@ -551,48 +543,6 @@ impl Group {
             self.engine_persisted(applied);
         }
         needs_timer_reset
-    }
-
-    /// Records that the state engine is durable up to `applied`. Earlier entries are retained only
-    /// for followers, and only within the retention limit.
-    pub(crate) fn engine_persisted(&mut self, applied: LogId) {
-        self.persisted = self.persisted.max(applied.index);
-        self.truncate_log();
-    }
-
-    /// Sets this group's share of the log retained for followers.
-    pub(crate) fn set_log_retention(&mut self, bytes: u64) {
-        self.log_retention = bytes;
-    }
-
-    /// Returns the bytes of log that a restart would replay, assuming that a recent request to
-    /// persist succeeds.
-    pub(crate) fn unpersisted_bytes(&self, now: Instant) -> u64 {
-        let request = self.persist_requested.filter(|(_, at)| now.since(*at) < PERSIST_TIMEOUT);
-        let persisted = request.map_or(self.persisted, |(upto, _)| upto.max(self.persisted));
-        self.raft.log_bytes_after(persisted)
-    }
-
-    /// Records a request to persist the applied state.
-    pub(crate) fn record_persist_request(&mut self, now: Instant) {
-        self.persist_requested = Some((self.applied.index, now));
-    }
-
-    /// Truncates the log prefix that is persisted in the state engine, and that all followers have
-    /// or that exceeds the retention limit. Only the leader knows the followers' progress, so a
-    /// follower keeps a fixed tail in case it becomes leader. Small truncations are deferred.
-    /// Returns whether the log was truncated.
-    pub(crate) fn truncate_log(&mut self) -> bool {
-        let tail = self.log_retention / LOG_PARTS;
-        let replicated = self.raft.matched_by_all().unwrap_or_else(|| self.raft.index_before(tail));
-        let upto = self.persisted.min(replicated.max(self.raft.index_before(self.log_retention)));
-        let dropped = self.raft.log_bytes().saturating_sub(self.raft.log_bytes_after(upto));
-        // Each truncation costs a log record of its own.
-        let is_worthwhile = dropped > tail / LOG_PARTS;
-        if is_worthwhile {
-            self.raft.compact(upto);
-        }
-        is_worthwhile
     }
 
     /// Fires the expired timers.

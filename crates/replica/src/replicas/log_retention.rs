@@ -3,17 +3,21 @@
 use kontiki_types::{GroupId, Instant};
 
 use super::{Replicas, insert_sorted};
-use crate::group::LOG_PARTS;
+use crate::group::{LOG_PARTS, LogRetention};
 
 impl Replicas {
-    /// Truncates the logs to fit into `budget` bytes. Each group may use the whole budget while the
-    /// total fits, and an equal share otherwise.
-    pub(crate) fn truncate_logs(&mut self, budget: u64) {
+    /// Truncates the logs to fit into the node's `budget`. Each group may use the whole budget while
+    /// the total fits, and an equal share otherwise.
+    pub(crate) fn truncate_logs(&mut self, budget: LogRetention) {
         let sizes = self.groups.values().map(|group| group.consensus().log_bytes());
-        let fits = sizes.fold(0, u64::saturating_add) <= budget;
-        let share = if fits { budget } else { budget / self.groups.len().max(1) as u64 };
+        let (total, count) = (sizes.fold(0, u64::saturating_add), self.groups.len().max(1) as u64);
+        let share = |bytes| if total <= bytes { bytes } else { bytes / count };
+        let retention = LogRetention {
+            bytes: share(budget.bytes),
+            full_disk_bytes: budget.full_disk_bytes.map(share),
+        };
         for (id, group) in self.groups.iter_mut() {
-            group.set_log_retention(share);
+            group.set_log_retention(retention);
             if group.truncate_log() {
                 insert_sorted(&mut self.dirty, id);
             }

@@ -88,7 +88,7 @@ impl<D: Disk> SegmentFactory<'_, D> {
 
     /// Returns the size of a newly allocated segment for `frames` bytes of frames.
     fn capacity(&self, frames: u64) -> u64 {
-        capacity_for(frames).max(self.pool.spare_bytes())
+        capacity_for(frames).max(self.pool.affordable_bytes())
     }
 
     /// Takes or allocates a file for `frames` bytes of frames. Also returns whether it came from

@@ -198,6 +198,8 @@ pub struct Log<D: Disk> {
     full: bool,
     /// The file system's free space at the last check.
     free: u64,
+    /// See [`Log::set_reserve_depleted`].
+    is_reserve_depleted: bool,
     failed: bool,
     _lock: D::Lock,
 }
@@ -370,14 +372,27 @@ impl<D: Disk> Log<D> {
 
     /// Checks the free disk space, and returns whether new proposals should be refused. Call it
     /// about once a second, and after [`LogError::NoSpace`]. It allocates a spare segment only if
-    /// the reserve needs one, because that blocks writes.
+    /// the reserve needs one, because that blocks writes. While the disk is full, the log gives
+    /// back the space that it does not need, here and in [`Log::maintain`].
     pub fn refresh_space(&mut self) -> bool {
+        if self.full {
+            // A spare that cannot be shrunk has left the pool, and the next startup finds it.
+            let _ = self.pool.shrink();
+        }
         if self.is_short_of_room() {
             let _ = self.pool.fill();
         }
         self.free = self.disk.free_space(&self.directory).unwrap_or(u64::MAX);
-        self.full = self.is_short_of_room() || self.free < self.config.free_bytes_min;
+        self.full = self.is_short_of_room()
+            || self.free < self.config.free_bytes_min
+            || self.is_reserve_depleted;
         self.full
+    }
+
+    /// Makes the disk count as full from the next [`Log::refresh_space`] on, for as long as the
+    /// [space reserve](crate::reserve) has to be refilled.
+    pub fn set_reserve_depleted(&mut self, is_depleted: bool) {
+        self.is_reserve_depleted = is_depleted;
     }
 
     /// Returns the kinds of proposal that there is room for, based on the last
@@ -576,7 +591,9 @@ impl<D: Disk> Log<D> {
             capacity: 0,
         };
         let closed_bytes: u64 = self.closed.iter().map(|segment| segment.end).sum();
-        self.pool.size_for(closed_bytes + self.current.capacity + frame);
+        if !self.full {
+            self.pool.size_for(closed_bytes + self.current.capacity + frame);
+        }
         let factory =
             SegmentFactory { disk: &self.disk, directory: &self.directory, pool: &self.pool };
         let next = match factory.create(header, frame, &[], &self.counters) {

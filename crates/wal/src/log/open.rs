@@ -146,6 +146,7 @@ impl<D: Disk> Log<D> {
             copy_pass: None,
             full: false,
             free: u64::MAX,
+            is_reserve_depleted: false,
             failed: false,
             _lock: lock,
         };

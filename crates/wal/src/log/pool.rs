@@ -66,7 +66,7 @@ impl<D: Disk> SparePool<D> {
         wanted: usize,
         free_min: u64,
     ) -> io::Result<Self> {
-        let mut state = PoolState { spare_bytes: sizes.round_down(0), ..PoolState::default() };
+        let mut state = PoolState { spare_bytes: sizes.smallest(), ..PoolState::default() };
         for name in disk.list(directory)?.into_iter().filter(|name| segment::is_spare(name)) {
             let path = directory.join(&name);
             let bytes = disk.open(&path)?.len()?;
@@ -112,6 +112,29 @@ impl<D: Disk> SparePool<D> {
         self.state().spare_bytes
     }
 
+    /// Returns the size of new spares, or a smaller one if that would make the disk count as full.
+    pub(super) fn affordable_bytes(&self) -> u64 {
+        let free = self.disk.free_space(&self.directory).unwrap_or(u64::MAX);
+        self.spare_bytes().min(self.sizes.round_down(free.saturating_sub(self.free_min)))
+    }
+
+    /// Gives back all space but that of one spare of the smallest size.
+    pub(super) fn shrink(&self) -> io::Result<()> {
+        let smallest = self.sizes.smallest();
+        let mut state = self.state();
+        state.spare_bytes = smallest;
+        while state.ready.len() > 1 {
+            state.ready.pop().map_or(Ok(()), |spare| self.disk.remove(&spare.path))?;
+        }
+        // Truncating keeps the blocks, which a new file could not get.
+        if let Some(mut spare) = state.ready.pop_if(|spare| spare.bytes > smallest) {
+            self.disk.open(&spare.path)?.set_len(smallest)?;
+            spare.bytes = smallest;
+            state.ready.push(spare);
+        }
+        Ok(())
+    }
+
     /// Returns whether the pool is empty, so that [`SparePool::fill`] is due.
     pub fn needs_fill(&self) -> bool {
         self.ready() == 0
@@ -148,7 +171,7 @@ impl<D: Disk> SparePool<D> {
         if !self.needs_fill() {
             return Ok(());
         }
-        let spare = self.allocate_with(allocator, self.spare_bytes(), self.free_min)?;
+        let spare = self.allocate_with(allocator, self.affordable_bytes(), self.free_min)?;
         self.state().ready.push(spare);
         Ok(())
     }

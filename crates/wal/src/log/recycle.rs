@@ -2,6 +2,9 @@
 //!
 //! The oldest segment is released once it has no live records. If space amplification grows too
 //! high, its live records are first copied forward, so that an idle group cannot pin a segment.
+//!
+//! On a full disk, the log changes to segments of the smallest size, and its slack shrinks with them.
+//! Otherwise its own garbage could keep an emptied store full.
 
 use std::path::PathBuf;
 
@@ -41,13 +44,24 @@ impl<D: Disk> Log<D> {
     /// See [`write_and_sync`](kontiki_raft::StableStorage::write_and_sync). Also returns
     /// [`LogError::Corrupt`] if a frame to be copied is corrupt.
     pub fn maintain(&mut self) -> Result<bool, LogError> {
-        let Some(oldest) = self.closed.front() else { return Ok(false) };
-        if self.groups.live(oldest.number) == 0 {
-            self.free_oldest()?;
-        } else if self.excess() > SLACK_SEGMENTS * self.config.sizes().largest() {
-            self.copy_forward()?;
-        } else {
-            return Ok(false);
+        let oldest_live = self.closed.front().map(|oldest| self.groups.live(oldest.number));
+        let sizes = self.config.sizes();
+        let segment_bytes = if self.full { sizes.smallest() } else { sizes.largest() };
+        // On a full disk, start only what can be finished, and leave room for deletions.
+        let fits =
+            |bytes: u64| !self.full || 2 * bytes <= self.available().saturating_add(self.free);
+        let has_next_segment = !self.pool.needs_fill() || 2 * segment_bytes <= self.free;
+        match oldest_live {
+            Some(0) => self.free_oldest()?,
+            _ if self.excess() <= SLACK_SEGMENTS * segment_bytes => return Ok(false),
+            // Only a closed segment can be released.
+            _ if self.full && self.current.capacity > segment_bytes && has_next_segment => {
+                // A large spare would only take the place of the large segment.
+                let _ = self.pool.shrink();
+                self.next_segment(0)?;
+            }
+            Some(live) if fits(live) => self.copy_forward()?,
+            _ => return Ok(false),
         }
         Ok(true)
     }

@@ -24,6 +24,10 @@ impl SegmentSizes {
         self.largest
     }
 
+    pub(super) fn smallest(self) -> u64 {
+        self.round_down(0)
+    }
+
     /// Returns the largest size that is at most `bytes`, or the smallest size if there is none.
     pub(super) fn round_down(self, bytes: u64) -> u64 {
         let halved = (1..=HALVINGS_MAX)

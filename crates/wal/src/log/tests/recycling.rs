@@ -140,3 +140,57 @@ fn copy_forward_reports_corruption() {
     };
     assert!(matches!(&error, LogError::Corrupt(corruption) if corruption.file == path), "{error}");
 }
+
+// The store's data is gone, so nothing else could free space.
+#[test]
+fn full_disk_shrinks_the_log() {
+    const SMALLEST: u64 = 256 << 10;
+    let config = |boot| LogConfig {
+        spares: 2,
+        reserve_bytes: 8 * SMALLEST,
+        free_bytes_min: 16 * SMALLEST,
+        ..config_for_boot(16 * SMALLEST, boot)
+    };
+    let used = |disk: &SimDisk| disk.files().iter().map(|file| file.1).sum::<u64>();
+    for (entries, entry_bytes) in [(2, 2_500_000), (3, 5_000_000), (20, 300_000), (70, 200_000)] {
+        for free in [0, SMALLEST / 2, 3 * SMALLEST] {
+            let disk = SimDisk::new();
+            let (mut log, _) = open(&disk, config(1)).unwrap();
+            let mut expected = Groups::new();
+            let mut write = |log: &mut Log<SimDisk>, group, update| {
+                let updates = [(group, update)];
+                log.update(&updates).unwrap();
+                expected = model(&expected, &updates);
+            };
+            write(&mut log, SEVEN, Update { hard_state: vote(1, 1), ..append(1..=2, 1) });
+            for index in 1..=entries {
+                let entries = vec![command(index, 1, &"x".repeat(entry_bytes))];
+                write(&mut log, ONE, Update { entries, ..Update::default() });
+                log.spares().fill().unwrap();
+            }
+            disk.set_capacity(used(&disk) + free);
+            assert!(log.refresh_space());
+            write(&mut log, ONE, Update { base: Some(base(entries, 1)), ..Update::default() });
+            // The freed space alone would end the shrinking early.
+            log.set_reserve_depleted(true);
+            assert!((0..100).any(|_| log.refresh_space() && !log.maintain().unwrap()));
+            assert!(used(&disk) <= 5 * SMALLEST, "{entries} entries: {:?}", disk.files());
+            assert_eq!(open(&disk.crash(Crash::LoseAll), config(2)).unwrap().1, expected);
+        }
+    }
+}
+
+// That space may be the released reserve, which flushes and purges need.
+#[test]
+fn startup_on_a_full_disk_takes_a_small_segment() {
+    let config = |boot| LogConfig { free_bytes_min: 4 << 20, ..config_for_boot(4 << 20, boot) };
+    let disk = SimDisk::new();
+    let (mut log, _) = open(&disk, config(1)).unwrap();
+    let entries = vec![command(1, 1, &"x".repeat(5 << 20))];
+    log.update(&[(ONE, Update { entries, ..Update::default() })]).unwrap();
+    log.seal().unwrap();
+    drop(log);
+    disk.set_capacity(disk.files().iter().map(|file| file.1).sum::<u64>() + (5 << 20));
+    open(&disk, config(2)).unwrap();
+    assert!(disk.free_space(directory()).unwrap() > 3 << 20);
+}
