@@ -18,6 +18,18 @@ pub(crate) fn cpu_times() -> (Duration, Duration) {
     (duration(usage.ru_utime), duration(usage.ru_stime))
 }
 
+#[cfg(target_os = "linux")]
+#[inline]
+pub(crate) fn clock_time(clock: libc::clockid_t) -> Duration {
+    // SAFETY: `timespec` consists of integers, so zeros are valid, and the call writes only to it.
+    let time = unsafe {
+        let mut time: libc::timespec = mem::zeroed();
+        libc::clock_gettime(clock, &raw mut time);
+        time
+    };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 pub(crate) fn ignores_signal(signal: i32) -> bool {
     // SAFETY: zeros are a valid `sigaction`. Without a new action, the call only reads the current
     // one.

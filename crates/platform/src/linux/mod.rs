@@ -12,7 +12,6 @@ use std::time::Duration;
 use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_getfl, fcntl_setfl};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
-use rustix::time::{ClockId, clock_gettime};
 
 pub(crate) use cgroup::container_memory_limit;
 pub(crate) use procfs::{boot_id, machine_bytes, peak_resident_bytes, resident_bytes, usage};
@@ -20,8 +19,8 @@ pub(crate) use sockets::{connection_owners, listening_on};
 
 #[inline]
 pub(crate) fn since_boot() -> Duration {
-    let time = clock_gettime(ClockId::Boottime);
-    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+    // Through libc, like the standard library's clocks, so that a preloaded library scales them all.
+    crate::posix::clock_time(libc::CLOCK_BOOTTIME)
 }
 
 pub(crate) fn readahead(file: &File, offset: u64, length: u64) {
