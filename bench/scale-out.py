@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""The capacity of nine nodes relative to three, estimated on one machine. Linux only.
+"""The capacity of four and nine nodes relative to three, estimated on one machine. Linux only.
 
 On separate hosts, the busiest node limits a store. So the figure is that node's CPU time, less its
-idle use, divided by the requests of all nodes. Each size has one group per node and three replicas.
+idle use, divided by the requests of all nodes. Each size has three replicas, and the groups of
+`groups = "auto"`: one on three nodes, and otherwise one per node.
 """
 
 import binascii
@@ -14,12 +15,13 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 import runner
-from runner import Json, Run
+from runner import Run
 from runner.client import Client
 from runner.load import redis_benchmark
 from runner.systems import Kontiki, cpu_seconds
 
-SIZES = (3, 9)
+SIZES = (3, 4, 9)
+REPLICAS = 3
 IDLE_SECONDS = 3
 PAIR = "KEY " + "x" * 128
 LIBRARY = (
@@ -45,6 +47,7 @@ class Workload(NamedTuple):
 
 
 WORKLOADS = {
+    "set": Workload(f"SET {PAIR}", 1, 40),
     "pipelined_set": Workload(f"SET {PAIR}", 16, 8),
     "mset": Workload("MSET" + f" {PAIR}" * 4, 1, 16),
     "cluster_pipelined_set": Workload(f"SET {PAIR}", 16, 16, is_routed=True),
@@ -66,6 +69,8 @@ def leaders(store: Kontiki) -> dict[int, str]:
 
 def busiest_micros(store: Kontiki, workload: Workload, clients: int, idle_share: float) -> float:
     targets = leaders(store) if workload.is_routed else dict.fromkeys(store.ports, "")
+    # Each node has equally many clients, even if they all use one leader.
+    clients *= len(store.ports) // len(targets)
     requests = clients * workload.depth * workload.rounds
 
     def load(port: int) -> None:
@@ -84,8 +89,9 @@ def busiest_micros(store: Kontiki, workload: Workload, clients: int, idle_share:
 
 
 def measure(run: Run, size: int) -> dict[str, float]:
-    store = Kontiki(run, f"nodes-{size}", "--groups", str(size), nodes=size)
-    store.wait_until(lambda: len(leaders(store)) == size, 0.5)
+    store = Kontiki(run, f"nodes-{size}", "--groups", "auto", nodes=size)
+    groups = size if size > REPLICAS else 1
+    store.wait_until(lambda: len(leaders(store)) == groups, 0.5)
     Client(store.ports[0]).call("FUNCTION", "LOAD", LIBRARY)
     pids = store.pids()
     before = sum(map(cpu_seconds, pids))
@@ -108,10 +114,13 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=256, help="connections to each node")
     os.environ.update({f"KONTIKI_{name}": value for name, value in TIMEOUTS.items()})
     with runner.start(parser, "redis-benchmark") as run:
-        small, large = (measure(run, size) for size in SIZES)
-        capacity: Json = {name: round(small[name] / large[name], 2) for name in WORKLOADS}
+        micros = {size: measure(run, size) for size in SIZES}
+        capacity = {
+            size: {name: round(micros[SIZES[0]][name] / cost, 2) for name, cost in costs.items()}
+            for size, costs in micros.items()
+        }
         print("relative capacity:", capacity)
-        run.publish(micros=dict(zip(SIZES, (small, large), strict=True)), comparisons=capacity)
+        run.publish(micros=micros, capacity=capacity, comparisons=capacity[SIZES[-1]])
 
 
 if __name__ == "__main__":

@@ -233,21 +233,25 @@ fn format_servers(results: &Value) -> String {
     )
 }
 
-/// Renders the busiest node's CPU time on three and nine nodes, and their ratio.
+/// Renders the busiest node's CPU time on three, four and nine nodes, and the ratios to three.
 fn scale_out(results: &Value) -> String {
     let mut out = String::from(
-        "| µs at the busiest node | 3 nodes | 9 nodes | estimated capacity, 9 to 3 |\n|---|---:|---:|---:|\n",
+        "| µs at the busiest node | 3 nodes | 4 nodes | 9 nodes | estimated capacity, 4 to 3 | 9 to 3 |\n\
+         |---|---:|---:|---:|---:|---:|\n",
     );
     for (workload, label) in [
+        ("set", "plain clients, `SET`"),
         ("pipelined_set", "plain clients, `SET` in pipelines of 16"),
         ("mset", "plain clients, `MSET` of 4 keys"),
         ("cluster_pipelined_set", "cluster clients, `SET` in pipelines of 16"),
         ("cluster_fcall", "cluster clients, `FCALL`"),
         ("cluster_spublish", "cluster clients, `SPUBLISH` in pipelines of 16"),
     ] {
-        let columns = [&results["micros"]["3"], &results["micros"]["9"], &results["comparisons"]];
-        let cells = columns.map(|column| format_number(&column[workload], 1.0, 1));
-        let _ = writeln!(out, "| {label} | {} |", cells.join(" | "));
+        let cell =
+            |section: &str, nodes: &str| format_number(&results[section][nodes][workload], 1.0, 2);
+        let micros = ["3", "4", "9"].map(|nodes| cell("micros", nodes)).join(" | ");
+        let capacity = ["4", "9"].map(|nodes| cell("capacity", nodes)).join(" | ");
+        let _ = writeln!(out, "| {label} | {micros} | {capacity} |");
     }
     out + "\n`python3 bench/scale-out.py`: " + &format_servers(results)
 }
