@@ -35,12 +35,12 @@ Usage: cargo xtask COMMAND
         target/acceptance/SUITE-small.json); suites: failover, simulation, mapreduce, moves,
         disks, operation
   released [--newest | --check]
-        builds the releases into target/released, for the upgrade tests, and type-checks their
-        examples and library tests against the current crates; --newest builds only the newest and
-        checks only the examples; --check builds no release; binaries are cached in ~/.cache/kontiki
+        builds the releases into target/released, for the upgrade tests, and type-checks the newest
+        one's documented programs against the current crates; --newest builds only the newest;
+        --check builds no release; binaries are cached in ~/.cache/kontiki
   released --types [COMMIT]
-        checks with cargo-semver-checks that no exhaustive enum, struct or trait has grown since
-        the newest release, or since COMMIT
+        checks with cargo-semver-checks that no exhaustive enum, struct or trait of a public library
+        has grown since the newest release, or since COMMIT
   dist [--binary FILE]
         builds the tarball, the Debian package and the Helm chart into target/packages, and runs the
         first two; --binary packages an existing binary instead of building one

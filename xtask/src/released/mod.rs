@@ -9,7 +9,9 @@ use std::{env, fs};
 use toml::Table;
 
 use kontiki_testkit::program::Program;
-use source_compatibility::Scope;
+
+/// The libraries whose released programs must keep compiling.
+const PUBLIC_CRATES: [&str; 4] = ["raft", "wal", "client", "mapreduce"];
 
 /// A released commit.
 struct Release {
@@ -23,7 +25,7 @@ struct Release {
     adapt: fn(&Path) -> Result<()>,
 }
 
-const RELEASES: [Release; 5] = [
+const RELEASES: [Release; 6] = [
     Release { commit: "ea28346", binary: "kontiki", version: Some("0.0.0"), adapt: adapt_ea28346 },
     Release {
         commit: "3559ac7",
@@ -39,18 +41,19 @@ const RELEASES: [Release; 5] = [
     },
     Release { commit: "611dd214", binary: "kontiki-611dd214", version: None, adapt: |_| Ok(()) },
     Release { commit: "be10e32a", binary: "kontiki-be10e32a", version: None, adapt: |_| Ok(()) },
+    Release { commit: "650845d6", binary: "kontiki-650845d6", version: None, adapt: |_| Ok(()) },
 ];
 
 /// Runs `cargo xtask released`: builds each missing release into `released/` in the target
-/// directory, and type-checks the programs of all releases against the current crates.
+/// directory, and type-checks the newest release's programs against the current crates.
 pub fn build(root: &Path, arguments: &[String]) -> Result<bool> {
     let target = crate::target_directory(root);
-    let (releases, scope) = match arguments {
-        [] => (&RELEASES[..], Scope::All),
-        [flag] if flag == "--newest" => (&RELEASES[RELEASES.len() - 1..], Scope::Examples),
-        [flag] if flag == "--check" => (&[][..], Scope::All),
+    let newest = RELEASES[RELEASES.len() - 1].commit;
+    let releases = match arguments {
+        [] => &RELEASES[..],
+        [flag] if flag == "--newest" => &RELEASES[RELEASES.len() - 1..],
+        [flag] if flag == "--check" => &[],
         [flag, commit @ ..] if flag == "--types" && commit.len() <= 1 => {
-            let newest = RELEASES[RELEASES.len() - 1].commit;
             return type_growth::check(
                 root,
                 &target,
@@ -73,7 +76,7 @@ pub fn build(root: &Path, arguments: &[String]) -> Result<bool> {
         }
         println!("{}", binary.display());
     }
-    source_compatibility::check(root, &target, scope)
+    source_compatibility::check(root, &target, newest)
 }
 
 /// Returns the directory that keeps the releases' binaries, by commit, for all clones of this user.

@@ -1,4 +1,5 @@
-//! Source compatibility check: type-checks each release's programs against the current crates.
+//! Source compatibility check: type-checks the newest release's documented programs against the current
+//! crates. Only the public libraries are bound; the other crates' APIs are internal.
 //!
 //! Calls `rustc` directly with the workspace's libraries. A separate package would resolve different
 //! features and recompile all dependencies.
@@ -8,80 +9,62 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::{RELEASES, unpack};
+use super::{PUBLIC_CRATES, unpack};
 use kontiki_testkit::program::Program;
 
 /// Enough for a clean build on a slow machine.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The programs of a release to check.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Scope {
-    /// The examples, with the libraries that `cargo test --workspace` builds anyway.
-    Examples,
-    /// Also the integration tests of the libraries.
-    All,
-}
+/// The pages whose Rust code is a whole program.
+const PAGES: [&str; 2] = ["docs/guide/client.md", "docs/guide/own-job.md"];
 
-/// Returns whether all programs compile. A release's patch in `xtask/upgrades/` applies the steps of
-/// docs/operate/upgrade.md first.
-pub(super) fn check(root: &Path, target: &Path, scope: Scope) -> Result<bool> {
+/// Returns whether all programs of `commit` compile.
+pub(super) fn check(root: &Path, target: &Path, commit: &str) -> Result<bool> {
+    // These are the libraries that `cargo test --workspace` builds anyway.
     let messages = Program::new("cargo")
-        .args(match scope {
-            Scope::Examples => ["build", "--examples"],
-            Scope::All => ["check", "--all-targets"],
-        })
-        .args(["--workspace", "--message-format", "json-render-diagnostics"])
+        .args(["build", "--examples", "--workspace", "--message-format", "json-render-diagnostics"])
         .current_dir(root)
         .output_with_timeout(BUILD_TIMEOUT)?;
     let externs: Vec<String> =
         libraries(&messages).iter().map(|(name, path)| format!("--extern={name}={path}")).collect();
-    let mut all_compile = true;
-    for commit in RELEASES.map(|release| release.commit) {
-        let source = unpack(root, target, commit)?;
-        let patch = root.join(format!("xtask/upgrades/{commit}.patch"));
-        if patch.exists() {
-            Program::new("patch")
-                .args(["-p1", "-i"])
-                .args([patch])
-                .current_dir(&source)
-                .output()?;
-        }
-        let listing = ["ls-tree", "-r", "--name-only", commit];
-        for file in Program::new("git").args(listing).current_dir(root).output()?.lines() {
-            let Some(kind) = target_flag(file, scope) else { continue };
-            let compiles = Program::new("rustc")
-                .args(["--edition=2024", "--emit=metadata", "--cap-lints=allow", kind, file])
-                .args([format!("-Ldependency={}", target.join("debug/deps").display())])
-                .args(&externs)
-                // Tests name these in `env!`. They never run, so any value will do.
-                .env("CARGO", "")
-                .env("CARGO_PKG_NAME", "")
-                .env("CARGO_MANIFEST_DIR", "")
-                .env("CARGO_TARGET_TMPDIR", "")
-                .current_dir(&source)
-                .succeeds()?;
-            println!("{commit}/{file}: {}", if compiles { "compiles" } else { "DOES NOT COMPILE" });
-            all_compile &= compiles;
-        }
-        fs::remove_dir_all(&source)?;
+    let source = unpack(root, target, commit)?;
+    let listing = ["ls-tree", "-r", "--name-only", commit];
+    let listing = Program::new("git").args(listing).current_dir(root).output()?;
+    let mut files: Vec<String> =
+        listing.lines().filter(|file| is_public_example(file)).map(String::from).collect();
+    for page in PAGES {
+        let text = fs::read_to_string(source.join(page))?;
+        let program = rust_block(&text).with_context(|| format!("{page} has no Rust code"))?;
+        let file = page.replace(".md", ".rs");
+        fs::write(source.join(&file), program)?;
+        files.push(file);
     }
+    let mut all_compile = true;
+    for file in files {
+        let compiles = Program::new("rustc")
+            .args(["--edition=2024", "--emit=metadata", "--cap-lints=allow", &file])
+            .args([format!("-Ldependency={}", target.join("debug/deps").display())])
+            .args(&externs)
+            .current_dir(&source)
+            .succeeds()?;
+        println!("{commit}/{file}: {}", if compiles { "compiles" } else { "DOES NOT COMPILE" });
+        all_compile &= compiles;
+    }
+    fs::remove_dir_all(&source)?;
     Ok(all_compile)
 }
 
-/// Returns rustc's flag for the kind of program whose root is `file`, if that is in scope.
-fn target_flag(file: &str, scope: Scope) -> Option<&'static str> {
-    let parts: Vec<&str> = file.strip_prefix("crates/")?.strip_suffix(".rs")?.split('/').collect();
-    match parts[..] {
-        [_, "examples", _] => Some("--crate-type=bin"),
-        // These test a binary.
-        ["kontiki" | "raft-comparison", ..] => None,
-        [_, "tests", _] | [_, "tests", _, "main"] if scope == Scope::All => Some("--test"),
-        _ => None,
-    }
+fn is_public_example(file: &str) -> bool {
+    let parts: Vec<&str> = file.split('/').collect();
+    matches!(parts[..], ["crates", name, "examples", _] if PUBLIC_CRATES.contains(&name))
+}
+
+/// Returns the first block of Rust code in a Markdown page.
+fn rust_block(page: &str) -> Option<&str> {
+    Some(page.split_once("```rust\n")?.1.split_once("\n```")?.0)
 }
 
 /// Returns each library's file from Cargo's JSON messages. A library that build scripts also use may

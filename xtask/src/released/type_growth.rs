@@ -1,4 +1,4 @@
-//! Check that no released enum, struct or trait has grown in a way that breaks programs.
+//! Check that no released enum, struct or trait of a public library has grown in a way that breaks programs.
 //!
 //! `cargo-semver-checks` compares rustdoc's JSON for the newest release and for the working tree. Each
 //! release has the types of the earlier ones. The JSON is built here, for the whole workspace at once,
@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use kontiki_testkit::program::Program;
 
-use super::unpack;
+use super::{PUBLIC_CRATES, unpack};
 
 /// The lints that fail the check. Those for missing items do not, since they cannot follow a re-export
 /// from another crate; the type check of the released programs covers that.
@@ -40,6 +40,9 @@ pub(super) fn check(root: &Path, target: &Path, commit: &str) -> Result<bool> {
     fs::remove_dir_all(&source)?;
     let current = document(root, target, "current")?;
     let mut files: Vec<_> = fs::read_dir(&released)?.collect::<Result<_, _>>()?;
+    files.retain(|file| {
+        PUBLIC_CRATES.iter().any(|name| file.file_name() == *format!("kontiki_{name}.json"))
+    });
     files.sort_by_key(fs::DirEntry::file_name);
     ensure!(!files.is_empty(), "rustdoc wrote no JSON for {commit}");
     let mut is_compatible = true;
