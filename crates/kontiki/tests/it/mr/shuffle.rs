@@ -152,6 +152,12 @@ fn nightly_resumes_the_journal_and_keeps_the_workers_of_version_5() {
     check_upgrade(Release::Fifth, true);
 }
 
+#[test]
+#[ignore = "nightly"]
+fn nightly_resumes_the_journal_and_keeps_the_workers_of_version_6() {
+    check_upgrade(Release::Sixth, true);
+}
+
 /// Replaces the coordinator while a job of an earlier release is in its reduce phase.
 fn check_upgrade(release: Release, keeps_workers: bool) {
     let Some(release) = release.program() else { return };

@@ -452,7 +452,8 @@ fn failed_job_reports_error_and_leaves_no_keys() {
     }
 }
 
-/// `mr run` and its workers take the password from the environment.
+/// `mr run` and its workers take the password from a flag, else from `--config`, else from the
+/// environment.
 #[test]
 #[ignore = "slow"]
 fn authenticates_with_password() {
@@ -469,6 +470,21 @@ fn authenticates_with_password() {
     assert!(stderr(&finished).contains("needs the client password"), "{}", stderr(&finished));
     succeed(job(&arguments).env("KONTIKI_PASSWORD_FILE", &file));
     assert!(store.client.get("out/sea").expect("read").is_some());
+
+    let wrong = dir.path().join("wrong.toml");
+    fs::write(&wrong, "requirepass = \"wrong\"\n").expect("written");
+    for (prefix, config, flag) in
+        [("file/", dir.path().join("store.toml"), None), ("flag/", wrong, Some(&file))]
+    {
+        let output = store.url(0, prefix);
+        let mut command = job(&["wc", "--processes", "--input", &input, "--output", &output]);
+        command.arg("--config").arg(config).env("KONTIKI_PASSWORD", "wrong");
+        if let Some(file) = flag {
+            command.arg("--password-file").arg(file);
+        }
+        succeed(&mut command);
+        assert!(store.client.get(format!("{prefix}sea")).expect("read").is_some());
+    }
 }
 
 /// A view lives on one node. If that node dies, the job fails with a clear error.
