@@ -47,11 +47,6 @@ impl Connector {
         Self { timeout: self.timeout.max(min), ..self.clone() }
     }
 
-    /// Returns the credential and the TLS settings.
-    pub fn access(self) -> (Option<Secret>, Option<Tls>) {
-        (self.token, self.tls)
-    }
-
     /// Returns the options for the client library.
     pub fn options(&self) -> Options {
         let (token, tls) = (self.token.clone(), self.tls.clone());
