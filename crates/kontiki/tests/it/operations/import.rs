@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 
 use kontiki_testkit::redis::Reference;
 
-use crate::support::{Cluster, Redis, WireClient, golden, kontiki, scaled, temp_dir};
+use crate::support::{Cluster, Redis, WireClient, golden, kontiki, scaled, temp_dir, until};
 
 /// Creates keys of all types: several with an expiry, some in other databases, and one large key
 /// per type.
@@ -289,9 +289,11 @@ fn mirror_deletes_keys_missing_from_source() {
     }
     expect_imported(&import(&url, &store, &[]));
     ours.run("ACL SETUSER app on");
-    for write in ["DEL goes", "SELECT 0", "DEL goes", "LPOP jobs", "SET stays 3", "SAVE"] {
+    for write in ["DEL goes", "SELECT 0", "DEL goes", "LPOP jobs", "SET stays 3"] {
         source.run(write);
     }
+    // Redis refuses until it has reaped the child that sent the import's snapshot.
+    until("the save", || (source.run("SAVE") == ["+OK"]).then_some(()));
     let sizes = |ours: &mut WireClient| {
         ["SELECT 2", "SELECT 0"].map(|select| (ours.run(select), ours.run("DBSIZE").concat()).1)
     };
