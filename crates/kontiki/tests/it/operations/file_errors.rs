@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use kontiki_testkit::process::{Process, tail};
 use kontiki_testkit::skip::skipped;
 
-use crate::support::{Client, figure, is_full, kontiki, temp_dir, until};
+use crate::support::{Client, figure, is_full, kontiki, preload, temp_dir, until};
 
 const CALLS: [(&str, i32); 9] = [
     ("open", 1),
@@ -291,27 +291,11 @@ fn run_workload(history: &mut Writes, client: &mut Client, writes: usize) -> boo
     true
 }
 
-/// Builds the injection library. Returns `None` without a C compiler.
-fn library(dir: &Path) -> Option<PathBuf> {
-    let (source, library) = (dir.join("file_errors.c"), dir.join("file_errors.so"));
-    fs::write(&source, include_str!("file_errors.c")).expect("write the file");
-    let built = Command::new("cc")
-        .args(["-shared", "-fPIC", "-O1", "-o"])
-        .args([&library, &source])
-        .arg("-ldl")
-        .status();
-    let is_built = cfg!(target_os = "linux") && built.is_ok_and(|status| status.success());
-
-    is_built.then_some(library)
-}
-
 #[test]
 #[ignore = "slow"]
 fn io_errors_lose_no_data() {
     let (_root, dir) = temp_dir();
-    let Some(library) = library(&dir) else {
-        return skipped("cc cannot build the fault injection library");
-    };
+    let Some(library) = preload::build(&dir, include_str!("file_errors.c")) else { return };
     let plan = FaultPlan::new(&dir.join("plan"));
     let mut harness = Harness { dir, library, plan, history: Writes::default() };
     let (node, mut client) = harness.start_serving();

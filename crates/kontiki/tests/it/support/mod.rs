@@ -6,6 +6,7 @@ mod harness;
 pub(crate) mod libraries;
 mod nodes;
 pub(crate) mod page;
+pub(crate) mod preload;
 mod redis;
 mod release;
 #[cfg(feature = "s3")]
