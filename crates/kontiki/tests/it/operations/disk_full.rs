@@ -1,15 +1,17 @@
 //! A full disk: deletions and restarts still succeed, and writes resume once there is space.
 
 use std::fs::{self, File};
-use std::io::{Seek, SeekFrom, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use kontiki_testkit::process::Process;
 use kontiki_testkit::root::Mount;
+use kontiki_testkit::skip::{report_skip, skipped};
 
-use crate::support::{Client, Cluster, kontiki, temp_dir, until};
+use crate::support::{Client, Cluster, Nodes, await_probe, kontiki, temp_dir, until};
 
 /// Small enough to fill quickly. The node reserves a sixteenth for deletions, which is enough for
 /// this test's deletions and the resulting state.
@@ -70,6 +72,84 @@ fn full_disk_allows_deletes_and_restart() {
     fs::remove_file(disk.path().join("other")).expect("it is there");
     until("a write", || client.run(&["SET", "key", "value"]).ok());
     assert_eq!(client.text(&["GET", "key"]), "value");
+}
+
+/// Leaves `free_mib` free, writes values until the disk is full, and deletes them all. The store must
+/// then accept writes, as it did before with the same other files.
+fn check_emptied_store_accepts_writes(nodes: usize, free_mib: u64, value_kib: usize) {
+    let (_root, dir) = temp_dir();
+    let Some(disk) = Mount::tmpfs(&dir.join("disk"), 1200) else { return };
+    let cluster = Cluster::with_nodes(nodes, &disk.path().join("data"), &dir, 1);
+    let reserve = |node| fs::metadata(cluster.directory(node).join("spare-space"));
+    let is_allocated = |node| reserve(node).is_ok_and(|file| file.len() >= 64 << 20);
+    until("the reserves", || (0..nodes).all(is_allocated).then_some(()));
+    let other = File::create(disk.path().join("other")).expect("a file");
+    let taken = (1200 << 20) - dir_bytes(disk.path()).min(1200 << 20) - (free_mib << 20);
+    io::copy(&mut io::repeat(1).take(taken), &mut &other).expect("room");
+
+    let (mut client, value) = (cluster.client(0), value(1).repeat(value_kib / 256));
+    let mut keys = (0..).map(|number| format!("key:{number}"));
+    until("a full disk", || {
+        // The node checks its space once a second.
+        thread::sleep(Duration::from_millis(value_kib as u64 / 40));
+        client.run(&["SET", &keys.next()?, &value]).err().filter(|it| it.starts_with("MISCONF"))
+    });
+    until("the deletion", || client.run(&["FLUSHALL"]).ok());
+    until("a write", || client.run(&["SET", "key", "value"]).ok());
+}
+
+#[test]
+#[ignore = "slow"]
+fn emptied_store_accepts_writes() {
+    check_emptied_store_accepts_writes(1, 130, 40 << 10);
+    check_emptied_store_accepts_writes(1, 100, 256);
+}
+
+#[test]
+#[ignore = "slow"]
+fn emptied_followers_free_their_logs() {
+    check_emptied_store_accepts_writes(3, 250, 10 << 10);
+}
+
+// So do ramfs and many FUSE file systems.
+#[test]
+#[ignore = "slow"]
+fn file_system_that_reports_no_blocks_is_not_full() {
+    let (_root, dir) = temp_dir();
+    let Some(disk) = Mount::tmpfs(&dir.join("disk"), 0) else { return };
+    let cluster = Cluster::with_nodes(3, &disk.path().join("data"), &dir, 1);
+    let mut client = cluster.client(0);
+    // That spans two checks of the free space, and a change of segments.
+    for number in 0..25 {
+        set(&mut client, &format!("key:{number}"), &value(1));
+        thread::sleep(Duration::from_millis(100));
+    }
+    let metrics = await_probe(&cluster.nodes[0].http, "/metrics", 200, "kontiki_disk_full 0");
+    assert!(!metrics.contains("kontiki_disk_free_bytes"), "an alert would take it for full");
+}
+
+// A hung file system would block the thread that serves all clients.
+#[test]
+#[ignore = "slow"]
+fn event_loop_does_not_measure_the_disk() {
+    let mut nodes = Nodes::new();
+    nodes.start(1, 1, &[]);
+    nodes.await_ready();
+    // Without `-f`, this traces only the main thread, which runs the event loop.
+    let (trace, pid) = (nodes.dir.join("trace"), nodes.process(1).id().to_string());
+    let mut strace = Command::new("strace");
+    strace.args(["-e", "trace=/statfs|epoll_p?wait", "-p", &pid, "-o"]).arg(&trace);
+    let Ok(mut strace) = Process::spawn(strace.stderr(Stdio::null())) else {
+        return skipped("strace is not installed");
+    };
+    let calls = || fs::read_to_string(&trace).unwrap_or_default();
+    until("the tracer", || (calls().contains("epoll") || !strace.is_running()).then_some(()));
+    if !strace.is_running() {
+        return report_skip("strace may not attach to the node");
+    }
+    await_probe(&nodes.http(1), "/metrics", 200, "kontiki_disk_free_bytes");
+    await_probe(&nodes.http(1), "/api/overview", 200, "disk_free_bytes");
+    assert!(!calls().contains("statfs"), "{}", calls());
 }
 
 /// The values that [`check_frees_space`] deletes: 160 MiB, over three times the reserve.
