@@ -21,7 +21,7 @@ pub(crate) const REPLICA_HINT: &str =
 pub(crate) enum Servers {
     /// One pinned server, and the connection on which it was examined.
     Single {
-        server: Source,
+        server: Box<Source>,
         redis: Box<Connection>,
         shard: Option<Shard>,
         is_unsynchronized_replica: bool,
@@ -50,7 +50,7 @@ impl Servers {
             ensure!(!shard.is_migrating, "{source} is migrating a slot\n{RESHARDING_HINT}");
         }
         let is_unsynchronized_replica = info.is_unsynchronized_replica();
-        let server = source.pinned_to(info.get("run_id").filter(|_| !info.is_kontiki()));
+        let server = Box::new(source.pinned_to(info.get("run_id").filter(|_| !info.is_kontiki())));
         Ok(Self::Single { server, redis: Box::new(redis), shard, is_unsynchronized_replica })
     }
 
