@@ -114,7 +114,7 @@ impl Store {
             Some(value) => vec!["SET", &key, value],
             None => vec!["DEL", &key],
         };
-        let client = resp::Client::connect_with(&self.nodes.resp(via), Duration::from_millis(200));
+        let client = resp::Client::connect_with(self.nodes.resp(via), Duration::from_millis(200));
         let reply = client.and_then(|mut it| it.send(&request).and_then(|()| it.read_frame()));
         let is_acknowledged = reply.is_ok_and(|it| !matches!(it, resp::Frame::Line(b'-', _)));
         if is_acknowledged {
@@ -281,29 +281,26 @@ fn paused_migration() {
     store.assert_recovers(&ALL);
 }
 
-// With this little memory, an installation flushes every 512 KiB.
+// With this little memory, an installation flushes after each MiB.
 #[test]
 #[ignore = "slow"]
 fn snapshot_installation() {
-    let keys: u64 = scaled(1000, 300) * 16;
+    let keys: u64 = scaled(1200, 130) * 32;
     let Some(mut store) = Store::start(Nodes::new(), 3, &["--groups", "1"]) else { return };
     store.nodes.kill(3);
     store.load(keys, 32 << 10);
-    store.restart(&[1, 2], &[1, 2], 40);
-    // The node is killed late in one installation, and frozen early in the next.
-    for flushes in [keys / 16 * 9 / 10, 20] {
-        store.speed = 1;
-        store.start_node(3);
-        store.speed = 40;
+    let await_flushes = |store: &Store, flushes: u64| {
         until("the installation", || {
             store.assert_bounded(3);
             (store.metric(3, "kontiki_state_persists_total") >= flushes).then_some(())
         });
-        match flushes {
-            20 => store.nodes.process(3).signal("STOP"),
-            _ => store.nodes.kill(3),
-        }
-    }
+    };
+    // The node is killed late in one installation, and frozen early in the next.
+    store.start_node(3);
+    await_flushes(&store, scaled(1000, 100));
+    store.restart(&[3, 1, 2], &[1, 2, 3], 40);
+    await_flushes(&store, 20);
+    store.nodes.process(3).signal("STOP");
     store.endure(&[1, 2], HOUSEKEEPING, |store| _ = store.write(1, keys));
     store.assert_recovers(&[1, 2, 3]);
 }
