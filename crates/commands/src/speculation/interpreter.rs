@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_types::SplitMix64;
 use kontiki_values::Reply;
 
 use super::{Interpreter, Speculation};
@@ -22,10 +23,12 @@ impl Speculation<'_> {
     /// Returns the running script's `TIME` in microseconds.
     ///
     /// A batch has one timestamp, in milliseconds, but programs name things by `TIME`. So each script
-    /// gets a later microsecond than the one before it.
+    /// gets a later microsecond than the one before it. They also sample by its last digits, so the
+    /// count starts at a pseudo-random microsecond, which all groups derive from the timestamp.
     pub fn script_time(&mut self) -> u64 {
         self.batch.has_read_time = true;
-        let offset = u64::from(self.source.own.0.saturating_sub(1)) * GROUP_OFFSET_MICROS % 1000;
+        let start = SplitMix64::new(self.now.millis()).below(1000);
+        let offset = (start + u64::from(self.source.own.0) * GROUP_OFFSET_MICROS) % 1000;
         let earliest = self.now.millis().saturating_mul(1000).saturating_add(offset);
         self.script_micros =
             self.script_micros.or_else(|| self.read_base(|state| state.unique_micros(earliest)));

@@ -53,7 +53,9 @@ fn check_repeated_calls(cluster: &Cluster) {
         "(function() math.randomseed(tonumber(redis.sha1hex(table.concat(redis.call('TIME'))):sub(1, 7), 16)) \
          return {DRAW} end)()"
     ));
-    let cases: [(&str, &[&[&str]], usize); 6] = [
+    let sampled = script("redis.call('TIME')[2] % 1000 < 62");
+    let cases: [(&str, &[&[&str]], usize); 7] = [
+        ("sampled", &[&["EVAL", &sampled, "1", "sampled"]], 1),
         ("script", &[&["EVAL", &plain, "1", "script"]], 1),
         ("member", &[&["EVAL", &member, "2", "member", "tickets"]], 1),
         ("timed", &[&["EVAL", &timed, "1", "timed"]], 1),
