@@ -1,5 +1,7 @@
 //! A scan of the store's keys and function libraries.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Views};
@@ -22,6 +24,24 @@ pub(crate) struct StoredKey {
 
 pub(crate) async fn open(client: &Client) -> Result<Views> {
     client.open_views().await.map_err(client_error)
+}
+
+/// Returns some keys of each group, with their databases. Keys are stored by hash slot, so those that
+/// come first are a fair sample.
+pub(crate) async fn sample_keys(client: &Client) -> Result<BTreeSet<(u64, Bytes)>> {
+    const SAMPLE_BYTES: u32 = 64 << 10;
+    let (views, mut keys) = (open(client).await?, BTreeSet::new());
+    for view in &views.groups {
+        let page = view.node.read_view_of_any_kind(view.opened.view, None, SAMPLE_BYTES).await;
+        for AnyRow { row, .. } in page.map_err(client_error)?.0 {
+            let (database, name) = split_key(&row.key);
+            if database != SYSTEM_DATABASE {
+                keys.insert((database.into(), row.key.slice_ref(name)));
+            }
+        }
+    }
+    views.close().await;
+    Ok(keys)
 }
 
 /// Visits the rows of views, and closes them.

@@ -323,8 +323,8 @@ pub(crate) struct ImportArgs {
     pub(crate) overwrite: OverwriteArgs,
     /// Accept an incomplete import: items that are left out, evictions, or a server that changes
     /// during a scan. With --follow, accept lost metadata; with --cutover, evictions and commands in
-    /// use that Kontiki lacks.
-    #[arg(long, conflicts_with = "abandon")]
+    /// use that Kontiki lacks; with --abandon, evictions.
+    #[arg(long)]
     pub(crate) allow_partial: bool,
     /// Fail unless the server belongs to a Redis Cluster. All shards are covered either way.
     #[arg(long, conflicts_with_all = ["follow", "cutover", "abandon", "check"])]

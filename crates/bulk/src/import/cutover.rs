@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use kontiki_client::{Client, ImportError};
+use kontiki_kv::command::import::COPYING_PHASE;
 use kontiki_terminal::client_error;
 use kontiki_terminal::progress::notice;
 
@@ -196,12 +197,18 @@ impl Cutover<'_> {
 }
 
 /// Opens the store for writes with whatever data it has.
-pub(super) async fn abandon(client: &Client) -> Result<()> {
+pub(super) async fn abandon(client: &Client, allow_partial: bool) -> Result<()> {
     let Some(state) = client.import_state().await.map_err(client_error)? else {
         println!("nothing to do: the store follows no source");
         return Ok(());
     };
+    if !allow_partial {
+        ensure_no_eviction_is_due(client).await?;
+    }
     client.end_import(None).await?;
+    if state.checkpoint.phase == COPYING_PHASE {
+        notice(format_args!("warning: the copy was unfinished, so the store lacks some keys"));
+    }
     println!(
         "abandoned the import from {} while {}: the store keeps its keys, and accepts writes",
         state.checkpoint.source, state.checkpoint.phase

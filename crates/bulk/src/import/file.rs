@@ -1,5 +1,6 @@
 //! Import from an RDB file.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Seek};
 
@@ -96,6 +97,21 @@ pub(super) async fn copy(input: RdbFile<'_>, keys: u64, loader: &mut BulkLoader)
                 return buffer.flush(&progress_suffix, loader).await;
             }
             Record::Item(_) => {}
+        }
+    }
+}
+
+/// Returns how many of `keys`, each with its database, the file has.
+pub(super) fn count_present(input: RdbFile<'_>, keys: &BTreeSet<(u64, Bytes)>) -> Result<usize> {
+    let (mut dump, mut database, mut count) = (RdbReader::open(input)?, 0, 0);
+    loop {
+        match dump.next()? {
+            Record::Item(Item::Key { key, .. }) => {
+                count += usize::from(keys.contains(&(database, key)))
+            }
+            Record::Item(Item::Database(number)) => database = number,
+            Record::Item(Item::End) => return Ok(count),
+            _ => {}
         }
     }
 }

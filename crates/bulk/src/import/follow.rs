@@ -23,7 +23,7 @@ use super::checkpoint::Phase;
 use super::replication::{
     Command, Decoder, Link, Position, Received, Receiver, Transaction, scratch_file,
 };
-use super::resync::{SourceLostData, StoredCopy};
+use super::resync::{Evidence, SourceLostData, StoredCopy, check_overlap};
 use super::target::{RESUME_HINT, Rejected, TakenOver, Target};
 use super::{ImportSummary, file, impact};
 use crate::contents;
@@ -197,7 +197,7 @@ impl Follower<'_> {
             summary.skipped_metadata == 0 || self.allow_partial,
             "cannot import the metadata listed on stdout\nhint: --allow-partial accepts this"
         );
-        self.ensure_replaceable(server, &position, summary.keys).await?;
+        self.ensure_replaceable(server, &position, snapshot, summary.keys).await?;
         notice(format_args!("loading {} keys", summary.keys));
 
         // Without keys on either side, readers have nothing to miss.
@@ -222,18 +222,29 @@ impl Follower<'_> {
     }
 
     /// Fails if a snapshot of `keys` keys would erase data that `server` has lost.
-    async fn ensure_replaceable(&self, server: &Source, start: &Position, keys: u64) -> Result<()> {
-        let phase = self.target.phase()?;
+    async fn ensure_replaceable(
+        &self,
+        server: &Source,
+        start: &Position,
+        snapshot: file::RdbFile<'_>,
+        keys: u64,
+    ) -> Result<()> {
+        let (phase, client) = (self.target.phase()?, self.target.bulk_client());
         let copy = match &phase {
             Phase::Copying { id } => StoredCopy { id: Some(id), keys: None },
             phase => StoredCopy {
                 id: phase.position().map(|position| position.id.as_str()),
-                keys: Some(count_keys(&self.target.bulk_client()).await?),
+                keys: Some(count_keys(&client).await?),
             },
         };
         // A server that does not answer offers no evidence.
         let info = async { server.connect().await?.try_run(&["INFO"]).await }.await;
-        Ok(copy.check(&start.id, keys, &Info::from(&info.unwrap_or(Reply::Null)))?)
+        let info = Info::from(&info.unwrap_or(Reply::Null));
+        if copy.check(&start.id, keys, &info)? == Evidence::AppendOnlyFile {
+            let sample = contents::sample_keys(&client).await?;
+            check_overlap(file::count_present(snapshot, &sample)?, sample.len())?;
+        }
+        Ok(())
     }
 
     /// Renews the checkpoint during a load, so that monitoring can tell it from a dead importer.

@@ -101,9 +101,9 @@ impl Switch<'_> {
 }
 
 /// Ends a switch without a cutover, and opens the store for writes.
-pub fn abandon(connector: &Connector) -> Result<()> {
+pub fn abandon(connector: &Connector, allow_partial: bool) -> Result<()> {
     runtime()?.block_on(async {
-        cutover::abandon(&connect(connector, &["import", "--abandon"]).await?).await
+        cutover::abandon(&connect(connector, &["import", "--abandon"]).await?, allow_partial).await
     })
 }
 

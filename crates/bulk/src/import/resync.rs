@@ -23,24 +23,47 @@ pub(super) struct StoredCopy<'a> {
     pub(super) keys: Option<u64>,
 }
 
+/// The reason to believe that a source has kept its data.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Evidence {
+    Sufficient,
+    /// It has an append-only file, but `INFO` does not tell whether that was empty at its start. The
+    /// snapshot must also pass [`check_overlap`].
+    AppendOnlyFile,
+}
+
+/// Checks that a snapshot has at least half of a sample of the store's keys.
+pub(super) fn check_overlap(present: usize, sampled: usize) -> Result<(), SourceLostData> {
+    if 2 * present < sampled {
+        return Err(SourceLostData(format!(
+            "the source has a new replication history with only {present} of {sampled} sampled keys"
+        )));
+    }
+    Ok(())
+}
+
 impl StoredCopy<'_> {
     /// Checks a snapshot with `keys` keys of the history `id`, from the server with this `INFO`.
-    pub(super) fn check(&self, id: &str, keys: u64, info: &Info) -> Result<(), SourceLostData> {
+    pub(super) fn check(
+        &self,
+        id: &str,
+        keys: u64,
+        info: &Info,
+    ) -> Result<Evidence, SourceLostData> {
         let refuse = |problem: String| Err(SourceLostData(problem));
         if self.keys == Some(0) {
-            return Ok(());
+            return Ok(Evidence::Sufficient);
         }
         if keys == 0 {
             return refuse("the source has no keys".to_owned());
         }
         if self.id.is_none_or(|own| own == id) {
-            return Ok(());
+            return Ok(Evidence::Sufficient);
         }
         // Its clients may have written a few keys since the restart, so the snapshot is not empty.
         let has_inherited_data = info.get("master_replid2") == self.id
-            || info.get("aof_enabled") == Some("1")
             || info.number("rdb_last_load_keys_loaded").is_ok_and(|loaded| loaded > 0);
-        if !has_inherited_data {
+        if !has_inherited_data && info.get("aof_enabled") != Some("1") {
             return refuse(
                 "the source has a new replication history, and reports no data loaded at its start"
                     .to_owned(),
@@ -50,7 +73,8 @@ impl StoredCopy<'_> {
             Some(stored) if keys < stored / 2 => refuse(format!(
                 "the source has a new replication history with only {keys} keys instead of {stored}"
             )),
-            _ => Ok(()),
+            Some(_) if !has_inherited_data => Ok(Evidence::AppendOnlyFile),
+            _ => Ok(Evidence::Sufficient),
         }
     }
 }

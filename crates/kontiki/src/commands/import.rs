@@ -16,7 +16,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<()> {
     }
     let connector = &args.address.connector()?;
     if abandon {
-        return import::abandon(connector);
+        return import::abandon(connector, args.allow_partial);
     }
     let spool_dir = &args.spool_dir.clone().unwrap_or_else(std::env::temp_dir);
     if !(follow || compare || cutover) {

@@ -78,6 +78,49 @@ fn last_copy_survives_a_source_that_restarts_without_its_data() {
 
 #[test]
 #[ignore = "slow"]
+fn empty_append_only_file_is_no_evidence_of_data() {
+    let Some(mut migration) = Migration::start(Reference::Redis7, 1, 3) else { return };
+    let mut service = Service::replace_source(&mut migration, Reference::Redis7);
+    let settings = std::fs::read_to_string(&service.file).expect("a file");
+    std::fs::write(&service.file, settings + "appendonly yes\nappendfsync always\n")
+        .expect("a file");
+    service.restart(&mut migration);
+    migration.source.call(&["EVAL", FILL, "0", "100"]);
+    migration.follow().kill();
+
+    service.restart(&mut migration);
+    migration.write("SET later 1");
+    let (mut importer, mut store) = (migration.spawn("--follow URL"), migration.store());
+    until("the second copy", || (store.run("DBSIZE") == [":101"]).then_some(()));
+    importer.kill();
+
+    // It starts empty, and its clients write more keys than it had.
+    std::fs::remove_dir_all(migration.dir.path().join("appendonlydir")).expect("a directory");
+    service.restart(&mut migration);
+    migration.source.call(&[
+        "EVAL",
+        "for n = 1, 200 do redis.call('SET', 'new:' .. n, n) end",
+        "0",
+    ]);
+    migration.fails("--follow URL", "only 0 of 101 sampled keys");
+    assert_eq!(store.run("GET later"), ["$1"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn abandoning_an_import_evicts_only_on_request() {
+    let Some(mut migration) = Migration::start(Reference::Redis7, 1, 3) else { return };
+    migration.source.call(&["EVAL", FILL, "0", "5000"]);
+    migration.follow().kill();
+    let mut store = migration.store();
+    store.run("CONFIG SET maxmemory 10kb maxmemory-policy allkeys-lru");
+    migration.fails("--abandon", "would evict keys");
+    assert_eq!(store.run("DBSIZE"), [":5000"]);
+    migration.succeeds("--abandon --allow-partial", "abandoned");
+}
+
+#[test]
+#[ignore = "slow"]
 fn readers_never_miss_a_key_during_a_second_copy() {
     let Some(mut migration) = Migration::start(Reference::Redis7, 1, 3) else { return };
     migration.write("CONFIG SET repl-backlog-size 16kb");
