@@ -89,7 +89,7 @@ impl Ambiguity {
             format!("{reason}, so name {}", lines.join(" or "))
         };
         Self {
-            public: list(&|_| "the file of this backup".to_owned()),
+            public: list(&|_| "a backup file".to_owned()),
             private: list(&|it| directory.child(&it.name).to_string()),
             remedy,
         }

@@ -61,6 +61,9 @@ fn recover(directories: &[PathBuf], file: &Path, scratch: &Path) -> Result<Total
     if !missing.is_empty() {
         println!("lost, because no directory has them: {} slots: {missing}", missing.len());
     }
+    if salvage.is_loading() {
+        println!("lost, because `kontiki import --follow` was in the middle of a copy: some keys");
+    }
     for doubt in salvage.in_doubt() {
         println!("in doubt: {doubt}");
     }

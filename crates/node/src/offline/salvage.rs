@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use kontiki_apply::notes;
 use kontiki_client::Lineage;
+use kontiki_kv::command::import::is_loading;
 pub use kontiki_kv::{KeyRow, Kind};
 use kontiki_kv::{KeyView, Store};
 use kontiki_replica::FIRST_GROUP;
@@ -207,6 +208,11 @@ impl Salvage {
                 slots: slots(group),
             })
             .collect()
+    }
+
+    /// Returns whether a live import was replacing the keys, so that only some of them are there.
+    pub fn is_loading(&self) -> bool {
+        self.groups.values().any(|replica| is_loading(replica.machine.import_epoch()))
     }
 
     /// Returns the slots that no directory covers. Their keys are lost.
