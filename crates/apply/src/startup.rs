@@ -16,7 +16,7 @@ use kontiki_raft::{Base, Config, Membership, Recovered};
 use kontiki_replica::Opened;
 use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
 use kontiki_storage::directory::{Directory, DirectoryError};
-use kontiki_storage::disk::{Disk, hint};
+use kontiki_storage::disk::{Disk, LOST_NODE_HINT, hint};
 use kontiki_storage::engine::{Engine, EngineError, RestoreOutcome, fits};
 use kontiki_storage::log::{self, Log, LogConfig, LogError, OpenError, is_segment};
 use kontiki_storage::recovery::finish_install;
@@ -44,8 +44,7 @@ pub enum OpeningError {
     /// start with an empty log.
     #[error(
         "the log in {} is missing, so this node has lost its votes and acknowledged entries\n\
-         hint: empty its directory, start it with --join HOST:PORT, and run `kontiki cluster \
-         readmit --node N`",
+         hint: {LOST_NODE_HINT}",
         .0.display()
     )]
     LogMissing(PathBuf),

@@ -196,6 +196,10 @@ impl Report {
                 self.log = Some(log);
                 Some(recovered)
             }
+            Err(_) if matches!(dir.try_exists(), Ok(false)) => {
+                self.add(Part::Log, dir, None, None, "the log is missing".to_owned());
+                None
+            }
             Err(error) => {
                 self.add_log_error(&dir, error);
                 None

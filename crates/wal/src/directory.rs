@@ -18,13 +18,15 @@ use std::path::{Path, PathBuf};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, Member, NodeId, ReplicaId};
 
-use crate::disk::{Disk, File as _, ReadOnlyDisk, hint, is_full};
+use crate::disk::{Disk, File as _, LOST_NODE_HINT, ReadOnlyDisk, hint, is_full};
+use crate::log::is_segment;
 use crate::small_file::{self, BadFile};
 
 #[doc(hidden)]
 pub use crate::compat::directory::*;
 
 const NAME: &str = "node";
+const LOG: &str = "log";
 const LOCK: &str = "lock";
 /// A ballast file, deleted when `node` must be rewritten on a full disk, so that the node can still
 /// start.
@@ -133,12 +135,8 @@ pub enum DirectoryError {
         /// The newest supported version.
         supported: ClusterVersion,
     },
-    /// The `node` file is corrupt.
-    #[error(
-        "{0} is damaged\n\
-         hint: this node's identity is lost. Empty its directory, start it with --join \
-         HOST:PORT, and run `kontiki cluster readmit --node N`"
-    )]
+    /// The `node` file is corrupt, or is missing beside a log.
+    #[error("{0} is damaged or missing\nhint: this node's identity is lost; {LOST_NODE_HINT}")]
     Damaged(PathBuf),
     /// A note's text contains a line break, or its name is not a single word.
     #[error("a note must be one line, and its name one word")]
@@ -163,6 +161,9 @@ impl<D: Disk> Directory<D> {
         let _lock = lock(disk, path)?;
         if Self::is_formatted(disk, path)? {
             return Err(DirectoryError::Formatted(path.to_path_buf()));
+        }
+        if disk.list(&path.join(LOG)).is_ok_and(|names| names.iter().any(|it| is_segment(it))) {
+            return Err(DirectoryError::Damaged(path.join(NAME)));
         }
         let state = NodeMetadata {
             cluster_version: ClusterVersion::FIRST,
@@ -271,7 +272,7 @@ impl<D: Disk> Directory<D> {
 
     /// Returns the path of the write-ahead log.
     pub fn log_path(&self) -> PathBuf {
-        self.path.join("log")
+        self.path.join(LOG)
     }
 
     /// Returns the path of the state engine.

@@ -41,8 +41,9 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<()> {
         count => Err(Damaged(format!(
             "{} is damaged in {count} place{}\nhint: no data is lost while a majority of the \
              other nodes is running. The node repairs a damaged state or snapshot at startup. \
-             With a damaged log or identity file, it does not start: empty its directory, start \
-             it with --join, and run `kontiki cluster readmit --node N`",
+             With a damaged log or identity file, it does not start: if other nodes have its \
+             data, empty its directory, start it with --join, and run `kontiki cluster readmit \
+             --node N`. Otherwise keep the directory, and restore a backup",
             args.dir.display(),
             if count == 1 { "" } else { "s" },
         ))

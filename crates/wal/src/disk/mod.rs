@@ -27,6 +27,11 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// The advice for a node that has lost its log or its identity.
+pub const LOST_NODE_HINT: &str = "if other nodes have its data, empty its directory, start it with \
+    --join HOST:PORT, and run `kontiki cluster readmit --node N`. Otherwise keep the directory, and \
+    restore a backup";
+
 /// Returns an operator hint to append to an I/O error message, or an empty string.
 pub fn hint(error: &io::Error) -> &'static str {
     const EIO: i32 = 5;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use kontiki_types::{GroupId, Index};
 
-use crate::disk::hint;
+use crate::disk::{LOST_NODE_HINT, hint};
 
 /// An error writing to or reading from an open log.
 #[derive(Debug, thiserror::Error)]
@@ -122,10 +122,8 @@ impl fmt::Display for Corruption {
         }
         write!(
             f,
-            "\nhint: this node may have lost votes or acknowledged writes and cannot start. If \
-             other nodes have its data, empty its directory, start it with --join HOST:PORT, and \
-             run `kontiki cluster readmit --node N`. Otherwise keep the directory, and restore \
-             a backup"
+            "\nhint: this node may have lost votes or acknowledged writes and cannot start; \
+             {LOST_NODE_HINT}"
         )
     }
 }

@@ -60,3 +60,23 @@ fn flipped_bit_in_the_last_write_is_refused() {
     fs::write(&segment, bytes).expect("a segment");
     assert_refused(&nodes, &segment.file_name().expect("a name").to_string_lossy());
 }
+
+#[test]
+fn lost_log_directory_is_refused() {
+    let mut nodes = Nodes::new();
+    write_and_kill(&mut nodes);
+    fs::remove_dir_all(nodes.data(1).join("log")).expect("a log");
+    assert_refused(&nodes, "is missing");
+}
+
+#[test]
+fn lost_identity_is_not_replaced() {
+    let mut nodes = Nodes::new();
+    write_and_kill(&mut nodes);
+    let identity = nodes.data(1).join("node");
+    fs::remove_file(&identity).expect("a file");
+    let mut node = Process::start(nodes.command(1, 1, &[]), &nodes.dir.join("refused"));
+    let (status, error) = (node.wait(TIMEOUT), node.stderr());
+    assert!(!status.success() && error.contains("identity is lost"), "{error}");
+    assert!(!identity.exists());
+}
