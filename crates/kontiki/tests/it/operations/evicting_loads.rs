@@ -30,7 +30,9 @@ fn load_fails_if_the_store_evicts() {
     save(&store, &dir);
     let mut client = store.client(0);
     let mut load = |limit: &str, line: &str| {
-        client.text(&["FLUSHALL"]);
+        // A replica counts the last load's evictions as it applies them. A gateway has done so before
+        // it answers a later write.
+        (0..store.nodes.len()).for_each(|node| _ = store.client(node).text(&["FLUSHALL"]));
         client.text(&["CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-lru"]);
         for node in 0..store.nodes.len() {
             let is_set =

@@ -197,7 +197,9 @@ fn readers_get_loading_while_the_keys_are_replaced() {
             client.batch(reads.to_vec()).await.err(),
             importer.client.open_views().await.err(),
         ];
-        assert!(errors.iter().all(|error| format!("{error:?}").contains("LOADING")), "{errors:?}");
+        // The client retries until its timeout, which may cut the last attempt short.
+        let is_refusal = |text: String| text.contains("LOADING") || text.contains("no answer");
+        assert!(errors.iter().all(|error| is_refusal(format!("{error:?}"))), "{errors:?}");
     });
 
     importer.enter("following");
