@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use super::activity::{ActivityTimer, Stdin, TimedReader};
 use super::files::WorkingDirectory;
 use super::stderr::StderrSummary;
-use super::{Commands, missing, process_tree, watchdog};
+use super::{Commands, missing, pipeline, process_tree, watchdog};
 use crate::error::TaskError;
 use crate::input::{MapTask, Part};
 use crate::task::{Attempt, Counters, Monitor, ReduceTask};
@@ -178,13 +178,13 @@ impl CommandRunner {
         feed: &mut (dyn FnMut(Stdin<'_>) -> Result<(), TaskError> + Send),
         consume: &mut dyn FnMut(&mut dyn Read) -> Result<(), TaskError>,
     ) -> Result<Counters, TaskError> {
+        let may_fail = env.get("stream_non_zero_exit_is_failure") == Some("false");
         let mut shell = env.shell();
-        shell.arg("-c").arg(command);
+        shell.arg("-c").arg(if may_fail { command.to_owned() } else { pipeline::guard(command) });
         let (log, limit) = (env.open_log(), env.time_limit());
         let (status, summary) =
             Self::execute(&mut shell, command, log, limit, monitor, feed, consume)?;
-        let may_fail = env.get("stream_non_zero_exit_is_failure") == Some("false");
-        if status.success() || may_fail || status.code() == Some(1) && ends_with_grep(command) {
+        if status.success() || may_fail {
             return Ok(summary.counters);
         }
         let mut text = format!("`{command}` ended with {status}: {}", summary.text());
@@ -361,25 +361,6 @@ impl ProcessGroup {
     }
 }
 
-/// Returns whether the command's exit code is that of `grep`, which exits with 1 if no line
-/// matches.
-fn ends_with_grep(command: &str) -> bool {
-    const NAMES: [&str; 6] = ["grep", "egrep", "fgrep", "zgrep", "rg", "ag"];
-    let (mut last, mut quote) = (0, None);
-    let mut characters = command.char_indices();
-    while let Some((index, character)) = characters.next() {
-        match (quote, character) {
-            (Some(open), _) if open == character => quote = None,
-            (None, '\'' | '"') => quote = Some(character),
-            (None | Some('"'), '\\') => drop(characters.next()),
-            (None, '|' | ';' | '&' | '\n' | '(' | ')' | '{' | '}') => last = index + 1,
-            _ => {}
-        }
-    }
-    let program = command.get(last..).and_then(|last| last.split_whitespace().next());
-    program.and_then(|path| path.rsplit('/').next()).is_some_and(|name| NAMES.contains(&name))
-}
-
 /// Checks that the first program in `command` exists, as far as possible without running it.
 ///
 /// # Errors
@@ -409,23 +390,4 @@ pub fn check_command(command: &str) -> Result<(), String> {
                     (--code for `mr each`)";
     }
     Err(message)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::ends_with_grep;
-
-    #[test]
-    fn detects_trailing_grep() {
-        for command in
-            ["grep ERROR", "/bin/grep -v 'a|b'", "cut -f2 | grep \"x;\\\" y\"", "a && egrep x"]
-        {
-            assert!(ends_with_grep(command), "{command}");
-        }
-        for command in
-            ["grep x | sort", "python3 grep.py", "echo 'a | grep b'", "grep x || false", ""]
-        {
-            assert!(!ends_with_grep(command), "{command}");
-        }
-    }
 }

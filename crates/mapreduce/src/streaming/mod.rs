@@ -9,7 +9,8 @@
 //!   output, byte for byte.
 //! - The combiner reads one map task's output in the reducer's input format, and writes the same
 //!   format.
-//! - A non-zero exit code fails the attempt, and the error includes the tail of stderr.
+//! - A non-zero exit code fails the attempt, also that of any stage of a pipeline. The error
+//!   includes the tail of stderr.
 //! - On stderr, `reporter:counter:GROUP,NAME,AMOUNT` increments a counter, and
 //!   `reporter:status:TEXT` sets the text that the coordinator shows while the attempt runs.
 //! - Environment variables identify the task: `mapreduce_job_id`, `mapreduce_task_id`,
@@ -33,6 +34,7 @@ mod lines;
 mod missing;
 mod order;
 mod partition;
+mod pipeline;
 mod process_tree;
 mod settings;
 mod stderr;

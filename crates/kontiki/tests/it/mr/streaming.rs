@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use super::support::directory::Directory;
 use super::{kontiki, merged_output, sorted};
 
 const PYTHON_MAPPER: &str = "import re, sys
@@ -189,4 +190,35 @@ fn partitions_by_key_fields() {
     let built_in = ["wc", "--input", &input, "--partitioner", "first-field"];
     let rejected = run(&built_in, &dir.path().join("wrong"));
     assert!(String::from_utf8_lossy(&rejected.stderr).contains("--mapper"), "{rejected:?}");
+}
+
+#[test]
+fn crash_inside_a_pipeline_fails_the_job() {
+    let dir =
+        Directory::with_files(&[("in", "row\n"), ("crash", "cat; echo traceback >&2; exit 1")]);
+    for job in [
+        "--mapper 'sh crash | grep row' --reduces 0",
+        "--mapper 'sh crash | sort' --reducer cat --sequential",
+        "--mapper cat --combiner 'sh crash | cat' --reducer cat",
+        "--mapper cat --reducer 'sh crash >/dev/null && grep row in' --reduces 1",
+    ] {
+        dir.fail(&format!("mr run {job} --input in --output-file -"), &["traceback"]);
+    }
+    let excused = "mr run --mapper 'grep absent | sort; yes | head -1' --reduces 0 --input in";
+    assert_eq!(dir.succeed(&format!("{excused} --output-file -")).0, "y\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn many_threads_stay_within_the_usual_limit_on_open_files() {
+    let dir = Directory::with_files(&[]);
+    let words: String = (0..260).map(|word| format!("{word}\n")).collect();
+    (0..200).for_each(|file| dir.write(&format!("in/{file}"), &words));
+    for threads in [10, 100] {
+        let (printed, _) = dir.succeed(&format!(
+            "ulimit -n 1024; mr run --mapper cat --reducer 'sleep 1; uniq' --workers {threads} \
+             --reduces {threads} --attempts 1 --input in --output-file -"
+        ));
+        assert_eq!(printed.lines().count(), 260);
+    }
 }
