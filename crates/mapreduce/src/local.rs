@@ -28,6 +28,7 @@ use crate::error::TaskError;
 use crate::input::{InputFiles, MapTask};
 use crate::output::destination::Destination;
 use crate::output::names::Names;
+use crate::runtime::descriptors::reserve_tasks;
 use crate::shuffle::{LocalFetch, ShuffleError};
 use crate::task::{
     Attempt, Counters, MapOutput, MapStats, Monitor, Program, ReduceOutput, ReduceStats, ReduceTask,
@@ -120,10 +121,14 @@ struct SharedState {
     outcome: Option<Outcome>,
 }
 
+/// A check, before each commit, that the output is still the job's.
+type ClaimCheck<'a> = dyn Fn() -> io::Result<()> + Sync + 'a;
+
 struct Runner<'a> {
     job: &'a LocalJob<'a>,
     names: Names,
     destination: Destination,
+    check_claim: &'a ClaimCheck<'a>,
     progress: &'a Progress,
     files: InputFiles,
     state: Mutex<SharedState>,
@@ -191,16 +196,23 @@ pub fn run_with_attempts(
     attempts: u32,
     progress: &Progress,
 ) -> Result<Summary, JobError> {
-    let destination = Destination::parse(job.output).map_err(|error| {
-        JobError::Failed(format!("the output {}: {error}", job.output.escaped()))
-    })?;
-    run_into(job, destination, names, attempts, progress)
+    let failed = |error| JobError::Failed(format!("the output {}: {error}", job.output.escaped()));
+    let fence = Destination::parse(job.output).and_then(|it| it.begin()).map_err(failed)?;
+    let has_fence = fence.is_some();
+    let destination = Destination::parse_fenced(job.output, fence).map_err(failed)?;
+    let result = run_into(job, destination.clone(), &|| Ok(()), names, attempts, progress);
+    if has_fence {
+        let outputs = if job.reduces == 0 { job.maps.len() as u32 } else { job.reduces };
+        destination.end(outputs).map_err(failed)?;
+    }
+    result
 }
 
 /// Like [`run_with_attempts`], but writes to the job's output through `destination`.
 pub(crate) fn run_into(
     job: &LocalJob<'_>,
     destination: Destination,
+    check_claim: &ClaimCheck<'_>,
     names: Names,
     attempts: u32,
     progress: &Progress,
@@ -227,6 +239,7 @@ pub(crate) fn run_into(
         job,
         names,
         destination,
+        check_claim,
         progress,
         files: InputFiles::from_maps(job.maps),
         state: Mutex::new(SharedState {
@@ -243,9 +256,9 @@ pub(crate) fn run_into(
         changed: Condvar::new(),
         start: time::Instant::now(),
     };
-    // Do not start more threads than there are tasks.
+    // Do not start more threads than there are tasks, or file descriptors for them.
     let max_tasks = maps.max(job.reduces).max(1);
-    let workers = u64::from(job.workers.clamp(1, max_tasks));
+    let workers = u64::from(reserve_tasks(job.workers.clamp(1, max_tasks)));
     thread::scope(|scope| {
         let runner = &runner;
         for worker in 2..=workers {
@@ -489,8 +502,8 @@ impl Runner<'_> {
     ) -> bool {
         let failed = |source| {
             remove(file);
-            let error = TaskError::files("commit", file, source);
-            self.report_failure(worker, id, &error, Cause::Worker);
+            let error = TaskError::commit(file, source);
+            self.report_failure(worker, id, &error, classify(&error));
             false
         };
         let name = name.unwrap_or_else(|| self.names.file_name(id.task.number));
@@ -502,7 +515,7 @@ impl Runner<'_> {
             remove(file);
             return false;
         }
-        if let Err(error) = prepared.commit_unsynced() {
+        if let Err(error) = (self.check_claim)().and_then(|()| prepared.commit_unsynced()) {
             return failed(error);
         }
         record(&mut self.lock());

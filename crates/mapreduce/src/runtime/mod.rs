@@ -5,6 +5,7 @@
 //! first, so that it is compiled once. No caller is on a per-record path.
 
 pub(crate) mod clock;
+pub(crate) mod descriptors;
 pub(crate) mod parallel;
 
 use std::any::Any;

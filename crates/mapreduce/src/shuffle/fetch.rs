@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::{Bucket, ShuffleError, ShuffleFile};
@@ -21,8 +23,11 @@ pub trait Fetch: Send + Sync {
     fn read(&self, map: u32, offset: u64, buf: &mut [u8]) -> Result<(), ShuffleError>;
 }
 
-/// The maximum number of open files, well below the usual per-process limit of 1024.
-const OPEN_FILES_MAX: usize = 128;
+/// The number of files that all [`LocalFetch`]es together keep open, well below the usual
+/// per-process limit of 1024. Each may keep one file beyond it.
+const OPEN_FILES_MAX: usize = 256;
+
+static OPEN_FILES: AtomicUsize = AtomicUsize::new(0);
 
 /// Map output in local files, indexed by map task number.
 pub struct LocalFetch {
@@ -44,11 +49,18 @@ impl LocalFetch {
         let path = self.paths.get(map as usize);
         let lost = || ShuffleError::Lost { map, reason: "no known location".into() };
         let file = Arc::new(ShuffleFile::open(path.ok_or_else(lost)?, map)?);
-        if open.len() == OPEN_FILES_MAX {
-            open.pop_front();
+        if OPEN_FILES.fetch_add(1, Relaxed) >= OPEN_FILES_MAX && open.pop_front().is_some() {
+            OPEN_FILES.fetch_sub(1, Relaxed);
         }
         open.push_back((map, Arc::clone(&file)));
         Ok(file)
+    }
+}
+
+impl Drop for LocalFetch {
+    fn drop(&mut self) {
+        let open = self.open.get_mut().unwrap_or_else(PoisonError::into_inner);
+        OPEN_FILES.fetch_sub(open.len(), Relaxed);
     }
 }
 

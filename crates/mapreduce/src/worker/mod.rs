@@ -186,6 +186,7 @@ impl Worker {
         if !(1..=SLOTS_MAX).contains(&config.slots) {
             return Err(WorkerError::Setting(format!("slots must be between 1 and {SLOTS_MAX}")));
         }
+        crate::runtime::descriptors::reserve_tasks(config.slots);
         let memory_bytes = config.memory_bytes / u64::from(config.slots);
         if memory_bytes < MEMORY_BYTES_MIN {
             let min_mib = MEMORY_BYTES_MIN >> 20;
