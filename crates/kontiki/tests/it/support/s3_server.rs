@@ -101,6 +101,15 @@ impl S3Server {
         format!("http://{}", self.address)
     }
 
+    pub(crate) fn remove_prefix(&self, prefix: &str) {
+        self.shared
+            .contents
+            .lock()
+            .expect("a lock")
+            .objects
+            .retain(|key, _| !key.starts_with(prefix));
+    }
+
     pub(crate) fn put(&self, key: &str, bytes: impl Into<Vec<u8>>) {
         self.shared.contents.lock().expect("a lock").objects.insert(key.to_owned(), bytes.into());
     }
@@ -333,6 +342,15 @@ impl Shared {
                 Response::new("200 OK", "").with("etag", format!("\"part-{number}\""))
             }
             ("PUT", false) => {
+                let current = contents.objects.get(&request.key).map(|bytes| etag(bytes));
+                if request.headers.contains_key("if-none-match") && current.is_some()
+                    || request
+                        .headers
+                        .get("if-match")
+                        .is_some_and(|it| Some(it) != current.as_ref())
+                {
+                    return Response::error("412 Precondition Failed", "PreconditionFailed");
+                }
                 contents.objects.insert(request.key.clone(), request.body.clone());
                 contents.object_metadata.insert(request.key.clone(), request.metadata());
                 Response::new("200 OK", "").with("etag", "\"whole\"")
@@ -382,11 +400,15 @@ impl Shared {
     }
 }
 
-fn object(request: &Request, bytes: &[u8]) -> Response {
+fn etag(bytes: &[u8]) -> String {
     // Hashing all of a large object for each range would be slow.
     let tail =
         bytes.iter().rev().take(64).fold(0_u64, |sum, it| sum.wrapping_mul(31) ^ u64::from(*it));
-    let etag = format!("\"{}-{tail:x}\"", bytes.len());
+    format!("\"{}-{tail:x}\"", bytes.len())
+}
+
+fn object(request: &Request, bytes: &[u8]) -> Response {
+    let etag = etag(bytes);
     if request.headers.get("if-match").is_some_and(|expected| *expected != etag) {
         return Response::error("412 Precondition Failed", "PreconditionFailed");
     }
@@ -394,6 +416,8 @@ fn object(request: &Request, bytes: &[u8]) -> Response {
         Response::new(status, body)
             .with("etag", &etag)
             .with("last-modified", "Mon, 01 Jan 2024 00:00:00 GMT")
+            // S3 returns this header as it was uploaded.
+            .with("content-disposition", "attachment; filename=\"März.csv\"")
     };
     if request.method == "HEAD" {
         return Response { length: Some(bytes.len()), ..respond("200 OK", b"") };

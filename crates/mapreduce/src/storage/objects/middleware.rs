@@ -182,7 +182,13 @@ impl S3Middleware {
                 result.unwrap_or_else(|error| Err(HttpError::new(HttpErrorKind::Timeout, error)))
             }
         };
-        let response = result.map_err(|error| self.limit_first_contact(error))?;
+        let mut response = result.map_err(|error| self.limit_first_contact(error))?;
+        // The client would reject the object for a value that is not ASCII, such as a file name in
+        // `Content-Disposition`. No header that it needs has such a value.
+        let headers = response.headers_mut();
+        while let Some((name, _)) = headers.iter().find(|(_, value)| value.to_str().is_err()) {
+            headers.remove(name.clone());
+        }
         self.has_responded.store(true, Relaxed);
         correct_status(response).await
     }
