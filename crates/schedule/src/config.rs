@@ -55,8 +55,10 @@ impl Default for Config {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobLimits {
-    /// Whether stragglers get no backup attempts, because tasks have side effects.
-    pub has_no_backups: bool,
+    /// Whether map tasks get no backup attempts, because they have side effects.
+    pub has_no_map_backups: bool,
+    /// The same for reduce tasks.
+    pub has_no_reduce_backups: bool,
     /// The maximum number of tasks that run at a time.
     pub running_max: Option<u32>,
     /// The job's pool. Jobs of one pool count as one for `running_max` and for fair sharing, and

@@ -38,6 +38,8 @@ pub(crate) struct Task {
     pub(crate) losses: u16,
     /// The number of workers that died while running the task.
     pub(crate) crashes: u8,
+    /// The number of backup attempts that were cancelled because they stalled too.
+    pub(crate) stalled_backups: u8,
     /// Whether the task is an item that has killed too many workers to run again.
     pub(crate) is_abandoned: bool,
     /// Whether the task has run out of disk space on every worker.

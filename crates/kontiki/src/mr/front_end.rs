@@ -23,6 +23,9 @@ pub(super) trait FrontEndJob: Debug {
     /// Returns the number of lines per map task, if the input is not split by size.
     fn lines_per_task(&self) -> Option<usize>;
 
+    /// Returns whether map tasks and reduce tasks may get backup attempts.
+    fn backups(&self) -> [bool; 2];
+
     /// Checks that the job may read these files.
     fn check(&self, files: &[InputFile]) -> Result<()>;
 

@@ -24,7 +24,9 @@ pub(crate) struct Profile {
     pub(crate) output: String,
     /// The time at which the driver described the job, in seconds since the Unix epoch.
     pub(crate) started: u64,
-    pub(crate) has_no_backups: bool,
+    #[serde(rename = "has_no_backups")]
+    pub(crate) has_no_map_backups: bool,
+    pub(crate) has_no_reduce_backups: bool,
     pub(crate) has_job_commit: bool,
     pub(crate) running_max: Option<u32>,
     pub(crate) pool: Option<u64>,
@@ -74,7 +76,9 @@ impl Profile {
         let mut limits = JobLimits::distributed(self.item_retries);
         limits.pool = self.pool;
         (limits.has_copy_phase, limits.has_job_commit) = (true, self.has_job_commit);
-        (limits.has_no_backups, limits.running_max) = (self.has_no_backups, self.running_max);
+        limits.has_no_map_backups = self.has_no_map_backups;
+        limits.has_no_reduce_backups = self.has_no_reduce_backups;
+        limits.running_max = self.running_max;
         limits.has_irrevocable_commits = is_store(self.output.as_bytes());
         limits.exclusive_output = self.object_prefix();
         limits

@@ -10,8 +10,8 @@ use crate::job::Job;
 use crate::task::{backups_allowed, straggler_age};
 use crate::worker::{Attempt, Pull};
 use crate::{
-    Assignment, AttemptId, AttemptRef, JobId, JobLimits, Output, Phase, Scheduler, TaskId, Work,
-    WorkerId,
+    Assignment, AttemptId, AttemptRef, JobId, JobLimits, Output, Phase, Scheduler, Task, TaskId,
+    Work, WorkerId,
 };
 
 impl Scheduler {
@@ -148,7 +148,11 @@ impl Scheduler {
     ) -> Option<TaskId> {
         let tasks = job.tasks(phase);
         let allowed = backups_allowed(tasks.count(), self.config.backups_permille);
-        if job.limits.has_no_backups || self.config.backup_percent == 0 {
+        let has_no_backups = match phase {
+            Phase::Map => job.limits.has_no_map_backups,
+            Phase::Reduce => job.limits.has_no_reduce_backups,
+        };
+        if has_no_backups || self.config.backup_percent == 0 {
             return None;
         }
         let (percent, min_age) = (self.config.backup_percent, self.config.backup_age_min);
@@ -191,11 +195,12 @@ impl Scheduler {
     }
 
     /// Returns the time after which a task no longer waits for an attempt without progress. It doubles
-    /// with each failure, since backups may fail merely because the first attempt runs.
+    /// with each failure, since backups may fail merely because the first attempt runs, and with each
+    /// stalled backup, since the task may be silent by nature.
     pub(super) fn stall_time(&self, job: &Job, task: TaskId) -> Duration {
-        let failures = job.task(task).map_or(0, |task| task.failures);
+        let doublings = |task: &Task| u32::from(task.failures) + u32::from(task.stalled_backups);
         let stall = self.backup_after.max(self.config.lease / 5);
-        stall.saturating_mul(2_u32.saturating_pow(failures.into()))
+        stall.saturating_mul(2_u32.saturating_pow(job.task(task).map_or(0, doublings)))
     }
 
     /// Builds the assignment for an attempt from its task's current state.

@@ -7,7 +7,7 @@ use kontiki_types::Instant;
 use kontiki_types::injection::{InjectedBug, injected};
 
 use crate::job::TaskError;
-use crate::worker::Worker;
+use crate::worker::{Attempt, Worker};
 use crate::{AttemptId, Cause, Failure, Output, Phase, Scheduler, WorkerId};
 
 impl Scheduler {
@@ -26,6 +26,7 @@ impl Scheduler {
         self.expire_workers(now);
         self.expire_absent(now);
         self.expire_attempts(now);
+        self.cancel_stalled_backups(now);
         self.expire_old_grants(now);
         for job in self.jobs.values_mut().filter(|job| job.is_live()) {
             if job.maps.is_active() || job.reduces.is_active() {
@@ -115,6 +116,34 @@ impl Scheduler {
             ("it made no progress for too long".to_owned(), Cause::User { suspects: None });
         self.handle_failure(worker, attempt_ref, Failure { error, cause }, now);
         self.durability.release_when_durable(Output::Cancel { worker, attempt: attempt_ref });
+    }
+
+    /// Cancels the latest attempt of each task whose attempts have all stalled, so that a new backup
+    /// can take its slot. The first attempt keeps running.
+    fn cancel_stalled_backups(&mut self, now: Instant) {
+        let is_replaced = |attempt: &&Attempt| {
+            let Some(job) = self.jobs.get(&attempt.id.job) else { return false };
+            let running = job.task(attempt.id.task).map_or(&[][..], |task| &task.running);
+            let is_stalled = |id| {
+                let time = self.stall_time(job, attempt.id.task);
+                self.attempts.get(id).is_some_and(|it| !it.ready && it.is_stalled(time, now))
+            };
+            running.len() > 1
+                && running.iter().max() == Some(&attempt.id.attempt)
+                && running.iter().all(is_stalled)
+        };
+        let stalled = self.attempts.values().filter(is_replaced);
+        let stalled: Vec<_> = stalled.map(|attempt| (attempt.worker, attempt.id)).collect();
+        for (worker, attempt) in stalled {
+            if let Some(job) = self.jobs.get_mut(&attempt.job) {
+                job.failed_attempts.insert(attempt.attempt);
+                if let Some(task) = job.task_mut(attempt.task) {
+                    task.stalled_backups = task.stalled_backups.saturating_add(1);
+                }
+            }
+            self.end_attempt(attempt.attempt);
+            self.durability.release_when_durable(Output::Cancel { worker, attempt });
+        }
     }
 
     fn expire_old_grants(&mut self, now: Instant) {

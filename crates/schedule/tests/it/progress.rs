@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kontiki_schedule::{
-    AttemptId, AttemptRef, Config, CopyPhase, Failure, MapOutput, Outcome, Report,
+    AttemptId, AttemptRef, Config, CopyPhase, Failure, JobLimits, MapOutput, Outcome, Report,
 };
 use kontiki_types::Instant;
 
@@ -65,6 +65,38 @@ fn task_with_progress_or_without_backups_gets_none() {
 
     let (mut harness, hung) = lone_task(Config { backup_percent: 0, ..Config::default() }, 2);
     assert_eq!(backup_after(&mut harness, 60, hung, 2), None);
+}
+
+#[test]
+fn stalled_backup_is_replaced_ever_later() {
+    let (mut harness, first) = lone_task(Config::default(), 2);
+    let mut backup = backup_after(&mut harness, 10, first, 2).expect("a backup");
+    for wait in [10, 20, 40] {
+        for _ in 0..wait {
+            assert_eq!(harness.cancelled, []);
+            for (number, attempt) in [(1, first), (2, backup)] {
+                let mut heartbeat = harness.next_heartbeat(worker(number), &[attempt]);
+                heartbeat.running[0].progress = 0;
+                harness.scheduler.heartbeat(&heartbeat, harness.now).expect("registered");
+            }
+            harness.advance(Duration::from_secs(1), &[]);
+        }
+        assert_eq!(std::mem::take(&mut harness.cancelled), [(worker(2), backup)]);
+        backup = backup_after(&mut harness, 0, first, 2).expect("another backup");
+    }
+    harness.commit(2, backup);
+    assert_eq!(harness.ended, [(first.job, Outcome::Done)]);
+}
+
+#[test]
+fn backups_are_disabled_for_each_phase() {
+    for is_map in [true, false] {
+        let (mut harness, hung) = lone_task(Config::default(), 2);
+        let mut limits = JobLimits::default();
+        (limits.has_no_map_backups, limits.has_no_reduce_backups) = (is_map, !is_map);
+        harness.scheduler.set_limits(hung.job, limits);
+        assert_eq!(backup_after(&mut harness, 60, hung, 2).is_none(), is_map);
+    }
 }
 
 #[test]

@@ -29,6 +29,7 @@ struct Job {
     commands: Commands,
     paths: Paths,
     lines_per_task: Option<usize>,
+    backups: [bool; 2],
 }
 
 impl Debug for Job {
@@ -44,6 +45,10 @@ impl FrontEndJob for Job {
 
     fn lines_per_task(&self) -> Option<usize> {
         self.lines_per_task
+    }
+
+    fn backups(&self) -> [bool; 2] {
+        self.backups
     }
 
     /// Rejects input files that are symlinks out of the HDFS root.
@@ -142,11 +147,14 @@ fn plan_job(options: &[String], id: &str) -> Result<(RunArgs, String)> {
     if let Some(attempts) = line.settings.number("mapreduce.map.maxattempts")? {
         args.attempts = attempts;
     }
+    args.allow_partial = line.settings.flag("kontiki.allow.partial", false)?;
     args.coordinator.clone_from(&line.coordinator);
     let commands = build_commands(&line, &paths, reduces, id, &args.output)?;
     let lines = line.settings.number("mapreduce.input.lineinputformat.linespermap")?.unwrap_or(1);
     let lines_per_task = line.splits_by_lines.then_some(lines);
-    args.front_end = Some(Box::new(Job { commands, paths, lines_per_task }));
+    let speculates = |phase| line.settings.flag(&format!("mapreduce.{phase}.speculative"), true);
+    let backups = [speculates("map")?, speculates("reduce")?];
+    args.front_end = Some(Box::new(Job { commands, paths, lines_per_task, backups }));
     Ok((args, line.output))
 }
 

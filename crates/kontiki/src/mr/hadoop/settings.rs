@@ -81,6 +81,14 @@ impl Settings {
         self.get(name).map(parse).transpose()
     }
 
+    /// Returns a Boolean property. As in Hadoop, its case does not matter.
+    pub(super) fn flag(&self, name: &str, default: bool) -> Result<bool> {
+        let parse = |text: &str| {
+            text.trim().to_lowercase().parse().with_context(|| format!("-D {name}={text}"))
+        };
+        self.get(name).map_or(Ok(default), parse)
+    }
+
     /// Rejects unsupported property values.
     pub(super) fn check(&self) -> Result<()> {
         for (name, accepted, reason) in UNSUPPORTED {

@@ -67,6 +67,36 @@ fn lone_hung_reduce_gets_a_backup() {
 
 #[test]
 #[ignore = "slow"]
+fn hung_backup_is_replaced() {
+    let dir = Directory::with_files(&[("in", "a\n")]);
+    let mut cluster = Cluster::start(&dir, "--lease 4 --backup-after 1");
+    cluster.add_worker("--dir first --slots 1", 1);
+    cluster.add_worker("--dir second --slots 1", 2);
+    let report = cluster.run("--mapper '{ mkdir 1 || mkdir 2; } && sleep 60; cat' --reduces 0");
+    assert!(report["maps"]["backups"].as_u64() >= Some(2), "{report}");
+    assert_eq!(dir.read("out/mr-out-0"), "a\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn job_can_disable_backups() {
+    let dir = Directory::with_files(&[("in", "a\n"), ("slow", "echo $1 >>log; sleep 3; cat")]);
+    let mut cluster = Cluster::start(&dir, "--lease 4 --backup-after 1");
+    cluster.add_worker("--dir first --slots 1", 1);
+    cluster.add_worker("--dir second --slots 1", 2);
+    let [map, reduce] = ["map", "reduce"].map(|phase| format!("'sh slow {phase}'"));
+    cluster.run(&format!("--no-backups --mapper {map} --reducer {reduce} --reduces 1"));
+    assert_eq!(dir.succeed("cat log; rm log").0, "map\nreduce\n");
+    dir.succeed(&format!(
+        "mr streaming -D mapreduce.map.speculative=false -jt http://{} -input in -output parts \
+         -mapper {map} -reducer {reduce}",
+        cluster.flag.trim_start_matches("--coordinator ")
+    ));
+    assert!(dir.read("log").starts_with("map\nreduce\nreduce\n"), "{}", dir.read("log"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn workers_from_copies_of_one_directory_run_each_item_once() {
     let dir = Directory::with_files(&[("list", "1\n2\n3\n4\n5\n6\n")]);
     let mut cluster = Cluster::start(&dir, "");
