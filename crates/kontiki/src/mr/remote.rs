@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use kontiki_mapreduce::client::{Client, SubmitOptions};
 use kontiki_mapreduce::driver::interrupt::{GRACE_PERIOD, Interrupt};
-use kontiki_mapreduce::driver::ownership::OwnedOutput;
 use kontiki_mapreduce::driver::remote::{Finish, RemoteJob, RunError};
 use kontiki_mapreduce::input::MapTask;
 use kontiki_mapreduce::rpc::access::Security;
@@ -19,7 +18,7 @@ use kontiki_mapreduce::rpc::proto::{JobStatus, Phase};
 use super::RunArgs;
 use super::cluster::runtime;
 use super::front_end::JobStats;
-use super::plan::{Plan, work_dir, worker_count};
+use super::plan::{Plan, claim, worker_count};
 use super::report::print_counters;
 
 /// How long to retry an unreachable coordinator, which may be restarting.
@@ -31,11 +30,14 @@ pub(super) fn run(args: &RunArgs, plan: Plan, start: Instant) -> Result<()> {
     let client = args.coordinator.as_ref().map(|url| runtime.block_on(connect_for(args, url)));
     let client = client.transpose()?;
     let input_bytes = plan.description.maps.iter().map(MapTask::bytes).sum();
-    let description = plan.description.into_sampled().context("cannot read the input")?;
+    let description = plan
+        .description
+        .into_sampled(args.coordinator.is_some())
+        .context("cannot read the input")?;
     let interrupt = Interrupt::listen(GRACE_PERIOD, || {})?;
     let name = args.app.map_or_else(|| "streaming".to_owned(), |app| format!("{app:?}"));
     let job = RemoteJob {
-        output: Arc::new(OwnedOutput::claim(description, &args.output)?),
+        output: Arc::new(claim(args, description)?),
         options: SubmitOptions {
             name: name.to_lowercase(),
             failures_max: args.attempts,
@@ -49,7 +51,7 @@ pub(super) fn run(args: &RunArgs, plan: Plan, start: Instant) -> Result<()> {
     let finish = match &client {
         Some(client) => runtime.block_on(job.run(client, args.detach, cancel, on_status)),
         None => {
-            let workers = (worker_count(args), &work_dir(args, &job.output));
+            let workers = worker_count(args);
             let command = |url: &str, dir: &Path| worker_command(args, url, dir);
             runtime.block_on(job.run_in_processes(workers, command, cancel, on_status))
         }

@@ -12,7 +12,6 @@ use tokio::time::sleep;
 
 use super::ownership::OwnedOutput;
 use super::supervision::{Supervised, supervise};
-use super::threads::WorkDir;
 use crate::client::{Client, ClientError, JOB_CANCELLED, JOB_DONE, JOB_FAILED, SubmitOptions};
 use crate::coordinator::{Coordinator, CoordinatorConfig};
 use crate::error::FenceLost;
@@ -110,21 +109,21 @@ impl RemoteJob {
         self.conclude(supervised, client.url()).await
     }
 
-    /// Like [`RemoteJob::run`], on `count` new worker processes with their directories in `work`.
+    /// Like [`RemoteJob::run`], on `count` new worker processes.
     /// `command` returns a worker's command for the coordinator's URL and the worker's directory.
     ///
     /// # Errors
     /// See [`RunError`].
     pub async fn run_in_processes(
         self,
-        (count, work): (u32, &WorkDir),
+        count: u32,
         command: impl Fn(&str, &Path) -> io::Result<Command>,
         cancel: impl Future<Output = ()>,
         on_status: impl FnMut(&JobStatus),
     ) -> Result<Finish, RunError> {
         let run = async {
-            work.create()?;
-            let mut cluster = LocalCluster::start(count, work.path(), &command)?;
+            let work = self.output.create_work_dir()?;
+            let mut cluster = LocalCluster::start(count, &work, &command)?;
             let client = Client::new(&cluster.url)?;
             let mut has_workers = true;
             let cancel = async {
@@ -217,7 +216,7 @@ impl Client {
         let views = keep_views_alive(&description.maps, true);
         let (description, security) = (description.clone(), self.security().clone());
         let output =
-            blocking_io(move || OwnedOutput::adopt(description.into_sampled()?, &security));
+            blocking_io(move || OwnedOutput::adopt(description.into_sampled(true)?, &security));
         let job = RemoteJob { output: Arc::new(output.await?), options: options.clone(), views };
         let ended = |state, error| JobStatus { state, error, ..JobStatus::default() };
         match job.run(self, false, cancel, |_| {}).await {

@@ -5,7 +5,9 @@
 //! - the base directory for relative names;
 //! - a *sample* of each file, which is a checksum of a few pieces of it. Copies on different
 //!   machines have the same sample, although their timestamps and inode numbers differ. The sample of an
-//!   object is a checksum of its ETag.
+//!   object is a checksum of its ETag;
+//! - each file's modification time and whole checksum. A worker whose file has another time has a
+//!   copy, and verifies all of it.
 //!
 //! Within one process, a file must also keep its inode number and modification time, and an object
 //! its ETag. A file that changed during the job would produce results that match none of its
@@ -38,8 +40,23 @@ const PIECE_BYTES: u64 = 4096;
 /// The fetch size for objects of which only the start is needed.
 const HEAD_CHUNK_BYTES: u64 = 256 << 10;
 
-/// The checksum of each file's name and its sample, by input file index.
-pub(crate) type FileSamples = BTreeMap<u32, (u32, u32)>;
+/// The evidence that identifies a file's content. It is a tuple, since journals store it as one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FileSample(
+    /// The checksum of the file's name.
+    pub(crate) u32,
+    /// The sample.
+    pub(crate) u32,
+    /// The modification time.
+    #[serde(default)]
+    pub(crate) Option<(i64, i64)>,
+    /// The checksum of the whole file, if workers may have copies.
+    #[serde(default)]
+    pub(crate) Option<u32>,
+);
+
+/// The samples by input file index.
+pub(crate) type FileSamples = BTreeMap<u32, FileSample>;
 
 /// The identity of a job's input files, as recorded at submission.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,11 +75,11 @@ impl InputIdentity {
     }
 
     /// Returns a copy with samples of all files. An object needs one only if the planner has read it, or
-    /// several tasks will. Blocking.
+    /// several tasks will. With `may_be_copied`, files are read in full. Blocking.
     ///
     /// # Errors
     /// Fails if a file can no longer be read.
-    pub(crate) fn with_samples(&self, maps: &[MapTask]) -> io::Result<Self> {
+    pub(crate) fn with_samples(&self, maps: &[MapTask], may_be_copied: bool) -> io::Result<Self> {
         let parts = maps.iter().flat_map(|map| &map.parts);
         let is_sampled = |part: &&Part| {
             !is_remote(&part.name)
@@ -72,16 +89,19 @@ impl InputIdentity {
         let mut files: Vec<&Part> =
             parts.filter(|part| part.keys.is_none()).filter(is_sampled).collect();
         files.dedup_by_key(|part| part.file);
-        let read = |part: &&Part| {
+        let read = |part: &&Part| -> io::Result<FileSample> {
+            let name = name_checksum(&part.name);
             if let Some(version) = versions::pinned(&part.name) {
-                return Ok(version);
+                return Ok(FileSample(name, version, None, None));
             }
             let (source, bytes) = InputSource::open(&self.resolve(&part.name))?;
-            sample(&source, bytes.min(part.file_bytes))
+            let (bytes, modified) = (bytes.min(part.file_bytes), source.version()?.modified());
+            let whole = (may_be_copied && source.is_file()).then(|| checksum(&source, bytes));
+            Ok(FileSample(name, sample(&source, bytes)?, modified, whole.transpose()?))
         };
         let mut identity = self.without_samples();
         for (part, sample) in files.iter().zip(try_map(&files, read)) {
-            identity.samples.insert(part.file, (name_checksum(&part.name), sample?));
+            identity.samples.insert(part.file, sample?);
         }
         Ok(identity)
     }
@@ -120,6 +140,16 @@ pub(crate) fn logical_current_dir() -> io::Result<PathBuf> {
 /// the sample.
 fn name_checksum(name: &[u8]) -> u32 {
     if is_remote(name) { !crc32c::crc32c(name) } else { crc32c::crc32c(name) }
+}
+
+/// Computes the checksum of a file's first `bytes` bytes.
+fn checksum(source: &InputSource, bytes: u64) -> io::Result<u32> {
+    let (mut checksum, mut offset, mut buf) = (0, 0, vec![0; bytes.min(256 << 10) as usize]);
+    while let read @ 1.. = source.read_before(bytes, &mut buf, offset)? {
+        checksum = crc32c::crc32c_append(checksum, buf.get(..read).unwrap_or_default());
+        offset += read as u64;
+    }
+    Ok(checksum)
 }
 
 /// Computes the sampled checksum of a file's first `bytes` bytes.
@@ -164,7 +194,7 @@ impl InputFiles {
     /// Samples the input files of a job that runs in this process.
     pub(crate) fn from_maps(maps: &[MapTask]) -> Self {
         // Ignore errors: a missing file will fail the task that reads it.
-        Self::new(InputIdentity::default().with_samples(maps).unwrap_or_default())
+        Self::new(InputIdentity::default().with_samples(maps, false).unwrap_or_default())
     }
 
     pub(crate) fn new(identity: InputIdentity) -> Self {
@@ -227,6 +257,7 @@ impl InputFiles {
         };
         // A log may grow during the job. It is read up to its planned length.
         let has_grown = source.is_file() && bytes > part.file_bytes;
+        let is_first_open = previous.is_none();
         match previous {
             Some(previous) if previous == version => {
                 return Ok((source, bytes.min(part.file_bytes)));
@@ -238,12 +269,21 @@ impl InputFiles {
         }
         let expected =
             self.samples.lock().unwrap_or_else(PoisonError::into_inner).get(&part.file).copied();
-        let expected = expected.filter(|(name, _)| *name == name_checksum(&part.name));
+        let expected = expected.filter(|expected| expected.0 == name_checksum(&part.name));
+        let is_same = |FileSample(_, sampled, modified, whole)| -> io::Result<bool> {
+            let is_touched = is_first_open && modified.is_some() && modified != version.modified();
+            Ok(sample(&source, part.file_bytes)? == sampled
+                && match whole {
+                    _ if !is_touched => true,
+                    Some(whole) => checksum(&source, part.file_bytes)? == whole,
+                    None => has_grown,
+                })
+        };
         // If the file cannot be verified, return its actual length. The reader rejects a mismatch.
         let is_verified = match expected.filter(|_| bytes >= part.file_bytes) {
-            Some((_, expected)) if sample(&source, part.file_bytes)? == expected => true,
+            Some(expected) if is_same(expected)? => true,
             Some(_) if !source.is_file() => return Err(replaced()),
-            Some(_) if has_grown => {
+            Some(FileSample(.., whole)) if has_grown || whole.is_none() => {
                 return Err(io::Error::other("the file changed during the job"));
             }
             Some(_) => {
@@ -281,21 +321,28 @@ mod tests {
             fs::write(&path, &text).expect("written");
             let task = task(&path);
             let identity = InputIdentity::in_current_dir()
-                .with_samples(std::slice::from_ref(&task))
+                .with_samples(std::slice::from_ref(&task), true)
                 .expect("read");
             let open = || InputFiles::new(identity.clone()).open(&task.parts[0]).map(drop);
             open().expect("the file itself");
             fs::remove_file(&path).expect("removed");
             fs::write(&path, &text).expect("written");
             open().expect("a copy");
-            for change in [0, bytes - 1] {
+            for change in [0, bytes / 14, bytes - 1] {
                 let mut other = text.clone();
                 other[change] = b'z';
                 fs::write(&path, other).expect("written");
+                let file = fs::File::open(&path).expect("opened");
+                file.set_modified(std::time::UNIX_EPOCH).expect("set");
                 let error = open().expect_err("file differs");
                 assert!(error.to_string().contains("differs from the file"), "{error}");
             }
         }
+    }
+
+    #[test]
+    fn sample_in_an_old_journal_opens() {
+        assert_eq!(serde_json::from_str("[1,2]").ok(), Some(FileSample(1, 2, None, None)));
     }
 
     #[test]
@@ -318,8 +365,9 @@ mod tests {
         let path = dir.path().join("log");
         fs::write(&path, "one\ntwo\n").expect("written");
         let task = task(&path);
-        let identity =
-            InputIdentity::default().with_samples(std::slice::from_ref(&task)).expect("read");
+        let identity = InputIdentity::default()
+            .with_samples(std::slice::from_ref(&task), false)
+            .expect("read");
         let files = InputFiles::new(identity);
         let lines = || -> Result<Vec<u8>, String> {
             let mut reader = BatchReader::open_in(&files, &task.parts[0], 0, 1000)

@@ -25,6 +25,14 @@ pub(super) enum Version {
 }
 
 impl Version {
+    /// Returns a file's modification time.
+    pub(super) fn modified(&self) -> Option<(i64, i64)> {
+        match *self {
+            Self::File(_, seconds, nanoseconds) => Some((seconds, nanoseconds)),
+            Self::Object(_) => None,
+        }
+    }
+
     /// Returns whether both versions have the same inode, although the content may differ.
     pub(super) fn is_same_file(&self, other: &Version) -> bool {
         matches!((self, other), (Self::File(a, ..), Self::File(b, ..)) if a == b)

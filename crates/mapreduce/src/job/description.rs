@@ -7,18 +7,21 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::error::FenceLost;
 use crate::input::{InputFiles, InputIdentity, MapTask, logical_current_dir};
 use crate::input_plan::KeyRange;
 use crate::job::profile::Profile;
 use crate::job::spec::Application;
 use crate::job::{completion, payload};
-use crate::output::descriptor::Inherited;
+use crate::output::descriptor::{Descriptor, Inherited};
 use crate::output::destination::{Destination, resolve_file_url};
 use crate::output::fence::DirectoryFence;
-use crate::output::names::Names;
+use crate::output::inventory::Inventory;
+use crate::output::names::{DESCRIPTOR_FILE, Names, SUCCESS_FILE};
 use crate::storage::objects::is_url;
-use crate::storage::store::Fence;
+use crate::storage::store::{Fence, RowFormat};
 use crate::streaming::each::{EachJob, Item};
+use crate::table::{BAD_ROWS_FILE, SCHEMA_FILE};
 
 /// The most input parts that are encoded inline, where all releases can read them.
 const INLINE_PARTS_MAX: usize = 256;
@@ -40,6 +43,9 @@ pub struct Description {
     /// The token of the fence, if the output is a directory that a driver has claimed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fence_token: Option<u64>,
+    /// The job's files, if a driver has claimed the output.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) files: Option<Inventory>,
     /// The base directory and checksums with which workers locate and verify the input files.
     #[serde(default, rename = "originals")]
     identity: InputIdentity,
@@ -78,6 +84,7 @@ impl Description {
             output,
             fence: None,
             fence_token: None,
+            files: None,
             identity,
             has_output_dir,
             names: Names::default(),
@@ -90,6 +97,14 @@ impl Description {
     #[must_use]
     pub fn with_names(self, names: Names) -> Self {
         Self { names, ..self }
+    }
+
+    /// Sets whether map tasks and reduce tasks may get backup attempts, as they do by default.
+    #[must_use]
+    pub fn with_backups(mut self, for_maps: bool, for_reduces: bool) -> Self {
+        self.profile.has_no_map_backups = !for_maps;
+        self.profile.has_no_reduce_backups = !for_reduces;
+        self
     }
 
     /// Lets a worker mark the output as complete before the job ends, so that the driver may exit.
@@ -142,7 +157,34 @@ impl Description {
 
     /// Marks the output as complete, through the path `output`.
     pub(crate) fn complete_at(&self, output: &Path) -> std::io::Result<()> {
-        completion::complete(output, &self.application, self.names, &self.inherited)
+        self.check_claim()?;
+        let files = self.files.clone();
+        completion::complete_listed(output, &self.application, self.names, &self.inherited, files)
+    }
+
+    /// Returns the files that the job may create in its output.
+    pub(crate) fn inventory(&self) -> Inventory {
+        let mut others = Vec::new();
+        if matches!(self.application, Application::Table(_)) {
+            others.extend([SCHEMA_FILE, BAD_ROWS_FILE].map(str::to_owned));
+        }
+        others.extend((self.names == Names::Hadoop).then(|| SUCCESS_FILE.to_owned()));
+        let maps = self.maps.len() as u32;
+        Inventory { parts: self.outputs(), names: self.names, maps, others, claim: None }
+    }
+
+    /// Fails with [`FenceLost`] if the job has claimed a prefix in an object store, and lost it. Blocking.
+    pub(crate) fn check_claim(&self) -> std::io::Result<()> {
+        let Some(claim) = self.files.as_ref().and_then(|files| files.claim) else { return Ok(()) };
+        let found = match self.destination()?.read_file(DESCRIPTOR_FILE) {
+            Ok(text) => Descriptor::decode(&text).unwrap_or(None),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            // A bucket's policy may allow only writes.
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let is_held = found.and_then(|found| found.files?.claim) == Some(claim);
+        if is_held { Ok(()) } else { Err(FenceLost.into()) }
     }
 
     /// Returns key ranges that cover all views of the job.
@@ -171,7 +213,12 @@ impl Description {
 
     /// Like [`Description::destination`], through the path `output`.
     pub(crate) fn destination_at(&self, output: &Path) -> std::io::Result<Destination> {
-        Destination::parse_fenced(output, self.fence.clone())
+        let format = match &self.application {
+            Application::Table(query) => RowFormat::Table { key_cells: query.group_columns() },
+            _ if self.key_ranges().any(|range| !range.values_only) => RowFormat::EscapedLines,
+            _ => RowFormat::Lines,
+        };
+        Ok(Destination::parse_fenced(output, self.fence.clone())?.with_format(format))
     }
 
     pub(crate) fn directory_fence(&self) -> Option<DirectoryFence> {
@@ -185,6 +232,7 @@ impl Description {
 
     /// Returns the destination to which tasks write.
     pub(crate) fn fenced_destination(&self) -> std::io::Result<Destination> {
+        self.check_claim()?;
         self.destination_at(&self.fenced_output())
     }
 
@@ -202,16 +250,17 @@ impl Description {
     /// # Errors
     /// Same as [`Description::prepare`].
     pub fn into_prepared(self) -> std::io::Result<Self> {
-        self.into_sampled()?.into_fenced(None)
+        self.into_sampled(true)?.into_fenced(None)
     }
 
-    /// Adds the sampled checksums of the input files. Blocking.
+    /// Adds the sampled checksums of the input files and, if workers may have copies of them, their
+    /// whole checksums. Blocking.
     ///
     /// # Errors
     /// Fails if an input file cannot be read.
     #[doc(hidden)]
-    pub fn into_sampled(self) -> std::io::Result<Self> {
-        Ok(Self { identity: self.identity.with_samples(&self.maps)?, ..self })
+    pub fn into_sampled(self, may_be_copied: bool) -> std::io::Result<Self> {
+        Ok(Self { identity: self.identity.with_samples(&self.maps, may_be_copied)?, ..self })
     }
 
     /// Creates the fence of a Kontiki store or, given a token, of a directory. Blocking.
@@ -240,7 +289,7 @@ impl Description {
         let profile = &mut description.profile;
         (profile.command, profile.input) = (job.template.to_string(), input);
         // A command may have side effects, so it must not run twice merely for being slow.
-        (profile.has_no_backups, profile.running_max) = (true, job.running_max);
+        (profile.has_no_map_backups, profile.running_max) = (true, job.running_max);
         profile.item_runs = runs;
         profile.item_retries = Some(job.retries);
         // The waves of one run share their lease file.
@@ -308,6 +357,7 @@ impl Description {
             maps: Vec::new(),
             output: self.output.clone(),
             fence: self.fence.clone(),
+            files: self.files.clone(),
             identity: self.identity.without_samples(),
             profile: self.profile.clone(),
             inherited: self.inherited.clone(),
@@ -337,7 +387,7 @@ impl Description {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::input::{InputFile, plan};
+    use crate::input::{FileSample, InputFile, plan};
 
     #[test]
     fn large_plan_is_compact_and_divisible() {
@@ -346,7 +396,10 @@ mod tests {
         let files: Vec<_> = (0..20_000).map(file).collect();
         let mut description =
             Description::new(Application::WordCount, plan(&files, 1 << 20), 3, Path::new("/out"));
-        description.identity.samples.extend((0..20_000).map(|file| (file, (file, 1))));
+        description
+            .identity
+            .samples
+            .extend((0..20_000).map(|file| (file, FileSample(file, 1, None, None))));
         let bytes = description.encode().unwrap();
         assert!(bytes.len() < 30 * files.len() && payload::head(&bytes).len() < 2000);
         assert!(Description::decode(&bytes).unwrap() == description);

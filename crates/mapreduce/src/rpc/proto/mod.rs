@@ -24,4 +24,4 @@ pub(crate) const VERDICT_COMMIT_JOB: u32 = 5;
 
 /// The protocol version, which must match between a coordinator and its workers. It does not
 /// follow the crate's version, so that releases with the same protocol work together.
-pub const VERSION: &str = "0.5.0+mapreduce.2";
+pub const VERSION: &str = "0.7.0+mapreduce.3";
