@@ -23,6 +23,7 @@ use std::sync::LazyLock;
 use anyhow::Result;
 use clap::{Args, Subcommand, ValueEnum};
 
+use kontiki_mapreduce::input::Encoding;
 use kontiki_mapreduce::output::names::Names;
 use kontiki_mapreduce::streaming::{Order, Partitioning};
 
@@ -105,12 +106,10 @@ enum App {
     Aggregate,
 }
 
-/// A legacy text encoding.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Encoding {
-    /// Latin-1, including the extra characters of Windows-1252.
-    #[value(alias = "windows-1252", alias = "cp1252", alias = "iso-8859-1")]
-    Latin1,
+/// Parses the value of `--encoding`.
+fn parse_encoding(label: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(label.as_bytes())
+        .ok_or("expected a label of the WHATWG Encoding Standard, such as latin1 or windows-1250")
 }
 
 #[derive(Args, Debug)]
@@ -129,17 +128,26 @@ struct RunArgs {
     /// The built-in job to run.
     #[arg(required_unless_present = "mapper", conflicts_with = "mapper")]
     app: Option<App>,
-    /// Files, directories and glob patterns (`*`, `?`, `[a-z]`, `**`), objects (`s3://BUCKET/KEY`,
+    /// Files, directories and glob patterns (as in bash, with `**`), objects (`s3://BUCKET/KEY`,
     /// `file:///PATH`), or the keys of a store (`kontiki://HOST:PORT/PREFIX`). Compressed files and
     /// UTF-16 are detected automatically.
     #[arg(long, required = true, num_args = 1.., value_name = "PATH")]
     input: Vec<std::ffi::OsString>,
-    /// Encoding of input text that is not UTF-8.
-    #[arg(long, value_enum)]
-    encoding: Option<Encoding>,
+    /// Read an input that is known to be partial or stale, such as an output of `mr each` with failed
+    /// items.
+    #[arg(long)]
+    allow_partial: bool,
+    /// Encoding of all input without a byte-order mark, such as latin1, windows-1250, shift_jis or
+    /// utf-16le [default: UTF-8].
+    #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
+    encoding: Option<&'static Encoding>,
     /// A new or empty directory, or a URL prefix without any objects or keys.
     #[arg(id = "output", long, value_name = "DIR", required_unless_present = "output_file")]
     output_option: Option<PathBuf>,
+    /// Replace the complete output of an earlier job, which is deleted when this one starts. An output
+    /// with other files is refused.
+    #[arg(long)]
+    overwrite: bool,
     /// The output, which is a temporary directory without `--output`.
     #[arg(skip)]
     output: PathBuf,
@@ -200,11 +208,14 @@ struct RunArgs {
     /// Print the job's id and exit once the coordinator has it. `kontiki mr wait` waits for it.
     #[arg(long, requires = "coordinator", conflicts_with_all = ["json", "output_file", "sequential", "processes", "workers", "memory"])]
     detach: bool,
+    /// Start no backup attempts for slow or stalled tasks, whose commands have side effects.
+    #[arg(long)]
+    no_backups: bool,
     /// Fail the job after this many failed attempts of a task.
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     attempts: u32,
-    /// Directory for temporary files, on the same file system as the output [default: inside the
-    /// output].
+    /// Directory in which the job creates one for its temporary files, on the same file system as the
+    /// output [default: the output].
     #[arg(long, value_name = "DIR")]
     work: Option<PathBuf>,
     /// Output file naming: plain (mr-out-2), padded (mr-out-002) or hadoop (part-00002).
@@ -213,7 +224,7 @@ struct RunArgs {
     /// The job, if another front end such as `mr streaming` defined it.
     #[arg(skip)]
     front_end: Option<Box<dyn front_end::FrontEndJob>>,
-    /// Keep the temporary files, for `kontiki mr dump`.
+    /// Keep the temporary files in OUTPUT/_work, for `kontiki mr dump`.
     #[arg(long)]
     keep_work: bool,
     /// Print the job's statistics as JSON on stdout.

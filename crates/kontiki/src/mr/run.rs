@@ -9,12 +9,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::apps::sample;
 use kontiki_mapreduce::driver::interrupt::{GRACE_PERIOD, Interrupt};
-use kontiki_mapreduce::driver::ownership::OwnedOutput;
-use kontiki_mapreduce::driver::takeover::check_output;
+use kontiki_mapreduce::driver::takeover::{check_not_input, check_output};
 use kontiki_mapreduce::driver::threads::{self, ThreadOptions};
 use kontiki_mapreduce::input::{
-    InputFile, MapTask, PinnedObjects, enable_legacy_text, first_without_utf8, inspect_objects,
-    plan, plan_lines,
+    InputFile, MapTask, PinnedObjects, enable_legacy_text, inspect_objects, plan, plan_lines,
 };
 use kontiki_mapreduce::job::description::Description;
 use kontiki_mapreduce::job::registry::Jobs;
@@ -22,6 +20,7 @@ use kontiki_mapreduce::job::spec::{Application, REDUCES};
 use kontiki_mapreduce::local::Progress;
 use kontiki_mapreduce::output::upstream;
 use kontiki_mapreduce::storage::objects::is_url;
+use kontiki_mapreduce::storage::scratch::ScratchDir;
 use kontiki_mapreduce::storage::store::{self, is_store};
 use kontiki_mapreduce::streaming::{
     Commands, Fields, LOGS, ORDER, Order, RAW_LINES, ROWS, ShippedFile, TIME_LIMIT, check_command,
@@ -32,7 +31,7 @@ use kontiki_platform::names::FileName;
 use kontiki_schedule::driver::Ending;
 
 use super::front_end::JobStats;
-use super::plan::{Plan, work_dir, worker_count};
+use super::plan::{Plan, claim, worker_count};
 use super::progress::with_progress;
 use super::report::{RunTotals, format_summary, print_counters, summary_json};
 use super::{App, RunArgs, cat, options, tables};
@@ -57,11 +56,20 @@ pub(super) fn run_command(mut args: RunArgs) -> Result<()> {
         {
             bail!("--coordinator, --bad-rows, --skip-bad-records and --keep-work need an --output")
         }
-        None => _temporary.insert(tempfile::tempdir()?).path().join("output"),
+        None => {
+            let parent = args.work.clone().unwrap_or_else(std::env::temp_dir);
+            _temporary.insert(ScratchDir::create(&parent)?).path().join("output")
+        }
     };
     let is_listable = !is_store(args.output.as_os_str().as_bytes());
     if args.export.output_file.is_some() && !is_listable {
         bail!("--output-file cannot be combined with a kontiki:// output");
+    }
+    if (args.skip_bad_records || args.table.sets_rows_aside()) && !is_listable {
+        bail!(
+            "--skip-bad-records and --bad-rows cannot be combined with a kontiki:// output, which has \
+             no place for what they set aside\nhint: use a directory as the output"
+        );
     }
     if args.detach && !is_listable {
         bail!(
@@ -142,30 +150,27 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         bail!("grep and sort output lines, not key/value pairs: use a directory as the output");
     }
     // The arguments are valid. Next, check the output and list the inputs.
-    check_output(&args.output, &args.access.client()?)?;
+    let mut replaced = check_output(&args.output, args.overwrite, &args.access.client()?)?;
+    replaced.extend(args.export.file().map(Into::into));
     let inputs: Vec<&[u8]> = args.input.iter().map(|input| input.as_bytes()).collect();
-    let mut files = upstream::list(&inputs)?;
-    let (warnings, mut inherited) =
-        upstream::check(&inputs, &args.output, &mut files, |file| &file.name)?;
+    let listing = upstream::list(&inputs, None)?;
+    let (warnings, mut inherited) = upstream::check(&listing, &args.output, args.allow_partial)?;
+    let mut files = kontiki_mapreduce::input::inspect(listing.files)?;
     for warning in warnings {
         eprintln!("warning: {warning}");
+    }
+    let shipped = args.streaming.files.iter().map(|file| std::ffi::OsStr::new(file).as_bytes());
+    check_not_input(&replaced, &mut files.iter().map(|file| &*file.name).chain(shipped))?;
+    for keys in files.iter_mut().filter_map(|file| file.keys.as_mut()) {
+        keys.values_only = matches!(args.app, Some(App::Wc | App::Indexer | App::Top));
     }
     let lines_per_task = args.front_end.as_ref().and_then(|job| job.lines_per_task());
     inspect_objects(&mut files, lines_per_task.map_or(args.split_size, |_| 0))?;
     let reads_lines = args.mapper.is_some() && !args.streaming.raw_lines;
     if args.encoding.is_some() || reads_lines || query.is_some() {
-        enable_legacy_text(&mut files, args.encoding.is_some())?;
+        enable_legacy_text(&mut files, args.encoding)?;
     }
     args.front_end.as_ref().map_or(Ok(()), |job| job.check(&files))?;
-    if matches!(args.app, Some(App::Wc | App::Indexer | App::Top))
-        && let Some(file) = first_without_utf8(&files)
-    {
-        let name = String::from_utf8_lossy(&file.name);
-        eprintln!(
-            "warning: {name} is not UTF-8: non-ASCII letters will split words\nhint: pass \
-             `--encoding latin1` if it comes from Windows or a legacy program"
-        );
-    }
     let mut tasks = match lines_per_task {
         Some(lines) => plan_lines(&files, lines)?,
         None => plan(&files, args.split_size),
@@ -184,7 +189,10 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         None => build_application(args, &files, &mut tasks, reduces)?,
     };
     let views = store::keep_views_alive(&tasks, true);
-    let description = Description::new(application, tasks, reduces, &args.output);
+    let [for_maps, for_reduces] =
+        args.front_end.as_ref().map_or([!args.no_backups; 2], |job| job.backups());
+    let description = Description::new(application, tasks, reduces, &args.output)
+        .with_backups(for_maps, for_reduces);
     let description = match description.with_names(args.output_names.into()) {
         description if args.coordinator.is_some() => description.with_job_commit(inherited),
         description => description.with_inherited(inherited),
@@ -307,7 +315,7 @@ fn run_sequential(args: &RunArgs, plan: Plan, program: &dyn Program) -> Result<(
     if is_url(args.output.as_os_str().as_bytes()) {
         bail!("--sequential can only write to a directory, not to {}", args.output.escaped());
     }
-    let output = Arc::new(OwnedOutput::claim(plan.description, &args.output)?);
+    let output = Arc::new(claim(args, plan.description)?);
     let shared = Arc::clone(&output);
     // A sequential job cannot be cancelled, so clean up and exit the process instead.
     let interrupt = Interrupt::listen(Duration::ZERO, move || drop(shared.settle(Ending::Failed)))?;
@@ -334,7 +342,7 @@ fn run_local(args: &RunArgs, plan: Plan, program: &dyn Program, start: Instant) 
     let cancelled = Arc::clone(&progress);
     let interrupt =
         Interrupt::listen(GRACE_PERIOD, move || cancelled.cancelled.store(true, Relaxed))?;
-    let output = OwnedOutput::claim(plan.description, &args.output)?;
+    let output = claim(args, plan.description)?;
     let status = || {
         // Retried map tasks count their input again, so cap the percentage.
         let percent = (progress.input_bytes.load(Relaxed) * 100 / total.max(1)).min(100);
@@ -349,9 +357,8 @@ fn run_local(args: &RunArgs, plan: Plan, program: &dyn Program, start: Instant) 
             ),
         )
     };
-    let outcome = with_progress(args.quiet, &status, || {
-        threads::run(&output, program, options, &work_dir(args, &output), &progress)
-    });
+    let outcome =
+        with_progress(args.quiet, &status, || threads::run(&output, program, options, &progress));
     let summary =
         outcome.map_err(|error| interrupt.caught().map_or(error.into(), anyhow::Error::from))?;
     if let Some(job) = &args.front_end {

@@ -24,6 +24,13 @@ pub(super) struct Arguments {
     /// Files, directories, glob patterns and URLs.
     #[arg(required = true)]
     pub(super) input: Vec<OsString>,
+    /// Replace the complete output of an earlier job.
+    #[arg(long)]
+    pub(super) overwrite: bool,
+    /// Read an input that is known to be partial or stale, such as an output of `mr each` with failed
+    /// items.
+    #[arg(long)]
+    pub(super) allow_partial: bool,
     /// Number of reduce tasks and output files.
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = value_parser!(u32).range(..=i64::from(REDUCES_MAX)))]
     pub(super) reduces: u32,

@@ -59,11 +59,11 @@ use arguments::{Arguments, WorkerArguments, WorkerCommand};
 use functions::Functions;
 pub use functions::{MapFunction, ReduceFunction};
 use interrupt::{GRACE_PERIOD, Interrupt, Interrupted};
-use ownership::OwnedOutput;
+use ownership::{ClaimOptions, OwnedOutput};
 pub use records::JobResult;
 use records::RecordFunctions;
 use remote::{Finish, RemoteJob};
-use threads::{ThreadOptions, WorkDir};
+use threads::ThreadOptions;
 
 type Fallible<T = ()> = Result<T, Box<dyn Error>>;
 
@@ -123,14 +123,16 @@ pub fn main_with_job<J: Job + Clone + 'static>(job: J) -> ExitCode {
 fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
     let output = arguments.output.as_deref().ok_or("the output is missing")?;
     let security = arguments.access.security()?;
-    takeover::check_output(output, &security)?;
+    let replaced = takeover::check_output(output, arguments.overwrite, &security)?;
     let _pinned = PinnedObjects::begin();
     let inputs: Vec<&[u8]> = arguments.input.iter().map(|input| input.as_bytes()).collect();
-    let mut files = upstream::list(&inputs)?;
-    let (warnings, inherited) = upstream::check(&inputs, output, &mut files, |file| &file.name)?;
+    let listing = upstream::list(&inputs, None)?;
+    let (warnings, inherited) = upstream::check(&listing, output, arguments.allow_partial)?;
+    let files = crate::input::inspect(listing.files)?;
     for warning in warnings {
         eprintln!("warning: {warning}");
     }
+    takeover::check_not_input(&replaced, &mut files.iter().map(|file| &*file.name))?;
     let maps = plan(&files, SPLIT_BYTES);
     let application = Application::Own { name: name.to_owned(), parameters: Vec::new() };
     let description = Description::new(application, maps, arguments.reduces, output);
@@ -144,7 +146,7 @@ fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
     let interrupt = CANCELS_ON_SIGNALS.load(Relaxed).then(listen).transpose()?;
     let result = match arguments.coordinator.is_some() || arguments.processes.is_some() {
         true => run_on_workers(arguments, description, output, interrupt.as_ref()),
-        false => run_on_threads(description, output, jobs, &progress),
+        false => run_on_threads(arguments, description, output, jobs, &progress),
     };
     match (result, interrupt.and_then(|interrupt| interrupt.caught())) {
         (Err(error), Some(interrupted)) => {
@@ -159,6 +161,7 @@ fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
 
 #[inline]
 fn run_on_threads(
+    arguments: &Arguments,
     description: Description,
     output: &Path,
     jobs: &Jobs,
@@ -172,11 +175,14 @@ fn run_on_threads(
         attempts: FAILURES_MAX,
         skip_bad_records: false,
     };
-    let output = OwnedOutput::claim(description, output)?;
-    let work = WorkDir::new(output.work_dir(), false);
-    let summary = threads::run(&output, &*program, options, &work, progress)?;
+    let output = OwnedOutput::claim(description, output, claim_options(arguments))?;
+    let summary = threads::run(&output, &*program, options, progress)?;
     summary.counters.iter().for_each(|(group, name, sum)| print_counter(group, name, sum));
     Ok(())
+}
+
+fn claim_options(arguments: &Arguments) -> ClaimOptions {
+    ClaimOptions { overwrites: arguments.overwrite, ..ClaimOptions::default() }
 }
 
 fn print_counter(group: &str, name: &str, sum: i64) {
@@ -203,7 +209,11 @@ fn run_on_workers(
     let client = arguments.coordinator.as_deref().map(connect).transpose()?;
     let job = RemoteJob {
         views: keep_views_alive(&description.maps, true),
-        output: Arc::new(OwnedOutput::claim(description.into_sampled()?, output)?),
+        output: Arc::new(OwnedOutput::claim(
+            description.into_sampled(arguments.coordinator.is_some())?,
+            output,
+            claim_options(arguments),
+        )?),
         options: SubmitOptions { name: version::program_name(), ..SubmitOptions::default() },
     };
     let cancel = async {
@@ -215,8 +225,7 @@ fn run_on_workers(
     let finish = match &client {
         Some(client) => runtime.block_on(job.run(client, false, cancel, |_| {}))?,
         None => {
-            let work = WorkDir::new(job.output.work_dir(), false);
-            let workers = (arguments.processes.unwrap_or(1), &work);
+            let workers = arguments.processes.unwrap_or(1);
             let command = |url: &str, dir: &Path| worker_command(arguments, url, dir);
             runtime.block_on(job.run_in_processes(workers, command, cancel, |_| {}))?
         }

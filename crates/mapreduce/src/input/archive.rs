@@ -20,14 +20,6 @@ pub(super) enum Member<'a> {
 /// A callback that receives each member with its name.
 pub(super) type OnMember<'a> = &'a mut dyn FnMut(&[u8], Member<'_>) -> io::Result<()>;
 
-/// Returns whether a member counts as input. As in directories, it does not if a path component
-/// starts with `.` or `_`.
-pub(super) fn is_input(name: &[u8]) -> bool {
-    let is_hidden =
-        |part: &[u8]| matches!(part, [b'_' | b'.', ..]) && part != b"." && part != b"..";
-    !name.split(|byte| *byte == b'/').any(is_hidden)
-}
-
 fn unsupported(what: &str, tool: &str) -> io::Error {
     let message = format!("{what} are not supported\nhint: extract the archive with `{tool}`");
     io::Error::new(io::ErrorKind::Unsupported, message)

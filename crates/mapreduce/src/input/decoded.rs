@@ -11,9 +11,10 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use kontiki_platform::names::FileName;
 
 use super::Stream;
-use super::archive::{Member, OnMember, is_input, walk_tar, walk_zip};
+use super::archive::{Member, OnMember, walk_tar, walk_zip};
 use super::decompress::{Content, decode};
-use super::encoding::{CrToLf, LINE_ENDING_SAMPLE_BYTES, Latin1Reader, has_cr_line_endings};
+use super::encoding::{CrToLf, LINE_ENDING_SAMPLE_BYTES, has_cr_line_endings, to_utf8};
+use super::markers::{OutputDirs, components, is_hidden, is_reserved};
 use super::source::{InputSource, RangeReader};
 use crate::input_plan::{Codec, InputFile};
 use crate::runtime::spawn_thread;
@@ -113,12 +114,25 @@ pub fn open_text(file: &InputFile) -> io::Result<Box<dyn Read>> {
 }
 
 /// The hard links of an archive. Their content has already gone by when they appear, so a second
-/// pass reads it.
+/// pass reads it. A member that may be an output's metadata waits too, as a link to itself, since the
+/// output's marker may follow it.
 #[derive(Default)]
 struct Links {
     /// The paths of the links that have not been read, by the path of their target.
     by_target: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
     is_resolving: bool,
+    outputs: OutputDirs,
+}
+
+impl Links {
+    /// Returns the next target to read, and the number of its links that are input.
+    fn next_target(&mut self) -> Option<(Vec<u8>, usize)> {
+        self.by_target.retain(|_, links| {
+            links.retain(|link| !components(link, 0).any(|it| self.outputs.is_metadata(it)));
+            !links.is_empty()
+        });
+        self.by_target.first_key_value().map(|(target, links)| (target.clone(), links.len()))
+    }
 }
 
 struct Decoder {
@@ -133,8 +147,7 @@ impl Decoder {
         self.read_file(name, file)?;
         self.links.is_resolving = true;
         // Each pass reads one link of every target.
-        while let Some((target, links)) = self.links.by_target.first_key_value() {
-            let (target, count) = (target.clone(), links.len());
+        while let Some((target, count)) = self.links.next_target() {
             self.read_file(name, file)?;
             if self.links.by_target.get(&target).is_some_and(|links| links.len() == count) {
                 let target = String::from_utf8_lossy(&target).escaped();
@@ -161,13 +174,25 @@ impl Decoder {
     ) -> io::Result<()> {
         walk(&mut |name, member| {
             let path = [prefix, name].concat();
+            self.links.outputs.add(&path, prefix.len());
+            let has = |is_kind: fn(&[u8]) -> bool| components(name, 0).any(|it| is_kind(it.1));
             let result = match member {
                 Member::File(content) if self.links.is_resolving => match self.take_link(&path) {
-                    Some(link) => self.read_member(&link, content, depth),
+                    Some(link) => {
+                        // If it is an archive, this is the first pass over its members.
+                        self.links.is_resolving = false;
+                        let result = self.read_member(&link, content, depth);
+                        self.links.is_resolving = true;
+                        result
+                    }
                     None if self.has_links_inside(&path) => self.read_member(&path, content, depth),
                     None => Ok(()),
                 },
-                _ if self.links.is_resolving || !is_input(name) => Ok(()),
+                _ if self.links.is_resolving || has(is_hidden) => Ok(()),
+                Member::File(_) if has(is_reserved) => {
+                    self.links.by_target.entry(path.clone()).or_default().push(path.clone());
+                    Ok(())
+                }
                 Member::File(content) => self.read_member(&path, content, depth),
                 Member::Link(target) => {
                     let links = self.links.by_target.entry([prefix, target].concat());
@@ -238,11 +263,10 @@ impl Decoder {
         Ok(())
     }
 
-    fn transcode<'a>(&self, mut text: Stream<'a>) -> io::Result<Stream<'a>> {
-        if self.codec == Codec::Latin1 {
-            text = Box::new(Latin1Reader::new(text));
-        }
-        if matches!(self.codec, Codec::Latin1 | Codec::Returns) {
+    fn transcode<'a>(&self, text: Stream<'a>) -> io::Result<Stream<'a>> {
+        let encoding = self.codec.encoding();
+        let mut text: Stream<'a> = Box::new(to_utf8(text, encoding));
+        if encoding.is_some() || self.codec == Codec::Returns {
             let mut head = Vec::new();
             (&mut text).take(LINE_ENDING_SAMPLE_BYTES).read_to_end(&mut head)?;
             let has_cr = has_cr_line_endings(&head);

@@ -1,18 +1,15 @@
-//! Expansion of command-line inputs into a list of files.
+//! Listing of a job's input files, with their formats.
 
-use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 
 use super::encoding::{LINE_ENDING_SAMPLE_BYTES, has_cr_line_endings};
+use super::expansion::find_files;
 use super::format::{HEAD_BYTES, detect_format};
 use super::source::InputSource;
 use super::split::SPLIT_BYTES;
-use super::{glob, path_of};
 use crate::input_plan::{Codec, InputError, InputFile};
 use crate::runtime::parallel::try_map;
-use crate::storage::objects::{ObjectUrl, is_url};
-use crate::storage::store::{self, is_store};
+use crate::storage::objects::is_url;
 
 fn display_name(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
@@ -21,16 +18,23 @@ fn display_name(name: &[u8]) -> String {
 /// Lists the files that `inputs` refer to.
 ///
 /// An input is a file, a directory or a glob pattern, either local or in an object store, or a key
-/// prefix in a Kontiki store. Directories are read recursively, skipping names that start with `.`
-/// or `_`. Keys are read from a snapshot that is taken during this call.
+/// prefix in a Kontiki store. Directories are read recursively, skipping names that start with `.`,
+/// and the metadata of job outputs. Keys are read from a snapshot that is taken during this call.
 ///
-/// Files are listed in input order, and in byte order within a directory or pattern. As in a shell,
-/// a file that matches two inputs is listed twice.
+/// Files are listed in input order, and in byte order within a directory or pattern. A file with
+/// several paths is listed once, under the first.
 ///
 /// # Errors
 /// Fails if an input is missing, matches nothing, or includes a file that cannot be opened.
 pub fn list<I: AsRef<[u8]>>(inputs: &[I]) -> Result<Vec<InputFile>, InputError> {
-    let mut files = expand_inputs(inputs)?;
+    inspect(find_files(&inputs.iter().map(AsRef::as_ref).collect::<Vec<_>>(), None)?.files)
+}
+
+/// Detects the formats of the files of a [`Listing`](super::Listing).
+///
+/// # Errors
+/// Fails if one of them is unreadable or unsupported.
+pub fn inspect(mut files: Vec<InputFile>) -> Result<Vec<InputFile>, InputError> {
     // An unreadable or unsupported file should fail the job before it starts. An object costs
     // requests, so it is left to its task unless it would be split.
     detect_codecs(&mut files, &|file| !is_url(&file.name) || file.bytes > SPLIT_BYTES)?;
@@ -70,159 +74,18 @@ pub(crate) fn detect_codec(file: &InputFile) -> io::Result<Codec> {
     Ok(detect_format(&file.name, &read_head(&file.name, HEAD_BYTES)?)?.codec())
 }
 
-/// Like [`list`], but returns only the names, and accepts files of any format.
-///
-/// # Errors
-/// Fails if an input is missing or matches nothing.
-pub fn list_names<I: AsRef<[u8]>>(inputs: &[I]) -> Result<Vec<Vec<u8>>, InputError> {
-    Ok(expand_inputs(inputs)?.into_iter().map(|file| file.name).collect())
-}
-
-fn expand_inputs<I: AsRef<[u8]>>(inputs: &[I]) -> Result<Vec<InputFile>, InputError> {
-    expand_names(&inputs.iter().map(AsRef::as_ref).collect::<Vec<_>>())
-}
-
-fn expand_names(inputs: &[&[u8]]) -> Result<Vec<InputFile>, InputError> {
-    let expand = |input: &&[u8]| {
-        let mut files = Vec::new();
-        add_input(input, &mut files).map(|()| files)
-    };
-    let mut files = Vec::new();
-    // Stores are listed one by one, since their snapshot barriers would compete.
-    for batch in inputs.chunk_by(|a, b| !is_store(a) && !is_store(b)) {
-        try_map(batch, expand).try_for_each(|listed| listed.map(|listed| files.extend(listed)))?;
-    }
-    Ok(files)
-}
-
-/// Adds the files that one input refers to.
-fn add_input(input: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
-    if is_store(input) {
-        files.extend(store::list(input)?);
-        return Ok(());
-    }
-    if is_url(input) {
-        return add_objects(input, files);
-    }
-    let is_literal = fs::symlink_metadata(path_of(input)).is_ok();
-    if is_literal || !glob::is_pattern(input) {
-        return add_path(input, files);
-    }
-    let unreadable = |source| InputError::Unreadable { name: display_name(input), source };
-    let names = glob::expand(input).map_err(unreadable)?;
-    if names.is_empty() {
-        return Err(InputError::NoMatch(display_name(input)));
-    }
-    names.iter().try_for_each(|name| add_path(name, files))
-}
-
-/// Adds a single object, the objects under a prefix, or the objects that match a pattern.
-fn add_objects(url: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
-    let objects = match find_objects(url) {
-        Err(InputError::Absent(_) | InputError::NoMatch(_)) if url != trim_slashes(url) => {
-            find_objects(&trim_slashes(url))
-        }
-        objects => objects,
-    };
-    files.extend(objects?.into_iter().map(|(name, bytes)| InputFile::from_name(name, bytes)));
-    Ok(())
-}
-
-/// Removes redundant slashes before and after the URL's key.
-fn trim_slashes(url: &[u8]) -> Vec<u8> {
-    let host = memchr::memmem::find(url, b"://").map_or(0, |index| index + 3);
-    let rest = url.get(host..).unwrap_or_default();
-    let end = host + memchr::memchr(b'/', rest).unwrap_or(rest.len());
-    let (host, mut key) = url.split_at_checked(end).unwrap_or((url, b""));
-    let end: &[u8] = if key.len() > 1 && key.ends_with(b"/") { b"/" } else { b"" };
-    while let Some(rest) = key.strip_prefix(b"/") {
-        key = rest;
-    }
-    while let Some(rest) = key.strip_suffix(b"/") {
-        key = rest;
-    }
-    [host, b"/", key, end].concat()
-}
-
-fn find_objects(url: &[u8]) -> Result<Vec<(Vec<u8>, u64)>, InputError> {
-    let failed = |source| InputError::Unreadable { name: display_name(url), source };
-    let is_pattern = glob::is_pattern(url);
-    if !url.ends_with(b"/") {
-        // As with files, an exact match wins even if the name looks like a pattern.
-        match ObjectUrl::parse_verbatim(url).and_then(|location| location.length()) {
-            Ok(Some(bytes)) => return Ok(vec![(url.to_vec(), bytes)]),
-            Err(error) if !is_pattern => return Err(failed(error)),
-            _ => {}
-        }
-    }
-    let list = |dir: &[u8]| {
-        let dir = dir.strip_suffix(b"/").unwrap_or(dir);
-        ObjectUrl::parse_verbatim(dir).and_then(|location| location.list()).map_err(failed)
-    };
-    if !is_pattern {
-        let mut prefix = url.strip_suffix(b"/").unwrap_or(url).to_vec();
-        prefix.push(b'/');
-        let children = list(url)?.into_iter().filter(|(name, _)| {
-            name.strip_prefix(prefix.as_slice()).is_some_and(|rest| {
-                let mut parts = rest.split(|byte| *byte == b'/');
-                !parts.any(|part| part.starts_with(b".") || part.starts_with(b"_"))
-            })
-        });
-        let children: Vec<_> = children.collect();
-        return if children.is_empty() {
-            Err(InputError::Absent(display_name(url)))
-        } else {
-            Ok(children)
-        };
-    }
-    let first_wildcard =
-        url.iter().position(|byte| glob::is_pattern(&[*byte])).unwrap_or(url.len());
-    let literal = url.get(..first_wildcard).unwrap_or_default();
-    let dir = literal.iter().rposition(|byte| *byte == b'/').map_or(0, |index| index + 1);
-    let (dir, pattern) = url.split_at_checked(dir).unwrap_or((url, b""));
-    let pattern: Vec<&[u8]> = pattern.split(|byte| *byte == b'/').collect();
-    let matching = list(dir)?.into_iter().filter(|(name, _)| {
-        name.strip_prefix(dir).is_some_and(|rest| {
-            let parts: Vec<&[u8]> = rest.split(|byte| *byte == b'/').collect();
-            glob::path_matches(&pattern, &parts)
-        })
-    });
-    let matching: Vec<_> = matching.collect();
-    if matching.is_empty() { Err(InputError::NoMatch(display_name(url))) } else { Ok(matching) }
-}
-
-/// Adds a file, or all files under a directory.
-fn add_path(name: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
-    let unreadable = |source: io::Error| match source.kind() {
-        io::ErrorKind::NotFound => InputError::Absent(display_name(name)),
-        _ => InputError::Unreadable { name: display_name(name), source },
-    };
-    let metadata = fs::metadata(path_of(name)).map_err(unreadable)?;
-    if metadata.is_dir() {
-        let before = files.len();
-        add_directory(name, files)?;
-        if files.len() == before {
-            return Err(InputError::Empty(display_name(name)));
-        }
-        return Ok(());
-    }
-    if !metadata.is_file() {
-        return Err(InputError::Special(display_name(name)));
-    }
-    files.push(InputFile::plain(name.to_vec(), metadata.len()));
-    Ok(())
-}
-
 /// Enables legacy text decoding for `files`. Text without newlines is split at carriage returns.
-/// With `is_latin1`, invalid UTF-8 is decoded as Windows-1252. Affected files are not splittable.
+/// With `encoding`, text is converted from it. Affected files are not splittable.
 ///
 /// # Errors
 /// Fails if a file can no longer be read.
-pub fn enable_legacy_text(files: &mut [InputFile], is_latin1: bool) -> io::Result<()> {
+pub fn enable_legacy_text(
+    files: &mut [InputFile],
+    encoding: Option<&'static encoding_rs::Encoding>,
+) -> io::Result<()> {
     let detect = |file: &InputFile| {
-        Ok(match file.codec {
+        Ok(match encoding.map_or(file.codec, Codec::Encoded) {
             codec if file.keys.is_some() => codec,
-            _ if is_latin1 => Codec::Latin1,
             Codec::Plain
                 if !is_url(&file.name)
                     && has_cr_line_endings(&read_head(&file.name, HEAD_BYTES)?)
@@ -248,49 +111,10 @@ fn read_head(name: &[u8], bytes: usize) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Returns the first plain file that does not start with valid UTF-8. Objects are not checked.
-pub fn first_without_utf8(files: &[InputFile]) -> Option<&InputFile> {
-    const INSPECTED_BYTES: usize = 64 << 10;
-    const FILES: usize = 1000;
-    let is_file = |file: &&InputFile| file.codec == Codec::Plain && !is_url(&file.name);
-    let mut local = files.iter().filter(|file| file.keys.is_none()).filter(is_file).take(FILES);
-    local.find(|file| {
-        let head = read_head(&file.name, INSPECTED_BYTES).unwrap_or_default();
-        // A character that is truncated by the end of the sample is not an error.
-        std::str::from_utf8(&head).is_err_and(|error| error.error_len().is_some())
-    })
-}
-
-fn add_directory(dir: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
-    let unreadable = |source| InputError::Unreadable { name: display_name(dir), source };
-    let mut names = Vec::new();
-    for entry in fs::read_dir(path_of(dir)).map_err(unreadable)? {
-        let name = entry.map_err(unreadable)?.file_name().as_bytes().to_vec();
-        if !name.starts_with(b".") && !name.starts_with(b"_") {
-            names.push(name);
-        }
-    }
-    names.sort_unstable();
-    for name in names {
-        let mut path = dir.to_vec();
-        if !path.ends_with(b"/") {
-            path.push(b'/');
-        }
-        path.extend_from_slice(&name);
-        match fs::metadata(path_of(&path)) {
-            Ok(metadata) if metadata.is_dir() => add_directory(&path, files)?,
-            // Skip special files, such as sockets, and dangling symlinks.
-            Ok(metadata) if !metadata.is_file() => {}
-            Ok(metadata) => files.push(InputFile::plain(path, metadata.len())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            _ => add_path(&path, files)?,
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::input_plan::Codec;
 

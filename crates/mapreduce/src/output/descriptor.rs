@@ -3,18 +3,19 @@
 //! A driver calls [`begin`] before the first task, and then [`finish`] or [`discard`]. Outputs of
 //! releases up to 0.3.0 have no descriptor, and neither has a Kontiki store.
 
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::{fs, io};
 
 use kontiki_platform::names::FileName;
 use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
+use super::inventory::Inventory;
 use super::names::{DESCRIPTOR_FILE, is_part};
 use crate::input::InputFiles;
 
-/// The file that a run locks. Jobs ignore input files whose names start with an underscore.
+/// The file that a run locks.
 pub const LOCK_FILE: &str = "_running";
 
 /// The suffix of the lock file once the result is complete.
@@ -58,27 +59,38 @@ pub struct Inherited {
 pub(crate) struct Descriptor {
     pub(crate) content: Content,
     #[serde(rename = "unfinished", default, skip_serializing_if = "std::ops::Not::not")]
-    is_unfinished: bool,
+    pub(crate) is_unfinished: bool,
+    /// The job's files. Releases up to 0.6.0 recorded none, and `mr each` has its own list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) files: Option<Inventory>,
     #[serde(flatten)]
     pub(crate) inherited: Inherited,
 }
 
 impl Descriptor {
-    fn new(content: Content, inherited: &Inherited, is_unfinished: bool) -> Self {
+    pub(crate) fn new(content: Content, inherited: &Inherited, is_unfinished: bool) -> Self {
         let mut inherited = inherited.clone();
         // Words have no digits.
         inherited.is_localized &= !matches!(content, Content::WordCounts | Content::Index);
-        Self { content, is_unfinished, inherited }
+        Self { content, is_unfinished, files: None, inherited }
     }
 
     /// Reads the descriptor in the directory of the file `sibling`.
     pub(crate) fn beside(files: &InputFiles, sibling: &[u8]) -> io::Result<Option<Self>> {
-        let Some(text) = files.read_beside(sibling, DESCRIPTOR_FILE)? else { return Ok(None) };
+        files.read_beside(sibling, DESCRIPTOR_FILE)?.map_or(Ok(None), |text| Self::decode(&text))
+    }
+
+    /// Reads the descriptor of `output`.
+    pub(crate) fn of(output: &Path) -> io::Result<Option<Self>> {
+        Self::beside(&InputFiles::default(), output.join("").as_os_str().as_bytes())
+    }
+
+    pub(crate) fn decode(text: &[u8]) -> io::Result<Option<Self>> {
         if text.is_empty() {
             // The driver crashed while writing it.
             return Ok(Some(Self::new(Content::Lines, &Inherited::default(), true)));
         }
-        serde_json::from_slice(&text).map_err(|error| {
+        serde_json::from_slice(text).map_err(|error| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!("{DESCRIPTOR_FILE} is invalid: {error}"),
@@ -86,8 +98,13 @@ impl Descriptor {
         })
     }
 
-    fn encode(self) -> io::Result<Vec<u8>> {
-        Ok((serde_json::to_string(&self)? + "\n").into_bytes())
+    pub(crate) fn encode(&self) -> io::Result<Vec<u8>> {
+        Ok((serde_json::to_string(self)? + "\n").into_bytes())
+    }
+
+    /// Durably replaces the descriptor of `output`.
+    pub(crate) fn write(&self, output: &Path) -> io::Result<()> {
+        Destination::parse(output)?.write_file(DESCRIPTOR_FILE, self.encode()?)
     }
 }
 
@@ -112,12 +129,7 @@ pub fn explain_empty(dir: &Path) -> Option<&'static str> {
 /// # Errors
 /// Fails if the output cannot be written.
 pub fn begin(output: &Path, content: Content, inherited: &Inherited) -> io::Result<()> {
-    let text = Descriptor::new(content, inherited, true).encode()?;
-    match Destination::parse(output)? {
-        // Committing a part syncs the directory, and an empty descriptor also means unfinished.
-        Destination::Folder(dir) => fs::write(dir.join(DESCRIPTOR_FILE), text),
-        destination => destination.write_file(DESCRIPTOR_FILE, text),
-    }
+    Descriptor::new(content, inherited, true).write(output)
 }
 
 /// Durably describes `output`, without the mark of [`begin`].
@@ -125,8 +137,7 @@ pub fn begin(output: &Path, content: Content, inherited: &Inherited) -> io::Resu
 /// # Errors
 /// Fails if the output cannot be written.
 pub fn finish(output: &Path, content: Content, inherited: &Inherited) -> io::Result<()> {
-    let text = Descriptor::new(content, inherited, false).encode()?;
-    Destination::parse(output)?.write_file(DESCRIPTOR_FILE, text)
+    Descriptor::new(content, inherited, false).write(output)
 }
 
 /// Like [`finish`], for a job that succeeded after its driver was killed.
@@ -134,14 +145,13 @@ pub fn finish(output: &Path, content: Content, inherited: &Inherited) -> io::Res
 /// # Errors
 /// Fails if the descriptor cannot be read or written.
 pub fn finish_abandoned(output: &Path) -> io::Result<()> {
-    let found = Descriptor::beside(&InputFiles::default(), output.join("").as_os_str().as_bytes())?;
-    found.map_or(Ok(()), |descriptor| finish(output, descriptor.content, &descriptor.inherited))
+    let finish = |found| Descriptor { is_unfinished: false, ..found }.write(output);
+    Descriptor::of(output)?.map_or(Ok(()), finish)
 }
 
 /// Returns whether `output` has the descriptor of a finished job.
 pub(crate) fn is_finished(output: &Path) -> bool {
-    let found = Descriptor::beside(&InputFiles::default(), output.join("").as_os_str().as_bytes());
-    matches!(found, Ok(Some(descriptor)) if !descriptor.is_unfinished)
+    matches!(Descriptor::of(output), Ok(Some(descriptor)) if !descriptor.is_unfinished)
 }
 
 /// Removes the descriptor of a failed job, unless some of its parts remain. Best effort.
@@ -174,8 +184,8 @@ pub fn check_complete(output: &Path) -> io::Result<Option<String>> {
     };
     match read() {
         Ok((true, _)) => Err(io::Error::other(format!(
-            "{name} is not complete: its job is still running, or was killed\nhint: wait for that \
-             job, or run it again"
+            "{name} is not complete: its job is still running, has failed or was killed\nhint: \
+             unless that job is running, run it again"
         ))),
         Ok((false, None)) => Ok(source.map(|source| {
             format!(
@@ -188,7 +198,7 @@ pub fn check_complete(output: &Path) -> io::Result<Option<String>> {
         ))),
         Ok((false, Some(_))) => Ok(Some(format!(
             "{name} has outputs of items that have changed or are no longer listed\nhint: run \
-             `mr each` again with --rerun-changed or --prune"
+             `mr each` again, with --prune if its list has shrunk"
         ))),
         // A bucket's policy may grant access to the parts alone. The caller reports a wrong path.
         Err(error)

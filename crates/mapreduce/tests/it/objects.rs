@@ -37,9 +37,12 @@ fn lists_objects_by_prefix_and_pattern() {
         Ok(files.iter().map(|file| name(&file.name).replace(&format!("{root}/in/"), "")).collect())
     };
     for (input, expected) in [
-        ("in", &["a.txt", "b/c.txt", "b/d.gz", "z"][..]),
+        ("in", &["_log/e.txt", "a.txt", "b/c.txt", "b/d.gz", "z"][..]),
         ("in/b/", &["b/c.txt", "b/d.gz"]),
         ("in/z", &["z"]),
+        ("in/[^_az]", &["b/c.txt", "b/d.gz"]),
+        ("in/*/", &["_log/e.txt", "b/c.txt", "b/d.gz"]),
+        ("in/{z,**}", &["z", "_log/e.txt", "a.txt", "b/c.txt", "b/d.gz"]),
         ("in/*.txt", &["a.txt"]),
         ("in/**/*.txt", &["_log/e.txt", "a.txt", "b/c.txt"]),
         ("in/?/[cd].*", &["b/c.txt", "b/d.gz"]),
@@ -142,10 +145,10 @@ fn compressed_object_without_an_extension_is_not_split() {
 #[test]
 fn table_object_is_split_between_rows_unless_it_is_one_of_many() {
     const ROW: &str = "1,\"two\nlines\"\n";
-    let url = "memory:///rows/a.csv";
-    object(url).write(ROW.repeat(200_000)).unwrap();
+    let urls: Vec<_> = (0..8).map(|number| format!("memory:///rows/{number}.csv")).collect();
+    urls.iter().for_each(|url| object(url).write(ROW.repeat(200_000)).unwrap());
     for (copies, splits) in [(1, 4), (8, 8)] {
-        let mut maps = plan(&list(&vec![url; copies]).unwrap(), 700_003);
+        let mut maps = plan(&list(&urls[..copies]).unwrap(), 700_003);
         align_to_rows(&mut maps).unwrap();
         let parts = || maps.iter().flat_map(|map| &map.parts).filter(|part| part.bytes() > 0);
         assert_eq!(parts().count(), splits);

@@ -60,7 +60,9 @@ fn example_runs_in_threads_and_processes() {
     let [first, second] = ["processes", "derived"].map(|name| dir.path().join(name));
     let marked = "{\"content\":\"lines\",\"localized\":true,\"incomplete_source\":\"a\"}\n";
     std::fs::write(first.join(".output.json"), marked).unwrap();
-    Command::new(&program).arg(&second).arg(first).output().unwrap();
+    let mut derive = Command::new(&program);
+    assert!(!derive.arg(&second).arg(first).output().unwrap().status.success());
+    derive.arg("--allow-partial").output().unwrap();
     assert_eq!(std::fs::read_to_string(second.join(".output.json")).unwrap(), marked);
     let unfinished = dir.path().join("threads");
     descriptor::begin(&unfinished, Content::Lines, &Inherited::default()).unwrap();

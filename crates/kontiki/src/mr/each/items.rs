@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kontiki_mapreduce::input::{self, enable_legacy_text, list, path_of};
 use kontiki_mapreduce::output::descriptor::Inherited;
+use kontiki_mapreduce::output::upstream;
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::store::is_store;
 use kontiki_platform::names::FileName;
@@ -36,15 +37,26 @@ pub(super) struct ItemArgs {
 }
 
 impl ItemArgs {
+    pub(super) fn list_file(&self) -> Option<&Path> {
+        self.items.as_deref()
+    }
+
     pub(super) fn are_files(&self) -> bool {
         self.items.is_none()
     }
 
     /// Opens the list. With `is_absolute`, the names of files do not depend on the directory.
-    pub(super) fn open(&self, lister: FileLister, is_absolute: bool) -> Result<(Items, Inherited)> {
+    pub(super) fn open(
+        &self,
+        lister: &FileLister,
+        is_absolute: bool,
+    ) -> Result<(Items, Inherited)> {
         let Some(path) = &self.items else { return self.file_names(lister, is_absolute) };
         let name = path.as_os_str().as_bytes();
-        let inherited = lister.check_upstream(&[name], &mut vec![name.to_vec()])?;
+        let inherited = match path.is_file() || is_url(name) {
+            true => lister.check_upstream(&upstream::list(&[name], None)?)?,
+            false => Inherited::default(),
+        };
         let text =
             self.open_text(path).with_context(|| format!("cannot read {}", path.escaped()))?;
         let (mut text, is_null) = (BufReader::new(text), self.null);
@@ -76,12 +88,12 @@ impl ItemArgs {
         }
         // Like a job's input, the list may be compressed or in UTF-16.
         let mut files = list(&[name])?;
-        enable_legacy_text(&mut files, false)?;
+        enable_legacy_text(&mut files, None)?;
         ensure!(files.len() == 1 && !is_store(name), "--items takes a single file");
         Ok(input::open_text(&files[0])?)
     }
 
-    fn file_names(&self, lister: FileLister, is_absolute: bool) -> Result<(Items, Inherited)> {
+    fn file_names(&self, lister: &FileLister, is_absolute: bool) -> Result<(Items, Inherited)> {
         let inputs: Vec<&[u8]> = self.input.iter().map(|input| input.as_bytes()).collect();
         let argument = move |name: Vec<u8>| match name.first() {
             _ if is_absolute && !is_url(&name) => {

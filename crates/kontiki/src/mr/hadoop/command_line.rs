@@ -66,7 +66,7 @@ Usage: kontiki mr streaming OPTION...
   -inputformat CLASS      TextInputFormat, KeyValueTextInputFormat or NLineInputFormat
   -outputformat CLASS     TextOutputFormat
   -cmdenv NAME=VALUE      environment variable for all commands
-  -D NAME=VALUE           Hadoop job property
+  -D NAME=VALUE           Hadoop job property; kontiki.allow.partial=true is --allow-partial
   -fs file:///            treat paths without a scheme as local
   -jt http://HOST:PORT    submit the job to this coordinator
 

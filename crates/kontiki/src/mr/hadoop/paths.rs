@@ -207,6 +207,7 @@ fn escape_glob(path: &Path) -> PathBuf {
     for byte in path.as_os_str().as_bytes() {
         match byte {
             b'*' | b'?' | b'[' => pattern.extend([b'[', *byte, b']']),
+            b'\\' => pattern.extend(b"\\\\"),
             _ => pattern.push(*byte),
         }
     }

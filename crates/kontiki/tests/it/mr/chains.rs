@@ -184,7 +184,18 @@ fn every_job_reports_incomplete_input() {
         }
         Kind::Sort.check(dir, "in", "all/done", reduces);
         for kind in KINDS {
-            let stderr = kind.check(dir, "failed", &format!("{kind:?}"), reduces);
+            let job = kind.command("failed", &format!("{kind:?}"), reduces);
+            dir.fail(&job, &["failed have failed or have not run", "--allow-partial"]);
+            let job = job.replace("--quiet", "--quiet --allow-partial");
+            let (_, stderr) = dir.succeed(
+                &job.replace("-input failed -o", "-D kontiki.allow.partial=true -input failed -o"),
+            );
+            let actual = Kind::Sort.model(&read_files(dir, &format!("{kind:?}")));
+            assert_eq!(actual, kind.model(&read_files(dir, "failed")), "{kind:?}");
+            dir.fail(
+                &Kind::Wc.command(&format!("{kind:?}"), "out", 1),
+                &["failed, which had missing"],
+            );
             assert!(stderr.contains("failed have failed or have not run"), "{kind:?}: {stderr}");
             let (_, stderr) = dir.succeed(&format!("mr cat {kind:?}"));
             assert!(stderr.contains("failed, which had missing"), "{kind:?}: {stderr}");
@@ -235,19 +246,6 @@ fn bookkeeping_files_are_not_input() {
     assert_eq!(query(&dir, "count --input skips"), "1");
     assert_eq!(query(&dir, "count --input items/mr-out-1 items/_items"), "2");
     assert_eq!(query(&dir, "sum --by files --of count --input index"), "a b,2");
-}
-
-#[test]
-fn warns_about_skipped_files_and_outdated_items() {
-    let dir = Directory::with_files(&[("in/a", "a\n"), ("in/_b", "b\n"), ("in/_SUCCESS", "")]);
-    let warnings =
-        |input| dir.succeed(&format!("mr run wc --quiet --input {input} --output-file -")).1;
-    assert!(warnings("in").contains("skipped in/_b"));
-    assert_eq!(warnings("in in/_b"), "");
-    dir.succeed(
-        "rm in/_S*; for list in in in/a; do mr each --input $list --output out -- cat; done",
-    );
-    assert!(warnings("out").contains("--prune"));
 }
 
 #[test]
@@ -321,9 +319,9 @@ fn outdated_items_are_reported_downstream_until_repaired() {
     let dir = Directory::with_files(&[("in/a", "a\n"), ("in/b", "b\n")]);
     dir.succeed(
         "for list in in in/a; do mr each --input $list --output first -- cat; done
-         mr each --input first --output second -- cat
-         mr run sort --reduces 1 --input second --output third
-         mr each --items third/mr-out-0 --output fourth -- echo",
+         mr each --allow-partial --input first --output second -- cat
+         mr run sort --allow-partial --reduces 1 --input second --output third
+         mr each --allow-partial --items third/mr-out-0 --output fourth -- echo",
     );
     dir.succeed(
         "mr each --prune --input in/a --output first -- cat
@@ -343,15 +341,6 @@ fn output_without_items_names_the_cause() {
         for kind in [Kind::Wc, Kind::Table, Kind::Each] {
             dir.fail(&kind.command(input, "out", 1), &[cause]);
         }
-    }
-}
-
-#[test]
-fn warns_about_overlapping_inputs() {
-    let dir = Directory::with_files(&[("in/a", "a\n")]);
-    for kind in [Kind::Wc, Kind::Each] {
-        let (_, stderr) = dir.succeed(&kind.command("in ./in/a", &format!("{kind:?}"), 1));
-        assert!(stderr.contains("in/a is read more than once"), "{stderr}");
     }
 }
 
