@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use kontiki_platform::names::FileName;
 use kontiki_wal::disk::{Disk, RealDisk};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::task::Attempt;
 
@@ -122,6 +123,11 @@ impl ShippedFile {
 
     pub(super) fn relative_path(&self) -> &Path {
         Path::new(&self.name)
+    }
+
+    pub(super) fn checksum(&self) -> u64 {
+        let (Content::Text(content) | Content::Hex(content)) = &self.content;
+        xxh3_64_with_seed(content.as_bytes(), xxh3_64_with_seed(self.name.as_bytes(), 0))
     }
 
     /// Returns whether `path` is a regular file with the same content.

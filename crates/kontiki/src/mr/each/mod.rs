@@ -21,9 +21,11 @@ use kontiki_mapreduce::job::completion::remove_work_dir;
 use kontiki_mapreduce::output::descriptor::INCOMPLETE_FILE as INCOMPLETE;
 use kontiki_mapreduce::output::descriptor::{self, Content};
 use kontiki_mapreduce::output::lock::OutputLock;
+use kontiki_mapreduce::output::names::STAGED_FILE;
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::streaming::each::{
-    EachJob, FAILED_DIR, ITEMS_FILE, Manifest, ResumeOptions, Template, collect_written_files,
+    COMMAND_FILE, EachJob, FAILED_DIR, ITEMS_FILE, Manifest, OnNewCode, ResumeOptions, Template,
+    code_checksum, collect_written_files,
 };
 use kontiki_mapreduce::streaming::{ShippedFile, check_command};
 use kontiki_mapreduce::task::create_dir_synced;
@@ -60,9 +62,17 @@ pub(super) struct EachArgs {
     /// Delete the outputs of items that are no longer listed.
     #[arg(long)]
     prune: bool,
-    /// Delete the outputs of items whose files have changed, and run them again.
+    /// If --code has changed, delete all outputs and run their items again. Items whose own files
+    /// have changed always run again.
     #[arg(long)]
     rerun_changed: bool,
+    /// If --code has changed, keep the outputs of the earlier code.
+    #[arg(long, conflicts_with = "rerun_changed")]
+    keep_results: bool,
+    /// Read an input that is known to be partial or stale, such as an output of `mr each` with failed
+    /// items.
+    #[arg(long)]
+    allow_partial: bool,
     /// Maximum number of items at a time [default: one per core, or per slot of the workers].
     #[arg(long, short, value_name = "N", value_parser = value_parser!(u32).range(1..=1024))]
     jobs: Option<u32>,
@@ -107,11 +117,19 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
     let words: Vec<Vec<u8>> = args.command.iter().map(|word| word.as_bytes().to_vec()).collect();
     let separator = args.colsep.as_ref().map(|text| text.replace("\\t", "\t"));
     let template = Template::new(&words, separator).map_err(|error| anyhow!(error))?;
-    let lister = files::FileLister::new(args.output.as_deref(), args.logs.as_deref());
-    let (items, inherited) = args.items.open(lister, args.code.is_some())?;
+    let lister =
+        files::FileLister::new(args.output.as_deref(), args.logs.as_deref(), args.allow_partial);
+    let (items, inherited) = args.items.open(&lister, args.code.is_some())?;
     let mut options = ResumeOptions::default();
     options.are_files = args.items.are_files();
-    (options.prunes, options.reruns_changed) = (args.prune, args.rerun_changed);
+    options.prunes = args.prune;
+    let code = read_code(args)?;
+    options.code = checksum_code(args, &code);
+    options.on_new_code = match (args.rerun_changed, args.keep_results) {
+        (true, _) => OnNewCode::Rerun,
+        (_, true) => OnNewCode::Keep,
+        _ => OnNewCode::Refuse,
+    };
     let Some(output) = args.output.as_deref().filter(|_| !args.dry_run) else {
         return print_commands(args.output.as_deref(), &template, items, options);
     };
@@ -124,7 +142,7 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
         output.escaped()
     );
     let work = std::path::absolute(output)?.join("_work");
-    let mut job = build_job(args, template, &work)?;
+    let mut job = build_job(args, template, code, &work)?;
 
     let _lock = take_over(args, output)?;
     let context = || format!("cannot use the output {}", output.escaped());
@@ -166,13 +184,15 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
     if missing > 0 {
         return report::failures(&manifest, output, args.max_failures);
     }
-    fs::remove_dir(output.join(FAILED_DIR)).with_context(context)?;
-    // The mark makes the readers of an outdated output warn too.
+    // It stays if the user has put files there.
+    let _ = fs::remove_dir(output.join(FAILED_DIR));
+    // The mark makes later jobs refuse an outdated output.
     match differences.unlisted.count + differences.changed.count {
         0 => fs::remove_file(output.join(INCOMPLETE)),
         _ => fs::write(output.join(INCOMPLETE), "outdated\n"),
     }
     .with_context(context)?;
+    ensure!(differences.changed.count == 0, "the output is stale");
     if !args.quiet && listed > 0 {
         eprintln!("`kontiki mr cat {}` prints the output", output.quoted());
     }
@@ -201,7 +221,28 @@ fn print_commands(
     Ok(ignore_broken_pipe(printed)?)
 }
 
-fn build_job(args: &EachArgs, template: Template, work: &Path) -> Result<EachJob> {
+fn read_code(args: &EachArgs) -> Result<Vec<ShippedFile>> {
+    let Some(dir) = &args.code else { return Ok(Vec::new()) };
+    let code = ShippedFile::read_directory(dir).map_err(|error| anyhow!(error))?;
+    ensure!(!code.is_empty(), "there is no file in {}", dir.escaped());
+    Ok(code)
+}
+
+/// Returns the checksum of `--code`, without the run's own files, which `--code .` includes.
+fn checksum_code(args: &EachArgs, code: &[ShippedFile]) -> Option<u64> {
+    let dir = args.code.as_ref()?.canonicalize().ok()?;
+    let own = [args.output.as_deref(), args.logs.as_deref(), args.items.list_file()];
+    let relative =
+        |path: &Path| Some(path.canonicalize().ok()?.strip_prefix(&dir).ok()?.to_owned());
+    Some(code_checksum(code, &own.into_iter().flatten().filter_map(relative).collect::<Vec<_>>()))
+}
+
+fn build_job(
+    args: &EachArgs,
+    template: Template,
+    code: Vec<ShippedFile>,
+    work: &Path,
+) -> Result<EachJob> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut job =
         EachJob::new(template, work.join(format!("run-{}-{}", now.as_nanos(), std::process::id())));
@@ -209,10 +250,7 @@ fn build_job(args: &EachArgs, template: Template, work: &Path) -> Result<EachJob
     job.state_dir = work.parent().map(Path::to_owned);
     job.timeout = args.timeout.map(parse_timeout).transpose()?;
     job.environment = args.cmdenv.iter().map(|text| parse_variable(text)).collect::<Result<_>>()?;
-    if let Some(dir) = &args.code {
-        job.code = ShippedFile::read_directory(dir).map_err(|error| anyhow!(error))?;
-        ensure!(!job.code.is_empty(), "there is no file in {}", dir.escaped());
-    }
+    job.code = code;
     // Workers on other machines may have programs that this one lacks.
     if let Some(program) = job.template.program().filter(|_| args.coordinator.is_none()) {
         let name = String::from_utf8_lossy(&program);
@@ -225,18 +263,41 @@ fn build_job(args: &EachArgs, template: Template, work: &Path) -> Result<EachJob
         }
     }
     if let Some(dir) = &args.logs {
-        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.escaped()))?;
+        claim_logs(dir).with_context(|| format!("cannot use --logs {}", dir.escaped()))?;
         job.logs = Some(std::path::absolute(dir)?);
     }
     Ok(job)
+}
+
+/// Creates the log directory, and marks it as one, unless it has other files with the names of logs.
+fn claim_logs(dir: &Path) -> Result<()> {
+    let mark = dir.join(".kontiki-logs");
+    if mark.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(dir)?;
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let number = name.strip_suffix(".txt").or(name.strip_suffix(".out"));
+        // Another run may have claimed the directory meanwhile.
+        if number.is_some_and(|number| number.parse::<u64>().is_ok()) && !mark.exists() {
+            bail!("a log would overwrite {name}\nhint: choose another directory");
+        }
+    }
+    Ok(fs::write(mark, "")?)
 }
 
 /// Locks the output, and stops whatever a killed run has left running.
 fn take_over(args: &EachArgs, output: &Path) -> Result<Option<OutputLock>> {
     let context = || format!("cannot use the output {}", output.escaped());
     create_dir_synced(output).with_context(context)?;
-    let is_empty = fs::read_dir(output).with_context(context)?.next().is_none();
-    if !is_empty && ![ITEMS_FILE, INCOMPLETE].iter().any(|name| output.join(name).exists()) {
+    let entries = fs::read_dir(output).with_context(context)?;
+    let names: Vec<_> = entries.flatten().map(|entry| entry.file_name()).take(5).collect();
+    let is_empty = names.is_empty();
+    // A run that was killed before it recorded its items has left nothing else.
+    let first_files = [INCOMPLETE, descriptor::LOCK_FILE, STAGED_FILE, COMMAND_FILE];
+    let is_new = names.iter().all(|name| first_files.iter().any(|first| name == first));
+    if !is_new && ![ITEMS_FILE, COMMAND_FILE].iter().all(|name| output.join(name).exists()) {
         bail!(
             "the output {} is not empty\nhint: choose another one, or empty it",
             output.escaped()

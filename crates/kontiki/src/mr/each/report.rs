@@ -22,8 +22,8 @@ pub(super) fn differences(differences: &Differences, is_quiet: bool) {
     );
     print_sample(
         &differences.changed,
-        "warning: the output is stale for items whose files have changed",
-        "pass --rerun-changed to run them again",
+        "warning: during this run, the files of finished items have changed",
+        "run the same command again to update them",
     );
     print_sample(
         &differences.old_syntax,
@@ -58,7 +58,7 @@ fn printable(text: &[u8]) -> String {
 /// Prints the first failures, and returns the error that sums them up.
 pub(super) fn failures(manifest: &Manifest, output: &Path, limit: Option<u64>) -> Result<()> {
     let dir = output.join(FAILED_DIR);
-    let failed = fs::read_dir(&dir)?.count() as u64;
+    let failed = manifest.failure_reports()?.len() as u64;
     let reports = manifest.missing()?.map_while(Result::ok).filter_map(|item| {
         Some((item.number(), fs::read(dir.join(item.number().to_string())).ok()?))
     });

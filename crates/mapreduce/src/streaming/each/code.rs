@@ -18,6 +18,20 @@ const COPIES_DIR: &str = "_code";
 /// The directory with the files that commands have created or modified.
 const WRITTEN_DIR: &str = "_files";
 
+/// Python's bytecode cache, which is derived from the code.
+const CACHE_DIR: &str = "__pycache__";
+
+/// Returns a checksum of the names and contents of `code`, except for the paths under `ignored`. It is
+/// stored, so it must not change.
+pub fn code_checksum(code: &[ShippedFile], ignored: &[PathBuf]) -> u64 {
+    let is_code = |file: &&ShippedFile| {
+        let path = file.relative_path();
+        !path.iter().any(|name| name == CACHE_DIR) && !ignored.iter().any(|it| path.starts_with(it))
+    };
+    // The order of a directory's entries is arbitrary.
+    code.iter().filter(is_code).map(ShippedFile::checksum).fold(0, u64::wrapping_add)
+}
+
 /// Returns this worker's copy of `code` for the run that holds `lease_file`. The first call
 /// creates it.
 pub(super) fn unpack(
@@ -58,11 +72,16 @@ pub fn collect_written_files(code: &[ShippedFile], output: &Path) -> io::Result<
     let mut has_written = false;
     // Names start with the run's time, so the latest file gets the plain name.
     for copy in sorted_entries(&copies_dir)? {
+        // A copy is named after its run's lease file.
+        if !copy.is_dir()
+            || !copy.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"run-"))
+        {
+            continue;
+        }
         let mut pending = sorted_entries(&copy)?;
         while let Some(path) = pending.pop() {
             let name = path.strip_prefix(&copy).map_err(io::Error::other)?;
-            // Python's bytecode cache is derived from the code.
-            if name.ends_with("__pycache__") {
+            if name.ends_with(CACHE_DIR) {
                 continue;
             }
             if fs::symlink_metadata(&path)?.is_dir() {
@@ -72,12 +91,13 @@ pub fn collect_written_files(code: &[ShippedFile], output: &Path) -> io::Result<
                 has_written = true;
             }
         }
+        match fs::remove_dir_all(copy) {
+            // A cancelled command on a worker is still writing. The next run collects the rest.
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
+            removed => removed?,
+        }
     }
-    match fs::remove_dir_all(copies_dir) {
-        // A cancelled command on a worker is still writing. The next run collects the rest.
-        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
-        removed => removed?,
-    }
+    let _ = fs::remove_dir(copies_dir);
     Ok(has_written.then_some(written_dir))
 }
 

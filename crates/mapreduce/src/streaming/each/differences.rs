@@ -68,20 +68,18 @@ impl Manifest {
         Ok(differences)
     }
 
-    /// Deletes the outputs that the [`ResumeOptions`] select, and returns their number.
+    /// Deletes the outputs of changed items, and those that the [`ResumeOptions`] select. Returns
+    /// their number.
     ///
     /// # Errors
     /// Fails on an I/O error.
     pub fn discard_outdated(&mut self) -> io::Result<u64> {
-        if !self.options.prunes && !self.options.reruns_changed {
-            return Ok(0);
-        }
         let (mut count, mut versions) = (0, self.versions()?);
         for item in self.finished()? {
             let item = item?;
             let is_discarded = match self.state(item.number).is_listed {
                 true => self.is_rerun(&item, &mut versions)?,
-                false => self.options.prunes,
+                false => self.options.prunes || self.reruns_all(),
             };
             if is_discarded {
                 fs::remove_file(self.output_path(item.number))?;
@@ -90,6 +88,7 @@ impl Manifest {
         }
         drop(versions);
         self.prepare_run()?;
+        self.record_code()?;
         Ok(count)
     }
 
@@ -121,7 +120,7 @@ impl Manifest {
     }
 
     fn is_rerun(&self, item: &Item, versions: &mut Versions) -> io::Result<bool> {
-        Ok(self.options.reruns_changed && self.has_changed(item, versions)?)
+        Ok(self.reruns_all() || self.has_changed(item, versions)?)
     }
 
     fn has_changed(&self, item: &Item, versions: &mut Versions) -> io::Result<bool> {

@@ -25,7 +25,10 @@ pub const ITEMS_FILE: &str = "_items";
 pub const FAILED_DIR: &str = "_failed";
 
 /// The template that produced the outputs.
-const COMMAND_FILE: &str = "_command";
+pub const COMMAND_FILE: &str = "_command";
+
+/// The checksum of the shipped code that produced the outputs, if there was any.
+const CODE_FILE: &str = "_code_checksum";
 
 /// The size limit for an item. Linux allows 128 KiB for an argument, including its NUL.
 const ITEM_BYTES_MAX: usize = (128 << 10) - 1;
@@ -58,8 +61,23 @@ pub struct ResumeOptions {
     pub are_files: bool,
     /// Whether to delete the outputs of items that are no longer listed.
     pub prunes: bool,
-    /// Whether to run the items again whose files have changed.
-    pub reruns_changed: bool,
+    /// The [`code_checksum`](super::code_checksum) of the shipped code, if there is any.
+    pub code: Option<u64>,
+    /// The treatment of outputs that other code produced.
+    pub on_new_code: OnNewCode,
+}
+
+/// The treatment of outputs that other code produced. Only the user knows if they are still valid.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OnNewCode {
+    /// Fail.
+    #[default]
+    Refuse,
+    /// Delete them.
+    Rerun,
+    /// Keep them, as if the new code had produced them.
+    Keep,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -85,6 +103,8 @@ pub struct Manifest {
     /// The current lines of the files that were recorded under another path, by number.
     respelled: BTreeMap<u64, String>,
     listed: u64,
+    /// Whether the shipped code differs from the recorded one.
+    has_new_code: bool,
 }
 
 impl Manifest {
@@ -124,8 +144,8 @@ impl Manifest {
             if item.number > recorded { writeln!(out, "{}", item.line) } else { Ok(()) }
         })?;
         out.into_inner()?.sync_all()?;
-        if_exists(fs::remove_dir_all(dir.join(FAILED_DIR)))?;
-        fs::create_dir(dir.join(FAILED_DIR))?;
+        fs::create_dir_all(dir.join(FAILED_DIR))?;
+        manifest.failure_reports()?.into_iter().try_for_each(|(_, path)| fs::remove_file(path))?;
         manifest.prepare_run()?;
         Ok(manifest)
     }
@@ -144,6 +164,8 @@ impl Manifest {
             states,
             respelled,
             listed,
+            has_new_code: if_exists(fs::read_to_string(dir.join(CODE_FILE)))?
+                != options.code.map(|checksum| checksum.to_string()),
         };
         if let Some(earlier) = manifest.recorded_template()
             && manifest.outputs()?.next().is_some()
@@ -152,6 +174,12 @@ impl Manifest {
                 return Err(io::Error::other(format!(
                     "it holds the results of another command: {earlier}\nhint: choose another output"
                 )));
+            }
+            if manifest.has_new_code && options.on_new_code == OnNewCode::Refuse {
+                return Err(io::Error::other(
+                    "it holds results that do not come from this --code\nhint: pass \
+                     --rerun-changed to run all items again, or --keep-results if they are still valid",
+                ));
             }
             manifest.template = earlier;
         }
@@ -169,6 +197,23 @@ impl Manifest {
         sync_directory(&self.dir)?;
         self.scan_outputs()?;
         self.versions()?.compact()
+    }
+
+    /// Returns whether all outputs must be deleted, because the code has changed.
+    pub(super) fn reruns_all(&self) -> bool {
+        self.has_new_code && self.options.on_new_code == OnNewCode::Rerun
+    }
+
+    /// Records the code. The deletion of the earlier code's outputs must be durable by now.
+    pub(super) fn record_code(&mut self) -> io::Result<()> {
+        match (std::mem::take(&mut self.has_new_code), self.options.code) {
+            (false, _) => Ok(()),
+            (true, Some(checksum)) => Destination::Folder(self.dir.clone())
+                .write_file(CODE_FILE, checksum.to_string().into_bytes()),
+            (true, None) => {
+                fs::remove_file(self.dir.join(CODE_FILE)).and_then(|()| sync_directory(&self.dir))
+            }
+        }
     }
 
     fn recorded_template(&self) -> Option<Template> {
@@ -277,14 +322,31 @@ impl Manifest {
     /// Fails if the directory cannot be read.
     pub fn refresh(&mut self) -> io::Result<()> {
         self.scan_outputs()?;
-        for entry in fs::read_dir(self.dir.join(FAILED_DIR))? {
-            let entry = entry?;
-            let number = entry.file_name().to_str().and_then(|name| name.parse().ok());
-            if number.is_some_and(|number| !self.state(number).is_missing()) {
-                fs::remove_file(entry.path())?;
+        for (number, path) in self.failure_reports()? {
+            if !self.state(number).is_missing() {
+                fs::remove_file(path)?;
             }
         }
         Ok(())
+    }
+
+    /// Returns the numbers and paths of the recorded items' failure reports.
+    ///
+    /// # Errors
+    /// Fails if their directory cannot be read.
+    pub fn failure_reports(&self) -> io::Result<Vec<(u64, PathBuf)>> {
+        let mut reports = Vec::new();
+        for entry in fs::read_dir(self.dir.join(FAILED_DIR))? {
+            let entry = entry?;
+            let name = entry.file_name();
+            if let Some(number) = name.to_str().and_then(|name| name.parse::<u64>().ok())
+                && (1..=self.states.len() as u64).contains(&number)
+                && name == *number.to_string()
+            {
+                reports.push((number, entry.path()));
+            }
+        }
+        Ok(reports)
     }
 
     /// Returns the number of items on the list.

@@ -24,9 +24,11 @@ mod threads;
 mod versions;
 mod wave;
 
-pub use code::collect_written_files;
+pub use code::{code_checksum, collect_written_files};
 pub use differences::{Differences, ItemSample};
-pub use manifest::{FAILED_DIR, ITEMS_FILE, Item, Manifest, ResumeOptions};
+pub use manifest::{
+    COMMAND_FILE, FAILED_DIR, ITEMS_FILE, Item, Manifest, OnNewCode, ResumeOptions,
+};
 pub use slots::reserve_slots;
 pub use template::Template;
 pub(crate) use wave::Wave;

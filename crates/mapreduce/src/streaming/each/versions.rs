@@ -28,6 +28,15 @@ use crate::task::Attempt;
 const VERSIONS_DIR: &str = "_versions";
 
 const COMPACTED_LOG: &str = "finished";
+const COMPACTING_LOG: &str = "compacting";
+
+/// Returns whether `name` is that of a log.
+fn is_log(name: &str) -> bool {
+    let is_id =
+        |text: &str| u64::from_str_radix(text, 16).is_ok_and(|id| format!("{id:x}") == text);
+    [COMPACTED_LOG, COMPACTING_LOG].contains(&name)
+        || name.split_once('-').is_some_and(|(job, attempt)| is_id(job) && is_id(attempt))
+}
 
 /// The version of an item that names no file.
 pub(super) const NO_FILES: u64 = 0;
@@ -125,6 +134,9 @@ impl Versions {
         };
         for entry in entries {
             let path = entry?.path();
+            if !path.file_name().and_then(|name| name.to_str()).is_some_and(is_log) {
+                continue;
+            }
             for line in BufReader::new(File::open(&path)?).split(b'\n') {
                 if let Some((number, record)) = VersionRecord::parse(&line?)
                     && has_output(number)
@@ -145,7 +157,7 @@ impl Versions {
     /// since the attempts of different runs have no order.
     pub(super) fn compact(self) -> io::Result<()> {
         let Some(dir) = self.logs.first().and_then(|log| log.parent()) else { return Ok(()) };
-        let (temporary, compacted) = (dir.join("compacting"), dir.join(COMPACTED_LOG));
+        let (temporary, compacted) = (dir.join(COMPACTING_LOG), dir.join(COMPACTED_LOG));
         let mut out = BufWriter::new(File::create(&temporary)?);
         for (number, record) in &self.records {
             out.write_all(record.line(*number).as_bytes())?;
@@ -174,7 +186,9 @@ impl Versions {
         let base = Path::new("");
         if let Some(record) = self.records.get(&number) {
             let current = version(base, columns);
-            return Ok(current != record.after && !self.own_edits.contains(&current));
+            // An item whose files are gone could not run again, so its output is all that is left.
+            let is_known = [record.after, NO_FILES].contains(&current);
+            return Ok(!is_known && !self.own_edits.contains(&current));
         }
         let modified = match columns {
             [url] if has_objects && is_url(url) && !url.starts_with(b"file://") => {
@@ -212,8 +226,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let logs = dir.path().join(VERSIONS_DIR);
         fs::create_dir(&logs).unwrap();
-        fs::write(logs.join("a"), "1 8 5 5;\n2 3 6 6;\n3 4 77 7").unwrap();
-        fs::write(logs.join("b"), "1 7 9 9;\n\0\0").unwrap();
+        fs::write(logs.join("1-a"), "1 8 5 5;\n2 3 6 6;\n3 4 77 7").unwrap();
+        fs::write(logs.join("1-b"), "1 7 9 9;\n\0\0").unwrap();
         Versions::load(dir.path(), |number| number != 2).unwrap().compact().unwrap();
         assert_eq!(fs::read_to_string(logs.join(COMPACTED_LOG)).unwrap(), "1 8 5 5;\n");
         assert_eq!(fs::read_dir(logs).unwrap().count(), 1);

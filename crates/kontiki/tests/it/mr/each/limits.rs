@@ -64,9 +64,7 @@ fn workers_keep_files_log_versions_and_stop_at_the_failure_limit() {
     let script = "#!/bin/sh\ncat \"$1\"; echo edited >>\"$1\"; touch \"$2\"\n";
     let dir = Directory::with_files(&[("in/a", "1\n"), ("in/b", "2\n"), ("code/run", script)]);
     let each = format!("mr each --coordinator {}", cluster.url());
-    let edit = format!(
-        "{each} --input in --output out --code code --rerun-changed -- run {{}} {{/}} {{%}}"
-    );
+    let edit = format!("{each} --input in --output out --code code -- run {{}} {{/}} {{%}}");
     let script = format!(
         "{edit}; ls out/_files; echo 3 >in/b; touch -t 200001010000 in/b; {edit}; mr cat out"
     );

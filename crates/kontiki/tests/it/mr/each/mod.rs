@@ -50,7 +50,9 @@ fn failed_items_are_set_aside_and_only_they_run_again() {
 
     dir.write("code/bin/run", "#!/bin/sh\necho \"$1\" | tee -a \"$LOG\"\n");
     dir.write("list", "new\nslow\nbad\ngood\n");
-    let (printed, _) = dir.succeed(&format!("{each}; {each}; sort log; mr cat out"));
+    dir.fail(each, &["--keep-results"]);
+    let keep = each.replace("--code", "--keep-results --code");
+    let (printed, _) = dir.succeed(&format!("{keep}; {each}; sort log; mr cat out"));
     assert_eq!(printed, "bad\nnew\nslow\npartial good\nbad\nslow\nnew\n");
     assert!(!dir.path("out/_failed").exists());
 }

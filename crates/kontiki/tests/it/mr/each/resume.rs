@@ -16,7 +16,7 @@ fn files_are_recognized_under_any_path() {
     let (printed, warnings) = dir.succeed(
         "each() { mr each --quiet --output out --input \"$@\" -- cat; }; ln -s data link
          for path in data ./data \"$PWD/data/\" link code/../data; do each \"$path\"; done
-         rm out/mr-out-2; each data --code code; mr cat out",
+         rm out/mr-out-2; each data --code code --keep-results; mr cat out",
     );
     assert_eq!((&*printed, &*warnings), ("1\n2\n", ""));
 }
@@ -48,9 +48,35 @@ fn empty_list_prunes_nothing() {
 #[test]
 fn command_that_edits_its_input_is_not_repeated() {
     let dir = Directory::with_files(&[("a", ""), ("b", ""), ("list", "a\nb\nb\n")]);
-    let each = "mr each --items list --output out -j 1 --rerun-changed -- sh -c 'echo x >>$1' sh";
+    let each = "mr each --items list --output out -j 1 -- sh -c 'echo x >>$1' sh";
     assert_eq!(dir.succeed(&format!("{each}; {each}; cat a b")).0, "x\nx\nx\n");
     assert_eq!(dir.succeed(&format!("echo new >a; {each}; {each}; cat a")).0, "new\nx\n");
+}
+
+#[test]
+fn changed_items_run_again_and_deleted_ones_keep_their_output() {
+    let dir = Directory::with_files(&[("a", "1\n"), ("b", "2\n"), ("list", "a\nb\n")]);
+    let each = "mr each --items list --output out -- cat";
+    assert_eq!(dir.succeed(&format!("{each}; echo 10 >a; rm b; {each}; mr cat out")).0, "10\n2\n");
+}
+
+#[test]
+fn results_of_changed_code_need_a_decision() {
+    let dir = Directory::with_files(&[("f", "echo old $1"), ("list", "a\n")]);
+    let each = |flag: &str| format!("mr each --items list --output out --code . {flag} -- sh f");
+    let result = |flag| dir.succeed(&format!("{}; mr cat out", each(flag))).0;
+    assert_eq!(result(""), "old a\n");
+    dir.write("list", "a\nb\n");
+    dir.write("__pycache__/f.pyc", "");
+    assert_eq!(result(""), "old a\nold b\n");
+    dir.write("f", "echo new $1");
+    for refused in [each(""), each("--dry-run"), each("").replace("--code .", "")] {
+        dir.fail(&refused, &["--rerun-changed", "--keep-results"]);
+    }
+    assert_eq!(dir.succeed(&each("--dry-run --rerun-changed")).0.lines().count(), 2);
+    assert_eq!(result("--rerun-changed"), "new a\nnew b\n");
+    dir.write("f", "echo newest $1");
+    assert_eq!([result("--keep-results"), result("")], ["new a\nnew b\n"; 2]);
 }
 
 #[test]
@@ -79,13 +105,10 @@ fn output_of_release_0_3_resumes() {
         ("out/_failed/2", "in/b\n`cat` ended with exit status: 1\n"),
         ("out/mr-out-1", "old\n"),
     ]);
-    let each = |flag| {
-        dir.succeed(&format!("mr each --quiet --input ./in --output out {flag} -- cat; mr cat out"))
-    };
-    assert_eq!(each(""), ("old\nb\n".into(), String::new()));
+    let each = || dir.succeed("mr each --quiet --input ./in --output out -- cat; mr cat out");
+    assert_eq!(each(), ("old\nb\n".into(), String::new()));
     dir.succeed("touch -t 203701010000 in/a");
-    assert!(each("").1.contains("--rerun-changed"));
-    assert_eq!(each("--rerun-changed"), ("new\nb\n".into(), String::new()));
+    assert_eq!(each(), ("new\nb\n".into(), String::new()));
     dir.fail("mr each --input in --output out -- echo", &["another command"]);
     assert_eq!(dir.succeed("mr cat out").1, "", "a rejected run leaves the output complete");
 }
@@ -122,7 +145,6 @@ struct Round {
     rewritten: Vec<&'static str>,
     prefix: &'static str,
     prunes: bool,
-    reruns: bool,
     /// The file at which the run is interrupted, and the signal. CONT only fails the item.
     stop: Option<(&'static str, &'static str)>,
 }
@@ -131,13 +153,12 @@ fn round() -> impl Strategy<Value = Round> {
     use prop::sample::{select, subsequence};
     let edits = (subsequence(&FILES, 1..=5).prop_shuffle(), subsequence(&FILES, 0..=2));
     let stop = prop::option::of((select(&FILES), select(&["KILL", "TERM", "CONT"])));
-    (edits, select(&["", "./", "data/../"]), any::<[bool; 2]>(), stop).prop_map(
-        |((listed, rewritten), prefix, [prunes, reruns], stop)| Round {
+    (edits, select(&["", "./", "data/../"]), any::<bool>(), stop).prop_map(
+        |((listed, rewritten), prefix, prunes, stop)| Round {
             listed,
             rewritten,
             prefix,
             prunes,
-            reruns,
             stop,
         },
     )
@@ -182,7 +203,6 @@ fn check_rounds(rounds: &[Round], uses_list: bool, edits_input: bool) {
             false => format!("mr each --input {}", paths(round.prefix)),
         };
         each += if round.prunes { " --prune" } else { "" };
-        each += if round.reruns { " --rerun-changed" } else { "" };
         // A command that outlived a kill could edit its file in the next round.
         each += if edits_input { " -j 1" } else { " -j 2" };
 
@@ -204,7 +224,7 @@ fn check_rounds(rounds: &[Round], uses_list: bool, edits_input: bool) {
         let is_listed =
             |line: &String| round.listed.iter().any(|file| line.starts_with(&format!("{file}:")));
         let may_go = |line| {
-            if is_listed(line) { round.reruns && !fresh.contains(line) } else { round.prunes }
+            if is_listed(line) { !fresh.contains(line) } else { round.prunes }
         };
         assert!(before.difference(&after).all(may_go), "an output was deleted unasked");
         assert!(
@@ -217,13 +237,11 @@ fn check_rounds(rounds: &[Round], uses_list: bool, edits_input: bool) {
         }
         assert_eq!(planned.lines().count(), dir.read(&log).lines().count(), "{planned}");
         assert_eq!(after.iter().filter(|line| is_listed(line)).count(), fresh.len());
-        let stale = fresh.difference(&after).count();
-        for (count, is_fixed, text) in
-            [(after.len() - fresh.len(), round.prunes, "listed"), (stale, round.reruns, "changed")]
-        {
-            let is_reported = !is_fixed && warnings.contains(&format!("{text} ({count} in all)"));
-            assert!(count == 0 || is_reported, "{after:?} instead of {fresh:?}: {warnings}");
-        }
+        assert!(fresh.is_subset(&after), "{after:?} instead of {fresh:?}: {warnings}");
+        let unlisted = after.len() - fresh.len();
+        let is_reported =
+            !round.prunes && warnings.contains(&format!("listed ({unlisted} in all)"));
+        assert!(unlisted == 0 || is_reported, "{after:?} instead of {fresh:?}: {warnings}");
         assert_eq!(after == fresh, warnings.is_empty(), "{warnings}");
     }
 }
