@@ -2,6 +2,7 @@
 
 use std::io;
 
+use encoding_rs::Encoding;
 use kontiki_platform::names::FileName;
 use serde::{Deserialize, Serialize};
 
@@ -14,17 +15,28 @@ pub enum Codec {
     Gzip,
     /// Zstandard, with one or more frames.
     Zstd,
-    /// UTF-16 text.
+    /// UTF-16 text with a byte-order mark.
     Utf16,
     /// Another compression or archive format, detected from the file's first bytes.
     Packed,
-    /// Any of the other codecs, after which invalid UTF-8 is decoded as Windows-1252.
+    /// [`Codec::Encoded`] with Windows-1252, in the journals of releases up to 0.6.0.
     Latin1,
     /// Text with CR line endings.
     Returns,
+    /// Any of the other codecs, after which the text is converted from this encoding.
+    Encoded(&'static Encoding),
 }
 
 impl Codec {
+    /// Returns the text encoding that the user has named.
+    pub(crate) fn encoding(self) -> Option<&'static Encoding> {
+        match self {
+            Codec::Encoded(encoding) => Some(encoding),
+            Codec::Latin1 => Some(encoding_rs::WINDOWS_1252),
+            _ => None,
+        }
+    }
+
     /// Guesses the codec from the file's extension. The file's first bytes determine the actual
     /// format.
     pub fn from_extension(name: &[u8]) -> Codec {
@@ -144,6 +156,8 @@ pub struct ListedKeys {
     pub index: u64,
     /// The boundaries of ranges with roughly equal key counts, including the end of the last range.
     pub cuts: Vec<u64>,
+    /// Whether the job reads the values as plain text, without their keys.
+    pub values_only: bool,
 }
 
 /// A range of keys in a view.
@@ -159,6 +173,9 @@ pub struct KeyRange {
     pub from: u64,
     /// The end position, exclusive.
     pub to: u64,
+    /// See [`ListedKeys::values_only`].
+    #[serde(default)]
+    pub values_only: bool,
 }
 
 impl ListedKeys {
@@ -176,6 +193,7 @@ impl ListedKeys {
             index: self.index,
             from: boundary(number),
             to: boundary(number + 1),
+            values_only: self.values_only,
         };
         (0..ranges).map(range).collect()
     }

@@ -1,7 +1,11 @@
 //! Input records and batches.
 
+use std::io;
+
+use encoding_rs::Encoding;
 use memchr::memchr;
 
+use crate::error::TaskError;
 use crate::storage::store::is_store;
 
 /// The input file that a record came from.
@@ -40,7 +44,27 @@ pub struct Batch<'a> {
 /// The UTF-8 byte-order mark.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
+/// The error message for bytes that [`find_non_text`] finds.
+pub(crate) const NOT_UTF8: &str = "the text is not UTF-8, or has NUL bytes\nhint: pass its \
+                                   --encoding, such as latin1, windows-1250 or utf-16le";
+
+/// Returns the offset of the first NUL byte or invalid UTF-8 sequence. UTF-16 without a byte-order
+/// mark is often valid UTF-8, but has NUL bytes.
+pub(crate) fn find_non_text(bytes: &[u8]) -> Option<usize> {
+    let valid = Encoding::utf8_valid_up_to(bytes);
+    memchr(0, bytes.get(..valid)?).or((valid < bytes.len()).then_some(valid))
+}
+
 impl<'a> Batch<'a> {
+    /// Fails unless the lines are UTF-8 text.
+    pub(crate) fn check_text(&self) -> Result<(), TaskError> {
+        let Some(index) = find_non_text(self.bytes) else { return Ok(()) };
+        Err(TaskError::Input {
+            path: String::from_utf8_lossy(self.source.name).into_owned(),
+            source: io::Error::other(format!("offset {}: {NOT_UTF8}", self.offset + index as u64)),
+        })
+    }
+
     /// Iterates over the lines as text, stripping the carriage return of CRLF line endings and a
     /// byte-order mark at the start of the file.
     pub fn records(&self) -> Records<'a> {

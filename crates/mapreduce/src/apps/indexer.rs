@@ -39,6 +39,10 @@ impl IndexMapper {
 }
 
 impl Mapper for IndexMapper {
+    fn needs_text(&self) -> bool {
+        true
+    }
+
     fn map<E: Emit>(&mut self, record: Record<'_>, out: &mut E) -> Result<(), UserError> {
         let list = self.name_list(&record.source);
         words(record.bytes, |window, length| out.emit_within(window, length, list));

@@ -87,6 +87,10 @@ fn emit_one<E: Emit>(window: &[u8], length: usize, out: &mut E) {
 }
 
 impl Mapper for CountingWordMapper {
+    fn needs_text(&self) -> bool {
+        true
+    }
+
     fn map<E: Emit>(&mut self, record: Record<'_>, out: &mut E) -> Result<(), UserError> {
         words(record.bytes, |window, length| emit_one(window, length, out));
         Ok(())

@@ -1,4 +1,4 @@
-//! Decompression and transcoding of input files.
+//! Decompression of input files.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
@@ -7,11 +7,7 @@ use flate2::bufread::{GzDecoder, ZlibDecoder};
 use lz4_flex::frame::FrameDecoder;
 
 use super::Stream;
-use super::format::{ByteOrder, FileFormat, HEAD_BYTES, detect_format, detect_utf16};
-
-/// The maximum number of nested encodings. A compressed file may be compressed again, for example a
-/// log that was served with `Content-Encoding`.
-const LAYERS_MAX: usize = 3;
+use super::format::{FileFormat, HEAD_BYTES, detect_format};
 
 /// The content of a file, after decompression.
 pub(super) enum Content<'a> {
@@ -27,26 +23,11 @@ pub(super) enum Content<'a> {
 /// # Errors
 /// Fails if the content is not line-oriented or cannot be read.
 pub(super) fn decode<'a>(name: &[u8], stream: Stream<'a>, window: u32) -> io::Result<Content<'a>> {
-    decode_layers(name, stream, window, LAYERS_MAX)
-}
-
-fn decode_layers<'a>(
-    name: &[u8],
-    mut stream: Stream<'a>,
-    window: u32,
-    layers: usize,
-) -> io::Result<Content<'a>> {
-    let head = read_head(&mut stream)?;
-    let format = detect_format(name, &head)?;
-    let stream: Stream<'a> = Box::new(Cursor::new(head).chain(stream));
-    if layers == 0 && format != FileFormat::Plain {
-        return Err(io::Error::other("too many nested compression layers"));
-    }
+    let (format, stream) = peek_format(name, stream)?;
     // The limit is ten times the window, which more than covers an LZMA decoder's other state.
     let kibibytes = 10 << window.saturating_sub(10);
     let decoded: Stream<'a> = match format {
-        FileFormat::Plain => return Ok(Content::Text(stream)),
-        FileFormat::Utf16 => return Ok(Content::Text(Box::new(Utf16Reader::new(stream)?))),
+        FileFormat::Plain | FileFormat::Utf16 => return Ok(Content::Text(stream)),
         FileFormat::Zlib => Box::new(ZlibStreams(ZlibDecoder::new(BufReader::new(stream)))),
         FileFormat::Gzip => Box::new(GzipMembers::new(BufReader::new(stream))),
         FileFormat::Zstd => {
@@ -65,22 +46,23 @@ fn decode_layers<'a>(
         FileFormat::Snappy => Box::new(snap::read::FrameDecoder::new(stream)),
         FileFormat::HadoopSnappy => Box::new(HadoopSnappyReader::new(stream)),
         FileFormat::Tar => return Ok(Content::Tar(stream)),
-        FileFormat::Zip if layers == LAYERS_MAX => return Ok(Content::Zip),
-        FileFormat::Zip => {
-            let message = "a compressed zip archive is not supported\nhint: decompress it first";
-            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
-        }
+        FileFormat::Zip => return Ok(Content::Zip),
     };
-    decode_layers(b"", decoded, window, layers - 1)
+    match peek_format(b"", decoded)? {
+        (FileFormat::Plain | FileFormat::Utf16, text) => Ok(Content::Text(text)),
+        (FileFormat::Tar, tar) => Ok(Content::Tar(tar)),
+        _ => Err(io::Error::other("the file is compressed twice\nhint: decompress it first")),
+    }
 }
 
-fn read_head(stream: &mut Stream<'_>) -> io::Result<Vec<u8>> {
+/// Detects the format of `stream`, and returns it with the whole stream.
+fn peek_format<'a>(name: &[u8], mut stream: Stream<'a>) -> io::Result<(FileFormat, Stream<'a>)> {
     let mut head = Vec::with_capacity(HEAD_BYTES);
-    stream.take(HEAD_BYTES as u64).read_to_end(&mut head)?;
-    Ok(head)
+    (&mut stream).take(HEAD_BYTES as u64).read_to_end(&mut head)?;
+    Ok((detect_format(name, &head)?, Box::new(Cursor::new(head).chain(stream))))
 }
 
-/// A multi-member gzip decoder that skips the zero padding left by tapes and block devices.
+/// A multi-member gzip decoder that skips zero padding, which BSD tar adds when it writes to a pipe.
 struct GzipMembers<R> {
     /// The current member's decoder, or `None` after the last member.
     decoder: Option<GzDecoder<R>>,
@@ -250,68 +232,6 @@ impl Read for HadoopSnappyReader<'_> {
     }
 }
 
-/// A UTF-16 to UTF-8 transcoder. Unpaired surrogates become U+FFFD.
-struct Utf16Reader<'a> {
-    inner: Stream<'a>,
-    order: ByteOrder,
-    /// Input bytes that are not yet decoded.
-    pending: Vec<u8>,
-    /// Decoded text, of which the first `taken` bytes are consumed.
-    text: String,
-    consumed: usize,
-}
-
-impl<'a> Utf16Reader<'a> {
-    fn new(mut inner: Stream<'a>) -> io::Result<Self> {
-        let head = read_head(&mut inner)?;
-        let order = detect_utf16(&head).unwrap_or(ByteOrder::LittleEndian);
-        Ok(Self { inner, order, pending: head, text: String::new(), consumed: 0 })
-    }
-
-    /// Reads and decodes more input. Returns false at the end of the text.
-    fn fill(&mut self) -> io::Result<bool> {
-        const BYTES: u64 = 64 << 10;
-        let before = self.pending.len();
-        (&mut self.inner).take(BYTES).read_to_end(&mut self.pending)?;
-        let is_end = self.pending.len() == before;
-        let (pairs, odd) = self.pending.as_chunks::<2>();
-        let unit = |pair: &[u8; 2]| match self.order {
-            ByteOrder::LittleEndian => u16::from_le_bytes(*pair),
-            ByteOrder::BigEndian => u16::from_be_bytes(*pair),
-        };
-        // Hold back a trailing high surrogate until its low surrogate arrives.
-        let is_high_surrogate = |pair: &[u8; 2]| (0xd800..0xdc00).contains(&unit(pair));
-        let whole =
-            pairs.len() - usize::from(!is_end && pairs.last().is_some_and(is_high_surrogate));
-        let characters = char::decode_utf16(pairs.iter().take(whole).map(unit));
-        self.text.clear();
-        self.text.extend(characters.map(|decoded| decoded.unwrap_or(char::REPLACEMENT_CHARACTER)));
-        if is_end && !odd.is_empty() {
-            self.text.push(char::REPLACEMENT_CHARACTER);
-        }
-        self.consumed = 0;
-        self.pending.drain(..if is_end { self.pending.len() } else { 2 * whole });
-        Ok(!is_end || !self.text.is_empty())
-    }
-}
-
-impl Read for Utf16Reader<'_> {
-    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        while self.consumed == self.text.len() {
-            if !self.fill()? {
-                return Ok(0);
-            }
-        }
-        let ready = self.text.as_bytes().get(self.consumed..).unwrap_or_default();
-        let count = ready.len().min(buf.len());
-        if let (Some(to), Some(from)) = (buf.get_mut(..count), ready.get(..count)) {
-            to.copy_from_slice(from);
-        }
-        self.consumed += count;
-        Ok(count)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write;
@@ -355,12 +275,9 @@ mod tests {
     }
 
     #[test]
-    fn decodes_nested_formats() {
+    fn decodes_members_and_padding() {
         let lines: String = (0..40_000).map(|n| format!("Köln {n} 𝔘\n")).collect();
         let text_bytes = lines.as_bytes();
-        let utf16 = |order: fn(u16) -> [u8; 2], bom: &str| -> Vec<u8> {
-            format!("{bom}{lines}").encode_utf16().flat_map(order).collect()
-        };
         let padded = [gzip(text_bytes), vec![0; 100_000]].concat();
         let parts = text_bytes.split_at(100_001);
         let cases = [
@@ -368,26 +285,19 @@ mod tests {
             gzip(text_bytes),
             padded,
             [gzip(parts.0), vec![0; 3], gzip(parts.1)].concat(),
-            gzip(&gzip(text_bytes)),
             zstd::encode_all(text_bytes, 3).expect("compressed"),
-            utf16(u16::to_le_bytes, "\u{feff}"),
-            utf16(u16::to_be_bytes, "\u{feff}"),
-            utf16(u16::to_le_bytes, ""),
-            gzip(&utf16(u16::to_le_bytes, "\u{feff}")),
         ];
         for (number, case) in cases.into_iter().enumerate() {
             let decoded = text(case).expect("read");
-            let decoded = decoded.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&decoded);
             assert!(decoded == text_bytes, "case {number}");
         }
     }
 
     #[test]
-    fn rejects_truncated_gzip_and_replaces_broken_utf16() {
+    fn rejects_truncated_and_nested_gzip() {
         let whole = gzip(b"some text\n");
         assert!(text(whole[..whole.len() - 3].to_vec()).is_err());
-        let odd = [&b"\xff\xfea\0"[..], b"\x3d\xd8", b"b"].concat();
-        assert_eq!(text(odd).expect("text"), "\u{feff}a\u{fffd}\u{fffd}".as_bytes());
+        assert!(text(gzip(&whole)).unwrap_err().to_string().contains("compressed twice"));
     }
 
     #[test]

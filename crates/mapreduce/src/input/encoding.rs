@@ -1,68 +1,20 @@
-//! Legacy text encodings: Windows-1252 (a superset of Latin-1) and classic Mac OS line endings.
+//! Conversion of text to UTF-8, and of classic Mac OS line endings to LF.
 
 use std::io::{self, Read};
 
+use encoding_rs::Encoding;
+use encoding_rs_io::DecodeReaderBytesBuilder;
+
 use super::Stream;
 
-/// The Windows-1252 characters for bytes 0x80 to 0x9f. Unassigned bytes map to control characters.
-const WINDOWS_1252: [char; 32] = [
-    '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}',
-    '\u{90}', '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
-];
-
-/// A Windows-1252 to UTF-8 transcoder. Valid UTF-8 passes through, so a job can mix both encodings.
-pub(super) struct Latin1Reader<'a> {
-    inner: Stream<'a>,
-    /// Undecoded bytes that may be the start of a UTF-8 sequence.
-    pending: Vec<u8>,
-    text: String,
-    consumed: usize,
-}
-
-impl<'a> Latin1Reader<'a> {
-    pub(super) fn new(inner: Stream<'a>) -> Self {
-        Self { inner, pending: Vec::new(), text: String::new(), consumed: 0 }
-    }
-
-    /// Reads and decodes more input. Returns false at the end of the text.
-    fn fill(&mut self) -> io::Result<bool> {
-        const BYTES: u64 = 64 << 10;
-        let is_end = (&mut self.inner).take(BYTES).read_to_end(&mut self.pending)? == 0;
-        self.text.clear();
-        self.consumed = 0;
-        let mut pending_bytes = 0;
-        let mut chunks = self.pending.utf8_chunks().peekable();
-        while let Some(chunk) = chunks.next() {
-            self.text.push_str(chunk.valid());
-            if !is_end && chunks.peek().is_none() {
-                // The next read may complete the sequence.
-                pending_bytes = chunk.invalid().len();
-                break;
-            }
-            let character = |byte: &u8| match byte.checked_sub(0x80) {
-                Some(index) => {
-                    WINDOWS_1252.get(usize::from(index)).copied().unwrap_or(char::from(*byte))
-                }
-                None => char::from(*byte),
-            };
-            self.text.extend(chunk.invalid().iter().map(character));
-        }
-        self.pending.drain(..self.pending.len() - pending_bytes);
-        Ok(!is_end || !self.text.is_empty())
-    }
-}
-
-impl Read for Latin1Reader<'_> {
-    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        while self.consumed == self.text.len() {
-            if !self.fill()? {
-                return Ok(0);
-            }
-        }
-        let read = self.text.as_bytes().get(self.consumed..).unwrap_or_default().read(buf)?;
-        self.consumed += read;
-        Ok(read)
-    }
+/// Converts `text` to UTF-8 from the encoding that its byte-order mark names, or else from
+/// `encoding`. With neither, the bytes pass through.
+pub(super) fn to_utf8<R: Read>(text: R, encoding: Option<&'static Encoding>) -> impl Read {
+    DecodeReaderBytesBuilder::new()
+        .encoding(encoding)
+        .bom_override(true)
+        .utf8_passthru(encoding.is_none())
+        .build(text)
 }
 
 /// The number of leading bytes that are inspected to detect the line ending.
@@ -82,28 +34,5 @@ impl Read for CrToLf<'_> {
         let text = buf.get_mut(..read).unwrap_or_default();
         text.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
         Ok(read)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Cursor;
-
-    use super::*;
-
-    #[test]
-    fn decodes_mixed_windows_1252_and_utf8() {
-        let long = "x".repeat((64 << 10) - 1);
-        for before in ["", "a", &long] {
-            let mut bytes = before.as_bytes().to_vec();
-            bytes.extend_from_slice(b"K\xf6ln \x80 5 \x81");
-            bytes.extend_from_slice("Köln €".as_bytes());
-            bytes.push(0xe4);
-            let mut text = String::new();
-            Latin1Reader::new(Box::new(Cursor::new(bytes)))
-                .read_to_string(&mut text)
-                .expect("text");
-            assert_eq!(text, format!("{before}Köln € 5 \u{81}Köln €ä"));
-        }
     }
 }

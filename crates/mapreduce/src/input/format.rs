@@ -3,24 +3,19 @@
 
 use std::io;
 
+use encoding_rs::{Encoding, UTF_8};
+
 use crate::input_plan::Codec;
 
 /// The number of leading bytes used for detection.
 pub(crate) const HEAD_BYTES: usize = 512;
-
-/// The byte order of UTF-16 text.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ByteOrder {
-    LittleEndian,
-    BigEndian,
-}
 
 /// A detected file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileFormat {
     /// Plain text.
     Plain,
-    /// UTF-16 text.
+    /// UTF-16 text with a byte-order mark.
     Utf16,
     Gzip,
     Zstd,
@@ -120,7 +115,8 @@ pub(crate) fn detect_format(name: &[u8], head: &[u8]) -> io::Result<FileFormat> 
         let message = "unsupported compression format\nhint: decompress the file first";
         return Err(io::Error::new(io::ErrorKind::Unsupported, message));
     }
-    Ok(if detect_utf16(head).is_some() { FileFormat::Utf16 } else { FileFormat::Plain })
+    let is_utf16 = Encoding::for_bom(head).is_some_and(|(encoding, _)| encoding != UTF_8);
+    Ok(if is_utf16 { FileFormat::Utf16 } else { FileFormat::Plain })
 }
 
 /// Accepts a zip archive unless its first member identifies it as an office document.
@@ -151,9 +147,9 @@ fn confirms_magic(magic: &[u8], head: &[u8]) -> bool {
         // The tar header fields before the magic number are zero-padded.
         b"ustar" => head.get(..257).is_some_and(|fields| fields.contains(&0)),
         b"ORC" => is_binary(head),
-        // Hive separates cells with \x01, and these bytes also start text in UTF-16 and Latin-1.
+        // Hive separates cells with \x01, and these bytes also start text in Latin-1.
         b"\x78\x01" | b"\x78\x9c" | b"\x78\xda" | b"\x5d\0\0" => {
-            is_binary(head.get(2..).unwrap_or_default()) && detect_utf16(head).is_none()
+            is_binary(head.get(2..).unwrap_or_default())
         }
         _ => true,
     }
@@ -162,26 +158,6 @@ fn confirms_magic(magic: &[u8], head: &[u8]) -> bool {
 /// Returns whether `head` has control characters that text and delimited data do not use.
 fn is_binary(head: &[u8]) -> bool {
     head.iter().any(|byte| matches!(byte, 0 | 4..=8 | 14..=25))
-}
-
-/// Detects UTF-16 and its byte order, from a byte-order mark or from the zero bytes of ASCII
-/// characters.
-pub(crate) fn detect_utf16(head: &[u8]) -> Option<ByteOrder> {
-    match head {
-        [0xff, 0xfe, ..] => return Some(ByteOrder::LittleEndian),
-        [0xfe, 0xff, ..] => return Some(ByteOrder::BigEndian),
-        _ => {}
-    }
-    let (pairs, _) = head.as_chunks::<2>();
-    let zeros = |offset: usize| pairs.iter().filter(|pair| pair[offset] == 0).count();
-    let (first, second) = (zeros(0), zeros(1));
-    // With a short sample or fewer zeros, the pattern could be a coincidence.
-    let is_majority = |count: usize| pairs.len() >= 16 && count > pairs.len() / 4 * 3;
-    match (first, second) {
-        (0, count) if is_majority(count) => Some(ByteOrder::LittleEndian),
-        (count, 0) if is_majority(count) => Some(ByteOrder::BigEndian),
-        _ => None,
-    }
 }
 
 #[cfg(test)]
@@ -209,8 +185,7 @@ mod tests {
         ] {
             assert_eq!(detect_ok(text), Some(FileFormat::Plain), "{text:?}");
         }
-        let (low, high) = (b"a\0,\0b\0\n\0".repeat(4), b"\0a\0,\0b\0\n".repeat(4));
-        for text in [&b"\xff\xfea\0"[..], b"\xfe\xff\0a", &low, &high] {
+        for text in [&b"\xff\xfea\0"[..], b"\xfe\xff\0a"] {
             assert_eq!(detect_ok(text), Some(FileFormat::Utf16), "{text:?}");
         }
         let mut tar = vec![0; 257];

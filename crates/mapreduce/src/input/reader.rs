@@ -6,6 +6,7 @@ use std::mem;
 use memchr::{memchr, memrchr};
 
 use super::decoded::{DecodedText, WINDOW_MAX};
+use super::encoding::to_utf8;
 use super::format::{FileFormat, detect_format};
 use super::identity::InputFiles;
 use super::source::{InputSource, RangeReader};
@@ -114,7 +115,10 @@ impl<'a> BatchReader<'a> {
         };
         if let Some(range) = &part.keys {
             let reader = KeysReader::open(&part.name, range.clone()).map_err(failed)?;
-            return Ok(unsplit_reader(PartStream::Keys(Box::new(reader))));
+            return Ok(unsplit_reader(PartStream::Keys(match part.codec.encoding() {
+                None => Box::new(reader),
+                encoding => Box::new(to_utf8(reader, encoding)),
+            })));
         }
         let (file, bytes) = files.open(part).map_err(failed)?;
         if bytes != part.file_bytes {

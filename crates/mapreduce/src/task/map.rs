@@ -209,7 +209,11 @@ impl<'a> MapLoop<'a> {
         mut take_error: impl FnMut(&mut E) -> Option<TaskError>,
     ) -> Result<(), TaskError> {
         let mut mapper = job.mapper();
+        mapper.limit_records(self.attempt.record_bytes_max());
         self.for_each_batch(mapper.separates_members(), &mut |this, batch| {
+            if mapper.needs_text() {
+                batch.check_text()?;
+            }
             this.map_batch(job, &mut mapper, batch, buffer)?;
             take_error(buffer).map_or(Ok(()), Err)
         })?;

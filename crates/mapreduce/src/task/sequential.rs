@@ -71,6 +71,9 @@ fn map_all<J: Job, E: Emit>(job: &J, files: &[InputFile], sink: &mut E) -> Resul
             let reader = BatchReader::open(part, task.number, 1 << 30)?;
             let mut reader = reader.separate_members(mapper.separates_members());
             while let Some(batch) = reader.next_batch()? {
+                if mapper.needs_text() {
+                    batch.check_text()?;
+                }
                 for record in records(&mapper, &batch) {
                     mapper.map(record, sink)?;
                 }

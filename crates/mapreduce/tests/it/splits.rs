@@ -32,16 +32,28 @@ fn check(program: &dyn Program, maps: &[MapTask], expected: &[u8], case: &str) {
 #[test]
 fn split_at_any_byte_gives_same_output() {
     let (_dir, files) = input_file(FIXTURE);
+    let mut bytes = FIXTURE.to_vec();
+    bytes
+        .iter_mut()
+        .filter(|byte| **byte == b'?')
+        .zip([0, 0xff, 0xc3].repeat(9))
+        .for_each(|(byte, raw)| *byte = raw);
+    let (_raw_dir, raw_files) = input_file(&bytes);
     let count = Compiled(WordCount);
     let sort = Compiled(Sort::new(Vec::new()));
     let expected_count = sorted(&[sequential(&count, &files)]);
-    let expected_sort = sorted(&[sequential(&sort, &files)]);
+    let expected_sort = sorted(&[sequential(&sort, &raw_files)]);
     for offset in 0..=FIXTURE.len() as u64 {
         let maps = split_at(&files[0], offset);
         check(&count, &maps, &expected_count, &format!("words, cut at {offset}"));
         // Every output file is synced, so save time by sorting for only every third boundary.
         if offset % 3 == 0 {
-            check(&sort, &maps, &expected_sort, &format!("lines, cut at {offset}"));
+            check(
+                &sort,
+                &split_at(&raw_files[0], offset),
+                &expected_sort,
+                &format!("lines, cut at {offset}"),
+            );
         }
     }
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
+use super::support::directory::Directory;
 use super::{kontiki, merged_output};
 
 const CLEAN: &str = "ann,Köln\nbob,Bergen\ncai,Köln\n";
@@ -120,6 +121,52 @@ fn reads_latin1_on_request() {
     let latin1: Vec<u8> = CLEAN.chars().map(|character| character as u8).collect();
     let (finished, result) = count_cities("a.csv", &latin1, &["--encoding", "latin1"]);
     assert_eq!(result, "1 Bergen 2 Köln", "{}", String::from_utf8_lossy(&finished.stderr));
+}
+
+#[test]
+fn text_jobs_need_the_encoding() {
+    let utf16: Vec<u8> = "word\nplain\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let late = [&b"word\n"[..], &b"a\n".repeat(150_000), b"M\xfcller\n"].concat();
+    for (bytes, encoding, word) in [
+        (&b"word\nameryka\xf1ski\n"[..], "windows-1250", "amerykański"),
+        (b"word\n\x93\x8c\x8b\x9e\n", "shift_jis", "東京"),
+        (&utf16, "utf-16le", "plain"),
+        (&late, "latin1", "Müller"),
+    ] {
+        let dir = Directory::with_files(&[]);
+        fs::write(dir.path("text"), bytes).expect("written");
+        dir.succeed("gzip -k text");
+        for job in [
+            "wc --input text",
+            "wc --sequential --input text",
+            "top --input text.gz",
+            "indexer --input text",
+            "count --by word --input text",
+            "--columns word --mapper cat --reduces 0 --input text.gz",
+        ] {
+            let run = format!("mr run {job} --output-file -");
+            dir.fail(&run, &["text", "--encoding"]);
+            assert!(dir.succeed(&format!("{run} --encoding {encoding}")).0.contains(word), "{job}");
+        }
+    }
+}
+
+#[test]
+fn line_jobs_get_the_bytes() {
+    let dir = Directory::with_files(&[]);
+    fs::write(dir.path("text"), b"a\0\xf1\n").expect("written");
+    for job in ["sort", "grep --pattern a", "--mapper cat --reduces 0"] {
+        dir.succeed(&format!("mr run {job} --input text --output-file - | cmp - text"));
+    }
+}
+
+#[test]
+fn byte_order_mark_overrides_the_encoding_on_workers() {
+    let dir = Directory::with_files(&[("in/marked", "\u{feff}Łódź\n")]);
+    fs::write(dir.path("in/legacy"), b"\xa3\xf3d\x9f\n").expect("written");
+    let run = "mr run wc --processes --input in --output-file - --encoding";
+    assert_eq!(dir.succeed(&format!("{run} cp1250")).0, "Łódź 2\n");
+    dir.fail(&format!("{run} polish"), &["--encoding", "windows-1250"]);
 }
 
 #[test]

@@ -7,9 +7,9 @@ use std::process::Command;
 
 use super::{figure, kontiki, merged_output, random, scaled};
 
-/// Awkward input: mixed line endings, non-text bytes, letters of many scripts, marks and digits
+/// Awkward input: mixed line endings, letters of many scripts, marks and digits
 /// that are not letters, and no final newline.
-const FIXTURE: &[u8] = "It's a test\r\nstra\u{df}e na\u{ef}ve \u{3b1}\u{3b2}\u{3b3} \u{434}\u{43e}\u{43c}\0\
+const FIXTURE: &[u8] = "It's a test\r\nstra\u{df}e na\u{ef}ve \u{3b1}\u{3b2}\u{3b3} \u{434}\u{43e}\u{43c}\x01\
     \u{5d0}\u{5d1} \u{6c9}\u{634}\u{645} \u{4e2d}\u{6587} \u{b2}x \u{2160}I e\u{301}t 12ab34\r\n\n\ta b  c"
     .as_bytes();
 
@@ -37,7 +37,7 @@ fn inputs(dir: &Path) -> Vec<PathBuf> {
         }
     };
     let odd = dir.join("odd");
-    fs::write(&odd, [FIXTURE, b" bad\xffbyte\xc3 \xf0\x9f end"].concat()).expect("a file");
+    fs::write(&odd, FIXTURE).expect("a file");
     files.push(odd);
     files.sort();
     files
