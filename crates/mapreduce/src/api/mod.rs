@@ -15,13 +15,16 @@ mod accumulator;
 pub(crate) mod counters;
 mod job;
 mod output;
+mod ranking;
 mod record;
 mod values;
 
 pub use accumulator::Accumulator;
 pub use job::{HashPartition, Job, NoCombiner, Partition};
 pub use output::Output;
+pub(crate) use ranking::Ranking;
 pub use record::{Batch, Record, Records, Source};
+pub(crate) use record::{NOT_UTF8, find_non_text};
 pub use values::{ValueSource, Values};
 
 use crate::error::{TaskError, UserError};
@@ -69,6 +72,15 @@ pub trait Mapper: Send {
     fn separates_members(&self) -> bool {
         false
     }
+
+    /// Returns whether the mapper interprets its input as text. Invalid UTF-8 or a NUL byte then
+    /// fails the attempt.
+    fn needs_text(&self) -> bool {
+        false
+    }
+
+    /// Receives the size limit of a record before the first batch, for a mapper that joins lines.
+    fn limit_records(&mut self, _bytes_max: usize) {}
 
     /// Maps one record, which is a line without its newline.
     ///

@@ -1,6 +1,7 @@
 //! Buffered reducer output.
 
 use std::io::Write;
+use std::path::PathBuf;
 
 use crate::api::counters::Counters;
 use crate::error::TaskError;
@@ -11,6 +12,8 @@ pub struct Output<'a> {
     buffer: Vec<u8>,
     counters: &'a mut Counters,
     lines: u64,
+    /// The path of a scratch file for the reducer, and the memory that it may fill before it spills.
+    pub(crate) scratch: Option<(PathBuf, usize)>,
 }
 
 /// The size of the chunks that are passed to the sink.
@@ -22,7 +25,13 @@ impl<'a> Output<'a> {
         sink: &'a mut dyn FnMut(&[u8]) -> Result<(), TaskError>,
         counters: &'a mut Counters,
     ) -> Output<'a> {
-        Output { sink, buffer: Vec::with_capacity(BUFFER_BYTES + 4096), counters, lines: 0 }
+        Output {
+            sink,
+            buffer: Vec::with_capacity(BUFFER_BYTES + 4096),
+            counters,
+            lines: 0,
+            scratch: None,
+        }
     }
 
     /// Writes `key`, a space, `value` and a newline, which is the course lab's format.

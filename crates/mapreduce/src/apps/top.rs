@@ -1,12 +1,9 @@
 //! The `top` job: outputs the most frequent words as `word count`, in descending order of count. It
 //! uses a single reduce task.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-
 use super::word_count::{Sum, sum};
 use super::word_table::CountingWordMapper;
-use crate::api::{HashPartition, Job, Output, Reducer, Values};
+use crate::api::{HashPartition, Job, Output, Ranking, Reducer, Values};
 use crate::error::TaskError;
 
 /// The top-N word count job.
@@ -22,38 +19,27 @@ impl Top {
     }
 }
 
-/// A reducer that keeps the top words in a bounded heap, with the next one to evict at the root.
-#[derive(Debug, Clone)]
-pub struct TopReducer {
-    limit: usize,
-    heap: BinaryHeap<(Reverse<u64>, Vec<u8>)>,
-}
+/// A reducer that ranks words by their counts.
+#[derive(Debug)]
+pub struct TopReducer(Ranking);
 
 impl Reducer for TopReducer {
     fn reduce(
         &mut self,
         key: &[u8],
         values: &mut Values<'_>,
-        _out: &mut Output<'_>,
+        out: &mut Output<'_>,
     ) -> Result<(), TaskError> {
         let total = sum(values)?;
-        let is_better = self.heap.peek().is_none_or(|(Reverse(min_count), word)| {
-            (Reverse(total), key) < (Reverse(*min_count), word)
-        });
-        if self.heap.len() < self.limit || is_better {
-            self.heap.push((Reverse(total), key.to_vec()));
-            if self.heap.len() > self.limit {
-                self.heap.pop();
-            }
+        let rank = (!total).to_be_bytes();
+        if !self.0.admits(&rank) {
+            return Ok(());
         }
-        Ok(())
+        self.0.add(&rank, &[key, format!(" {total}").as_bytes()].concat(), out)
     }
 
     fn finish(&mut self, out: &mut Output<'_>) -> Result<(), TaskError> {
-        for (Reverse(count), word) in std::mem::take(&mut self.heap).into_sorted_vec() {
-            out.emit_number(&word, count)?;
-        }
-        Ok(())
+        self.0.finish(out)
     }
 }
 
@@ -72,7 +58,7 @@ impl Job for Top {
     }
 
     fn reducer(&self) -> TopReducer {
-        TopReducer { limit: self.limit, heap: BinaryHeap::new() }
+        TopReducer(Ranking::new(self.limit as u64))
     }
 
     fn partition(&self) -> HashPartition {

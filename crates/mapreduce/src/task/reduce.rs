@@ -115,6 +115,7 @@ pub(crate) fn reduce_with(
         memory_bytes: attempt.buffer_bytes(),
         monitor,
     };
+    let scratch = context.dir.join(format!("{name}-ranking"));
     let sorted = SortedRuns::prepare(&buckets, context)?;
     drop(buckets);
     stats.records = sorted.records();
@@ -124,6 +125,7 @@ pub(crate) fn reduce_with(
     let mut counters = Counters::default();
     let mut sink = |bytes: &[u8]| file.write(bytes);
     let mut output = Output::new(&mut sink, &mut counters);
+    output.scratch = Some((scratch, attempt.record_bytes_max()));
     let mut merge = sorted.merge()?;
     stats.keys = consume(&mut merge, &mut output)?;
     output.flush()?;

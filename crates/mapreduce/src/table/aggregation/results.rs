@@ -1,12 +1,9 @@
 //! The combiner and the reducer of an aggregation.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-
 use super::keys::{BAD_ROWS_KEY, split_group, write_cells};
 use super::query::{Aggregate, Aggregation, Function};
-use super::tally::{Tally, Value};
-use crate::api::{Accumulator, Combiner, Output, Reducer, Values};
+use super::tally::Tally;
+use crate::api::{Accumulator, Combiner, Output, Ranking, Reducer, Values};
 use crate::error::TaskError;
 use crate::table::bad_rows::limit_error;
 use crate::table::csv::write_cell;
@@ -50,15 +47,22 @@ pub(super) struct ResultReducer<'a> {
     tallies: Vec<Tally>,
     /// The current group's cells, as the start of its row.
     row: Vec<u8>,
-    /// The best rows so far, with the worst on top. Of equal results, the earlier group wins.
-    top: BinaryHeap<(Reverse<Value>, u64, Vec<u8>)>,
-    groups: u64,
+    /// The rows with the largest first aggregate, if the query ranks them.
+    top: Option<Ranking>,
+    rank: Vec<u8>,
 }
 
 impl<'a> ResultReducer<'a> {
     pub(super) fn new(aggregation: &'a Aggregation, bad_rows_max: u64) -> Self {
-        let (tallies, row, top) = Default::default();
-        Self { aggregation, bad_rows_max, tallies, row, top, groups: 0 }
+        let (tallies, row, rank) = Default::default();
+        Self {
+            aggregation,
+            bad_rows_max,
+            tallies,
+            row,
+            top: aggregation.top.map(Ranking::new),
+            rank,
+        }
     }
 
     /// Writes the current group's row, if there is one.
@@ -75,16 +79,12 @@ impl<'a> ResultReducer<'a> {
             })?;
             self.row.extend(first.is_some().then_some(b','));
             write_cell(&text, &mut self.row);
-            first.get_or_insert(result);
+            first.get_or_insert((result, text));
         }
-        let Some(first) = first else { return Ok(()) };
-        let Some(limit) = self.aggregation.top else { return out.line(&self.row) };
-        self.groups += 1;
-        self.top.push((Reverse(first), self.groups, self.row.clone()));
-        if self.top.len() as u64 > limit {
-            self.top.pop();
-        }
-        Ok(())
+        let Some((first, text)) = first else { return Ok(()) };
+        let Some(top) = &mut self.top else { return out.line(&self.row) };
+        first.write_rank(&text, &mut self.rank);
+        top.add(&self.rank, &self.row, out)
     }
 }
 
@@ -145,9 +145,6 @@ impl Reducer for ResultReducer<'_> {
 
     fn finish(&mut self, out: &mut Output<'_>) -> Result<(), TaskError> {
         self.finish_group(out)?;
-        std::mem::take(&mut self.top)
-            .into_sorted_vec()
-            .iter()
-            .try_for_each(|(_, _, row)| out.line(row))
+        self.top.as_mut().map_or(Ok(()), |top| top.finish(out))
     }
 }

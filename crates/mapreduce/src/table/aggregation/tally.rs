@@ -26,6 +26,38 @@ impl Value {
         Value::Date([&seconds.to_be_bytes()[..], &nanos.to_be_bytes(), text].concat())
     }
 
+    /// Replaces `rank` with prefix-free bytes that sort larger values first. `text` is the result
+    /// of [`Value::to_text`].
+    pub(super) fn write_rank(&self, text: &[u8], rank: &mut Vec<u8>) {
+        let invert = |bytes: &mut [u8]| bytes.iter_mut().for_each(|byte| *byte = !*byte);
+        rank.clear();
+        match self {
+            Value::None | Value::Mixed => rank.push(0),
+            Value::Number(_) => {
+                let digits = text.strip_prefix(b"-").unwrap_or(text);
+                let is_negative = digits.len() < text.len();
+                let integer_digits = digits.iter().take_while(|byte| **byte != b'.').count();
+                rank.push(if is_negative { 1 } else { 2 });
+                rank.extend((integer_digits as u32).to_be_bytes());
+                rank.extend_from_slice(digits);
+                rank.push(0);
+                if is_negative {
+                    invert(rank.get_mut(1..).unwrap_or_default());
+                }
+            }
+            Value::Date(bytes) | Value::Text(bytes) => {
+                rank.push(if matches!(self, Value::Date(_)) { 3 } else { 4 });
+                // Escaping zeros makes the terminator sort before any continuation.
+                for byte in bytes {
+                    rank.push(*byte);
+                    rank.extend((*byte == 0).then_some(1));
+                }
+                rank.extend([0, 0]);
+            }
+        }
+        invert(rank);
+    }
+
     /// Returns the value as a cell, or `None` if it is [`Value::Mixed`].
     pub(super) fn to_text(&self) -> Option<Vec<u8>> {
         match self {
