@@ -6,7 +6,7 @@ use std::io::Write;
 
 use kontiki_mapreduce::local::Summary;
 use kontiki_mapreduce::streaming::{COUNTER_GROUP, UNSPLIT_LINES_COUNTER};
-use kontiki_mapreduce::table::{self, BAD_ROWS_COUNTER, BAD_ROWS_FILE, KEPT_TOTALS_COUNTER};
+use kontiki_mapreduce::table::{self, BAD_ROWS_COUNTER, BAD_ROWS_FILE};
 use kontiki_platform::names::FileName;
 
 /// A job's task counts and duration.
@@ -34,9 +34,6 @@ pub(super) fn print_counters(
         match (group, name) {
             (table::COUNTER_GROUP, BAD_ROWS_COUNTER) => {
                 eprintln!("warning: {name}: {sum}, in {}", output.join(BAD_ROWS_FILE).escaped());
-            }
-            (table::COUNTER_GROUP, KEPT_TOTALS_COUNTER) => {
-                eprintln!("warning: {name}: {sum}\nhint: pass --keep-totals or --skip-totals");
             }
             _ if is_quiet => {}
             (table::COUNTER_GROUP, _) => eprintln!("note: {name}: {sum}"),

@@ -94,7 +94,7 @@ pub(super) struct TableArgs {
     /// The type by which min and max compare [default: detected per file].
     #[arg(id = "type", long, value_parser = one_of([("number", ValueType::Number), ("date", ValueType::Date), ("text", ValueType::Text)]))]
     value_type: Option<ValueType>,
-    /// Order of day and month in dates such as 01/02/2025 [default: detected per file].
+    /// Order of day and month in dates such as 01/02/2025 or 1.2.25 [default: detected per file].
     #[arg(long, value_parser = one_of([("dmy", DateOrder::DayFirst), ("mdy", DateOrder::MonthFirst)]))]
     dates: Option<DateOrder>,
     /// Only this text and empty cells are null. May be repeated [default: NULL, NA and a few more].
@@ -127,7 +127,7 @@ pub(super) struct TableArgs {
 }
 
 impl TableArgs {
-    fn options(&self) -> ReadOptions {
+    fn options(&self, args: &RunArgs) -> ReadOptions {
         let mut options = ReadOptions::from(TableOptions {
             format: self.format,
             has_no_header: self.no_header,
@@ -150,6 +150,9 @@ impl TableArgs {
         options.value_type = self.value_type;
         options.date_order = self.dates;
         options.bad_rows_max = self.bad_rows.unwrap_or(0);
+        // The budgets of a coordinator's workers are unknown here.
+        let has_budget = args.coordinator.is_none() && !args.sequential;
+        options.line_bytes_max = usize::try_from(args.memory / 4).ok().filter(|_| has_budget);
         options
     }
 
@@ -239,7 +242,7 @@ pub(super) fn plan_aggregation(
 ) -> Result<QueryJob> {
     let job = plan_with_columns(&args.table.by, |columns| {
         aggregation.by = columns;
-        QueryJob::plan_aggregation(&aggregation, &args.table.options(), files, tasks, reduces)
+        QueryJob::plan_aggregation(&aggregation, &args.table.options(args), files, tasks, reduces)
     })?;
     print_layouts(args, job.tables(), files);
     Ok(job)
@@ -253,7 +256,7 @@ pub(super) fn plan_rows(
 ) -> Result<(RowFormat, Tables)> {
     let table = &args.table;
     let (tables, format) = plan_with_columns(&table.columns, |columns| {
-        let format = RowFormat::new((!table.json_rows).then_some(columns), table.options());
+        let format = RowFormat::new((!table.json_rows).then_some(columns), table.options(args));
         Ok((format.plan(files, tasks)?, format))
     })?;
     print_layouts(args, &tables, files);

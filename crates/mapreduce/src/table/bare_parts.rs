@@ -1,5 +1,7 @@
 //! Consistency checks across the parts of an output that is read without a header.
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::detection::OUTPUT_HEADER_HINT;
 use super::layout::Layout;
 use super::parser::Projection;
@@ -7,7 +9,7 @@ use super::parser::Projection;
 /// The first line of a file.
 #[derive(Default)]
 pub(super) struct FirstLine {
-    text: Vec<u8>,
+    hash: u64,
     /// Whether a different line follows it.
     has_successor: bool,
 }
@@ -15,8 +17,8 @@ pub(super) struct FirstLine {
 impl FirstLine {
     pub(super) fn of(head: &[u8]) -> Self {
         let mut lines = head.trim_ascii().split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-        let text = lines.next().unwrap_or_default().to_vec();
-        Self { has_successor: lines.next().is_some_and(|next| next != text), text }
+        let text = lines.next().unwrap_or_default();
+        Self { has_successor: lines.next().is_some_and(|next| next != text), hash: xxh3_64(text) }
     }
 }
 
@@ -38,7 +40,7 @@ impl BareParts {
         match &mut self.first {
             Some((first, first_shape)) => {
                 first.has_successor |= line.has_successor;
-                self.has_other_line |= first.text != line.text;
+                self.has_other_line |= first.hash != line.hash;
                 self.has_other_shape |= *first_shape != shape;
             }
             None => self.first = Some((line, shape)),

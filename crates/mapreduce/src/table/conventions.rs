@@ -3,7 +3,7 @@
 
 use super::cells::evidence::ColumnEvidence;
 use super::cells::number::{Number, parse_number, separator_in};
-use super::cells::values::Field;
+use super::cells::values::{Field, is_typed};
 use super::layout::{Layout, Shape};
 use super::location::TablePart;
 use super::options::{DecimalMark, ReadOptions};
@@ -15,41 +15,26 @@ use super::trim_cell;
 /// The number of rows in which all columns are searched for decimal separators.
 const WHOLE_ROWS_MAX: usize = 100;
 
-/// A set of decimal separators.
-#[derive(Clone, Copy, Default)]
-struct Marks {
-    has_point: bool,
-    has_comma: bool,
-}
-
-impl Marks {
-    fn insert(&mut self, mark: DecimalMark) {
-        self.has_point |= mark == DecimalMark::Point;
-        self.has_comma |= mark == DecimalMark::Comma;
-    }
-
-    fn contains(self, mark: DecimalMark) -> bool {
-        if mark == DecimalMark::Point { self.has_point } else { self.has_comma }
-    }
-}
-
 /// Adds the evidence in `head`, the first rows of a table, to its layout.
 pub(super) fn with_evidence(layout: Layout, head: &[u8], projection: &Projection) -> Layout {
     if !projection.is_aggregated || projection.columns.is_empty() {
         return layout;
     }
-    // Each column's evidence, and the separators in its ambiguous numbers.
-    let mut columns = vec![(ColumnEvidence::default(), Marks::default()); projection.columns.len()];
-    let (mut shown, mut rows) = (Marks::default(), 0);
+    // Each column's evidence, and whether it has an ambiguous number with a point.
+    let mut columns = vec![(ColumnEvidence::default(), false); projection.columns.len()];
+    let (mut shown, mut rows) = (Vec::new(), 0);
     let mut parser = PartParser::lenient(TablePart::default(), layout.clone(), projection);
     // Bad rows are reported when the job reads them.
     let _ = parser.feed(head, |row| {
         rows += 1;
         if let (Values::Cells { row, .. }, ..=WHOLE_ROWS_MAX) = (&row.values, rows) {
-            row.iter().filter_map(implied_mark).for_each(|mark| shown.insert(mark));
+            shown.extend(row.iter().filter_map(implied_mark));
         }
         for (column, (evidence, ambiguous)) in columns.iter_mut().enumerate() {
             let field = row.field(column)?.trimmed();
+            if evidence.is_numeric != Some(false) && !field.is_missing(&projection.options) {
+                evidence.is_numeric = Some(std::str::from_utf8(field.text()).is_ok_and(is_typed));
+            }
             let typed = projection.typed.iter().find(|(index, _)| *index == column);
             if let Some((_, is_compared)) = typed {
                 evidence.add(field, *is_compared, &projection.options);
@@ -65,21 +50,24 @@ pub(super) fn with_evidence(layout: Layout, head: &[u8], projection: &Projection
                 && !matches!(field, Field::JsonLiteral(_))
                 && let Ok(Number::Ambiguous(..)) = parse_number(field.text())
             {
-                ambiguous.insert(separator_in(field.text()));
+                *ambiguous |= separator_in(field.text()) == DecimalMark::Point;
             }
         }
         Ok(())
     });
-    columns.iter().filter_map(|(evidence, _)| evidence.mark).for_each(|mark| shown.insert(mark));
-    let default_mark = match (shown.has_point, shown.has_comma) {
-        (true, true) => None,
-        (true, false) => Some(DecimalMark::Point),
-        (false, true) => Some(DecimalMark::Comma),
-        (false, false) => implies_point(&layout).then_some(DecimalMark::Point),
+    shown.extend(columns.iter().filter_map(|(evidence, _)| evidence.mark));
+    let shows_comma = shown.contains(&DecimalMark::Comma);
+    let has_point = match layout.cells() {
+        Some(cells) if cells.separator == b'\t' && !cells.is_bare && !shown.is_empty() => {
+            !shows_comma
+        }
+        // User code may have copied the rows of any table.
+        Some(cells) if cells.is_bare && shows_comma => false,
+        _ => implies_point(&layout),
     };
-    let conclude = |(evidence, ambiguous): (ColumnEvidence, Marks)| {
-        let needs_default =
-            evidence.mark.is_none() && default_mark.is_some_and(|mark| ambiguous.contains(mark));
+    let default_mark = has_point.then_some(DecimalMark::Point);
+    let conclude = |(evidence, ambiguous): (ColumnEvidence, bool)| {
+        let needs_default = evidence.mark.is_none() && has_point && ambiguous;
         ColumnEvidence { default_mark, needs_default, ..evidence }
     };
     Layout { evidence: columns.into_iter().map(conclude).collect(), ..layout }
@@ -112,14 +100,10 @@ pub(super) fn implies_point(layout: &Layout) -> bool {
 /// Withdraws each default separator that the same column of another file contradicts.
 pub(super) fn withdraw_contradicted_defaults(layouts: &mut [Layout], columns: usize) {
     for column in 0..columns {
-        let mut shown = Marks::default();
-        let marks = layouts.iter().filter_map(|layout| layout.evidence.get(column)?.mark);
-        marks.for_each(|mark| shown.insert(mark));
+        let mark = |layout: &Layout| layout.evidence.get(column)?.mark;
+        let has_comma = layouts.iter().any(|layout| mark(layout) == Some(DecimalMark::Comma));
         for evidence in layouts.iter_mut().filter_map(|layout| layout.evidence.get_mut(column)) {
-            evidence.default_mark.take_if(|mark| match mark {
-                DecimalMark::Point => shown.has_comma,
-                DecimalMark::Comma => shown.has_point,
-            });
+            evidence.default_mark.take_if(|_| has_comma);
         }
     }
 }

@@ -79,6 +79,9 @@ pub(super) fn split_unquoted(
     }
 }
 
+/// The step by which the buffer of cells grows. Doubling would touch up to twice a row's memory.
+const GROWTH_BYTES: usize = 64 << 10;
+
 /// An incremental parser for rows with quotes.
 pub(super) struct RowReader {
     reader: Reader,
@@ -123,7 +126,9 @@ impl RowReader {
             self.count += count;
             match result {
                 ReadRecordResult::InputEmpty | ReadRecordResult::End => return (read, false),
-                ReadRecordResult::OutputFull => self.cells.resize(2 * self.cells.len(), 0),
+                ReadRecordResult::OutputFull => {
+                    self.cells.resize(self.cells.len() + GROWTH_BYTES, 0)
+                }
                 ReadRecordResult::OutputEndsFull => self.ends.resize(2 * self.ends.len(), 0),
                 ReadRecordResult::Record => break,
             }

@@ -2,7 +2,6 @@
 
 use memchr::{memmem, memrchr2};
 
-use super::NOT_UTF8;
 use super::cells::evidence::ColumnEvidence;
 use super::cells::number::parse_number;
 use super::conventions::with_evidence;
@@ -14,6 +13,7 @@ use super::origin::Origin;
 use super::parser::Projection;
 use super::quotes::QuoteTracker;
 use super::schema::Schema;
+use super::{NOT_UTF8, find_non_text};
 
 /// The amount of text from which a layout is detected.
 pub(super) const HEAD_BYTES: usize = 128 * 1024;
@@ -71,7 +71,7 @@ fn from_schema(schema: &Schema, head: &[u8], projection: &Projection) -> Result<
     for (evidence, place) in layout.evidence.iter_mut().zip(places) {
         let recorded = schema.conventions_of(place);
         let value_type = recorded.value_type.or(evidence.value_type);
-        *evidence = ColumnEvidence { value_type, ..recorded };
+        *evidence = ColumnEvidence { value_type, is_numeric: evidence.is_numeric, ..recorded };
     }
     Ok(layout)
 }
@@ -98,7 +98,7 @@ fn detect_output(head: &[u8], projection: &Projection) -> Result<Layout, String>
     if let Shape::Cells(cells) = &mut layout.shape {
         cells.is_bare = true;
         if !options.basic.has_no_header
-            && sample(head, 1, cells.separator, options).has_text_above_numbers()
+            && sample(head, 1, cells.separator, options).starts_with_header()
         {
             return Err(format!(
                 "line 1 may be a header\n{OUTPUT_HEADER_HINT}, or else --no-header"
@@ -153,9 +153,13 @@ fn detect_shape(head: &[u8], origin: &Origin, projection: &Projection) -> Result
     let separators = separator.as_ref().map_or(&SEPARATORS[..], std::slice::from_ref);
     let sample = |separator: &u8| sample(text, line, *separator, options);
     let samples: Vec<Sample<'_>> = separators.iter().map(sample).collect();
-    let (mut cells, end) = choose_header(&samples, origin, projection).map_err(|message| {
-        if std::str::from_utf8(head).is_err() { NOT_UTF8.to_owned() } else { message }
-    })?;
+    let header = choose_header(&samples, origin, projection);
+    // The parser checks the rows below the header, and may set them aside.
+    let checked = header.as_ref().map_or(head.len(), |(_, end)| start + end);
+    if find_non_text(head).is_some_and(|offset| offset < checked) {
+        return Err(NOT_UTF8.to_owned());
+    }
+    let (mut cells, end) = header?;
     cells.has_literal_backslashes = options.escape.is_none()
         && !options.basic.has_no_quotes
         && cells.escape == Escape::Doubled
@@ -191,8 +195,11 @@ fn choose_header(
     let columns = projection.selected();
     let find = |sample: &Sample<'_>| sample.find_header(columns.unwrap_or_default());
     // Prefer the separator that yields the most cells, and the first one on a tie.
+    let is_tsv = *origin == Origin::Foreign { is_tsv: true };
     let headers = samples.iter().rev().filter_map(|sample| find(sample).ok().flatten());
-    if let Some(header) = headers.max_by_key(|(cells, _)| cells.width) {
+    if let Some(header) =
+        headers.max_by_key(|(cells, _)| (cells.width, is_tsv && cells.separator == b'\t'))
+    {
         return Ok(header);
     }
     let likely = choose_separator(samples, origin, projection)?;
@@ -210,11 +217,12 @@ fn choose_separator<'s, 'a>(
     let best = samples.iter().rev().max_by_key(|sample| sample.score());
     let best = best.ok_or("the table has no rows")?;
     let (rows, _) = best.score();
+    let tabs = samples.iter().find(|sample| sample.separator == b'\t');
     if rows == 0 {
-        return Ok(best);
+        return Ok(tabs.filter(|_| *origin == Origin::Foreign { is_tsv: true }).unwrap_or(best));
     }
     let mut rivals: Vec<_> = samples.iter().filter(|sample| sample.score().0 == rows).collect();
-    if let Some(tabs) = samples.iter().find(|sample| sample.separator == b'\t') {
+    if let Some(tabs) = tabs {
         let fits = 2 * tabs.score().0 > rows;
         match origin {
             // Hadoop Streaming appends a tab to each line that has none.
@@ -230,8 +238,8 @@ fn choose_separator<'s, 'a>(
     if !options.has_no_header {
         return Ok(best);
     }
-    if rivals.iter().any(|sample| !sample.has_unpaired_quote()) {
-        rivals.retain(|sample| !sample.has_unpaired_quote());
+    if rivals.iter().any(|sample| !sample.cuts_quoted_cell()) {
+        rivals.retain(|sample| !sample.cuts_quoted_cell());
     }
     if rivals.len() > 1 && options.decimal == Some(DecimalMark::Comma) {
         rivals.retain(|sample| sample.separator != b',');

@@ -1,8 +1,10 @@
 //! Detection of a delimited table's separator and header, and lookup of columns.
 
+use memchr::memchr_iter;
+
 use super::cells::number::parse_number;
-use super::cells::values::Field;
-use super::csv::RowReader;
+use super::cells::values::{Field, is_typed};
+use super::csv::{RowReader, bytes_after_quote};
 use super::layout::{Cells, missing_column_error, names_match};
 use super::location::count_lines;
 use super::options::{Comments, Escape, ReadOptions};
@@ -10,6 +12,9 @@ use super::{to_nfc, trim_cell};
 
 /// The number of rows, besides comments, that are searched for a header.
 const SAMPLE_ROWS_MAX: usize = 100;
+
+/// The length at which a sampled cell is cut, since each candidate separator has its own copy.
+const CELL_BYTES_MAX: usize = 64 << 10;
 
 struct SampleRow {
     cells: Vec<String>,
@@ -19,6 +24,8 @@ struct SampleRow {
     end: usize,
     /// Whether the line starts with `#`, so that it may be a comment.
     may_be_comment: bool,
+    /// Whether the separator cuts a quoted cell, which leaves two cells with an unpaired quote.
+    has_cut_cell: bool,
 }
 
 impl SampleRow {
@@ -28,6 +35,11 @@ impl SampleRow {
 
     fn number(&self) -> Option<&String> {
         self.cells.iter().find(|cell| parse_number(cell.as_bytes()).is_ok())
+    }
+
+    /// Returns a cell that is more likely a value than a column's name.
+    fn typed_cell(&self) -> Option<&String> {
+        self.cells.iter().find(|cell| is_typed(cell))
     }
 
     /// Returns the number of cells, ignoring empty ones at the end.
@@ -62,7 +74,10 @@ impl<'a> Sample<'a> {
             let rest = text.get(offset..).unwrap_or_default();
             let (blank, rest) = rest.split_at(line_breaks_at_start(rest));
             line += count_lines(blank);
-            let clean = |cell| to_nfc(&String::from_utf8_lossy(trim_cell(cell))).into_owned();
+            let clean = |cell: &[u8]| {
+                let cell = trim_cell(cell.get(..CELL_BYTES_MAX).unwrap_or(cell));
+                to_nfc(&String::from_utf8_lossy(cell)).into_owned()
+            };
             let (mut read, is_complete) = reader.read(rest);
             // Empty input flushes a last row that has no newline.
             if !is_complete && !reader.read(b"").1 {
@@ -75,7 +90,12 @@ impl<'a> Sample<'a> {
             if options.comments != Comments::Prefix(first) {
                 let may_be_comment = first == b'#' && options.comments == Comments::Detect;
                 count += usize::from(!may_be_comment);
-                rows.push(SampleRow { cells, line, end: offset, may_be_comment });
+                let halves = reader.row().iter().enumerate().filter(|(index, cell)| {
+                    memchr_iter(b'"', cell).count() % 2 == 1
+                        && bytes_after_quote(rest, *index, separator, escape).is_none()
+                });
+                let has_cut_cell = halves.take(2).count() == 2;
+                rows.push(SampleRow { cells, line, end: offset, may_be_comment, has_cut_cell });
             }
             line += count_lines(rest.get(..read).unwrap_or_default());
         }
@@ -83,7 +103,10 @@ impl<'a> Sample<'a> {
     }
 
     fn widths(&self) -> Vec<usize> {
-        self.rows.iter().filter(|row| !row.may_be_comment).map(|row| row.cells.len()).collect()
+        // If every line starts with `#`, those lines are the table.
+        let has_other_rows = self.rows.iter().any(|row| !row.may_be_comment);
+        let rows = self.rows.iter().filter(|row| row.may_be_comment != has_other_rows);
+        rows.map(|row| row.cells.len()).collect()
     }
 
     /// Scores the separator. Returns the number of rows with the most common width above 1, and
@@ -109,20 +132,26 @@ impl<'a> Sample<'a> {
         self.rows.iter().all(|row| row.width() <= 1)
     }
 
-    /// Returns whether a cell has an unpaired quote, as when the separator cuts a quoted cell.
-    pub(super) fn has_unpaired_quote(&self) -> bool {
-        self.rows.iter().flat_map(|row| &row.cells).any(|cell| cell.matches('"').count() % 2 == 1)
+    /// Returns whether the separator cuts a quoted cell.
+    pub(super) fn cuts_quoted_cell(&self) -> bool {
+        self.rows.iter().any(|row| row.has_cut_cell)
     }
 
-    /// Returns whether the first row has no number, and has text above a column of numbers.
-    pub(super) fn has_text_above_numbers(&self) -> bool {
-        let mut rows = self.rows.iter().filter(|row| !row.may_be_comment);
-        let Some(first) = rows.next().filter(|row| row.number().is_none()) else { return false };
+    /// Returns whether a change of type proves that the first row is a header.
+    pub(super) fn starts_with_header(&self) -> bool {
+        self.rows.first().is_some_and(|row| row.typed_cell().is_none()) && self.changes_type(0)
+    }
+
+    /// Returns whether row `index` has text above a column of numbers, dates or booleans.
+    fn changes_type(&self, index: usize) -> bool {
+        let Some([first, rows @ ..]) = self.rows.get(index..) else { return false };
+        let rows = rows.iter().filter(|row| !row.may_be_comment && row.cells != first.cells);
         let has_value = |cell: &&String| !Field::Cell(cell.as_bytes()).is_missing(self.options);
-        first.cells.iter().enumerate().filter(|(_, cell)| has_value(cell)).any(|(index, _)| {
+        let names = first.cells.iter().enumerate();
+        names.filter(|(_, cell)| has_value(cell) && !is_typed(cell)).any(|(column, _)| {
             let mut below =
-                rows.clone().filter_map(|row| row.cells.get(index)).filter(has_value).peekable();
-            below.peek().is_some() && below.all(|cell| parse_number(cell.as_bytes()).is_ok())
+                rows.clone().filter_map(|row| row.cells.get(column)).filter(has_value).peekable();
+            below.peek().is_some() && below.all(|cell| is_typed(cell))
         })
     }
 
@@ -175,7 +204,8 @@ impl<'a> Sample<'a> {
         }
     }
 
-    /// Takes the first row that fills most of the table's width as the header.
+    /// Takes the first row as the header, if no column's name identifies one. That needs proof: a
+    /// change of type, or a request for all columns by their names.
     ///
     /// # Errors
     /// Fails if that row may not be a header, or lacks a column.
@@ -195,8 +225,10 @@ impl<'a> Sample<'a> {
         if self.options.header_line.is_some() {
             return self.header_at(0, columns);
         }
+        // Data frames are saved with an unnamed first column.
         let is_header = |row: &SampleRow| {
-            2 * row.filled() > width && (!row.may_be_comment || row.cells.len() == width)
+            (2 * row.filled() > width || row.width() == 2 && width == 2)
+                && (!row.may_be_comment || row.cells.len() == width)
         };
         let index = self.rows.iter().position(is_header).unwrap_or(0);
         let header = self.header_at(index, columns).map_err(|message| {
@@ -205,22 +237,41 @@ impl<'a> Sample<'a> {
                 Some(SampleRow { line, .. }) => {
                     format!("{message}\nhint: pass --header-line {line} if that line is the header")
                 }
-                None => message,
+                None if width == 1 => format!("{message}\nhint: pass --delimiter if it has more"),
+                None => {
+                    format!("{message}\nhint: --header-line or --no-header selects another header")
+                }
             }
         })?;
-        let doubt = self.rows.get(index).and_then(|row| match row.number() {
-            Some(number) => Some(format!("contains the number `{number}`")),
-            None if row.may_be_comment && row.cells.first()?.starts_with("# ") => {
-                Some("looks like a comment (--comment '#')".to_owned())
-            }
-            None => None,
-        });
         let line = header.0.header_line;
-        doubt.map_or(Ok(header), |doubt| {
+        self.doubt_about_header(index, columns.is_none()).map_or(Ok(header), |doubt| {
             Err(format!(
-                "line {line} {doubt} and may not be a header\nhint: pass --no-header, or \
+                "line {line} may not be a header: {doubt}\nhint: pass --no-header, or \
                  --header-line {line} if it is one"
             ))
+        })
+    }
+
+    /// Returns the reason why row `index` is not known to be the header.
+    fn doubt_about_header(&self, index: usize, needs_names: bool) -> Option<String> {
+        let (above, [row, below @ ..]) = self.rows.split_at_checked(index)? else { return None };
+        let is_skipped = |above: &&SampleRow| {
+            above.filled() == 0 || above.may_be_comment && above.cells.len() != row.cells.len()
+        };
+        let widths: Vec<usize> =
+            below.iter().filter(|row| !row.may_be_comment).map(SampleRow::width).collect();
+        Some(if let Some(title) = above.iter().find(|above| !is_skipped(above)) {
+            format!("line {} comes before it", title.line)
+        } else if let Some(value) = row.typed_cell().filter(|_| !needs_names).or(row.number()) {
+            format!("it contains the value `{value}`")
+        } else if row.may_be_comment && row.cells.first()?.starts_with("# ") {
+            "it looks like a comment (--comment '#')".to_owned()
+        } else if row.width() < most_common(&widths).1 {
+            "the rows below it are wider".to_owned()
+        } else if !needs_names && !self.changes_type(index) {
+            "it has the same types as the rows below it".to_owned()
+        } else {
+            return None;
         })
     }
 

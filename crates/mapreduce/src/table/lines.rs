@@ -73,9 +73,10 @@ impl RowFormat {
         task: u32,
         record_bytes_max: usize,
     ) -> Result<PartLines<'a>, TaskError> {
-        let layout = Origin::of(files, &part.name).and_then(|origin| {
-            Ok(detect_file(files, &whole_file(part), &origin, &self.projection())?.0)
-        });
+        let mut projection = self.projection();
+        projection.options.line_bytes_max = Some(record_bytes_max);
+        let layout = Origin::of(files, &part.name)
+            .and_then(|origin| Ok(detect_file(files, &whole_file(part), &origin, &projection)?.0));
         let path = || String::from_utf8_lossy(&part.name).into_owned();
         Ok(PartLines {
             layout: layout.map_err(|source| TaskError::Input { path: path(), source })?,
@@ -83,7 +84,8 @@ impl RowFormat {
                 .separate_members(true),
             part,
             task,
-            rows: TableReader::new(self.projection(), false),
+            rows: TableReader::new(projection, false),
+            record_bytes_max,
             has_ended: false,
             is_json: self.columns.is_none(),
             lines: Vec::new(),
@@ -99,6 +101,7 @@ pub struct PartLines<'a> {
     task: u32,
     layout: Layout,
     rows: TableReader,
+    record_bytes_max: usize,
     has_ended: bool,
     is_json: bool,
     lines: Vec<u8>,
@@ -124,7 +127,8 @@ impl PartLines<'_> {
             if !batch.is_some_and(|batch| self.rows.continues_with(&batch)) {
                 result = self.rows.finish(&mut on_row);
                 if let (Some(batch), Ok(())) = (batch, &result) {
-                    self.rows.start(table_part(self.part, &batch), &self.layout);
+                    self.rows
+                        .start(table_part(self.part, &batch, self.record_bytes_max), &self.layout);
                 }
             }
             let bytes = batch.map(|batch| batch.bytes).unwrap_or_default();
@@ -145,13 +149,13 @@ impl PartLines<'_> {
     }
 }
 
-fn table_part(part: &Part, batch: &Batch<'_>) -> TablePart {
+fn table_part(part: &Part, batch: &Batch<'_>, row_bytes_max: usize) -> TablePart {
     TablePart {
         file: part.file,
         name: String::from_utf8_lossy(batch.source.name).into_owned(),
         start: batch.offset,
         first_line: (batch.offset == 0).then_some(1),
-        table_end: if part.end < part.file_bytes { u64::MAX } else { 0 },
+        row_bytes_max: Some(row_bytes_max),
     }
 }
 

@@ -15,8 +15,8 @@ pub(super) struct TablePart {
     pub(super) start: u64,
     /// The number of that line, counting from 1, if known.
     pub(super) first_line: Option<u64>,
-    /// The offset at which the table's text ends, or 0 if the part extends to its end.
-    pub(super) table_end: u64,
+    /// The size limit of a row, if a memory budget applies.
+    pub(super) row_bytes_max: Option<usize>,
 }
 
 /// The location of a row.

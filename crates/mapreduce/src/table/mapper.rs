@@ -33,6 +33,7 @@ pub struct Rows<M> {
     /// A record with its newline.
     line: Vec<u8>,
     bad_rows: Option<Arc<BadRowFile>>,
+    row_bytes_max: Option<usize>,
     inner: M,
 }
 
@@ -40,7 +41,7 @@ impl<M: MapRow> Rows<M> {
     /// Wraps the row mapper `inner` for the given tables.
     pub fn new(tables: Arc<Tables>, inner: M) -> Rows<M> {
         let reader = TableReader::new(tables.projection.clone(), false);
-        Rows { tables, reader, line: Vec::new(), bad_rows: None, inner }
+        Rows { tables, reader, line: Vec::new(), bad_rows: None, row_bytes_max: None, inner }
     }
 
     /// Writes the bad rows to `file`, if the tables' options allow any.
@@ -53,7 +54,10 @@ impl<M: MapRow> Rows<M> {
         if !self.reader.continues_with(&batch) {
             self.reader.finish(&mut on_row)?;
             let layout = self.tables.layout(batch.source.number);
-            self.reader.start(self.tables.part(&batch), layout.ok_or("the file was not planned")?);
+            self.reader.start(
+                self.tables.part(&batch, self.row_bytes_max),
+                layout.ok_or("the file was not planned")?,
+            );
         }
         self.reader.feed(batch.bytes, &mut on_row)
     }
@@ -74,6 +78,10 @@ impl<M: MapRow> Mapper for Rows<M> {
 
     fn separates_members(&self) -> bool {
         true
+    }
+
+    fn limit_records(&mut self, bytes_max: usize) {
+        self.row_bytes_max = Some(bytes_max);
     }
 
     fn map<E: Emit>(&mut self, record: Record<'_>, out: &mut E) -> Result<(), UserError> {

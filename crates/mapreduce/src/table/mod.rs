@@ -37,6 +37,7 @@ mod validation;
 use std::io;
 
 pub use aggregation::{Aggregate, Aggregation, Function, Query, QueryJob, export_csv};
+pub(crate) use bad_rows::join_bad_rows;
 pub use bad_rows::{BAD_ROWS_FILE, collect_bad_rows};
 pub use layout::Layout;
 pub use lines::{PartLines, RowFormat, RowLines};
@@ -49,6 +50,7 @@ pub use schema::{SCHEMA_FILE, Schema};
 pub use splits::{FirstLines, align_to_rows};
 pub use tables::Tables;
 
+use crate::api::{NOT_UTF8, find_non_text};
 use crate::input_plan::InputError;
 use crate::text::tokenizer::to_nfc;
 
@@ -64,16 +66,9 @@ pub const LAYOUT_COUNTER_GROUP: &str = "layout";
 /// The counter of rows that were set aside.
 pub const BAD_ROWS_COUNTER: &str = "bad rows set aside";
 
-/// The counter of rows that start with a word like `Total`, and were read as data.
-pub const KEPT_TOTALS_COUNTER: &str = "rows labelled as totals read as data";
-
 fn unreadable(name: &[u8], source: io::Error) -> InputError {
     InputError::Unreadable { name: String::from_utf8_lossy(name).into_owned(), source }
 }
-
-/// The error message for text in another encoding.
-const NOT_UTF8: &str =
-    "the text is not UTF-8\nhint: pass `--encoding latin1` for Windows-1252 or Latin-1 input";
 
 /// Trims whitespace from a cell.
 fn trim_cell(cell: &[u8]) -> &[u8] {
@@ -82,8 +77,7 @@ fn trim_cell(cell: &[u8]) -> &[u8] {
         return cell;
     }
     match std::str::from_utf8(cell) {
-        // Fixed-width fields may be padded with NUL bytes.
-        Ok(text) => text.trim_matches(|c: char| c.is_whitespace() || c == '\0').as_bytes(),
+        Ok(text) => text.trim().as_bytes(),
         Err(_) => cell.trim_ascii(),
     }
 }

@@ -109,6 +109,9 @@ pub struct ReadOptions {
     pub date_order: Option<DateOrder>,
     /// The number of bad rows that an aggregation may set aside.
     pub bad_rows_max: u64,
+    /// The size limit of a line while the job is planned. Tasks follow their own memory budget.
+    #[serde(skip)]
+    pub line_bytes_max: Option<usize>,
 }
 
 impl From<TableOptions> for ReadOptions {

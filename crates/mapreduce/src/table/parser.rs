@@ -10,19 +10,22 @@ use super::location::{RowLocation, TablePart, after_line_ending, count_lines, li
 use super::options::{Comments, ReadOptions};
 use super::quotes::QuoteTracker;
 use super::rows::{TableRow, Values};
-use super::validation::{RowKind, classify, has_number};
-use super::{COUNTER_GROUP, KEPT_TOTALS_COUNTER, NOT_UTF8};
+use super::validation::{RowKind, classify, joins_rows};
+use super::{COUNTER_GROUP, NOT_UTF8, find_non_text};
 use crate::api::counters::Counters;
 use crate::error::UserError;
-
-/// The size limit for a row with line breaks in its cells.
-const ROW_BYTES_MAX: usize = 64 << 20;
 
 const UNTERMINATED: &str = "unterminated quoted cell\nhint: pass --no-quotes if quotes are \
                             literal, or --escape backslash if they are escaped as \\\"";
 
 const TEXT_AFTER_QUOTE: &str = "text after a closing quote\nhint: double a quote inside a quoted \
                                 cell, or pass --escape backslash or --no-quotes";
+
+const JOINED_ROWS: &str = "a quoted cell joins lines that look like rows\nhint: pass --no-quotes \
+                           if quotes are literal, or --escape doubled if they enclose cells";
+
+const TOTALS: &str = "this looks like a totals row, which would be counted twice\nhint: pass \
+                      --skip-totals to leave it out, or --keep-totals if it is ordinary data";
 
 const SET_ASIDE_HINT: &str =
     "\nhint: --bad-rows N sets up to N such rows aside in the --output directory";
@@ -82,23 +85,14 @@ pub(super) struct PartParser {
     rows: RowFilter,
 }
 
-/// A row with a totals label, held back until the next row shows whether it is the last.
-struct HeldRow {
-    text: Vec<u8>,
-    ends: Vec<usize>,
-    gap: usize,
-    source: Vec<u8>,
-    line: u64,
-}
-
 /// The stage that passes data rows on, and accounts for all others.
 struct RowFilter {
     part: TablePart,
     layout: Layout,
     projection: Projection,
     has_quotes: bool,
-    has_seen_data: bool,
-    held: Option<HeldRow>,
+    /// Whether some batch was not UTF-8 text, so that each row must be checked.
+    checks_text: bool,
     /// Whether bad rows are collected instead of being errors.
     collects_bad_rows: bool,
     bad_rows: Vec<BadRow>,
@@ -111,12 +105,11 @@ impl PartParser {
         let (separator, escape) =
             layout.cells().map(|cells| (cells.separator, cells.escape)).unwrap_or_default();
         let rows = RowFilter {
-            has_seen_data: part.start > layout.begin,
             part,
             layout,
             projection: projection.clone(),
             has_quotes,
-            held: None,
+            checks_text: false,
             collects_bad_rows: projection.options.bad_rows_max > 0,
             bad_rows: Vec::new(),
             counters: Counters::default(),
@@ -160,6 +153,8 @@ impl PartParser {
         self.next += bytes.len() as u64;
         let (preamble, mut rest) = bytes.split_at(preamble);
         self.lines += count_lines(preamble);
+        // A built-in job's output may hold a NUL byte from a JSON escape, or a file name.
+        self.rows.checks_text |= !self.rows.layout.is_job_output() && find_non_text(rest).is_some();
         let (separator, width_max) = match &self.rows.layout.shape {
             Shape::Cells(cells) if cells.is_words() => (cells.separator, cells.width),
             Shape::Cells(cells) => (cells.separator, usize::MAX),
@@ -210,12 +205,16 @@ impl PartParser {
         text.extend_from_slice(consumed);
         self.lines += count_lines(consumed);
         let location = RowLocation { part: &self.rows.part, line: *line };
+        if let Some(limit) = self.rows.part.row_bytes_max
+            && text.len() > limit + "\r\n".len()
+        {
+            return Err(location.error(&format!(
+                "the row is longer than {limit} bytes, a quarter of --memory\nhint: if its quote is \
+                 unterminated, pass --no-quotes or --escape backslash"
+            )));
+        }
         if !is_complete && !bytes.is_empty() {
-            return if text.len() > ROW_BYTES_MAX {
-                Err(location.error(UNTERMINATED))
-            } else {
-                Ok(read)
-            };
+            return Ok(read);
         }
         let cells = self.rows.layout.cells();
         let escape = cells.map(|cells| cells.escape).unwrap_or_default();
@@ -228,6 +227,11 @@ impl PartParser {
             // A stray quote may have joined several rows, which must not count as one bad row.
             Some(_) if count_lines(source) > 0 => return Err(location.error(TEXT_AFTER_QUOTE)),
             Some(_) => self.rows.reject(location.error(TEXT_AFTER_QUOTE), source, *line)?,
+            None if cells
+                .is_some_and(|cells| joins_rows(source, cells, &self.rows.projection.options)) =>
+            {
+                return Err(location.error(JOINED_ROWS));
+            }
             None => self.rows.add(self.reader.row(), source, *line, on_row)?,
         }
         text.clear();
@@ -246,7 +250,7 @@ impl PartParser {
         Ok(())
     }
 
-    /// Passes the remaining rows to `on_row`.
+    /// Passes a last row without a line ending to `on_row`.
     pub(super) fn finish(
         &mut self,
         mut on_row: impl FnMut(&TableRow<'_>) -> Result<(), UserError>,
@@ -254,7 +258,7 @@ impl PartParser {
         if !self.quoted.0.is_empty() {
             self.feed_quoted(b"", &mut on_row)?;
         }
-        self.rows.release_held(self.next >= self.rows.part.table_end, &mut on_row)
+        Ok(())
     }
 }
 
@@ -269,65 +273,36 @@ impl RowFilter {
         on_row: &mut impl OnRow,
     ) -> Result<(), UserError> {
         let Some(cells) = self.layout.cells() else { return Ok(()) };
-        let kind = match classify(row, source.starts_with(b"#"), cells, &self.projection.options) {
-            Ok(RowKind::Data) if self.held.is_none() => {
-                return self.pass(row, source, line, on_row);
-            }
-            kind => kind,
-        };
-        self.add_irregular(kind, row, source, line, on_row)
+        if self.checks_text && find_non_text(source).is_some() {
+            return self.reject(self.location(line).error(NOT_UTF8), source, line);
+        }
+        match classify(row, source.starts_with(b"#"), cells, &self.projection.options) {
+            Ok(RowKind::Data) => self.pass(row, source, line, on_row),
+            kind => self.add_irregular(kind, source, line),
+        }
     }
 
     #[cold]
     fn add_irregular(
         &mut self,
         kind: Result<RowKind, String>,
-        row: Row<'_>,
         source: &[u8],
         line: u64,
-        on_row: &mut impl OnRow,
     ) -> Result<(), UserError> {
-        if !matches!(kind, Ok(RowKind::Blank | RowKind::Comment)) {
-            // Footnotes and the next table's header have no numbers.
-            self.release_held(!has_number(row), on_row)?;
-        }
-        let is_capitalized = source.first().is_some_and(|first| !first.is_ascii_lowercase());
         match kind {
             Err(message) => return self.reject(self.location(line).error(&message), source, line),
-            Ok(RowKind::Data) => return self.pass(row, source, line, on_row),
+            Ok(RowKind::Data) => {}
             Ok(RowKind::Blank) => self.count("blank lines skipped"),
             Ok(RowKind::Comment) => self.count("comment lines skipped"),
             Ok(RowKind::RepeatedHeader) => self.count("repeated headers skipped"),
-            Ok(RowKind::Labelled) if self.has_seen_data || !is_capitalized => {
-                let end = row.ends.last().copied().unwrap_or_default();
-                let text = row.text.get(..end).unwrap_or_default().to_vec();
-                let (ends, source) = (row.ends.to_vec(), source.to_vec());
-                self.held = Some(HeldRow { text, ends, gap: row.gap, source, line });
+            Ok(RowKind::Totals) if self.projection.options.skips_totals => {
+                self.count("totals rows skipped");
             }
-            Ok(RowKind::Totals | RowKind::Labelled) => return self.add_totals(source, line),
+            Ok(RowKind::Totals) => {
+                return self.reject(self.location(line).error(TOTALS), source, line);
+            }
         }
         Ok(())
-    }
-
-    fn release_held(&mut self, is_last: bool, on_row: &mut impl OnRow) -> Result<(), UserError> {
-        let Some(HeldRow { text, ends, gap, source, line }) = self.held.take() else {
-            return Ok(());
-        };
-        if is_last || self.projection.options.skips_totals {
-            return self.add_totals(&source, line);
-        }
-        self.count(KEPT_TOTALS_COUNTER);
-        self.pass(Row { text: &text, ends: &ends, gap }, &source, line, on_row)
-    }
-
-    fn add_totals(&mut self, source: &[u8], line: u64) -> Result<(), UserError> {
-        if self.projection.options.skips_totals {
-            self.count("totals rows skipped");
-            return Ok(());
-        }
-        let message = "this looks like a totals row, which would be counted twice\nhint: pass \
-                       --skip-totals to leave it out, or --keep-totals if it is ordinary data";
-        self.reject(self.location(line).error(message), source, line)
     }
 
     #[inline]
@@ -338,7 +313,6 @@ impl RowFilter {
         line: u64,
         on_row: &mut impl OnRow,
     ) -> Result<(), UserError> {
-        self.has_seen_data = true;
         let indexes = self.layout.cells().map_or(&[][..], |cells| &cells.places);
         let values = Values::Cells { row, source, indexes, has_quotes: self.has_quotes };
         match on_row(&TableRow { values, location: self.location(line), layout: &self.layout }) {
@@ -348,6 +322,9 @@ impl RowFilter {
     }
 
     fn add_object(&self, text: &[u8], line: u64, on_row: &mut impl OnRow) -> Result<(), UserError> {
+        if self.checks_text && find_non_text(text).is_some() {
+            return Err(self.location(line).error(NOT_UTF8));
+        }
         let columns = &self.projection.columns;
         let repaired;
         let mut fields = vec![JsonField::default(); columns.len()];
@@ -358,9 +335,6 @@ impl RowFilter {
             extracted = json::extract_fields(&repaired, columns, &mut fields);
         }
         if let Err(error) = extracted {
-            if std::str::from_utf8(text).is_err() {
-                return Err(self.location(line).error(NOT_UTF8));
-            }
             return Err(self.location(line).error(&format!("invalid JSON object: {error}")));
         }
         let texts: Vec<_> = fields.iter().map(JsonField::text).collect();

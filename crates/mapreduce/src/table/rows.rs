@@ -68,6 +68,18 @@ impl TableRow<'_> {
         })
     }
 
+    /// Returns whether a column's cell is in quotes.
+    pub(super) fn is_quoted(&self, column: usize) -> bool {
+        let (Values::Cells { row, source, indexes, has_quotes: true }, Some(cells)) =
+            (&self.values, self.layout.cells())
+        else {
+            return false;
+        };
+        let Some(&index) = indexes.get(column).filter(|_| row.has_quotes()) else { return false };
+        bytes_after_quote(source, index, cells.separator, cells.escape).is_some()
+            || trim_cell(row.cell(index)).starts_with(b"\"")
+    }
+
     /// Trims `cell`, which is at `index` in the row `source`, but keeps whitespace inside quotes.
     #[cold]
     fn trim_outside_quotes<'c>(

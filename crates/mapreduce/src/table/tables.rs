@@ -12,21 +12,21 @@ use super::detection::detect;
 use super::json_keys::KeySearch;
 use super::layout::{Layout, Shape};
 use super::location::TablePart;
-use super::options::{DecimalMark, TableOptions};
+use super::options::TableOptions;
 use super::origin::Origin;
 use super::parser::Projection;
 use super::splits::{FirstLines, align};
 use super::unreadable;
 use crate::api::Batch;
-use crate::input::{BatchReader, InputFiles, InputSource, plan};
+use crate::input::{BatchReader, InputFiles, plan};
 use crate::input_plan::{InputError, InputFile, MapTask, Part};
 use crate::output::descriptor::is_localized_part;
 use crate::output::names::{is_part, split_path};
 use crate::runtime::parallel::try_map;
 use crate::storage::store::is_store;
 
-/// The line length limit outside map tasks.
-const LINE_BYTES_MAX: usize = 16 << 20;
+/// The line length limit without a memory budget, which is the most that any budget allows.
+const LINE_BYTES_MAX: usize = 1 << 30;
 
 /// The layouts of a job's input files and the columns that it reads. It is part of the job
 /// description.
@@ -39,9 +39,6 @@ pub struct Tables {
     /// The index into `layouts` for each file.
     files: Vec<u32>,
     lines: FirstLines,
-    /// The offset at which the text of each split file ends, before any blank lines.
-    #[serde(default)]
-    ends: BTreeMap<u32, u64>,
 }
 
 impl Tables {
@@ -90,9 +87,7 @@ impl Tables {
                 let (mut layout, line) =
                     detected.map_err(|source| unreadable(&file.name, source))?;
                 for evidence in &mut layout.evidence {
-                    evidence
-                        .default_mark
-                        .take_if(|mark| is_localized && *mark == DecimalMark::Point);
+                    evidence.default_mark.take_if(|_| is_localized);
                 }
                 bare_parts.add(&layout, line);
                 indexes.push(*numbers.entry(layout).or_insert_with_key(|layout: &Layout| {
@@ -112,8 +107,8 @@ impl Tables {
             return Err(unreadable(&file.name, io::Error::other("the file is empty")));
         }
         withdraw_contradicted_defaults(&mut layouts, projection.columns.len());
-        let (lines, ends) = Default::default();
-        let mut tables = Tables { projection, layouts, files: indexes, lines, ends };
+        let mut tables =
+            Tables { projection, layouts, files: indexes, lines: FirstLines::default() };
         tables.check_keys(&opener, files)?;
         tables.align(tasks).map_err(|source| unreadable(b"the input", source))?;
         Ok(tables)
@@ -129,7 +124,7 @@ impl Tables {
             if !keys.is_done()
                 && let Some((part, layout)) = whole_part(file).zip(self.layout(number))
             {
-                let batches = open_file(opener, &part);
+                let batches = open_file(opener, &part, self.projection.options.line_bytes_max);
                 keys.search(batches.map_err(|source| unreadable(&file.name, source))?, layout);
             }
         }
@@ -140,12 +135,6 @@ impl Tables {
     fn align(&mut self, tasks: &mut [MapTask]) -> io::Result<()> {
         let quoting = |part: &Part| self.layout(part.file)?.quoting(&self.projection.options);
         self.lines = align(tasks, &quoting)?;
-        let parts = tasks.iter().flat_map(|task| &task.parts);
-        let split: Vec<&Part> =
-            parts.filter(|part| part.start == 0 && part.end < part.file_bytes).collect();
-        for (part, end) in split.iter().zip(try_map(&split, |part| text_end(part))) {
-            self.ends.insert(part.file, end?);
-        }
         Ok(())
     }
 
@@ -166,14 +155,14 @@ impl Tables {
     }
 
     /// Returns the part of a table that starts with `batch`.
-    pub(super) fn part(&self, batch: &Batch<'_>) -> TablePart {
+    pub(super) fn part(&self, batch: &Batch<'_>, row_bytes_max: Option<usize>) -> TablePart {
         let (file, start) = (batch.source.number, batch.offset);
         TablePart {
             file,
             name: String::from_utf8_lossy(batch.source.name).into_owned(),
             start,
             first_line: self.lines.line(file, start),
-            table_end: self.ends.get(&file).copied().unwrap_or(0),
+            row_bytes_max,
         }
     }
 
@@ -224,8 +213,13 @@ pub(super) fn whole_file(part: &Part) -> Part {
 }
 
 /// Opens a file from its start, with each archive member as a separate source.
-pub(super) fn open_file<'a>(files: &InputFiles, whole: &'a Part) -> io::Result<BatchReader<'a>> {
-    let reader = BatchReader::open_in(files, whole, 0, LINE_BYTES_MAX).map_err(io::Error::other)?;
+pub(super) fn open_file<'a>(
+    files: &InputFiles,
+    whole: &'a Part,
+    line_bytes_max: Option<usize>,
+) -> io::Result<BatchReader<'a>> {
+    let limit = line_bytes_max.map_or(LINE_BYTES_MAX, |limit| limit.min(LINE_BYTES_MAX));
+    let reader = BatchReader::open_in(files, whole, 0, limit).map_err(io::Error::other)?;
     Ok(reader.separate_members(true))
 }
 
@@ -241,21 +235,11 @@ pub(super) fn detect_file(
     origin: &Origin,
     projection: &Projection,
 ) -> io::Result<(Layout, FirstLine)> {
-    let mut reader = open_file(files, whole)?;
+    let mut reader = open_file(files, whole, projection.options.line_bytes_max)?;
     let batch = reader.next_batch().map_err(io::Error::other)?;
     if batch.is_some_and(|batch| batch.source.name != whole.name) {
         return Ok((Layout::new(Shape::Archive, 0), FirstLine::default()));
     }
     let head = batch.map(|batch| batch.bytes).unwrap_or_default();
     Ok((detect(head, origin, projection).map_err(io::Error::other)?, FirstLine::of(head)))
-}
-
-/// Returns the offset at which a plain file's text ends, before any blank rows.
-fn text_end(part: &Part) -> io::Result<u64> {
-    const TAIL_BYTES: u64 = 64 << 10;
-    let start = part.file_bytes.saturating_sub(TAIL_BYTES);
-    let mut tail = vec![0; (part.file_bytes - start) as usize];
-    InputSource::open(&part.name)?.0.read_at(&mut tail, start)?;
-    let last = tail.iter().rposition(|byte| !b" \t\r\n,;|".contains(byte));
-    Ok(start + last.map_or(0, |last| last as u64 + 1))
 }

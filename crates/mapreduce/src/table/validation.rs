@@ -1,5 +1,7 @@
 //! Classification of delimited rows as data, blank rows, comments, repeated headers or totals.
 
+use memchr::{memchr_iter, memchr2, memrchr2};
+
 use super::cells::number::parse_number;
 use super::csv::Row;
 use super::layout::Cells;
@@ -14,9 +16,6 @@ pub(super) enum RowKind {
     Comment,
     RepeatedHeader,
     Totals,
-    /// A complete row with a totals label. It is a totals row if it comes first or last, and
-    /// otherwise data, since `Total` is also a word and a name.
-    Labelled,
 }
 
 /// Labels that mark a totals row in its first filled cell, in lowercase and without a colon.
@@ -67,7 +66,8 @@ pub(super) fn classify(
     if may_be_header(first, &cells.header) && is_repeated_header(row, cells, options)? {
         return Ok(RowKind::RepeatedHeader);
     }
-    if starts_with_hash && options.comments == Comments::Detect && is_comment(row, cells)? {
+    if starts_with_hash && options.comments == Comments::Detect && is_comment(row, cells, options)?
+    {
         return Ok(RowKind::Comment);
     }
     if row.len() != cells.width {
@@ -84,7 +84,7 @@ pub(super) fn classify(
 
 fn check_width(row: Row<'_>, width: usize, fills_rows: bool) -> Result<(), String> {
     let hint = if row.iter().skip(width).any(|cell| !trim_cell(cell).is_empty()) {
-        "quote cells that contain a separator"
+        "quote cells that contain a separator, or pass the right --delimiter"
     } else if row.len() < width && !fills_rows {
         "pass --fill-rows to treat missing cells as empty"
     } else {
@@ -95,17 +95,33 @@ fn check_width(row: Row<'_>, width: usize, fills_rows: bool) -> Result<(), Strin
 
 /// Returns whether a row that starts with `#` is a comment.
 #[cold]
-fn is_comment(row: Row<'_>, cells: &Cells) -> Result<bool, String> {
+fn is_comment(row: Row<'_>, cells: &Cells, options: &ReadOptions) -> Result<bool, String> {
     let is_prose = matches!(row.cell(0), [b'#', b' ' | b'#', ..]);
-    let fits = check_width(row, cells.width, false).is_ok();
-    match (fits, is_prose, cells.has_comments) {
-        (false, true, _) | (true, true, true) => Ok(true),
-        (false, false, _) => Ok(row.len() == 1 || cells.has_comments),
-        (true, false, false) => Ok(false),
-        (true, ..) => Err("this line could be a row or a comment\nhint: pass --comment '#' or \
-                           --no-comments"
-            .into()),
+    match check_width(row, cells.width, options.basic.fills_rows) {
+        Err(_) if is_prose || row.len() == 1 => Ok(true),
+        // A value such as `#f00`, in a file without comments.
+        Ok(()) if !is_prose && !cells.has_comments => Ok(false),
+        _ => {
+            Err("this line could be a row or a comment\nhint: pass --comment '#' or --no-comments"
+                .into())
+        }
     }
+}
+
+/// Returns whether two literal quotes may have joined several rows into the row `source`. Only
+/// commas and semicolons imply that quotes are syntax.
+pub(super) fn joins_rows(source: &[u8], cells: &Cells, options: &ReadOptions) -> bool {
+    if matches!(cells.separator, b',' | b';') || options.escape.is_some() {
+        return false;
+    }
+    let width = |line: &[u8]| memchr_iter(cells.separator, line).count() + 1;
+    let (Some(first), Some(last)) = (memchr2(b'\n', b'\r', source), memrchr2(b'\n', b'\r', source))
+    else {
+        return false;
+    };
+    let is_row = |line: &[u8]| width(line) >= cells.width;
+    is_row(source.split_at(first).0) && is_row(source.split_at(last).1)
+        || options.basic.fills_rows && width(source) > cells.width
 }
 
 fn is_name(cell: &[u8], name: &str) -> bool {
@@ -146,7 +162,7 @@ fn is_repeated_header(row: Row<'_>, cells: &Cells, options: &ReadOptions) -> Res
 }
 
 /// Returns whether any cell is a number.
-pub(super) fn has_number(row: Row<'_>) -> bool {
+fn has_number(row: Row<'_>) -> bool {
     row.iter().any(|cell| parse_number(trim_cell(cell)).is_ok())
 }
 
@@ -164,10 +180,6 @@ fn totals_kind(row: Row<'_>, width: usize) -> RowKind {
     let is_label = |text: &&str| label.eq_ignore_ascii_case(text.as_bytes());
     // Cyrillic labels are not covered by ASCII case folding.
     let is_cyrillic = ["Итого", "ИТОГО"].iter().any(is_label);
-    if !(is_cyrillic || TOTALS_LABELS.iter().any(is_label)) || !has_number(row) {
-        return RowKind::Data;
-    }
-    let is_unmistakable =
-        label.len() < first.len() || ["subtotal", "sub total", "grand total"].iter().any(is_label);
-    if is_unmistakable || filled().count() < width { RowKind::Totals } else { RowKind::Labelled }
+    let has_label = is_cyrillic || TOTALS_LABELS.iter().any(is_label);
+    if has_label && has_number(row) { RowKind::Totals } else { RowKind::Data }
 }

@@ -215,7 +215,16 @@ fn result_is_exact_or_refused_with_a_flag() {
             inputs.iter().flat_map(|(container, tables)| pack(*container, write(tables))).collect();
         let files: Vec<&[u8]> = files.iter().map(Vec::as_slice).collect();
         let rows = inputs.iter().flat_map(|(_, tables)| tables).flat_map(|(_, rows)| rows.clone());
-        match run_query_with(&ReadOptions::default(), &sum(), &files, split_bytes) {
+        let mut options = ReadOptions::default();
+        let mut result = run_query_with(&options, &sum(), &files, split_bytes);
+        let has_totals =
+            inputs.iter().flat_map(|(_, tables)| tables).any(|(dialect, _)| dialect.has_totals);
+        // A city named `Total` is doubtful, and the flag settles it.
+        if !has_totals && result.as_ref().is_err_and(|message| message.contains("--keep-totals")) {
+            options.basic.keeps_totals = true;
+            result = run_query_with(&options, &sum(), &files, split_bytes);
+        }
+        match result {
             Ok(actual) => {
                 exact.set(exact.get() + 1);
                 prop_assert_eq!(sorted_lines(&actual), expected(rows));

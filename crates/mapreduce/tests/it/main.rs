@@ -9,6 +9,7 @@ mod live;
 mod objects;
 mod own_job;
 mod ownership;
+mod saved_tables;
 mod splits;
 mod tables;
 mod words;
@@ -20,7 +21,7 @@ use kontiki_mapreduce::input::{InputFile, MapTask, list, plan};
 use kontiki_mapreduce::local::{LocalJob, Progress, Summary, run};
 use kontiki_mapreduce::task::{Program, output_name};
 
-/// The fixture: CRLF, NUL, invalid UTF-8, letters of many scripts, no newline at the end.
+/// The fixture: CRLF, letters of many scripts, no newline at the end.
 const FIXTURE: &[u8] = include_bytes!("fixture.txt");
 
 /// Creates a directory with a single file, `in.txt`.

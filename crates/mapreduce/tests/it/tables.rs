@@ -3,10 +3,13 @@
 
 use std::fs;
 
+use kontiki_mapreduce::apps::WordCount;
 use kontiki_mapreduce::input::{list, plan};
 use kontiki_mapreduce::local::{LocalJob, Progress, run};
-use kontiki_mapreduce::table::{DecimalMark, Function, Query, QueryJob, ReadOptions, TableOptions};
-use kontiki_mapreduce::task::output_name;
+use kontiki_mapreduce::table::{
+    Aggregation, DecimalMark, Function, Query, QueryJob, ReadOptions, TableOptions,
+};
+use kontiki_mapreduce::task::{Compiled, output_name};
 
 const CLEAN: &str = "\
 id,city,amount,note
@@ -36,6 +39,15 @@ pub(super) fn run_query_with(
     files: &[&[u8]],
     split_bytes: u64,
 ) -> Result<String, String> {
+    run_aggregation(hints, &query.clone().into(), files, split_bytes)
+}
+
+pub(super) fn run_aggregation(
+    hints: &ReadOptions,
+    aggregation: &Aggregation,
+    files: &[&[u8]],
+    split_bytes: u64,
+) -> Result<String, String> {
     let dir = tempfile::tempdir().unwrap();
     let names = (0..files.len()).map(|number| dir.path().join(format!("in-{number}.csv")));
     let names: Vec<_> = names.map(|path| path.to_str().unwrap().to_owned()).collect();
@@ -48,7 +60,7 @@ pub(super) fn run_query_with(
     };
     let files = list(&names).map_err(|error| error_chain(&error))?;
     let mut maps = plan(&files, split_bytes);
-    let answer = QueryJob::plan_aggregation(&query.clone().into(), hints, &files, &mut maps, 2)
+    let answer = QueryJob::plan_aggregation(aggregation, hints, &files, &mut maps, 2)
         .map_err(|error| error_chain(&error))?;
     let work = dir.path().join("_work");
     fs::create_dir(&work).unwrap();
@@ -108,10 +120,7 @@ fn result_is_independent_of_export_format() {
         ),
         ("Hive", cells("\x01").into()),
         ("backslash escapes", CLEAN.replace("\"\"no\"\"", "\\\"no\\\"").into()),
-        (
-            "comments",
-            format!("# a, b, c, d\n{}", CLEAN.replace("2,B", "# e\n# f,g,h,i\n2,B")).into(),
-        ),
+        ("comments", format!("# a, b, c, d\n{}", CLEAN.replace("2,B", "# e\n# f, g\n2,B")).into()),
         ("repeated header", format!("{CLEAN}{}", "id,city,amount,note\n").into()),
         ("missing numbers", format!("{CLEAN}7,Köln,NULL,\n8,Köln,,\n9,Köln,n/a,\n").into()),
     ];
@@ -139,6 +148,10 @@ fn ambiguous_input_is_rejected_with_location() {
         (with("6,Bergen,0.2,\"a;b\"", ",,3491,"), &["line 8", "--keep-totals"]),
         (with("6,Bergen,0.2,\"a;b\"", ",Total,3491,"), &["line 8", "--skip-totals"]),
         (format!("{CLEAN}Total,all,3491,EUR\n\n").into(), &["line 9", "--skip-totals"]),
+        (with("2,B", "Total,B"), &["line 4", "--skip-totals", "--keep-totals"]),
+        (format!("# a\n{}", CLEAN.replace("2,B", "# 2,B")).into(), &["line 5", "--no-comments"]),
+        (with("2,Bergen,12.70,ok", "#2,Bergen"), &["line 4", "--no-comments"]),
+        (with("ok\n3", "o\0k\n3"), &["line 4", "NUL", "--encoding"]),
         (with("2,B", "# 2,B"), &["line 4", "--comment", "--no-comments"]),
         (format!("{CLEAN}id,amount,city,note\n").into(), &["line 9", "another order"]),
         (b"id,area\n2,farm\namount,city\n4,5\n".into(), &["no column", "--header-line 3"]),
@@ -199,7 +212,7 @@ fn accepts_ordinary_input() {
         (Function::Sum, "2025", &["country,2024,2025\na,1,2\nb,3,4\n"], "6"),
         (Function::Sum, "v", &["", "k,v\na,1\n", "k,v\n"], "1"),
         (Function::Sum, "v", &[&late_key], "4"),
-        (Function::Sum, "v", &["k,v\ntotal,1\nShell,2\nTotal,4\nBP,8\n"], "15"),
+        (Function::Sum, "v", &["k,v\ntotally,1\nShell,2\nTotalEnergies,4\nBP,8\n"], "15"),
         (Function::Sum, "v", &["k,v\n#f00,1\n#0f0,2\n"], "3"),
         (Function::Sum, "v", &["v\n1e300\n4.1e-28\n-1e300\n-4.1e-28\n2\n"], "2"),
         (Function::Average, "v", &["v\n4.1e-28\n0\n"], &tiny),
@@ -234,6 +247,13 @@ fn never_compares_values_in_a_misleading_order() {
         let message = run_query(&query, &bytes, 1 << 20).expect_err(flag);
         assert!(message.contains(flag), "{files:?}: {message}");
     }
+}
+
+#[test]
+fn decodes_a_part_planned_by_a_released_version() {
+    let (_dir, mut files) = super::input_file(b"M\xfcller\n");
+    files[0].codec = serde_json::from_str("\"Latin1\"").unwrap();
+    assert_eq!(super::sequential(&Compiled(WordCount), &files), "Müller 1\n".as_bytes());
 }
 
 /// A coordinator's journal may hold a job that a released version planned.
@@ -291,8 +311,8 @@ fn numeric_first_row_is_not_a_header() {
         let message = run_query(&query, &[file.as_bytes()], 1000).expect_err(file);
         assert!(message.contains("--no-header"), "{message}");
     }
-    let table = "name,what\na;b;c;d;e;f,x\nb,x\n";
-    assert_eq!(run_query(&count_by(&["2"]), &[table.as_bytes()], 1000).as_deref(), Ok("x,2\n"));
+    let table = "name,what\na;b;c;d;e;f,7\nb,7\n";
+    assert_eq!(run_query(&count_by(&["2"]), &[table.as_bytes()], 1000).as_deref(), Ok("7,2\n"));
 }
 
 #[test]

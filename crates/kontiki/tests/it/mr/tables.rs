@@ -76,22 +76,135 @@ fn delimiter_is_not_guessed_if_two_fit() {
 }
 
 #[test]
-fn three_decimals_follow_the_rest_of_the_table() {
+fn three_decimals_follow_the_column_or_the_format() {
     let late = format!("k,v\na,4.001\n{}a,\"0,5\"\n", "a long name of a group,0\n".repeat(6000));
     for (text, expected) in [
         ("v\tw\n4.001\t0.5\n", Ok("4.001\n")),
-        ("v;w\n4,001;0,5\n", Ok("4.001\n")),
+        ("v;w\n4,001;0,5\n", Err("--decimal")),
+        ("v;w\n950;50.58\n1.200;48.4\n", Err("--decimal")),
+        ("v\tw\n4,001\t0,5\n", Err("--decimal")),
+        ("v\tw\n4.001\t1\n", Err("--decimal")),
+        ("v,w\n\"1,250\",\"3,7\"\n\"12,400\",a\n980,b\n", Err("--decimal")),
         ("k,v\na,4.001\n", Ok("4.001\n")),
         ("{\"v\":\"4.001\"}\n", Ok("4.001\n")),
         ("k,v\na,4.001\nb,\"0,5\"\n", Ok("4001.5\n")),
         ("k,v\na,\"4,001\"\n", Err("--decimal")),
-        ("v,w\n4.001,\"0,5\"\n", Err("--decimal")),
+        ("v,w\n4.001,\"0,5\"\n", Ok("4.001\n")),
         ("rank;v\n1.;4.001\n", Err("--decimal")),
         (&late, Err("--decimal")),
     ] {
         check(&[("a.txt", text)], "sum --of v", expected);
     }
     check(&[("a.csv", "avg_v\n1.125\n")], "sum --of avg_v", Ok("1.125\n"));
+}
+
+#[test]
+fn header_needs_proof() {
+    for (text, query, expected) in [
+        ("ann,in\nbob,out\n", "count", Err("--no-header")),
+        ("2025-01-01,in\n2025-01-02,in\n", "count --by 2", Err("--no-header")),
+        ("ann,\nbob,\ncai,3\ndan,4\n", "count", Err("--no-header")),
+        ("Sales\n\nk,v\na,1\n", "count", Err("--header-line 3")),
+        ("Sales\n\nk,v\na,1\n", "--json-rows --mapper cat --reduces 0", Err("--header-line 3")),
+        ("Sales\n\nk,v\na,1\n", "count --of k", Ok("1\n")),
+        ("k,v\nann,in\n", "count --header-line 1", Ok("1\n")),
+        ("# exported\n\nk,v\na,1\nk,v\nb,\n", "count", Ok("2\n")),
+        ("k,day\na,2025-01-01\n", "count", Ok("1\n")),
+        ("k,price\na,$5\n", "count", Ok("1\n")),
+        (",v\n0,1.5\n1,2\n", "count", Ok("2\n")),
+        ("k\nann\n", "--json-rows --mapper cat --reduces 0", Ok("{\"k\":\"ann\"}\n")),
+    ] {
+        check(&[("a.csv", text)], query, expected);
+    }
+}
+
+#[test]
+fn quoted_null_is_text_among_text() {
+    let table = [("a.csv", "k,v\n\"NA\",\"NULL\"\n\"\",\"1\"\nNA,\"\"\n\"OC\",\"2\"\n")];
+    check(&table, "count --of k --distinct k --min k --count v --sum v", Ok("2,2,NA,2,3\n"));
+    check(&table, "count --of k --null NA", Ok("1\n"));
+    check(&[("a.csv", "k\n\"NA\"\n")], "count --of k", Err("--null"));
+    let dir = Directory::with_files(&table);
+    dir.succeed(
+        "mr run count --by k --input a.csv --output groups; mr run wc --input a.csv --output words",
+    );
+    dir.fail("mr run distinct --of k --input groups --output-file -", &["--null ''"]);
+    let last_line = |query| dir.succeed(&format!("mr run {query} --output-file - | tail -n 1")).0;
+    assert_eq!(last_line("distinct --of k --null '' --input groups"), "2\n");
+    assert_eq!(last_line("distinct --of word --input words"), "5\n");
+}
+
+#[test]
+fn stray_quotes_do_not_join_tab_separated_rows() {
+    let stray = format!("k\tv\n\"big\t1\n{}5\"\t1\n", "a\t1\n".repeat(98));
+    check(&[("a.tsv", &stray)], "sum --of v", Err("--no-quotes"));
+    check(&[("a.tsv", &stray)], "sum --of v --no-quotes", Ok("100\n"));
+    check(&[("a.tsv", &stray)], "sum --of v --escape doubled", Ok("1\n"));
+    check(&[("a.tsv", "k\n\"big\na\n5\"\n")], "count --of k", Err("--no-quotes"));
+    check(&[("a.tsv", "k\tv\n\"two\nlines\"\t1\n")], "sum --of v", Ok("1\n"));
+}
+
+#[test]
+fn date_order_holds_for_every_separator() {
+    for dash in ["/", "-", "."] {
+        for year in ["2025", "25"] {
+            let [early, late] =
+                ["01 02", "02 01"].map(|date| format!("{date} {year}").replace(' ', dash));
+            let files = [("a.csv", &*format!("day\n{early}\n{late}\n"))];
+            check(&files, "max --of day --dates mdy", Ok(&format!("{late}\n")));
+            check(&files, "max --of day --dates dmy", Ok(&format!("{early}\n")));
+        }
+    }
+    let files = [("a.csv", "day\n01.13.2025\n")];
+    check(&files, "max --of day", Err("--dates mdy"));
+    check(&files, "max --of day --dates mdy", Ok("01.13.2025\n"));
+}
+
+#[test]
+fn rows_are_limited_by_the_memory_budget() {
+    let quoted = format!("k,v\n\"{}\",1\n", "a long line of a cell\n".repeat(60_000));
+    let first_line = format!("{{\"v\":1,\"k\":\"{}\"}}\n", "x".repeat(17 << 20));
+    for text in [quoted, first_line] {
+        let dir = Directory::with_files(&[("table", &text)]);
+        for job in ["sum --of v", "--columns v --mapper cat --reduces 0"] {
+            let run = format!("mr run {job} --input table --output-file - --memory");
+            dir.fail(&format!("{run} 4MiB"), &["--memory"]);
+            assert!(dir.succeed(&format!("{run} 128MiB")).0.ends_with("1\n"));
+        }
+    }
+}
+
+#[test]
+fn ranking_spills_beyond_the_memory_budget() {
+    let name = |row: i32| -> String {
+        format!("{row:05}").bytes().map(|digit| char::from(digit + b'a' - b'0')).collect()
+    };
+    let value = |row: i32| f64::from(row * 7919 % 4001 - 2000) / 4.0;
+    let mut rows: Vec<i32> = (0..40_000).collect();
+    let lines = |rows: &[i32]| -> String {
+        rows.iter().map(|row| format!("{},{}\n", name(*row), value(*row))).collect()
+    };
+    let dir = Directory::with_files(&[("a.csv", &lines(&rows))]);
+    let top = |job: &str| {
+        let options = "--top 30000 --memory 4MiB --input a.csv";
+        dir.succeed(&format!("rm -rf out; mr run {job} {options} --output out; cat out/mr-out-0")).0
+    };
+    let words: String = rows[..30_000].iter().map(|row| format!("{} 1\n", name(*row))).collect();
+    assert!(top("top") == words);
+    rows.sort_by(|a, b| value(*b).total_cmp(&value(*a)));
+    assert!(top("sum --by 1 --of 2 --no-header") == lines(&rows[..30_000]));
+}
+
+#[test]
+fn ranks_dates_and_text_with_nulls_last() {
+    let files =
+        [("a.csv", "k,day,name\na,2025-01-02,Bo\nb,,\nc,2025-03-01,Bob\nd,2024-12-31,Al\n")];
+    let dir = Directory::with_files(&files);
+    for column in ["day", "name"] {
+        let query =
+            format!("mr run max --by k --of {column} --top 4 --input a.csv --output-file -");
+        assert_eq!(dir.succeed(&format!("{query} | cut -d, -f1")).0, "k\nc\na\nd\nb\n");
+    }
 }
 
 #[test]

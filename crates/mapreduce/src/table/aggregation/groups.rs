@@ -9,7 +9,7 @@ use super::tally::{Tally, Value};
 use crate::api::Emit;
 use crate::error::UserError;
 use crate::table::bad_rows::BadRowFile;
-use crate::table::cells::date::{Date, parse_date, parse_short_date, year_first};
+use crate::table::cells::date::{Date, parse_any_date, parse_date, parse_short_date, year_first};
 use crate::table::cells::decimal::Decimal;
 use crate::table::cells::evidence::ColumnEvidence;
 use crate::table::cells::number::{Number, parse_number, separator_in};
@@ -27,6 +27,9 @@ const CONVERT_HINT: &str = "hint: convert the column to plain numbers, or to dat
 
 const SHORT_YEAR: &str = "looks like a date with a two-digit year\nhint: pass `--dates dmy` or \
                           `--dates mdy` if the year comes last, and is between 1969 and 2068";
+
+const NULL_OR_TEXT: &str =
+    "may be null or text\nhint: pass it to --null if it is null, or else pass --null ''";
 
 /// The row mapper of an aggregation job.
 pub(super) struct GroupMapper<'a> {
@@ -72,8 +75,8 @@ impl MapRow for GroupMapper<'_> {
         for (number, (aggregate, column)) in self.aggregation.with_indexes().enumerate() {
             let tally = match aggregate {
                 Aggregate::Rows => Some(Tally::one(Value::None)),
-                Aggregate::Of(Function::Count, _) | Aggregate::Distinct(_)
-                    if row.field(column)?.is_null(self.values.options) =>
+                Aggregate::Of(Function::Count, name) | Aggregate::Distinct(name)
+                    if self.values.is_uncounted(row, column, name)? =>
                 {
                     None
                 }
@@ -147,6 +150,53 @@ struct ValueParser<'a> {
 }
 
 impl ValueParser<'_> {
+    /// Returns whether a cell is null for `count` and `distinct`, which take columns of any type.
+    #[inline]
+    fn is_uncounted(
+        &self,
+        row: &TableRow<'_>,
+        column: usize,
+        name: &str,
+    ) -> Result<bool, UserError> {
+        let field = row.field(column)?;
+        if !field.is_missing(self.options) {
+            return Ok(false);
+        }
+        let is_numeric = row.layout.evidence.get(column).and_then(|evidence| evidence.is_numeric);
+        if is_numeric == Some(true) {
+            return Ok(true);
+        }
+        match self.is_null_among_text(row, column, field) {
+            // Quotes only tell text from null if the column is known to hold text.
+            Ok(false)
+                if is_numeric.is_none() && field.is_null(self.options) && row.is_quoted(column) =>
+            {
+                Err(NULL_OR_TEXT)
+            }
+            result => result,
+        }
+        .map_err(|reason| bad_value(row, field, name, reason))
+    }
+
+    #[inline]
+    fn is_null_among_text(
+        &self,
+        row: &TableRow<'_>,
+        column: usize,
+        field: Field<'_>,
+    ) -> Result<bool, &'static str> {
+        let is_null = field.is_null(self.options);
+        if !is_null || field.text().is_empty() || self.options.nulls.is_some() {
+            return Ok(is_null);
+        }
+        match row.layout.cells() {
+            Some(cells) if cells.is_words() => Ok(false),
+            // An aggregation copies its groups without their quotes.
+            Some(cells) if cells.is_job_output => Err(NULL_OR_TEXT),
+            _ => Ok(!row.is_quoted(column)),
+        }
+    }
+
     /// Parses a field. Returns `None` if it is null, and a phrase about the cell if it is invalid.
     #[inline]
     fn parse(
@@ -165,7 +215,7 @@ impl ValueParser<'_> {
         };
         let (verbatim, field) = (field, field.trimmed());
         let is_null = match value_type {
-            Some(ValueType::Text) => verbatim.is_null(self.options),
+            Some(ValueType::Text) => self.is_null_among_text(row, column, verbatim)?,
             _ => field.is_missing(self.options),
         };
         if is_null {
@@ -186,7 +236,9 @@ impl ValueParser<'_> {
                     .map_err(|_| format!("is invalid: {NOT_UTF8}"))?;
                 Value::Text(to_nfc(text).as_bytes().to_vec())
             }
-            None if parse_short_date(text).is_some() => self.date(row, column, text, evidence)?,
+            None if parse_any_date(text).or(parse_short_date(text)).is_some() => {
+                self.date(row, column, text, evidence)?
+            }
             None => {
                 let reason = parse_number(text).err().unwrap_or_default();
                 return Err(format!("{reason}\n{CONVERT_HINT}"));
@@ -213,13 +265,15 @@ impl ValueParser<'_> {
                     DecimalMark::Comma => ("comma", "points"),
                     DecimalMark::Point => ("point", "commas"),
                 };
-                let hint = if mark.is_none() { "\nhint: pass --decimal" } else { "" };
-                Err(format!("has a decimal {found}, but the column has decimal {others}{hint}"))
+                Err(format!(
+                    "has a decimal {found}, but the column has decimal {others} (--decimal)"
+                ))
             }
             (Number::Certain(number, _), _) => Ok(number),
             (Number::Ambiguous(point, comma), _) => {
+                let has_point = separator_in(field.text()) == DecimalMark::Point;
                 let default =
-                    evidence.default_mark.filter(|mark| *mark == separator_in(field.text()));
+                    evidence.default_mark.filter(|mark| has_point && *mark == DecimalMark::Point);
                 let mark = mark.or(default.filter(|_| evidence.needs_default));
                 match mark.or_else(|| self.rescanner.evidence(row, column).mark).or(default) {
                     Some(DecimalMark::Point) => Ok(point),
@@ -240,16 +294,23 @@ impl ValueParser<'_> {
         evidence: ColumnEvidence,
     ) -> Result<Value, String> {
         let order = evidence.date_order.or(self.options.date_order);
-        let date = match parse_date(text).ok_or_else(|| parse_short_date(text)) {
+        // Dates with points have the day first, unless an option or a schema states the order.
+        let is_stated =
+            self.options.date_order.is_some() || row.layout.is_job_output() && order.is_some();
+        let date = if is_stated { parse_any_date(text) } else { parse_date(text) };
+        let date = match date.ok_or_else(|| parse_short_date(text)) {
             Ok(date) => date,
             // The year could also come first, so the cells cannot establish the order.
             Err(Some(date)) if order.is_some() => date,
             Err(Some(_)) => return Err(SHORT_YEAR.into()),
+            Err(None) if parse_any_date(text).is_some() => {
+                return Err("has the month first\nhint: pass `--dates mdy`".into());
+            }
             Err(None) => return Err(format!("is not a date\n{CONVERT_HINT}")),
         };
         let (time, order) = match date {
             Date::Certain(_, Some(implied)) if order.is_some_and(|order| order != implied) => {
-                return Err("has day and month in another order than the column".into());
+                return Err("has day and month in another order than the column (--dates)".into());
             }
             Date::Certain(time, implied) => (time, implied),
             Date::Ambiguous(day_first, month_first) => {

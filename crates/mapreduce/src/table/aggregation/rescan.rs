@@ -6,6 +6,7 @@
 
 use crate::input::{InputFiles, Part};
 use crate::table::cells::evidence::ColumnEvidence;
+use crate::table::location::TablePart;
 use crate::table::reader::TableReader;
 use crate::table::rows::TableRow;
 use crate::table::tables::{Tables, open_file, whole_file};
@@ -41,14 +42,15 @@ impl<'a> Rescanner<'a> {
         }
         let mut evidence = ColumnEvidence::default();
         // An error ends the search. The task that reads that part of the table reports it.
-        self.scan(table.file, column, &mut evidence);
+        self.scan(table, column, &mut evidence);
         self.found.push((column, evidence));
         evidence
     }
 
-    fn scan(&self, file: u32, column: usize, evidence: &mut ColumnEvidence) -> Option<()> {
+    fn scan(&self, table: &TablePart, column: usize, evidence: &mut ColumnEvidence) -> Option<()> {
+        let TablePart { file, row_bytes_max, .. } = *table;
         let whole = whole_file(self.parts.iter().find(|part| part.file == file)?);
-        let mut batches = open_file(self.files, &whole).ok()?;
+        let mut batches = open_file(self.files, &whole, row_bytes_max).ok()?;
         let projection = &self.tables.projection;
         let is_compared = projection.typed.contains(&(column, true));
         let mut rows = TableReader::new(projection.clone(), true);
@@ -65,7 +67,7 @@ impl<'a> Rescanner<'a> {
                 continue;
             }
             if !std::mem::replace(&mut has_started, true) {
-                rows.start(self.tables.part(&batch), self.tables.layout(file)?);
+                rows.start(self.tables.part(&batch, row_bytes_max), self.tables.layout(file)?);
             }
             rows.feed(batch.bytes, &mut on_row).ok()?;
             rows.take_bad_rows();

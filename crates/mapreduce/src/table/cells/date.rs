@@ -4,9 +4,11 @@
 //! time may follow after `T` or a space, with optional seconds, fraction, `AM` or `PM`, and UTC
 //! offset. A time without an offset counts as UTC.
 
+use chrono::{Datelike, NaiveDate};
+
 use crate::table::options::DateOrder;
 
-/// A point in time: seconds since the year 0, and nanoseconds.
+/// A point in time: seconds since the start of the common era, and nanoseconds.
 pub(in crate::table) type Timestamp = (i64, u32);
 
 /// A parsed date.
@@ -18,14 +20,24 @@ pub(in crate::table) enum Date {
     Ambiguous(Timestamp, Timestamp),
 }
 
-/// Parses a trimmed cell.
+/// Parses a trimmed cell. A date with points, such as `01.02.2025`, has the day first.
 pub(in crate::table) fn parse_date(cell: &[u8]) -> Option<Date> {
+    parse(cell, true)
+}
+
+/// Like [`parse_date`], but a date with points may have either order.
+pub(in crate::table) fn parse_any_date(cell: &[u8]) -> Option<Date> {
+    parse(cell, false)
+}
+
+fn parse(cell: &[u8], points_imply_order: bool) -> Option<Date> {
     let text = std::str::from_utf8(cell).ok()?;
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "0:00"));
     let (seconds, nanos) = parse_time(time.trim_start())?;
     let at = |year: &str, month: &str, day: &str| {
-        let days = day_number(digits(year, 4..=4)?, digits(month, 1..=2)?, digits(day, 1..=2)?)?;
-        Some((days * 86_400 + seconds, nanos))
+        let (month, day) = (digits(month, 1..=2)? as u32, digits(day, 1..=2)? as u32);
+        let date = NaiveDate::from_ymd_opt(digits(year, 4..=4)? as i32, month, day)?;
+        Some((i64::from(date.num_days_from_ce() - 1) * 86_400 + seconds, nanos))
     };
     let separator = date.chars().find(|character| ['-', '/', '.'].contains(character))?;
     let mut parts = date.split(separator);
@@ -37,7 +49,7 @@ pub(in crate::table) fn parse_date(cell: &[u8]) -> Option<Date> {
         None if separator == '-' && b.len() == 2 => at(a, b, "1").map(certain),
         None => None,
         Some(c) if a.len() == 4 => at(a, b, c).map(certain),
-        Some(c) if separator == '.' => at(c, b, a).map(certain),
+        Some(c) if separator == '.' && points_imply_order => at(c, b, a).map(certain),
         Some(c) => match (at(c, b, a), at(c, a, b)) {
             (Some(day), Some(month)) if day == month => Some(certain(day)),
             (Some(day), Some(month)) => Some(Date::Ambiguous(day, month)),
@@ -72,19 +84,6 @@ pub(in crate::table) fn year_first(cell: &[u8], order: DateOrder) -> Option<Stri
 fn digits(text: &str, length: std::ops::RangeInclusive<usize>) -> Option<i64> {
     let is_valid = length.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| is_valid)
-}
-
-/// Returns the number of days since the start of the year 0, if the date exists.
-fn day_number(year: i64, month: i64, day: i64) -> Option<i64> {
-    let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let lengths = [31, 28 + i64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let (before, [length, ..]) = lengths.split_at_checked(usize::try_from(month - 1).ok()?)? else {
-        return None;
-    };
-    let leap_days = (year + 3) / 4 - (year + 99) / 100 + (year + 399) / 400;
-    (1..=*length)
-        .contains(&day)
-        .then(|| 365 * year + leap_days + before.iter().sum::<i64>() + day - 1)
 }
 
 /// Parses a time of day into seconds since midnight UTC, and nanoseconds.

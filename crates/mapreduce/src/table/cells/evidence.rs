@@ -12,8 +12,8 @@ use crate::table::options::{DateOrder, DecimalMark, ReadOptions, ValueType};
 pub(in crate::table) struct ColumnEvidence {
     /// The decimal separator of the first number that implies one.
     pub(in crate::table) mark: Option<DecimalMark>,
-    /// The decimal separator that the rest of the table suggests. It resolves `4.001` if the column
-    /// has no `mark`, but never turns a separator into a thousands separator.
+    /// A point, if the table's format implies one. It resolves `4.001` if the column has no `mark`,
+    /// but not `4,001`. Releases up to 0.6.0 also recorded commas, which are ignored.
     #[serde(default)]
     pub(in crate::table) default_mark: Option<DecimalMark>,
     /// Whether the first rows needed `default_mark`, which then holds for the whole column.
@@ -23,6 +23,9 @@ pub(in crate::table) struct ColumnEvidence {
     pub(in crate::table) date_order: Option<DateOrder>,
     /// The most specific type of any cell. One stray word does not turn numbers into text.
     pub(in crate::table) value_type: Option<ValueType>,
+    /// Whether the first rows have no text, or `None` if they have only nulls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::table) is_numeric: Option<bool>,
 }
 
 impl ColumnEvidence {

@@ -17,7 +17,7 @@ pub(in crate::table) enum Field<'a> {
     JsonNull,
 }
 
-/// The spellings of null in any column.
+/// The spellings of null in any column. Among text, they must be unquoted.
 const NULLS: [&[u8]; 4] = [b"NULL", b"null", b"NA", b"\\N"];
 
 /// The placeholders for a missing number or date, in lowercase. In text, they are ordinary values.
@@ -59,11 +59,21 @@ impl<'a> Field<'a> {
         let is_placeholder = |placeholder: &&[u8]| self.text().eq_ignore_ascii_case(placeholder);
         match (self.text(), &options.nulls) {
             ([], _) => true,
-            ([b'0'..=b'9', ..], None) => false,
+            ([b'0'..=b'9', ..] | [_, _, _, _, _, ..], None) => false,
             (_, None) => self.is_null(options) || PLACEHOLDERS.iter().any(is_placeholder),
             (_, Some(_)) => self.is_null(options),
         }
     }
+}
+
+/// Returns whether a cell is a number, a date, a boolean or digits with symbols, such as `$5`.
+pub(in crate::table) fn is_typed(cell: &str) -> bool {
+    if !cell.contains(|character: char| character.is_ascii_digit()) {
+        return ["true", "false"].iter().any(|word| cell.eq_ignore_ascii_case(word));
+    }
+    !cell.contains(char::is_alphabetic)
+        || parse_number(cell.as_bytes()).is_ok()
+        || parse_date(cell.as_bytes()).is_some()
 }
 
 /// Returns the type by which a cell would be compared, or `None` if text order would mislead, as
