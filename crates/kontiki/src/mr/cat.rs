@@ -1,15 +1,24 @@
 //! `kontiki mr cat`: prints a job's output files as one text.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use kontiki_mapreduce::client::{Client, JOB_DONE};
+use kontiki_mapreduce::driver::remote::describe_failure;
 use kontiki_mapreduce::output::descriptor::{check_complete, explain_empty};
+use kontiki_mapreduce::output::lock::{self, Writer};
 use kontiki_mapreduce::output::results::outputs;
 use kontiki_mapreduce::table::Schema;
 use kontiki_platform::names::FileName;
+use kontiki_schedule::JobId;
 
+use super::cluster::runtime;
 use super::export::ExportArgs;
+
+/// How long a coordinator may take to report the state of an unfinished job.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  kontiki mr cat counts\n  kontiki mr cat --header totals")]
@@ -39,6 +48,9 @@ pub(super) fn run(args: &CatArgs) -> Result<()> {
 /// Returns the files of a complete output, in order.
 pub(super) fn list_outputs(dir: &Path) -> Result<Vec<Vec<u8>>> {
     let display = dir.escaped();
+    if let Some(writer) = lock::writer(dir) {
+        bail!("{display} is not complete: {}", describe(writer));
+    }
     let warning = check_complete(dir)?;
     let files = outputs(dir).with_context(|| format!("cannot read the directory {display}"))?;
     if files.is_empty() {
@@ -49,4 +61,31 @@ pub(super) fn list_outputs(dir: &Path) -> Result<Vec<Vec<u8>>> {
         eprintln!("warning: {warning}");
     }
     Ok(files)
+}
+
+/// Describes the job of an unfinished output, with a hint.
+fn describe(writer: Writer) -> String {
+    const RUNNING: &str = "its job is still running\nhint: wait for that job";
+    let (url, job) = match writer {
+        Writer::Running => return RUNNING.to_owned(),
+        Writer::Gone => return "its job was killed\nhint: run it again".to_owned(),
+        Writer::Remote(url, job) => (url, job),
+    };
+    // The URL comes from a file, so the coordinator gets no credentials.
+    let query = async {
+        let client = Client::new(&url).ok()?;
+        tokio::time::timeout(STATUS_TIMEOUT, client.wait(job, Duration::ZERO)).await.ok()?.ok()
+    };
+    match runtime().ok().and_then(|runtime| runtime.block_on(query)) {
+        Some(status) if status.state == 0 => RUNNING.to_owned(),
+        Some(status) if status.state != JOB_DONE => {
+            format!("{}\nhint: run it again", describe_failure(&status))
+        }
+        _ => format!(
+            "job {} has no driver, and may have failed\nhint: `kontiki mr status --coordinator {}` shows \
+             its state",
+            JobId(job),
+            url.escape_debug()
+        ),
+    }
 }

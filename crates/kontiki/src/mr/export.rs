@@ -2,12 +2,14 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write, stdout};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use kontiki_mapreduce::driver::takeover::check_not_input;
 use kontiki_mapreduce::output::results::copy;
+use kontiki_mapreduce::storage::scratch::ScratchDir;
 use kontiki_mapreduce::table::export_csv;
 use kontiki_platform::names::FileName;
 
@@ -48,11 +50,13 @@ impl ExportArgs {
 
     /// Writes the output files `parts`: as CSV with a header if `is_table`, and otherwise unchanged.
     pub(super) fn write(&self, parts: &[Vec<u8>], is_table: bool) -> Result<()> {
+        let replaced = Vec::from_iter(self.file().map(Path::to_owned));
+        check_not_input(&replaced, &mut parts.iter().map(Vec::as_slice))?;
         let write_to = |out: &mut dyn Write| -> io::Result<()> {
             let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
             if is_table {
                 out.write_all(if self.bom { "\u{feff}".as_bytes() } else { b"" })?;
-                export_csv(parts, tempfile::tempdir()?.path(), &mut out)?;
+                export_csv(parts, ScratchDir::create(&std::env::temp_dir())?.path(), &mut out)?;
             } else {
                 parts.iter().try_for_each(|part| copy(part, &mut out))?;
             }
@@ -80,11 +84,12 @@ fn replace_file(
     if existing.as_ref().is_some_and(|metadata| !metadata.is_file()) {
         return write(&mut File::create(path)?);
     }
-    let permissions = existing.map_or(fs::Permissions::from_mode(0o666), |file| file.permissions());
-    let mut file =
-        tempfile::Builder::new().permissions(permissions).tempfile_in(directory_of(path))?;
+    let mode = existing.map_or(0o666, |file| file.permissions().mode());
+    let scratch = ScratchDir::create(directory_of(path))?;
+    let staged = scratch.path().join("file");
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&staged)?;
     write(&mut file)?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
+    file.sync_all()?;
+    fs::rename(staged, path)?;
     File::open(directory_of(path))?.sync_all()
 }

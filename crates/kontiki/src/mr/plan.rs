@@ -2,12 +2,13 @@
 
 use std::os::unix::ffi::OsStrExt;
 
-use kontiki_mapreduce::driver::ownership::OwnedOutput;
-use kontiki_mapreduce::driver::threads::WorkDir;
+use anyhow::Result;
+use kontiki_mapreduce::driver::ownership::{ClaimOptions, OwnedOutput};
 use kontiki_mapreduce::input::InputFile;
 use kontiki_mapreduce::job::description::Description;
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::store::ViewKeepAlive;
+use kontiki_platform::names::FileName;
 
 use super::RunArgs;
 
@@ -20,18 +21,22 @@ pub(super) struct Plan {
     pub(super) views: ViewKeepAlive,
 }
 
-/// Returns the work directory. One that the user wants to keep has a predictable name: inside the output,
-/// or, for a URL output, inside the system's temporary directory.
-pub(super) fn work_dir(args: &RunArgs, output: &OwnedOutput) -> WorkDir {
-    let path = match &args.work {
-        Some(work) => work.clone(),
-        None if !args.keep_work => output.work_dir(),
-        None if is_url(args.output.as_os_str().as_bytes()) => {
-            std::env::temp_dir().join(format!("kontiki-mr-{}", std::process::id()))
-        }
-        None => args.output.join("_work"),
+/// Claims the job's output.
+pub(super) fn claim(args: &RunArgs, description: Description) -> Result<OwnedOutput> {
+    let options = ClaimOptions {
+        overwrites: args.overwrite,
+        work: args.work.clone(),
+        keeps_work: args.keep_work,
     };
-    WorkDir::new(path, args.keep_work)
+    let output = OwnedOutput::claim(description, &args.output, options)?;
+    // If this fails, so does the job.
+    if args.keep_work
+        && is_url(output.description().output().as_os_str().as_bytes())
+        && let Ok(dir) = output.create_work_dir()
+    {
+        eprintln!("the temporary files are kept in {}", dir.escaped());
+    }
+    Ok(output)
 }
 
 /// Returns the number of local threads or worker processes.

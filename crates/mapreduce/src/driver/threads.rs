@@ -1,7 +1,6 @@
 //! Execution of a job on this process's threads.
 
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, io};
 
 use kontiki_platform::names::FileName;
@@ -25,7 +24,7 @@ pub struct ThreadOptions {
     pub skip_bad_records: bool,
 }
 
-/// Runs a job with its temporary files in `work`, and settles its output.
+/// Runs a job, and settles its output.
 ///
 /// # Errors
 /// Fails if the job does, or its output cannot be completed.
@@ -33,12 +32,11 @@ pub fn run(
     output: &OwnedOutput,
     program: &dyn Program,
     options: ThreadOptions,
-    work: &WorkDir,
     progress: &Progress,
 ) -> io::Result<Summary> {
     let description = output.description();
     settled(output, || {
-        work.create()?;
+        let work = output.create_work_dir()?;
         let job = LocalJob {
             program,
             maps: &description.maps,
@@ -47,11 +45,13 @@ pub fn run(
             memory_bytes: options.memory_bytes,
             skip_bad_records: options.skip_bad_records,
             output: description.output(),
-            work: work.path(),
+            work: &work,
         };
-        let destination = description.fenced_destination()?.for_sole_writer();
+        let destination = description.fenced_destination()?;
         let (names, attempts) = (description.names(), options.attempts);
-        let summary = local::run_into(&job, destination.clone(), names, attempts, progress);
+        let check_claim = || description.check_claim();
+        let summary =
+            local::run_into(&job, destination.clone(), &check_claim, names, attempts, progress);
         let summary = summary.map_err(io::Error::other)?;
         for file in &summary.skipped {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
@@ -72,8 +72,9 @@ pub fn run_sequentially(
     output: &OwnedOutput,
     run: impl FnOnce(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (description, file) = (output.description(), output.work_dir());
+    let description = output.description();
     settled(output, || {
+        let file = output.create_work_dir()?.join("output");
         run(&file)?;
         fs::File::open(&file)?.sync_all()?;
         let name = description.names().file_name(0);
@@ -87,59 +88,5 @@ fn settled<T>(output: &OwnedOutput, run: impl FnOnce() -> io::Result<T>) -> io::
     match output.settle(if result.is_ok() { Ending::Done } else { Ending::Failed }) {
         Err(error) if result.is_ok() || FenceLost::is(&error) => Err(error),
         _ => result,
-    }
-}
-
-/// A directory for temporary files. Dropping it removes them, unless they are to be kept.
-#[derive(Debug)]
-pub struct WorkDir {
-    path: PathBuf,
-    is_new: bool,
-    is_kept: bool,
-}
-
-impl WorkDir {
-    /// Chooses the directory, which may already have other files.
-    pub fn new(path: PathBuf, is_kept: bool) -> Self {
-        Self { is_new: !path.is_dir(), path, is_kept }
-    }
-
-    /// Returns the directory's path.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    pub(super) fn create(&self) -> io::Result<()> {
-        // It may be in the shared temporary directory, so only the owner gets access.
-        let created = self.path.parent().map_or(Ok(()), fs::create_dir_all);
-        created
-            .and_then(|()| fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.path))
-            .map_err(|error| {
-                io::Error::other(format!("cannot create {}: {error}", self.path.escaped()))
-            })
-    }
-}
-
-impl Drop for WorkDir {
-    /// Best effort: leftovers do not affect the output.
-    fn drop(&mut self) {
-        if self.is_kept {
-            return;
-        }
-        if self.is_new {
-            let _ = local::clear(&self.path);
-        }
-        for entry in fs::read_dir(&self.path).into_iter().flatten().flatten() {
-            let name = entry.file_name();
-            let name = name.to_string_lossy();
-            if name.starts_with("work-") {
-                let _ = fs::remove_dir_all(entry.path());
-            } else if ["map-", "reduce-", "combine-", "skipped-"]
-                .iter()
-                .any(|it| name.starts_with(it))
-            {
-                let _ = fs::remove_file(entry.path());
-            }
-        }
     }
 }

@@ -9,10 +9,11 @@ use std::{fs, thread};
 use kontiki_platform::names::FileName;
 
 use super::spec::Application;
-use crate::output::descriptor::{self, Content, Inherited};
+use crate::output::descriptor::{Content, Descriptor, Inherited};
 use crate::output::destination::Destination;
+use crate::output::inventory::Inventory;
 use crate::output::names::{Names, SUCCESS_FILE};
-use crate::table::collect_bad_rows;
+use crate::table::join_bad_rows;
 
 /// The time within which a network file system must show the files of other machines.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,11 +38,23 @@ pub fn complete(
     names: Names,
     inherited: &Inherited,
 ) -> io::Result<()> {
+    complete_listed(output, application, names, inherited, None)
+}
+
+/// Like [`complete`], and records the job's files.
+pub(super) fn complete_listed(
+    output: &Path,
+    application: &Application,
+    names: Names,
+    inherited: &Inherited,
+    files: Option<Inventory>,
+) -> io::Result<()> {
     if let Application::Table(query) = application {
-        collect_bad_rows(output)?;
+        join_bad_rows(output, files.as_ref().map_or(u32::MAX, |files| files.maps))?;
         query.schema().write(output)?;
     }
-    descriptor::finish(output, content_of(application), inherited)?;
+    Descriptor { files, ..Descriptor::new(content_of(application), inherited, false) }
+        .write(output)?;
     if names == Names::Hadoop {
         Destination::parse(output)?.write_file(SUCCESS_FILE, Vec::new())?;
     }
@@ -74,7 +87,7 @@ pub(super) fn await_parts(dir: &Path, names: impl Iterator<Item = String>) -> io
 /// Fails if it exists, and cannot be removed.
 pub fn remove_work_dir(work: &Path) -> io::Result<()> {
     let mut renamed_path = work.to_path_buf();
-    renamed_path.set_extension(std::process::id().to_string());
+    renamed_path.set_extension(format!("{:016x}", kontiki_wal::random_u64()?));
     match fs::rename(work, &renamed_path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         renamed => renamed?,

@@ -4,16 +4,16 @@
 //! and it only becomes visible when the attempt *commits* it, by renaming a file or completing an
 //! upload. All calls block.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::output::names::{DESCRIPTOR_FILE, Names, STAGED_FILE, SUCCESS_FILE, split_path};
+use crate::output::inventory::Inventory;
+use crate::output::names::{DESCRIPTOR_FILE, Names, STAGED_FILE, SUCCESS_FILE};
 use crate::storage::directories::{rename_output, sync_directory};
 use crate::storage::objects::{ObjectUrl, Upload, is_url};
-use crate::storage::store::{Fence, KeysOutput, PreparedKeys, is_store};
+use crate::storage::store::{Fence, KeysOutput, PreparedKeys, RowFormat, is_store};
 
 /// The destination of a job's output.
 #[derive(Clone)]
@@ -65,24 +65,15 @@ impl Destination {
     /// Fails if the destination cannot be listed.
     pub fn is_empty(&self) -> io::Result<bool> {
         match self {
-            Self::Folder(dir) => match fs::read_dir(dir) {
-                Ok(mut entries) => Ok(entries
-                    .all(|entry| entry.is_ok_and(|entry| entry.file_name() == DESCRIPTOR_FILE))),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-                Err(error) => Err(error),
-            },
-            Self::Objects(prefix) => Ok(prefix
-                .list()?
-                .iter()
-                .all(|(url, _)| split_path(url).1 == DESCRIPTOR_FILE.as_bytes())),
             Self::Keys(keys) => keys.is_empty(),
+            _ => Ok(self.file_names()?.iter().all(|name| name == DESCRIPTOR_FILE)),
         }
     }
 
-    /// Returns the destination for a job in which no two attempts of a task overlap.
-    pub(crate) fn for_sole_writer(self) -> Self {
+    /// Sets the format by which a Kontiki store splits rows into keys and values.
+    pub(crate) fn with_format(self, format: RowFormat) -> Self {
         match self {
-            Self::Keys(keys) => Self::Keys(keys.for_sole_writer()),
+            Self::Keys(keys) => Self::Keys(keys.with_format(format)),
             other => other,
         }
     }
@@ -102,7 +93,7 @@ impl Destination {
     /// Fails if the store is unreachable.
     pub fn end(&self, outputs: u32) -> io::Result<()> {
         match self {
-            Self::Keys(keys) => keys.end(outputs),
+            Self::Keys(keys) => keys.end(outputs, false),
             Self::Objects(prefix) => {
                 prefix.remove_stale_uploads();
                 Ok(())
@@ -139,22 +130,24 @@ impl Destination {
                 sync_directory(dir)
             }
             Self::Objects(prefix) => prefix.child(name).upload(file)?.finish(),
-            Self::Keys(keys) => keys.add(file, name),
+            Self::Keys(_) => {
+                Err(io::Error::other("a kontiki:// output has no place for skipped records"))
+            }
         }
     }
 
-    /// Lists the files in the destination. A Kontiki store has none.
+    /// Lists the entries of a directory, or all objects under a prefix. A Kontiki store has none.
     pub(crate) fn file_names(&self) -> io::Result<Vec<String>> {
-        let paths: Vec<PathBuf> = match self {
-            Self::Folder(dir) => {
-                fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?
-            }
-            Self::Objects(prefix) => {
-                prefix.list()?.into_iter().map(|(url, _)| OsString::from_vec(url).into()).collect()
-            }
-            Self::Keys(_) => Vec::new(),
-        };
-        Ok(paths.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
+        let name =
+            |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into());
+        match self {
+            Self::Folder(dir) => match fs::read_dir(dir) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+                entries => entries?.map(name).collect(),
+            },
+            Self::Objects(prefix) => prefix.list_names(),
+            Self::Keys(_) => Ok(Vec::new()),
+        }
     }
 
     /// Reads one of the [`Destination::file_names`].
@@ -192,28 +185,32 @@ impl Destination {
     }
 
     /// Removes the first `outputs` output files, on a best-effort basis. In a Kontiki store,
-    /// removes all keys with the prefix.
+    /// ends the job, and removes the keys that it has created.
     pub fn remove_outputs(&self, outputs: u32) {
         self.remove_named(outputs, Names::default());
     }
 
     /// Like `remove_outputs`, for the given naming scheme.
     pub fn remove_named(&self, outputs: u32, names: Names) {
+        let others = Vec::from_iter((names == Names::Hadoop).then(|| SUCCESS_FILE.to_owned()));
+        let files = Inventory { parts: outputs, names, maps: u32::MAX, others, claim: None };
+        // Ignore errors: the job is reported as failed.
+        let _ = self.remove_listed(&files);
+    }
+
+    /// Removes a failed job's files or keys. Only the latter can fail, since leftover files keep their
+    /// descriptor, which marks them as unfinished.
+    pub(crate) fn remove_listed(&self, files: &Inventory) -> io::Result<()> {
         if let Self::Keys(keys) = self {
-            // Ignore errors: leftovers stay under the prefix, and the job is reported as failed.
-            let _ = keys.remove_all();
-            return;
+            return keys.end(files.parts, true);
         }
-        if names == Names::Hadoop {
-            // The job commit may have overtaken a cancellation.
-            let _ = self.remove_file(SUCCESS_FILE);
+        // `_SUCCESS` sorts first, and must go first: the job commit may have overtaken a cancellation.
+        let mut names = self.file_names().unwrap_or_default();
+        names.sort_unstable();
+        for name in names.iter().filter(|name| files.contains(name)) {
+            let _ = self.remove_file(name);
         }
-        let mut skipped = self.file_names().unwrap_or_default();
-        skipped.retain(|name| name.starts_with("skipped-"));
-        for name in (0..outputs).map(|number| names.file_name(number)).chain(skipped) {
-            // Ignore errors: leftovers are complete files, and the job is reported as failed.
-            let _ = self.remove_file(&name);
-        }
+        Ok(())
     }
 
     /// Syncs the output directory, which makes its entries durable.
@@ -243,10 +240,7 @@ impl Prepared {
     /// Commits the output without syncing the directory. For callers with no competing attempts.
     pub(crate) fn commit_unsynced(self) -> io::Result<()> {
         match self {
-            Self::Keys(keys) => match keys.write()? {
-                None => Ok(()),
-                Some(_) => Err(io::Error::other("another attempt is writing the same keys")),
-            },
+            Self::Keys(keys) => keys.write_alone(),
             Self::File { file, dir, name } => rename_output(&file, &dir, &name).map(drop),
             Self::Upload(upload) => upload.finish(),
         }

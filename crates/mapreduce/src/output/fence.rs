@@ -11,13 +11,14 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use super::names::is_token;
 use crate::error::FenceLost;
 use crate::storage::directories::sync_directory;
 
 const PREFIX: &str = "_work.";
+const REVOKED_SUFFIX: &str = "-ended";
 const FENCE_DIR: &str = "fence";
 const SEAL_FILE: &str = "sealed";
 
@@ -32,12 +33,18 @@ impl DirectoryFence {
         Self { dir: output.join(format!("{PREFIX}{token:016x}")) }
     }
 
+    /// Returns whether `name` is that of a job's directory, with its random token.
+    pub(crate) fn is_name(name: &str) -> bool {
+        name.strip_prefix(PREFIX)
+            .is_some_and(|rest| is_token(rest.trim_end_matches(REVOKED_SUFFIX)))
+    }
+
     /// Returns the directories of all jobs in `output`, including those that are being removed.
     pub(crate) fn list(output: &Path) -> io::Result<Vec<Self>> {
         let mut fences = Vec::new();
         for entry in fs::read_dir(output)? {
             let entry = entry?;
-            if entry.file_name().as_bytes().starts_with(PREFIX.as_bytes()) {
+            if entry.file_name().to_str().is_some_and(Self::is_name) {
                 fences.push(Self { dir: entry.path() });
             }
         }
@@ -92,7 +99,7 @@ impl DirectoryFence {
     /// Fences off the job's workers by renaming the directory. Returns the fence that replaces theirs.
     pub(crate) fn revoke(&self) -> io::Result<Self> {
         let mut dir = self.dir.clone().into_os_string();
-        dir.push("-ended");
+        dir.push(REVOKED_SUFFIX);
         match fs::rename(&self.dir, &dir) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(Self { dir: dir.into() }),

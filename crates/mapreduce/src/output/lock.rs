@@ -7,6 +7,8 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
 
 use kontiki_platform::names::FileName;
 
@@ -14,6 +16,9 @@ use super::descriptor::{LOCK_COMPLETE, LOCK_FILE};
 
 /// The suffix of the lock file after `--detach`.
 const DETACHED: &str = "detached\n";
+
+/// The time for which a run waits for the lock, which [`writer`] holds for a moment.
+const PROBE_TIME: Duration = Duration::from_millis(50);
 
 /// An exclusive lock on an output directory. Dropping it removes its file.
 #[derive(Debug)]
@@ -54,7 +59,11 @@ impl OutputLock {
             io::Error::new(error.kind(), format!("cannot write {}: {error}", path.escaped()))
         };
         let file = options.read(true).write(true).open(&path).map_err(failed)?;
-        match file.try_lock() {
+        let retry = |_| {
+            thread::sleep(PROBE_TIME);
+            file.try_lock()
+        };
+        match file.try_lock().or_else(retry) {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(is_locked(dir)),
             Err(TryLockError::Error(_)) => {
@@ -81,9 +90,7 @@ impl OutputLock {
 
     /// Returns the recorded coordinator URL and job id.
     pub fn job(&self) -> Option<(String, u64)> {
-        let text = self.contents();
-        let (job, url) = text.lines().next()?.split_once(' ')?;
-        Some((url.to_owned(), job.parse().ok()?))
+        parse_job(&self.contents())
     }
 
     /// Records the remote job that writes to the directory, which keeps running if this process is
@@ -118,6 +125,35 @@ impl Drop for OutputLock {
             // Best effort: the next run detects a stale lock file.
             let _ = fs::remove_file(&self.path);
         }
+    }
+}
+
+fn parse_job(text: &str) -> Option<(String, u64)> {
+    let (job, url) = text.lines().next()?.split_once(' ')?;
+    Some((url.to_owned(), job.parse().ok()?))
+}
+
+/// The writer of an unfinished output directory.
+#[derive(Debug)]
+pub enum Writer {
+    /// A driver is running.
+    Running,
+    /// The driver is gone, and its job with it.
+    Gone,
+    /// The driver is gone, and only the coordinator at this URL knows the state of this job.
+    Remote(String, u64),
+}
+
+/// Returns the writer of `dir`, if its lock file shows one.
+pub fn writer(dir: &Path) -> Option<Writer> {
+    let text =
+        fs::read_to_string(dir.join(LOCK_FILE)).ok().filter(|it| !it.ends_with(LOCK_COMPLETE))?;
+    match File::open(dir.join(LOCK_FILE)).ok()?.try_lock_shared() {
+        Ok(()) => {
+            Some(parse_job(&text).map_or(Writer::Gone, |(url, job)| Writer::Remote(url, job)))
+        }
+        Err(TryLockError::WouldBlock) => Some(Writer::Running),
+        Err(TryLockError::Error(_)) => None,
     }
 }
 

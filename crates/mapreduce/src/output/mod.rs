@@ -3,6 +3,7 @@
 pub mod descriptor;
 pub mod destination;
 pub(crate) mod fence;
+pub(crate) mod inventory;
 #[doc(hidden)]
 pub mod lock;
 pub mod names;

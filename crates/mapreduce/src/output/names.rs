@@ -11,6 +11,22 @@ pub const SUCCESS_FILE: &str = "_SUCCESS";
 /// The temporary name of a file that describes an output.
 pub const STAGED_FILE: &str = ".staged";
 
+/// The directory in which `--keep-work` leaves a job's temporary files.
+pub(crate) const KEPT_WORK_DIR: &str = "_work";
+
+/// Returns the map task whose skipped records are in the file `name`: `skipped-TASK[-ATTEMPT]`.
+pub(crate) fn skipped_task(name: &str) -> Option<u32> {
+    let rest = name.strip_prefix("skipped-")?;
+    let task =
+        rest.split_once('-').filter(|(_, attempt)| is_token(attempt)).map_or(rest, |it| it.0);
+    task.parse().ok().filter(|number: &u32| number.to_string() == task)
+}
+
+/// Returns whether `text` is a `u64` in 16 hexadecimal digits.
+pub(crate) fn is_token(text: &str) -> bool {
+    text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// Splits a path or URL after its last slash.
 pub(crate) fn split_path(path: &[u8]) -> (&[u8], &[u8]) {
     path.split_at(memchr::memrchr(b'/', path).map_or(0, |slash| slash + 1))

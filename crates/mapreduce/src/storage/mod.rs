@@ -2,4 +2,6 @@
 
 pub(crate) mod directories;
 pub mod objects;
+#[doc(hidden)]
+pub mod scratch;
 pub mod store;

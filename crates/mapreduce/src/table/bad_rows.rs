@@ -15,6 +15,7 @@ use super::csv::write_inert_cell;
 use super::location::RowLocation;
 use crate::error::UserError;
 use crate::output::destination::Destination;
+use crate::output::names::skipped_task;
 
 /// The file of bad rows in a job's output. Its name hides it from a job that reads that output.
 pub const BAD_ROWS_FILE: &str = "_bad-rows.csv";
@@ -105,14 +106,18 @@ impl BadRowFile {
     }
 }
 
-/// Joins the bad rows of all map tasks in `output` into [`BAD_ROWS_FILE`], in input order. In a
-/// Kontiki store, they stay under the keys `skipped-N`.
+/// Joins the bad rows of all map tasks in `output` into [`BAD_ROWS_FILE`], in input order.
 ///
 /// # Errors
 /// Fails if the output cannot be read or written.
 pub fn collect_bad_rows(output: &Path) -> io::Result<()> {
+    join_bad_rows(output, u32::MAX)
+}
+
+/// Like [`collect_bad_rows`], for a job with `maps` map tasks.
+pub(crate) fn join_bad_rows(output: &Path, maps: u32) -> io::Result<()> {
     let destination = Destination::parse(output)?;
-    let task = |name: &str| name.strip_prefix("skipped-")?.split('-').next()?.parse::<u32>().ok();
+    let task = |name: &str| skipped_task(name).filter(|task| *task < maps);
     let mut names = destination.file_names()?;
     // An interrupted call may have removed some of the files that it had joined.
     let is_joined = names.iter().any(|name| name == BAD_ROWS_FILE);

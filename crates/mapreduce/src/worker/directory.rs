@@ -1,11 +1,12 @@
 //! A worker's directory, which holds its identity and its map outputs.
 //!
 //! ```text
-//! worker          hexadecimal id, a space, the worker epoch (higher at each start), a newline
-//! host            the kernel's boot id, and the device and inode of `lock`, at the last start
-//! lock            held while a worker runs
-//! jobs/JOB/       map-X-ATTEMPT           a shuffle file
-//!                 map-X-ATTEMPT.counters  the attempt's counters as JSON, written afterwards
+//! .kontiki-worker/worker   hexadecimal id, a space, the worker epoch (higher at each start), a newline
+//! .kontiki-worker/host     the kernel's boot id, and the device and inode of `lock`, at the last start
+//! .kontiki-worker/lock     held while a worker runs
+//! .kontiki-worker/token    a random token, which tells the job directories from the user's
+//! jobs/JOB.TOKEN/          map-X-ATTEMPT           a shuffle file
+//!                          map-X-ATTEMPT.counters  the attempt's counters as JSON, written afterwards
 //! ```
 //! An output without a counters file is incomplete.
 //!
@@ -27,8 +28,11 @@ use crate::runtime::spawn_blocking;
 /// The largest random step of the epoch, which tells apart even clones of a running machine.
 const EPOCH_STEP_MAX: u64 = 1 << 20;
 
+const STATE_DIR: &str = ".kontiki-worker";
+
 pub(super) struct WorkerDirectory {
-    path: PathBuf,
+    jobs: PathBuf,
+    token: String,
     pub(super) worker: WorkerId,
     pub(super) epoch: WorkerEpoch,
     _lock: RealLock,
@@ -38,7 +42,9 @@ impl WorkerDirectory {
     /// Opens or creates the directory, and raises the worker epoch. Returns `None` if another
     /// worker has it locked.
     pub(super) fn open(path: &Path) -> io::Result<Option<Self>> {
-        RealDisk.create_dir(&path.join("jobs"))?;
+        let (jobs, path) = (path.join("jobs"), &path.join(STATE_DIR));
+        RealDisk.create_dir(&jobs)?;
+        RealDisk.create_dir(path)?;
         let Some(lock) = RealDisk.lock(&path.join("lock"))? else { return Ok(None) };
         let (boot, file) = (kontiki_platform::clock::boot_id(), fs::metadata(path.join("lock"))?);
         let host = boot.map(|boot| format!("{} {} {}\n", boot.trim(), file.dev(), file.ino()));
@@ -57,12 +63,21 @@ impl WorkerDirectory {
         if !is_restart {
             replace_file(&RealDisk, path, "host", host.unwrap_or_default().as_bytes())?;
         }
-        let path = path.to_path_buf();
-        Ok(Some(Self { path, worker: WorkerId(worker), epoch: WorkerEpoch(epoch), _lock: lock }))
+        if !path.join("token").try_exists()? {
+            replace_file(&RealDisk, path, "token", format!("{:016x}", random_u64()?).as_bytes())?;
+        }
+        let token = fs::read_to_string(path.join("token"))?;
+        Ok(Some(Self {
+            jobs,
+            token,
+            worker: WorkerId(worker),
+            epoch: WorkerEpoch(epoch),
+            _lock: lock,
+        }))
     }
 
     pub(super) fn job_dir(&self, job: JobId) -> PathBuf {
-        self.path.join("jobs").join(job.to_string())
+        self.jobs.join(format!("{job}.{}", self.token))
     }
 
     /// Returns the path of a map attempt's shuffle file.
@@ -102,9 +117,10 @@ impl WorkerDirectory {
     /// Returns the complete outputs from earlier worker epochs, and removes incomplete ones.
     pub(super) fn recover_outputs(&self) -> io::Result<BTreeMap<AttemptRef, Counters>> {
         let mut outputs = BTreeMap::new();
-        for dir in fs::read_dir(self.path.join("jobs"))? {
+        for dir in fs::read_dir(&self.jobs)? {
             let dir = dir?;
-            let Ok(job) = dir.file_name().to_string_lossy().parse::<JobId>() else { continue };
+            let job = dir.path().file_stem().and_then(|name| name.to_str()?.parse().ok());
+            let Some(job) = job.filter(|job| self.job_dir(*job) == dir.path()) else { continue };
             for file in fs::read_dir(dir.path())? {
                 let path = file?.path();
                 let id = path
@@ -185,7 +201,9 @@ mod tests {
     fn copy_gets_its_own_id() {
         let [original, copy] = [(); 2].map(|()| tempfile::tempdir().expect("temp dir"));
         let first = WorkerDirectory::open(original.path()).expect("opened").expect("not locked");
-        for name in ["worker", "host", "lock"] {
+        fs::create_dir(copy.path().join(STATE_DIR)).expect("created");
+        for name in ["worker", "host", "lock", "token"] {
+            let name = &Path::new(STATE_DIR).join(name);
             fs::copy(original.path().join(name), copy.path().join(name)).expect("copied");
         }
         let second = WorkerDirectory::open(copy.path()).expect("opened").expect("not locked");

@@ -128,7 +128,7 @@ fn new_run_takes_over_output_of_killed_run() {
         let output = String::from_utf8_lossy(&second.stderr).into_owned();
         assert!(!second.status.success() && output.contains("another run writes"), "{output}");
         job.kill();
-        fs::write(dir.join("out/mr-out-7"), "left\n").expect("written");
+        fs::write(dir.join("out/skipped-0"), "left\n").expect("written");
         if mode.is_empty() {
             await_exit(&pids);
         }

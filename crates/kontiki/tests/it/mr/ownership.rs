@@ -110,3 +110,90 @@ fn run_fails_when_its_worker_processes_are_gone() {
     dir.fail(job, &["all worker processes have exited"]);
     assert!(!dir.path("out").exists());
 }
+
+#[test]
+fn overwrite_replaces_only_a_complete_output() {
+    let dir = Directory::with_files(&[("in", "a b\n"), ("mine/mr-out-0", "mine\n")]);
+    let run = "mr run wc --quiet --input in";
+    dir.succeed(&format!("{run} --output out --overwrite --keep-work --output-names hadoop"));
+    dir.fail(&format!("{run} --output out"), &["is not empty", "--overwrite"]);
+    dir.succeed(
+        "mr run count --no-header --format tsv --quiet --input in --output out --overwrite",
+    );
+    dir.succeed(&format!("{run} --output out --overwrite --reduces 1 --processes --workers 1"));
+    assert_eq!(dir.succeed("ls -A out | LC_ALL=C sort").0, ".output.json\nmr-out-0\n");
+
+    dir.fail(&format!("{run} --output mine --overwrite"), &["is not empty"]);
+    for input in ["out", "out/mr-out-0", "link"] {
+        let script =
+            format!("ln -sf out/mr-out-0 link; {run} --input {input} --output out --overwrite");
+        dir.fail(&script, &["which is an input"]);
+    }
+    dir.write("out/mr-out-1", "mine\n");
+    dir.fail(&format!("{run} --output out --overwrite"), &["no job has written mr-out-1"]);
+    assert_eq!(dir.succeed("cat out/* mine/*").0, "a 1\nb 1\nmine\nmine\n");
+
+    // Release 0.6.0 recorded no inventory.
+    dir.write("out/.output.json", r#"{"content":"word-counts"}"#);
+    dir.succeed(&format!("{run} --output out --overwrite --reduces 1"));
+    assert_eq!(dir.succeed("ls out").0, "mr-out-0\n");
+}
+
+#[test]
+fn output_file_does_not_replace_an_input() {
+    let dir = Directory::with_files(&[("in/a", "word\n")]);
+    dir.succeed("ln -s in/a link; ln in/a hard; mr run wc --reduces 1 --input in --output out");
+    for file in ["in/a", "in/../in/a", "link", "hard"] {
+        dir.fail(&format!("mr run wc --input in --output-file {file}"), &["which is an input"]);
+    }
+    dir.fail("mr cat out --output-file out/mr-out-0", &["which is an input"]);
+    assert_eq!(dir.succeed("cat in/a out/*").0, "word\nword 1\n");
+}
+
+#[test]
+fn rerun_collects_the_files_of_a_killed_export() {
+    let dir = Directory::with_files(&[("in", "1\n"), ("tmp/mine", ""), ("new-go", "")]);
+    let job = |name| {
+        format!("export TMPDIR=$PWD/tmp; exec {} --output-file result", gated_job(&dir, name))
+    };
+    let mut old = Process::start(dir.shell(&job("old")), &dir.path("log"));
+    until("a reducer", TIMEOUT, || dir.path("old-begun").exists().then_some(()));
+    dir.succeed(&job("new"));
+    assert_eq!(dir.succeed("ls -A tmp").0.lines().count(), 2, "a running job keeps its files");
+    old.kill();
+    dir.write("old-go", "");
+    dir.succeed(&job("new"));
+    assert_eq!(dir.succeed("ls -A tmp; cat result").0, "mine\nnew1\n");
+}
+
+/// Two jobs with one `--work` once mixed their rows.
+#[test]
+fn jobs_share_a_work_directory() {
+    let dir = Directory::with_files(&[("in", "1\n2\n"), ("work/map-0-mine", ""), ("new-go", "")]);
+    let mut old = start_gated(&dir, "old", "--output old --work work --workers 1");
+    dir.succeed(&format!("{} --output new --work work --keep-work", gated_job(&dir, "new")));
+    dir.write("old-go", "");
+    assert!(old.wait(TIMEOUT).success(), "{}", old.stderr());
+    assert_eq!(
+        dir.succeed("mr cat old new | sort; ls -A work").0,
+        "new1\nnew2\nold1\nold2\nmap-0-mine\n"
+    );
+    let dumped = dir.succeed("for n in 0 1; do mr dump mr-0-$n --work new/_work; done").0;
+    assert_eq!(dumped.lines().count(), 2, "{dumped}");
+}
+
+#[test]
+fn cat_advises_waiting_only_for_a_running_job() {
+    let dir = Directory::with_files(&[("in", "1\n")]);
+    let mut old = start_gated(&dir, "old", "--output killed");
+    dir.fail("mr cat killed", &["is not complete", "wait for"]);
+    old.kill();
+    dir.write("old-go", "");
+    dir.fail("mr cat killed", &["was killed\nhint: run it again\n"]);
+
+    let cluster = MrCluster::start(1, LEASE);
+    let remote = format!("--coordinator {}", cluster.url());
+    let job = "--mapper 'exit 3' --reduces 0 --attempts 1 --input in --output failed --detach";
+    dir.fail(&format!("mr wait $(mr run {job} {remote}) {remote}"), &["the job failed"]);
+    dir.fail("mr cat failed", &["is not complete: the job failed", "run it again"]);
+}

@@ -5,8 +5,12 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use super::support::cluster::MrCluster;
-use super::{kontiki, sorted};
+use kontiki_testkit::process::Process;
+
+use super::ownership::gated_job;
+use super::support::cluster::{MrCluster, TIMEOUT};
+use super::support::directory::Directory;
+use super::{kontiki, sorted, until};
 use crate::support::s3_server::{self, BUCKET, KEY_ID, S3Server};
 
 /// Returns a `kontiki mr run` command with the mock server's credentials.
@@ -86,9 +90,13 @@ fn descriptor_in_a_bucket_gives_columns_and_completeness() {
     };
     succeed(job(&["wc"], &format!("{output}/a")));
     assert_sum(b"sum_count\n3\n");
-    // This job was killed before its first part, so it can run again.
+    // This job was killed before its first part, and its claim remains until it is deleted.
     server.put("out/b/.output.json", r#"{"content":"lines","unfinished":true}"#);
     assert!(stderr(&sum()).contains("out/b is not complete"));
+    let refused =
+        job(&["wc", "--overwrite"], &format!("{output}/b")).output().expect("run kontiki");
+    assert!(stderr(&refused).contains("is claimed"), "{}", stderr(&refused));
+    server.remove_prefix("out/b/");
     succeed(job(&["wc"], &format!("{output}/b")));
     assert_sum(b"sum_count\n6\n");
 
@@ -260,7 +268,7 @@ fn replaced_object_gives_one_version_or_an_error() {
 
 #[test]
 #[ignore = "slow"]
-fn coordinator_refuses_the_prefix_of_a_live_job() {
+fn detached_job_keeps_its_claim() {
     let (server, cluster) = (S3Server::start(), MrCluster::start(0, Duration::from_secs(10)));
     server.put("in", "word\n");
     let submit = |output: &str| {
@@ -272,7 +280,63 @@ fn coordinator_refuses_the_prefix_of_a_live_job() {
     };
     assert!(submit(&format!("s3://{BUCKET}/out")).status.success());
     let refused = submit(&format!("s3a://{BUCKET}/out/"));
-    assert!(stderr(&refused).contains("still writes to"), "{}", stderr(&refused));
+    assert!(stderr(&refused).contains("is claimed"), "{}", stderr(&refused));
     assert_eq!(server.objects("out/").len(), 1, "the first job's descriptor remains");
     assert!(submit(&format!("s3://{BUCKET}/other")).status.success());
+}
+
+/// Starts a gated job on the prefix `out`.
+fn start_job(server: &S3Server, dir: &Directory, name: &str, arguments: &str) -> Process {
+    let job = gated_job(dir, name);
+    let mut shell = dir.shell(&format!("exec {job} --output s3://{BUCKET}/out {arguments}"));
+    s3_server::configure(&mut shell, &server.url());
+    Process::start(shell, &dir.path(&format!("{name}-log")))
+}
+
+/// Two jobs once both succeeded on one prefix, and mixed their rows.
+#[test]
+fn one_of_several_jobs_claims_a_prefix() {
+    let (server, dir) = (S3Server::start(), Directory::with_files(&[("in", "1\n2\n")]));
+    // The second round replaces the output of the first.
+    for (names, arguments) in [(["a", "b", "c"], ""), (["d", "e", "f"], "--overwrite")] {
+        let mut jobs =
+            Vec::from(names.map(|name| (name, start_job(&server, &dir, name, arguments))));
+        until("two refusals", TIMEOUT, || {
+            jobs.retain_mut(|(_, job)| {
+                let has_exited = job.exit_status().is_some();
+                assert!(!has_exited || job.stderr().contains("is claimed"), "{}", job.stderr());
+                !has_exited
+            });
+            (jobs.len() == 1).then_some(())
+        });
+        let (name, job) = &mut jobs[0];
+        dir.write(&format!("{name}-go"), "");
+        assert!(job.wait(TIMEOUT).success(), "{}", job.stderr());
+        assert_eq!(merged_output(&server, "out/"), format!("{name}1\n{name}2\n").as_bytes());
+    }
+    server.put("out/notes", "mine");
+    let before = server.objects("out/");
+    let mut refused = start_job(&server, &dir, "g", "--overwrite");
+    assert!(!refused.wait(TIMEOUT).success() && refused.stderr().contains("notes"));
+    assert_eq!(server.objects("out/"), before);
+}
+
+#[test]
+fn job_that_has_lost_its_claim_changes_nothing() {
+    for mode in ["", "--processes --workers 1"] {
+        let (server, dir) =
+            (S3Server::start(), Directory::with_files(&[("in", "1\n"), ("new-go", "")]));
+        let mut old = start_job(&server, &dir, "old", mode);
+        until("a reducer", TIMEOUT, || dir.path("old-begun").exists().then_some(()));
+        server.remove_prefix("out/");
+        assert!(start_job(&server, &dir, "new", "").wait(TIMEOUT).success());
+        let before = server.objects("out/");
+        dir.write("old-go", "");
+        assert!(
+            !old.wait(TIMEOUT).success() && old.stderr().contains("taken it over"),
+            "{}",
+            old.stderr()
+        );
+        assert_eq!(server.objects("out/"), before);
+    }
 }

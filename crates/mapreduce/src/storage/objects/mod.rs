@@ -26,7 +26,7 @@ use bytes::Bytes;
 use kontiki_types::CollectBTree;
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt};
+use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, UpdateVersion};
 use tokio_stream::StreamExt;
 
 use crate::runtime::parallel::{THREADS, try_map};
@@ -300,6 +300,53 @@ impl ObjectUrl {
                 block_on(async { store.get(path).await?.bytes().await })
             }
         }
+    }
+
+    /// Reads the whole object and its ETag.
+    pub(crate) fn read_with_etag(&self) -> io::Result<(Bytes, Option<String>)> {
+        let Backend::Store { store, path, .. } = &self.0 else { return Ok((self.read()?, None)) };
+        block_on(async {
+            let reply = store.get(path).await?;
+            let etag =
+                reply.meta.e_tag.as_deref().map(|etag| etag.trim_start_matches("W/").to_owned());
+            Ok((reply.bytes().await?, etag))
+        })
+    }
+
+    /// Writes the object if it still has this ETag or, without one, does not exist. Returns whether it
+    /// now has this content, which must therefore be unique.
+    pub(crate) fn write_if(&self, bytes: Bytes, e_tag: Option<String>) -> io::Result<bool> {
+        use object_store::Error::{AlreadyExists, NotImplemented, Precondition};
+        let Backend::Store { store, path, .. } = &self.0 else {
+            return self.write(bytes).map(|()| true);
+        };
+        let mode = match e_tag {
+            Some(_) => PutMode::Update(UpdateVersion { e_tag, version: None }),
+            None => PutMode::Create,
+        };
+        match block_on(async { Ok(store.put_opts(path, bytes.clone().into(), mode.into()).await) })?
+        {
+            Ok(_) => Ok(true),
+            // A retry fails like this if only the first response was lost.
+            Err(AlreadyExists { .. } | Precondition { .. }) => {
+                Ok(self.read().is_ok_and(|found| found == bytes))
+            }
+            // The user has set `AWS_CONDITIONAL_PUT=disabled`.
+            Err(NotImplemented { .. }) => self.write(bytes).map(|()| true),
+            Err(error) => Err(to_io_error(error)),
+        }
+    }
+
+    /// Returns the names of all objects under this prefix, relative to it.
+    pub(crate) fn list_names(&self) -> io::Result<Vec<String>> {
+        let prefix = match &self.0 {
+            Backend::Directory(path) => format!("file://{}", path.join("").display()),
+            Backend::Store { root, path, .. } => format!("{root}/{}", key_prefix(path)),
+        };
+        let name = |url: &[u8]| {
+            String::from_utf8_lossy(url.strip_prefix(prefix.as_bytes()).unwrap_or(url)).into_owned()
+        };
+        Ok(self.list()?.iter().map(|(url, _)| name(url)).collect())
     }
 
     /// Creates or overwrites the object.
