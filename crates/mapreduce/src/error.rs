@@ -33,6 +33,26 @@ impl From<&str> for UserError {
 #[error("the output was removed while the job ran, or another job has taken it over")]
 pub(crate) struct FenceLost;
 
+/// The error of a row whose key in a Kontiki store is taken.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the output: the key `{0}` occurs in several rows, or a client has created it\nhint: a store has \
+     one value per key, so give each row its own key before a tab, or use a directory as the output"
+)]
+pub(crate) struct KeyConflict(String);
+
+impl KeyConflict {
+    pub(crate) fn new(key: &[u8]) -> Self {
+        Self(String::from_utf8_lossy(key).into_owned())
+    }
+}
+
+impl From<KeyConflict> for io::Error {
+    fn from(error: KeyConflict) -> Self {
+        Self::other(error)
+    }
+}
+
 impl FenceLost {
     pub(crate) fn is(error: &io::Error) -> bool {
         error.get_ref().is_some_and(|inner| inner.is::<Self>())
@@ -73,7 +93,7 @@ pub enum TaskError {
         source: io::Error,
     },
     /// A record is longer than a quarter of the memory budget.
-    #[error("the record in {place} is longer than {limit} bytes, a quarter of the memory budget")]
+    #[error("the record in {place} is longer than {limit} bytes, a quarter of --memory")]
     RecordTooLarge {
         /// The start of the record.
         place: RecordLocation,
@@ -81,7 +101,7 @@ pub enum TaskError {
         limit: u64,
     },
     /// A key/value pair is larger than a quarter of the memory budget.
-    #[error("a pair of {bytes} bytes is longer than {limit} bytes, a quarter of the memory budget")]
+    #[error("a pair of {bytes} bytes is longer than {limit} bytes, a quarter of --memory")]
     PairTooLarge {
         /// The combined size of the key and the value.
         bytes: u64,
@@ -144,6 +164,14 @@ impl TaskError {
 
     pub(crate) fn user(message: impl Into<String>) -> TaskError {
         TaskError::User { message: message.into(), place: None, suspects: None }
+    }
+
+    /// Returns the error of a failed commit of `file`. A key conflict would recur on any worker.
+    pub(crate) fn commit(file: &Path, source: io::Error) -> TaskError {
+        match source.get_ref().is_some_and(|inner| inner.is::<KeyConflict>()) {
+            true => Self::user(source.to_string()),
+            false => Self::files("commit", file, source),
+        }
     }
 
     pub(crate) fn files(action: &'static str, path: &Path, source: io::Error) -> TaskError {

@@ -317,7 +317,7 @@ async fn commit_with_grant(
     counters: Counters,
     monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
-    let failed = |source| TaskError::Files { action: "commit", path: output.to_path_buf(), source };
+    let failed = |source| TaskError::commit(output, source);
     let (thread_job, file) = (Arc::clone(job), output.to_path_buf());
     let prepared = blocking_io(move || {
         thread_job.description.fenced_destination()?.prepare(&file, id.task.number, name)
@@ -325,6 +325,8 @@ async fn commit_with_grant(
     let mut prepared = prepared.await.map_err(failed)?;
     loop {
         let lease_until = request_grant(shared, id, monitor).await.ok_or(TaskError::Cancelled)?;
+        let thread_job = Arc::clone(job);
+        blocking_io(move || thread_job.description.check_claim()).await.map_err(failed)?;
         let fence = job.description.directory_fence();
         let result = blocking_io(move || match fence {
             // The task was repeated because its worker died during the job commit.

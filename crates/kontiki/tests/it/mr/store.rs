@@ -9,6 +9,7 @@ use std::time::Duration;
 use kontiki_client::{Op, Options, blocking::Client};
 use kontiki_testkit::cluster::LocalCluster;
 use kontiki_testkit::process::Process;
+use kontiki_testkit::resp::{self, Frame};
 use kontiki_testkit::shape::Shape;
 use kontiki_types::Slot;
 
@@ -36,7 +37,7 @@ impl Store {
         Self::with_shape(dir, settings, options, Shape::new(3, 1).or_selected())
     }
 
-    fn with_shape(dir: &Path, settings: &str, options: Options, shape: Shape) -> Self {
+    pub(super) fn with_shape(dir: &Path, settings: &str, options: Options, shape: Shape) -> Self {
         let config = dir.join("store.toml");
         fs::write(&config, settings).expect("written");
         let mut command = Command::new(kontiki());
@@ -55,6 +56,24 @@ impl Store {
         let mut addresses = self.addresses.clone();
         addresses.rotate_left(first);
         format!("kontiki://{}/{prefix}", addresses.join(","))
+    }
+
+    /// Returns the names of the keys under a prefix, in order.
+    pub(super) fn keys(&self, prefix: &str) -> Vec<String> {
+        let address = self.cluster.nodes[0].resp.as_str();
+        let mut client = resp::Client::connect_with(address, TIMEOUT).expect("connected");
+        client.send(&["KEYS", &format!("{prefix}*")]).expect("sent");
+        let name = |key: &Frame| match key {
+            Frame::Bulk(_, name) => String::from_utf8_lossy(name).into_owned(),
+            other => panic!("{other:?}"),
+        };
+        let reply = client.read_frame().expect("a reply").sorted();
+        assert!(!reply.is_error(), "{reply:?}");
+        reply.elements().iter().map(name).collect()
+    }
+
+    pub(super) fn value(&self, key: &str) -> Option<String> {
+        Some(String::from_utf8_lossy(&self.client.get(key).expect("read")?.value).into_owned())
     }
 
     fn fill(&self, pairs: &BTreeMap<String, String>) {
@@ -340,7 +359,6 @@ fn check_fencing(groups: u32) {
         until("another attempt to write everything", TIMEOUT, || {
             value(last).filter(|value| value[15..] != stale_value[15..])
         });
-        // An output's last write also marks it as done, so the output is complete.
         if name == "stopped" {
             let known = |cluster: &MrCluster| cluster.job().map(|job| job["running"].clone());
             let before = known(&cluster);
@@ -398,15 +416,11 @@ fn earlier_job_neither_overwrites_nor_deletes_later_keys() {
         let mut old = start_gated(&dir, "old", &format!("{output} {mode}"));
         let new = format!("{} {output}", gated_job(&dir, "new"));
         dir.fail(&new, &["is not empty"]);
-        // The old job would delete these keys when it fails.
         let nested = format!("{new}nested/");
         dir.fail(&nested, &["belongs to an unfinished job"]);
-        let rows = String::from_utf8(store.read(root.path(), prefix)).expect("text");
-        assert_eq!(rows.lines().count(), 2, "not only the job key and the owner key: {rows}");
-        for name in rows.lines().filter_map(|row| row.split('\t').next()) {
-            let key = format!("{prefix}{name}").into();
-            store.client.batch([Op::Delete { key }]).expect("deleted");
-        }
+        let keys = store.keys(prefix);
+        assert_eq!(keys.len(), 2, "not only the job key and the owner key: {keys:?}");
+        store.client.batch(keys.iter().map(Op::delete)).expect("deleted");
         dir.succeed(&new);
         dir.write("old-go", "");
         assert!(

@@ -2,21 +2,23 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::Range;
 
 use bytes::Bytes;
-use kontiki_client::{Client, Compare, Op, OpResult, Version};
+use kontiki_client::{Client, Op, Version};
 use kontiki_types::{SLOTS, Slot};
 use serde::{Deserialize, Serialize};
 
 use super::mark::CommitMark;
-use super::to_io_error;
+use super::undo::{UndoLog, roll_back_all, value_of};
+use super::{WriteOutcome, to_io_error};
 use crate::error::FenceLost;
 
 /// The number of keys deleted per request.
 const DELETE_BATCH_KEYS: usize = 2048;
 /// The number of marks read per request.
 const READ_BATCH_MARKS: usize = 256;
+/// How often a rollback is repeated if clients keep changing its keys.
+const ROLLBACKS_MAX: usize = 100;
 
 /// A fence that rejects writes from stale attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,41 +44,37 @@ impl Fence {
         key.map(drop).ok_or(FenceLost.into())
     }
 
-    /// Deletes the fence and the marks of `outputs` outputs. All later writes are rejected.
-    pub(super) async fn remove(&self, client: &Client, outputs: u32) -> io::Result<()> {
+    /// Deletes the fence, and the marks and logs of `outputs` outputs. All later writes are rejected.
+    /// With `rolls_back`, also deletes the keys that the job has created.
+    pub(super) async fn remove(
+        &self,
+        client: &Client,
+        outputs: u32,
+        rolls_back: bool,
+    ) -> io::Result<()> {
         // Delete the job key first. An attempt checks it after creating a slot's fence key, so any
         // such key is either listed in a mark that is read below, or never used for a write.
         remove(client, &[self.key()]).await?;
-        self.remove_marks(client, 0..outputs).await
-    }
-
-    /// Deletes the marks of `outputs`, and the fence and takeover keys in the slots that they list.
-    pub(super) async fn remove_marks(
-        &self,
-        client: &Client,
-        outputs: Range<u32>,
-    ) -> io::Result<()> {
-        let marks: Vec<(u32, Bytes)> =
-            outputs.map(|number| (number, self.mark_key(number).into())).collect();
-        if self.is_per_slot() {
-            let keys = self.slot_keys();
-            let mut leftovers = BTreeSet::new();
-            for chunk in marks.chunks(READ_BATCH_MARKS) {
-                let gets = chunk.iter().map(|(_, key)| Op::Get { key: key.clone() });
-                let result = client.batch(gets).await.map_err(|error| to_io_error(&error))?;
-                for ((number, _), result) in chunk.iter().zip(&result) {
-                    let Some((value, _)) = versioned_value(result) else { continue };
-                    let CommitMark { slots, is_takeover: is_again, .. } = CommitMark::decode(value);
-                    for key in slots.iter().filter_map(|slot| keys.get(usize::from(slot.get()))) {
-                        leftovers.insert(key.clone());
-                        leftovers.extend(is_again.then(|| takeover_key(key, *number)));
-                    }
-                }
+        let fence_keys = self.slot_keys();
+        for numbers in Vec::from_iter(0..outputs).chunks(READ_BATCH_MARKS) {
+            let keys: Vec<Bytes> = numbers.iter().map(|number| self.mark_key(*number)).collect();
+            let gets: Vec<Op> = keys.iter().map(Op::get).collect();
+            let results = client.batch(gets).await.map_err(|error| to_io_error(&error))?;
+            let marks = numbers.iter().zip(results).filter_map(|(number, result)| {
+                Some((*number, CommitMark::decode(&value_of(result)?.value).slots))
+            });
+            let marks: Vec<(u32, BTreeSet<Slot>)> = marks.collect();
+            let mut fences = BTreeSet::new();
+            for slot in marks.iter().flat_map(|(_, slots)| slots) {
+                fences.extend(fence_keys.get(usize::from(slot.get())).cloned());
             }
-            remove(client, &Vec::from_iter(leftovers)).await?;
+            remove(client, &Vec::from_iter(fences)).await?;
+            for (number, slots) in &marks {
+                remove_logs(client, &fence_keys, *number, slots, rolls_back).await?;
+            }
+            remove(client, &keys).await?;
         }
-        let marks: Vec<Bytes> = marks.into_iter().map(|(_, key)| key).collect();
-        remove(client, &marks).await
+        Ok(())
     }
 
     /// Returns the job key, which exists while the job runs and is a prefix of all its other fence
@@ -89,19 +87,24 @@ impl Fence {
         self.version == 0
     }
 
-    /// Returns the condition that holds while the job runs. Not valid with per-slot fencing.
-    pub(super) fn compare(&self) -> Compare {
-        Compare::version(&self.key, Version(self.version))
+    /// Returns the slot whose fence key guards `key`. Without per-slot fencing, that is always the first.
+    pub(super) fn slot_of(&self, key: &[u8]) -> Slot {
+        // The empty key is in slot 0.
+        Slot::of(if self.is_per_slot() { key } else { b"" })
     }
 
     /// Returns the key of an output's mark, which fences the attempts of one task.
-    pub(super) fn mark_key(&self, number: u32) -> Vec<u8> {
-        [&self.key, format!("-{number}").as_bytes()].concat()
+    pub(super) fn mark_key(&self, number: u32) -> Bytes {
+        [&self.key, format!("-{number}").as_bytes()].concat().into()
     }
 
     /// Returns a fence key for every slot, in slot order. The number in braces is the hash tag, or
     /// part of it if the prefix has an unclosed brace. Either way, it determines the slot.
+    /// Without per-slot fencing, returns only the job key.
     pub(super) fn slot_keys(&self) -> Vec<Bytes> {
+        if !self.is_per_slot() {
+            return vec![self.key()];
+        }
         let mut keys: Vec<Option<Bytes>> = vec![None; usize::from(SLOTS)];
         let (mut missing, mut number) = (keys.len(), 0_u64);
         while missing > 0 {
@@ -116,20 +119,25 @@ impl Fence {
     }
 }
 
-/// Returns the takeover key of `output` in the slot whose fence key is `key`.
-pub(super) fn takeover_key(key: &[u8], output: u32) -> Bytes {
-    [key, format!("-{output}").as_bytes()].concat().into()
-}
-
-/// Returns the value and version from a `Get` result.
-pub(super) fn versioned_value(result: &OpResult) -> Option<(&Bytes, Version)> {
-    match result {
-        OpResult::Get(Some(result)) => Some((&result.value, result.version)),
-        _ => None,
+/// Deletes the undo logs of an output whose fence keys are gone, and with `rolls_back` its keys.
+async fn remove_logs(
+    client: &Client,
+    fence_keys: &[Bytes],
+    output: u32,
+    slots: &BTreeSet<Slot>,
+    rolls_back: bool,
+) -> io::Result<()> {
+    for _ in 0..ROLLBACKS_MAX {
+        let mut logs = UndoLog::read(client, fence_keys, output, slots).await?;
+        let keys: Vec<Bytes> = logs.values().flat_map(UndoLog::keys).collect();
+        if !rolls_back || roll_back_all(client, &mut logs, slots).await? == WriteOutcome::Written {
+            return remove(client, &keys).await;
+        }
     }
+    Err(io::Error::other("cannot delete the job's keys, since clients keep changing them"))
 }
 
-async fn remove(client: &Client, keys: &[Bytes]) -> io::Result<()> {
+pub(super) async fn remove(client: &Client, keys: &[Bytes]) -> io::Result<()> {
     for chunk in keys.chunks(DELETE_BATCH_KEYS) {
         let deletes = chunk.iter().map(|key| Op::Delete { key: key.clone() });
         client.batch(deletes).await.map_err(|error| to_io_error(&error))?;

@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use kontiki_client::{Client, ElementPage, ElementRow, GroupView, ViewId};
 
-use super::{StoreUrl, block_on, client, lines, to_io_error};
+use super::{StoreUrl, block_on, client, lines, owner, to_io_error};
 use crate::input_plan::{InputError, InputFile, KeyRange, ListedKeys};
 
 /// The maximum number of ranges, and thus map tasks, per view.
@@ -33,8 +33,11 @@ pub(crate) fn list(url: &[u8]) -> Result<Vec<InputFile>, InputError> {
     let failed = |source| InputError::Unreadable { name: name(), source };
     let parsed = StoreUrl::parse(url).map_err(failed)?;
     let listed = block_on(async {
-        let views = client(&parsed.addresses, true).await?.open_views().await;
-        let views = views.map_err(|error| to_io_error(&error))?;
+        // A job may begin or end while the views open. Readers find the owners of longer prefixes.
+        let client = client(&parsed.addresses, true).await?;
+        owner::check_unowned(&client, &parsed.prefix).await?;
+        let views = client.open_views().await.map_err(|error| to_io_error(&error))?;
+        owner::check_unowned(&client, &parsed.prefix).await?;
         if views.has_barrier_failed() {
             views.close().await;
             return Err(io::Error::other(
@@ -55,7 +58,7 @@ pub(crate) fn list(url: &[u8]) -> Result<Vec<InputFile>, InputError> {
                 continue;
             }
             let (view, index) = (opened.view.0, opened.applied_index);
-            let keys = ListedKeys { address, view, index, cuts: boundaries };
+            let keys = ListedKeys { address, view, index, cuts: boundaries, values_only: false };
             files.push(InputFile { keys: Some(keys), ..InputFile::plain(url.to_vec(), bytes) });
         }
         Ok(files)
@@ -162,7 +165,7 @@ impl KeysReader {
         self.lines.clear();
         self.consumed = 0;
         while self.lines.is_empty() && !self.at_end {
-            let KeyRange { address, view, index, from, to } = &self.range;
+            let KeyRange { address, view, index, from, to, values_only } = &self.range;
             let after = self.after.take();
             let read = block_on(async {
                 let client = client(std::slice::from_ref(address), false).await?;
@@ -176,6 +179,11 @@ impl KeysReader {
                 io::Error::new(error.kind(), message)
             })?;
             for ElementRow { key, elements } in &page.rows {
+                owner::check_key(key)?;
+                if *values_only {
+                    append_values(address, key, elements, &mut self.lines)?;
+                    continue;
+                }
                 let key = key.get(self.prefix.len()..).unwrap_or_default();
                 for parts in elements {
                     lines::encode(key, parts, &mut self.lines);
@@ -186,6 +194,38 @@ impl KeysReader {
         }
         Ok(())
     }
+}
+
+/// Appends a key's values as unescaped text, without field names, scores and stream ids.
+fn append_values(
+    address: &str,
+    key: &[u8],
+    elements: &[Vec<Bytes>],
+    out: &mut Vec<u8>,
+) -> io::Result<()> {
+    // A view does not report types, and a sorted set looks like a hash of numbers.
+    let is_number =
+        |text: &[u8]| std::str::from_utf8(text).is_ok_and(|text| text.parse::<f64>().is_ok());
+    let is_sorted_set =
+        elements.iter().all(|parts| matches!(&parts[..], [_, score] if is_number(score)))
+            && block_on(async {
+                let client = client(&[address.to_owned()], true).await?;
+                let kind =
+                    client.command(&[b"TYPE", key]).await.map_err(|error| to_io_error(&error))?;
+                Ok(kind.text().is_none_or(|kind| kind != "hash"))
+            })?;
+    for parts in elements {
+        let first = match parts.len() {
+            2 if !is_sorted_set => 1,
+            ..=2 => 0,
+            _ => 2,
+        };
+        for value in parts.iter().skip(first).step_by(2) {
+            out.extend_from_slice(value);
+            out.push(b'\n');
+        }
+    }
+    Ok(())
 }
 
 impl Read for KeysReader {
@@ -214,6 +254,7 @@ mod tests {
             view: 1,
             index: 2,
             cuts: boundaries.to_vec(),
+            values_only: false,
         };
         let boundaries: Vec<u64> = (0..=10).map(|index| index * 10).collect();
         for wanted in [0, 1, 3, 10, 99] {

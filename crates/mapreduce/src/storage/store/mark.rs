@@ -1,14 +1,11 @@
-//! The value of an output's mark in a sharded store.
+//! The value of an output's mark.
 
 use std::collections::BTreeSet;
 
 use kontiki_types::{CollectBTree, SLOTS, Slot};
 
 /// The prefix of a mark's value once its output is complete.
-pub(super) const DONE: &[u8] = b"done";
-
-/// The suffix of a mark's state after a takeover.
-const TAKEOVER_SUFFIX: &[u8] = b" again";
+const DONE: &[u8] = b"done";
 
 /// The separator before the slot bitmap, in which slot 0 is the first byte's lowest bit.
 const BITMAP_SEPARATOR: u8 = b'\n';
@@ -17,23 +14,20 @@ const BITMAP_SEPARATOR: u8 = b'\n';
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct CommitMark {
     pub(super) is_done: bool,
-    /// Whether an attempt has taken over from an earlier one.
-    pub(super) is_takeover: bool,
     /// All slots that any attempt may have written to.
     pub(super) slots: BTreeSet<Slot>,
 }
 
 impl CommitMark {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bits = vec![0; usize::from(SLOTS / 8)];
+        let mut bits = vec![0; self.slots.last().map_or(0, |slot| usize::from(slot.get() / 8) + 1)];
         for slot in &self.slots {
             if let Some(byte) = bits.get_mut(usize::from(slot.get() / 8)) {
                 *byte |= 1 << (slot.get() % 8);
             }
         }
         let state = if self.is_done { DONE } else { b"begun" };
-        let suffix = if self.is_takeover { TAKEOVER_SUFFIX } else { b"" };
-        [state, suffix, &[BITMAP_SEPARATOR], &bits].concat()
+        [state, &[BITMAP_SEPARATOR], &bits].concat()
     }
 
     pub(super) fn decode(value: &[u8]) -> Self {
@@ -46,7 +40,6 @@ impl CommitMark {
         };
         Self {
             is_done: state.starts_with(DONE),
-            is_takeover: state.ends_with(TAKEOVER_SUFFIX),
             slots: (0..SLOTS).filter_map(Slot::new).filter(is_set).collect_btree(),
         }
     }
@@ -60,10 +53,8 @@ mod tests {
     fn mark_round_trips() {
         for slots in [&[][..], &[0, 1, 7, 8, 10, 16_383]] {
             let slots: BTreeSet<Slot> = slots.iter().filter_map(|slot| Slot::new(*slot)).collect();
-            for (is_done, is_takeover) in
-                [(false, false), (false, true), (true, false), (true, true)]
-            {
-                let mark = CommitMark { is_done, is_takeover, slots: slots.clone() };
+            for is_done in [false, true] {
+                let mark = CommitMark { is_done, slots: slots.clone() };
                 assert_eq!(CommitMark::decode(&mark.encode()), mark);
             }
         }

@@ -5,11 +5,11 @@
 //!
 //! Each key/value pair is one line (`lines`). Input is read from a view (`input`), which is a
 //! snapshot at one applied index. Output writes are fenced (`output`), so a stale attempt cannot
-//! write. The password and the TLS CA certificate come from the environment.
+//! write, and logged (`undo`), so a failed job deletes only its own keys. The password and the TLS CA certificate come from the environment.
 //!
 //! In a sharded store, a job has one input per group, each with its own view. A transaction can
 //! only compare keys in the slot that it writes, so the fence consists of one key per slot
-//! (`sharded`).
+//! (`writer`).
 
 mod fence;
 mod input;
@@ -17,8 +17,9 @@ mod lines;
 mod mark;
 mod output;
 mod owner;
-mod sharded;
+mod undo;
 mod views;
+mod writer;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -33,6 +34,7 @@ use crate::runtime::{self, storage_runtime};
 pub use crate::input_plan::{KeyRange, ListedKeys};
 pub use fence::Fence;
 pub(crate) use input::{KeysReader, list, sample_lines};
+pub(crate) use lines::RowFormat;
 pub(crate) use output::{KeysOutput, PreparedKeys};
 pub(crate) use views::keep_ranges_alive;
 pub use views::{ViewKeepAlive, keep_views_alive};

@@ -1,53 +1,44 @@
-//! Job output to a Kontiki store. Each output line becomes a key under the prefix, with a value.
+//! Job output to a Kontiki store. Each output row becomes a new key under the prefix, with a value.
 //!
 //! Invariants
 //! - A job has a *fence*: a job key that is created before submission and deleted at the end. Every
-//!   write is conditional on its version, so no write succeeds after the job ends. A local job has no
-//!   competing attempts, and only checks the key before each write.
-//! - Each output also has a *mark*, the task's fence key. Every write is conditional on the mark's
-//!   version and updates it. An attempt reads the mark *before* requesting the grant. If another
-//!   attempt is granted and writes after that, the version changes and the first attempt's writes
-//!   are rejected.
-//! - An output's last write sets the mark to [`DONE`], atomically with its keys. An attempt that
-//!   finds it done writes nothing.
-//!
-//! Each key is thus written by one attempt, or by a failed attempt and then again by its successor.
-//! If a non-deterministic reducer emits different keys on a retry, some keys of the failed attempt
-//! may remain.
+//!   write is conditional on it, so no write succeeds after the job ends.
+//! - Each output has a *mark*, which one attempt at a time claims: see [`writer`](super::writer). An
+//!   attempt that finds it done writes nothing.
+//! - A job replaces no key, and deletes only those that it has created: see [`undo`](super::undo).
 //!
 //! A transaction can only compare keys in the slot that it writes. In a sharded store, unless the
-//! prefix has a hash tag, each written slot therefore has its own fence key: see
-//! [`sharded`](super::sharded).
+//! prefix has a hash tag, each written slot therefore has its own fence key and undo logs.
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kontiki_client::{Client, Compare, GroupView, Op, OpResult, Opened, Version};
-use kontiki_types::Slot;
+use kontiki_client::{Client, GroupView, Opened};
 use kontiki_wal::random_u64;
 
 use super::fence::Fence;
-use super::mark::DONE;
-use super::sharded::{self, ShardedWriter};
-use super::{StoreUrl, WriteOutcome, block_on, client, is_transient, lines, owner, to_io_error};
-use crate::error::FenceLost;
+use super::lines::RowFormat;
+use super::mark::CommitMark;
+use super::writer::Writer;
+use super::{StoreUrl, WriteOutcome, block_on, client, owner, to_io_error};
 
-/// The target size of one write, which is far below the entry size limit.
-const WRITE_BYTES: usize = 512 << 10;
-/// The maximum number of keys per write.
-const WRITE_KEYS: usize = 512;
-/// How long an unfenced write is retried.
+/// The number of bytes to buffer before writing to their slots. Larger batches need fewer writes.
+const WRITE_BYTES: usize = 8 << 20;
+/// The same limit as a number of keys.
+const WRITE_KEYS: usize = 64 << 10;
+/// How long the only attempt of a task repeats a write whose outcome is unknown.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A key prefix that receives a job's output.
 #[derive(Clone, Debug)]
 pub struct KeysOutput {
     url: StoreUrl,
     fence: Option<Fence>,
-    is_sole_writer: bool,
+    format: RowFormat,
 }
 
 /// An output that is prepared but not yet written.
@@ -56,11 +47,8 @@ pub(crate) struct PreparedKeys {
     output: KeysOutput,
     file: PathBuf,
     number: u32,
-    /// The expected version of the output's mark.
-    mark_version: Version,
-    is_done: bool,
-    /// The per-slot fencing state, in a sharded store.
-    sharded: Option<ShardedWriter>,
+    /// The writer, unless another attempt has written the output.
+    writer: Option<Writer>,
 }
 
 impl KeysOutput {
@@ -70,20 +58,14 @@ impl KeysOutput {
             let message = "an output needs a prefix: kontiki://HOST:PORT/PREFIX";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        Ok(Self { url, fence, is_sole_writer: false })
+        Ok(Self { url, fence, format: RowFormat::default() })
     }
 
-    /// Returns the output for a job in which no two attempts of a task overlap, so that it needs no marks.
-    pub(crate) fn for_sole_writer(self) -> Self {
-        Self { is_sole_writer: true, ..self }
+    pub(crate) fn with_format(self, format: RowFormat) -> Self {
+        Self { format, ..self }
     }
 
-    /// Returns the fence on which writes are conditional.
-    fn write_fence(&self) -> Option<&Fence> {
-        self.fence.as_ref().filter(|_| !self.is_sole_writer)
-    }
-
-    /// Fails with [`FenceLost`] if the job key is gone.
+    /// Fails with `FenceLost` if the job key is gone.
     pub(crate) fn check_fence(&self) -> io::Result<()> {
         let Some(fence) = &self.fence else { return Ok(()) };
         block_on(async { fence.check(&self.client().await?).await })
@@ -97,50 +79,32 @@ impl KeysOutput {
         Bytes::from([&self.url.prefix, name].concat())
     }
 
-    /// Returns whether no key but the job key and the owner key has the prefix. Scans the whole keyspace unless the prefix
-    /// has a hash tag.
+    /// Returns whether no key but the job key and the owner key has the prefix. Scans the whole keyspace
+    /// unless the prefix has a hash tag.
     pub(crate) fn is_empty(&self) -> io::Result<bool> {
         block_on(async {
-            let mut is_empty = true;
+            let views = self.client().await?.open_views().await;
+            let views = views.map_err(|error| to_io_error(&error))?;
             let own = self.fence.as_ref().map(|fence| [fence.key(), owner::key(&self.url.prefix)]);
-            self.for_each_page(async |_, page| {
-                is_empty = page.iter().all(|key| own.as_ref().is_some_and(|own| own.contains(key)));
-                Ok(is_empty)
-            })
-            .await?;
-            Ok(is_empty)
-        })
-    }
-
-    /// Calls `visit` with every page of keys under the prefix, until it returns false. The pages of
-    /// a group come from one snapshot.
-    async fn for_each_page(
-        &self,
-        mut visit: impl AsyncFnMut(&Client, Vec<Bytes>) -> io::Result<bool>,
-    ) -> io::Result<()> {
-        let writer = self.client().await?;
-        let views = writer.open_views().await.map_err(|error| to_io_error(&error))?;
-        let mut keep_going = true;
-        for GroupView { node, opened: Opened { view, .. }, .. } in &views.groups {
-            let mut after = None;
-            while keep_going {
-                let range = (0, u64::MAX);
-                let read = node.read_view_elements(*view, &self.url.prefix, range, after, 1 << 20);
-                let read = read.await;
-                let page = read.map_err(|error| to_io_error(&error))?;
-                if !page.rows.is_empty() {
-                    let keys = page.rows.into_iter().map(|row| row.key).collect();
-                    keep_going = visit(&writer, keys).await?;
-                }
-                after = page.last;
-                if after.is_none() {
-                    break;
+            let mut is_empty = true;
+            for GroupView { node, opened: Opened { view, .. }, .. } in &views.groups {
+                let mut after = None;
+                while is_empty {
+                    let range = (0, u64::MAX);
+                    let read =
+                        node.read_view_elements(*view, &self.url.prefix, range, after, 1 << 20);
+                    let page = read.await.map_err(|error| to_io_error(&error))?;
+                    is_empty =
+                        page.rows.iter().all(|row| own.iter().flatten().any(|key| *key == row.key));
+                    after = page.last;
+                    if after.is_none() {
+                        break;
+                    }
                 }
             }
-            // Best effort: the view would also expire by itself.
-            let _ = node.close_view(*view).await;
-        }
-        Ok(())
+            views.close().await;
+            Ok(is_empty)
+        })
     }
 
     /// Creates the job's fence. The job must be the first to use the prefix.
@@ -151,206 +115,93 @@ impl KeysOutput {
         let claim =
             async { owner::claim(&self.client().await?, &self.url.prefix, &fence.key()).await };
         if let Err(error) = block_on(claim) {
-            let _ = Self { fence: Some(fence), ..self.clone() }.end(0);
+            let _ = Self { fence: Some(fence), ..self.clone() }.end(0, false);
             return Err(error);
         }
         Ok(fence)
     }
 
-    /// Revokes the fence, and gives up the prefix.
-    pub(crate) fn end(&self, outputs: u32) -> io::Result<()> {
+    /// Revokes the fence, and gives up the prefix. With `rolls_back`, deletes the job's keys before.
+    pub(crate) fn end(&self, outputs: u32, rolls_back: bool) -> io::Result<()> {
         let Some(fence) = &self.fence else { return Ok(()) };
-        self.revoke(outputs)?;
-        block_on(async {
-            owner::release(&self.client().await?, &self.url.prefix, &fence.key()).await
-        })
-    }
-
-    /// Deletes the fence and the marks of `outputs` outputs. All later writes are rejected.
-    pub(crate) fn revoke(&self, outputs: u32) -> io::Result<()> {
-        let Some(fence) = &self.fence else { return Ok(()) };
-        block_on(async { fence.remove(&self.client().await?, outputs).await })
-    }
-
-    /// Deletes all keys under the prefix, which was empty before the job. They come from snapshots, so
-    /// a job that starts once the owner key is gone loses none.
-    pub(crate) fn remove_all(&self) -> io::Result<()> {
-        block_on(self.for_each_page(async |client, keys| {
-            for chunk in keys.chunks(WRITE_KEYS) {
-                let deletes = chunk.iter().map(|key| Op::Delete { key: key.clone() });
-                client.batch(deletes).await.map_err(|error| to_io_error(&error))?;
-            }
-            Ok(true)
-        }))
-    }
-
-    /// Stores the content of an auxiliary file under the key `name`.
-    pub(crate) fn add(&self, file: &Path, name: &str) -> io::Result<()> {
-        let (key, value) = (self.key(name.as_bytes()), std::fs::read(file)?.into());
         block_on(async {
             let client = self.client().await?;
-            let ops = vec![Op::Set { key, value }];
-            let Some(fence) = self.write_fence().filter(|fence| !fence.is_per_slot()) else {
-                return self.write_with_retries(&client, ops).await.map(drop);
-            };
-            let result = client.transaction([fence.compare()], ops).await;
-            result.map_err(|error| to_io_error(&error))?.map(drop).ok_or(FenceLost.into())
+            fence.remove(&client, outputs, rolls_back).await?;
+            owner::release(&client, &self.url.prefix, &fence.key()).await
         })
     }
 
     /// Prepares output `number` by reading the versions on which its writes will be conditional.
     pub(crate) fn prepare(&self, file: &Path, number: u32) -> io::Result<PreparedKeys> {
-        let mut prepared = PreparedKeys {
-            output: self.clone(),
-            file: file.to_path_buf(),
-            number,
-            mark_version: Version::ABSENT,
-            is_done: false,
-            sharded: None,
-        };
-        if let Some(fence) = self.write_fence() {
-            block_on(async {
-                let client = self.client().await?;
-                fence.check(&client).await?;
-                let mark = client
-                    .get(fence.mark_key(number))
-                    .await
-                    .map_err(|error| to_io_error(&error))?;
-                if let Some(mark) = &mark {
-                    prepared.mark_version = mark.version;
-                    prepared.is_done = mark.value.starts_with(DONE);
-                }
-                if fence.is_per_slot() && !prepared.is_done {
-                    let slots = self.read_slots(file)?;
-                    let writer =
-                        ShardedWriter::prepare(&client, fence, number, mark.as_ref(), slots);
-                    prepared.sharded = Some(writer.await?);
-                }
-                Ok(())
-            })?;
-        }
-        Ok(prepared)
-    }
-
-    /// Writes a batch unconditionally, after a check of the job key. It is idempotent, and so is retried.
-    async fn write_with_retries(&self, client: &Client, ops: Vec<Op>) -> io::Result<WriteOutcome> {
-        let start = Instant::now();
-        loop {
-            let write = async {
-                if let Some(fence) = &self.fence
-                    && client.get(fence.key()).await?.is_none()
-                {
-                    return Ok(false);
-                }
-                client.batch(ops.clone()).await.map(|_| true)
-            };
-            match write.await {
-                Ok(true) => return Ok(WriteOutcome::Written),
-                Ok(false) => return Err(FenceLost.into()),
-                Err(error) if is_transient(&error) && start.elapsed() < RETRY_TIMEOUT => {}
-                Err(error) => return Err(to_io_error(&error)),
+        let unfenced = || io::Error::other("the job was submitted without `Description::prepare`");
+        let fence = self.fence.as_ref().ok_or_else(unfenced)?;
+        let (mut rows, mut slots) = (BufReader::new(File::open(file)?), BTreeSet::new());
+        while let Some((key, _)) = self.format.read(&mut rows)? {
+            slots.insert(fence.slot_of(&self.key(&key)));
+            if !fence.is_per_slot() {
+                break;
             }
         }
+        let writer = block_on(async {
+            let client = self.client().await?;
+            fence.check(&client).await?;
+            let mark =
+                client.get(fence.mark_key(number)).await.map_err(|error| to_io_error(&error))?;
+            if mark.as_ref().is_some_and(|mark| CommitMark::decode(&mark.value).is_done) {
+                return Ok(None);
+            }
+            Writer::prepare(&client, fence, number, mark.as_ref(), slots).await.map(Some)
+        })?;
+        Ok(PreparedKeys { output: self.clone(), file: file.to_path_buf(), number, writer })
     }
 
-    /// Returns the slots of all keys in an output file.
-    fn read_slots(&self, file: &Path) -> io::Result<BTreeSet<Slot>> {
-        let mut file = BufReader::new(File::open(file)?);
-        let (mut line, mut slots) = (Vec::new(), BTreeSet::new());
-        while file.read_until(b'\n', &mut line)? > 0 {
-            let (key, _) = lines::decode(line.strip_suffix(b"\n").unwrap_or(&line));
-            slots.insert(Slot::of(&self.key(&key)));
-            line.clear();
+    async fn write_all(&self, file: &Path, mut writer: Writer) -> io::Result<WriteOutcome> {
+        let client = self.client().await?;
+        let mut rows = BufReader::new(File::open(file)?);
+        let mut outcome = writer.claim(&client).await?;
+        while outcome == WriteOutcome::Written {
+            let (mut pairs, mut bytes) = (Vec::new(), 0);
+            while bytes < WRITE_BYTES
+                && pairs.len() < WRITE_KEYS
+                && let Some((key, value)) = self.format.read(&mut rows)?
+            {
+                let key = self.key(&key);
+                bytes += key.len() + value.len();
+                pairs.push((key, value.into()));
+            }
+            if pairs.is_empty() {
+                return writer.finish(&client).await;
+            }
+            outcome = writer.write(&client, pairs).await?;
         }
-        Ok(slots)
+        Ok(outcome)
     }
 }
 
 impl PreparedKeys {
     /// Writes the keys. Returns `Some` if another attempt may have taken over, in which case this
     /// one needs a new grant.
-    pub(crate) fn write(mut self) -> io::Result<Option<Self>> {
-        if !self.is_done {
-            match block_on(self.write_all())? {
-                WriteOutcome::Written => {}
-                WriteOutcome::Superseded => {
-                    return self.output.prepare(&self.file, self.number).map(Some);
-                }
-            }
+    pub(crate) fn write(self) -> io::Result<Option<Self>> {
+        let Self { output, file, number, writer } = self;
+        if let Some(writer) = writer
+            && block_on(output.write_all(&file, writer))? == WriteOutcome::Superseded
+        {
+            return output.prepare(&file, number).map(Some);
         }
         // The data is in the store, so the local file is no longer needed.
-        let _ = std::fs::remove_file(&self.file);
+        let _ = std::fs::remove_file(&file);
         Ok(None)
     }
 
-    async fn write_all(&mut self) -> io::Result<WriteOutcome> {
-        let client = self.output.client().await?;
-        if let Some(writer) = &mut self.sharded
-            && writer.claim(&client).await? == WriteOutcome::Superseded
-        {
-            return Ok(WriteOutcome::Superseded);
-        }
-        let (bytes_max, keys_max) = match &self.sharded {
-            Some(_) => (sharded::WRITE_BYTES, sharded::WRITE_KEYS),
-            None => (WRITE_BYTES, WRITE_KEYS),
-        };
-        let mut file = BufReader::new(File::open(&self.file)?);
-        let mut line = Vec::new();
-        loop {
-            let (mut ops, mut bytes) = (Vec::new(), 0);
-            let is_last = loop {
-                line.clear();
-                if file.read_until(b'\n', &mut line)? == 0 {
-                    break true;
-                }
-                let (key, value) = lines::decode(line.strip_suffix(b"\n").unwrap_or(&line));
-                let key = self.output.key(&key);
-                bytes += key.len() + value.len();
-                ops.push(Op::Set { key, value: value.into() });
-                if bytes >= bytes_max || ops.len() >= keys_max {
-                    // Peek, so that the last batch can mark the output as done.
-                    break file.fill_buf()?.is_empty();
-                }
-            };
-            match self.write_batch(&client, ops, is_last).await? {
-                WriteOutcome::Written if is_last => return Ok(WriteOutcome::Written),
-                WriteOutcome::Written => {}
-                WriteOutcome::Superseded => return Ok(WriteOutcome::Superseded),
+    /// Writes the keys of a task that has no other attempt.
+    pub(crate) fn write_alone(mut self) -> io::Result<()> {
+        let mut first_failure = None;
+        while let Some(again) = self.write()? {
+            if first_failure.get_or_insert_with(Instant::now).elapsed() > RETRY_TIMEOUT {
+                return Err(io::Error::other("the store does not acknowledge the output's writes"));
             }
+            self = again;
         }
-    }
-
-    /// Writes one batch, atomically unless it spans several slots of a sharded store.
-    async fn write_batch(
-        &mut self,
-        client: &Client,
-        mut ops: Vec<Op>,
-        is_last: bool,
-    ) -> io::Result<WriteOutcome> {
-        let Some(fence) = self.output.write_fence() else {
-            return self.output.write_with_retries(client, ops).await;
-        };
-        if let Some(writer) = &mut self.sharded {
-            return match writer.write(client, ops).await? {
-                WriteOutcome::Written if is_last => writer.finish(client).await,
-                outcome => Ok(outcome),
-            };
-        }
-        let mark = fence.mark_key(self.number);
-        let compares = [fence.compare(), Compare::version(&mark, self.mark_version)];
-        let state = if is_last { Bytes::from_static(DONE) } else { Bytes::from_static(b"begun") };
-        ops.push(Op::Set { key: mark.into(), value: state });
-        match client.transaction(compares, ops).await {
-            Ok(Some(results)) => {
-                if let Some(OpResult::Set(version)) = results.last() {
-                    self.mark_version = *version;
-                }
-                Ok(WriteOutcome::Written)
-            }
-            Ok(None) => Ok(WriteOutcome::Superseded),
-            // The outcome is unknown. The caller finds out by reading the mark again.
-            Err(error) if is_transient(&error) => Ok(WriteOutcome::Superseded),
-            Err(error) => Err(to_io_error(&error)),
-        }
+        Ok(())
     }
 }

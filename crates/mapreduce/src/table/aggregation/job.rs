@@ -84,6 +84,11 @@ impl QueryJob {
         Ok(QueryJob { aggregation: aggregation.clone(), tables })
     }
 
+    /// Returns the number of leading columns that name a row's group.
+    pub(crate) fn group_columns(&self) -> usize {
+        self.aggregation.by.len()
+    }
+
     /// Returns the layouts of the input.
     pub fn tables(&self) -> &Tables {
         &self.tables
