@@ -86,10 +86,10 @@ fn version_error_names_both_versions() {
     let mut bad = items(&machine());
     let offset = 2 + MAGIC.len();
     assert_eq!(bad[offset], kontiki_values::layout::FORMAT);
-    bad[offset] = 7;
+    bad[offset] = 99;
     let error = import(&bad).unwrap_err().to_string();
     let known = format!("knows {}", kontiki_types::ClusterVersion::NEWEST);
-    assert!(error.contains("version 7") && error.contains(&known), "{error}");
+    assert!(error.contains("version 99") && error.contains(&known), "{error}");
 }
 
 #[test]
