@@ -319,3 +319,33 @@ fn read_directory(dir: &[u8]) -> io::Result<Vec<Entry>> {
     };
     Ok(children.into_iter().map(entry).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overlapping_store_prefixes_are_listed_once() {
+        let inputs = ["h:1/a/b", "h:1/a", "h:1/a", "h:1/b", "h:2", "h:21/a"];
+        let inputs = inputs.map(|input| format!("kontiki://{input}"));
+        let inputs = inputs.each_ref().map(String::as_bytes);
+        let covered = [0, 1, 2, 3, 4, 5].map(|index| is_covered(&inputs, index, inputs[index]));
+        assert_eq!(covered, [true, false, true, false, false, false]);
+    }
+
+    #[test]
+    fn objects_follow_the_rules_of_files() {
+        let url = |key: &str| format!("memory:///expansion/{key}").into_bytes();
+        let data = ["_a", "done/_year=2025/part-00000", "killed/part-00000"];
+        let metadata = ["done/_SUCCESS", "done/_metadata", "killed/_temporary/0/part-00001", ".a"];
+        for key in data.iter().chain(&metadata) {
+            ObjectUrl::parse(&url(key)).unwrap().write("").unwrap();
+        }
+        for input in ["", "*", "**/*"] {
+            let listing = find_files(&[&url(input), &url("_a")], None).unwrap();
+            let names: Vec<_> = listing.files.into_iter().map(|file| file.name).collect();
+            assert_eq!(names, data.map(url), "{input}");
+            assert_eq!(Vec::from_iter(listing.uncommitted), [url("killed/")], "{input}");
+        }
+    }
+}
