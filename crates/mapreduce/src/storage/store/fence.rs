@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::mark::CommitMark;
 use super::undo::{UndoLog, roll_back_all, value_of};
-use super::{WriteOutcome, to_io_error};
+use super::{WriteOutcome, repeat_batch, to_io_error};
 use crate::error::FenceLost;
 
 /// The number of keys deleted per request.
-const DELETE_BATCH_KEYS: usize = 2048;
+const DELETE_BATCH_KEYS: usize = 512;
 /// The number of marks read per request.
 const READ_BATCH_MARKS: usize = 256;
 /// How often a rollback is repeated if clients keep changing its keys.
@@ -59,7 +59,7 @@ impl Fence {
         for numbers in Vec::from_iter(0..outputs).chunks(READ_BATCH_MARKS) {
             let keys: Vec<Bytes> = numbers.iter().map(|number| self.mark_key(*number)).collect();
             let gets: Vec<Op> = keys.iter().map(Op::get).collect();
-            let results = client.batch(gets).await.map_err(|error| to_io_error(&error))?;
+            let results = repeat_batch(client, gets).await?;
             let marks = numbers.iter().zip(results).filter_map(|(number, result)| {
                 Some((*number, CommitMark::decode(&value_of(result)?.value).slots))
             });
@@ -140,7 +140,7 @@ async fn remove_logs(
 pub(super) async fn remove(client: &Client, keys: &[Bytes]) -> io::Result<()> {
     for chunk in keys.chunks(DELETE_BATCH_KEYS) {
         let deletes = chunk.iter().map(|key| Op::Delete { key: key.clone() });
-        client.batch(deletes).await.map_err(|error| to_io_error(&error))?;
+        repeat_batch(client, deletes.collect()).await?;
     }
     Ok(())
 }

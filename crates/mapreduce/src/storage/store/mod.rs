@@ -24,10 +24,10 @@ mod writer;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kontiki_client::{Client, Error, Options, Outcome, Reason, Secret, Tls};
+use kontiki_client::{Client, Error, Op, OpResult, Options, Outcome, Reason, Secret, Tls};
 
 use crate::runtime::{self, storage_runtime};
 
@@ -41,6 +41,9 @@ pub use views::{ViewKeepAlive, keep_views_alive};
 
 /// The URL scheme of a Kontiki store.
 const SCHEME: &[u8] = b"kontiki://";
+
+/// How long an operation whose outcome is unknown is repeated.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns whether `name` is a `kontiki://` URL.
 pub fn is_store(name: &[u8]) -> bool {
@@ -162,6 +165,17 @@ pub(crate) async fn client(addresses: &[String], discover: bool) -> io::Result<C
 /// Blocks on a store call. Must not run on threads that serve sockets.
 pub(crate) fn block_on<T>(call: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     runtime::block_on(storage_runtime()?, call)
+}
+
+/// Runs a batch of idempotent operations, and repeats it after a transient error.
+async fn repeat_batch(client: &Client, ops: Vec<Op>) -> io::Result<Vec<OpResult>> {
+    let start = Instant::now();
+    loop {
+        match client.batch(ops.clone()).await {
+            Err(error) if is_transient(&error) && start.elapsed() < RETRY_TIMEOUT => {}
+            result => return result.map_err(|error| to_io_error(&error)),
+        }
+    }
 }
 
 /// Returns the error's message without the outcome, which only matters for writes.

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use kontiki_client::{Client, GroupView, Opened};
@@ -24,14 +24,12 @@ use super::fence::Fence;
 use super::lines::RowFormat;
 use super::mark::CommitMark;
 use super::writer::Writer;
-use super::{StoreUrl, WriteOutcome, block_on, client, owner, to_io_error};
+use super::{RETRY_TIMEOUT, StoreUrl, WriteOutcome, block_on, client, owner, to_io_error};
 
 /// The number of bytes to buffer before writing to their slots. Larger batches need fewer writes.
 const WRITE_BYTES: usize = 8 << 20;
 /// The same limit as a number of keys.
 const WRITE_KEYS: usize = 64 << 10;
-/// How long the only attempt of a task repeats a write whose outcome is unknown.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A key prefix that receives a job's output.
 #[derive(Clone, Debug)]

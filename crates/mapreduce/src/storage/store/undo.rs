@@ -17,17 +17,17 @@ use kontiki_types::Slot;
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{WriteOutcome, is_transient, to_io_error};
+use super::{WriteOutcome, is_transient, repeat_batch, to_io_error};
 use crate::error::KeyConflict;
 
 /// The target size of one transaction, which is far below the entry size limit.
 const TXN_BYTES: usize = 512 << 10;
 /// The maximum number of keys per transaction.
 const TXN_KEYS: usize = 512;
-/// The number of slots written concurrently.
-const CONCURRENT_SLOTS_MAX: usize = 256;
+/// The number of slots written concurrently. More would queue on a busy store until they time out.
+const CONCURRENT_SLOTS_MAX: usize = 64;
 /// The number of slots whose versions are read in one request.
-const READ_BATCH_SLOTS: usize = 1024;
+const READ_BATCH_SLOTS: usize = 256;
 
 /// An undo log, as of the versions at which it was read or last written.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ impl UndoLog {
         let mut logs = BTreeMap::new();
         for chunk in keys.collect::<Vec<_>>().chunks(READ_BATCH_SLOTS) {
             let gets = chunk.iter().flat_map(|(_, keys)| keys).map(Op::get);
-            let results = client.batch(gets).await.map_err(|error| to_io_error(&error))?;
+            let results = repeat_batch(client, gets.collect()).await?;
             let mut values = results.into_iter().map(value_of);
             for (slot, [fence, head]) in chunk {
                 let fence = Compare::version(fence, version_of(values.next().flatten().as_ref()));
