@@ -221,7 +221,8 @@ fn choose_separator<'s, 'a>(
     if rows == 0 {
         return Ok(tabs.filter(|_| *origin == Origin::Foreign { is_tsv: true }).unwrap_or(best));
     }
-    let mut rivals: Vec<_> = samples.iter().filter(|sample| sample.score().0 == rows).collect();
+    let is_rival = |sample: &&Sample<'_>| sample.score().0 == rows || sample.may_join_rows();
+    let mut rivals: Vec<_> = samples.iter().filter(is_rival).collect();
     if let Some(tabs) = tabs {
         let fits = 2 * tabs.score().0 > rows;
         match origin {

@@ -16,6 +16,8 @@ const SAMPLE_ROWS_MAX: usize = 100;
 /// The length at which a sampled cell is cut, since each candidate separator has its own copy.
 const CELL_BYTES_MAX: usize = 64 << 10;
 
+const DELIMITER_HINT: &str = "hint: pass --delimiter if the table has more columns";
+
 struct SampleRow {
     cells: Vec<String>,
     /// The row's first line, counting from 1.
@@ -132,6 +134,15 @@ impl<'a> Sample<'a> {
         self.rows.iter().all(|row| row.width() <= 1)
     }
 
+    /// Returns whether a literal quote may have joined rows, which lowers the separator's score.
+    pub(super) fn may_join_rows(&self) -> bool {
+        let has_rows = |cell: &String| {
+            cell.contains(['\n', '\r']) && cell.contains(char::from(self.separator))
+        };
+        !matches!(self.separator, b',' | b';')
+            && self.rows.iter().any(|row| row.cells.len() > 1 && row.cells.iter().any(has_rows))
+    }
+
     /// Returns whether the separator cuts a quoted cell.
     pub(super) fn cuts_quoted_cell(&self) -> bool {
         self.rows.iter().any(|row| row.has_cut_cell)
@@ -223,7 +234,8 @@ impl<'a> Sample<'a> {
             return Ok((Cells { places: places?, ..self.cells(width, 0) }, 0));
         }
         if self.options.header_line.is_some() {
-            return self.header_at(0, columns);
+            let header = self.header_at(0, columns);
+            return header.map_err(|message| format!("{message}\n{DELIMITER_HINT}"));
         }
         // Data frames are saved with an unnamed first column.
         let is_header = |row: &SampleRow| {
@@ -237,7 +249,7 @@ impl<'a> Sample<'a> {
                 Some(SampleRow { line, .. }) => {
                     format!("{message}\nhint: pass --header-line {line} if that line is the header")
                 }
-                None if width == 1 => format!("{message}\nhint: pass --delimiter if it has more"),
+                None if width == 1 => format!("{message}\n{DELIMITER_HINT}"),
                 None => {
                     format!("{message}\nhint: --header-line or --no-header selects another header")
                 }
@@ -349,7 +361,9 @@ fn column_by_name(column: &str, header: &[String]) -> Result<Option<usize>, Stri
 fn column_by_number(column: &str, width: usize) -> Result<usize, String> {
     match column.trim().parse::<usize>() {
         Ok(number) if number > 0 && number <= width => Ok(number - 1),
-        Ok(number) => Err(format!("the table has no column {number}, only {width}")),
+        Ok(number) => {
+            Err(format!("the table has no column {number}, only {width}\n{DELIMITER_HINT}"))
+        }
         Err(_) => Err(format!(
             "without a header, columns are selected by number, and `{column}` is not a number"
         )),

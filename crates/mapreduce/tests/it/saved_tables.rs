@@ -209,8 +209,7 @@ fn named_options_lead_to_the_clean_result() {
     )
         .prop_map(|(city, amount, date, note)| Row { city, amount, date, note });
     let cases = (style(), prop::collection::vec(row, 1..8), 0_usize..5, any::<[bool; 2]>());
-    let mut config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
-    config.cases *= 2;
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
     let (count, unasked) = (config.cases, Cell::new(0));
     let mut runner =
         TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));

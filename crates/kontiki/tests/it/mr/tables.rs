@@ -69,6 +69,7 @@ fn delimiter_is_not_guessed_if_two_fit() {
     check(&[("a.tsv", cities)], count, Ok("\"Paris, FR\",1\n\"Paris, US\",1\n"));
     check(&[("a.txt", cities)], count, Err("--delimiter"));
     check(&[("a.tsv", "Paris, FR\n")], count, Err("--delimiter"));
+    check(&[("a.txt", "Paris, FR\t\"big\nParis, US\tok\n")], count, Err("--delimiter"));
     check(&[("a.csv", "x,\"a;b\"\n")], count, Ok("x,1\n"));
     let sum = "sum --no-header --decimal comma --of";
     check(&[("a.csv", "ann;1,5\nbob;3,25\n")], &format!("{sum} 2"), Ok("4.75\n"));
@@ -104,6 +105,7 @@ fn header_needs_proof() {
         ("ann,in\nbob,out\n", "count", Err("--no-header")),
         ("2025-01-01,in\n2025-01-02,in\n", "count --by 2", Err("--no-header")),
         ("ann,\nbob,\ncai,3\ndan,4\n", "count", Err("--no-header")),
+        ("a\t0,1\t\"big\nb\t0,2\t5\n", "count", Err("--no-header")),
         ("Sales\n\nk,v\na,1\n", "count", Err("--header-line 3")),
         ("Sales\n\nk,v\na,1\n", "--json-rows --mapper cat --reduces 0", Err("--header-line 3")),
         ("Sales\n\nk,v\na,1\n", "count --of k", Ok("1\n")),

@@ -71,7 +71,8 @@ pub(in crate::table) fn is_typed(cell: &str) -> bool {
     if !cell.contains(|character: char| character.is_ascii_digit()) {
         return ["true", "false"].iter().any(|word| cell.eq_ignore_ascii_case(word));
     }
-    !cell.contains(char::is_alphabetic)
+    // A cell with a delimiter is several cells, read with the wrong one.
+    !cell.contains(|character: char| character.is_alphabetic() || "\t;|\x01".contains(character))
         || parse_number(cell.as_bytes()).is_ok()
         || parse_date(cell.as_bytes()).is_some()
 }
