@@ -86,7 +86,7 @@ fn check_width(row: Row<'_>, width: usize, fills_rows: bool) -> Result<(), Strin
     let hint = if row.iter().skip(width).any(|cell| !trim_cell(cell).is_empty()) {
         "quote cells that contain a separator, or pass the right --delimiter"
     } else if row.len() < width && !fills_rows {
-        "pass --fill-rows to treat missing cells as empty"
+        "pass --fill-rows to treat missing cells as empty, or the right --delimiter"
     } else {
         return Ok(());
     };
