@@ -18,8 +18,8 @@ pub(super) enum RowKind {
     Totals,
 }
 
-/// Labels that mark a totals row in its first filled cell, in lowercase and without a colon.
-const TOTALS_LABELS: [&str; 14] = [
+/// Labels that mark a totals row in its first filled cell, without a colon. ASCII case is ignored.
+const TOTALS_LABELS: [&str; 19] = [
     "total",
     "totals",
     "grand total",
@@ -29,10 +29,15 @@ const TOTALS_LABELS: [&str; 14] = [
     "summe",
     "gesamt",
     "gesamtsumme",
+    "gesamtergebnis",
+    "eindtotaal",
     "somme",
     "suma",
+    "suma końcowa",
     "totale",
+    "totale complessivo",
     "итого",
+    "Общий итог",
     "合計",
 ];
 
@@ -73,8 +78,12 @@ pub(super) fn classify(
     if row.len() != cells.width {
         check_width(row, cells.width, options.basic.fills_rows)?;
     }
-    let may_be_totals =
-        matches!(first, [] | [b't' | b'T' | b's' | b'S' | b'g' | b'G' | 0x80.., ..]);
+    let may_be_totals = matches!(
+        first,
+        [] | [b't' | b'T' | b's' | b'S' | b'g' | b'G' | 0x80.., ..]
+            | [.., b'o', b't', b'a', b'l']
+            | [.., b'a', b'a', b'l']
+    );
     Ok(if may_be_totals && !options.basic.keeps_totals {
         totals_kind(row, cells.width)
     } else {
@@ -181,5 +190,13 @@ fn totals_kind(row: Row<'_>, width: usize) -> RowKind {
     // Cyrillic labels are not covered by ASCII case folding.
     let is_cyrillic = ["Итого", "ИТОГО"].iter().any(is_label);
     let has_label = is_cyrillic || TOTALS_LABELS.iter().any(is_label);
-    if has_label && has_number(row) { RowKind::Totals } else { RowKind::Data }
+    // Spreadsheets also write `Total 2025` and `East Total`. A name like that proves less, so the rest of
+    // the row must be numbers.
+    let is_total = |word: Option<&[u8]>| word.is_some_and(|it| it.eq_ignore_ascii_case(b"total"));
+    let words = || label.split(|byte| *byte == b' ');
+    let is_qualified = || {
+        (is_total(words().next()) || is_total(words().next_back()))
+            && filled().skip(1).all(|cell| parse_number(cell).is_ok())
+    };
+    if (has_label || is_qualified()) && has_number(row) { RowKind::Totals } else { RowKind::Data }
 }
