@@ -167,8 +167,10 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
     let lines_per_task = args.front_end.as_ref().and_then(|job| job.lines_per_task());
     inspect_objects(&mut files, lines_per_task.map_or(args.split_size, |_| 0))?;
     let reads_lines = args.mapper.is_some() && !args.streaming.raw_lines;
-    if args.encoding.is_some() || reads_lines || query.is_some() {
-        enable_legacy_text(&mut files, args.encoding)?;
+    // UTF-8 needs no conversion, which would only hide its invalid bytes.
+    let encoding = args.encoding.filter(|encoding| encoding.name() != "UTF-8");
+    if encoding.is_some() || reads_lines || query.is_some() {
+        enable_legacy_text(&mut files, encoding)?;
     }
     args.front_end.as_ref().map_or(Ok(()), |job| job.check(&files))?;
     let mut tasks = match lines_per_task {

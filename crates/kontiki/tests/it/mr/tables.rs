@@ -348,3 +348,10 @@ open('list.zip', 'wb').write(b'QK\\1\\2'.join(open('two.zip', 'rb').read().rspli
         dir.fail(&read(name), &[name, cause]);
     }
 }
+
+#[test]
+fn naming_utf8_does_not_hide_invalid_bytes() {
+    let dir = Directory::with_files(&[]);
+    let sum = "mr run sum --by city --of n --input t.csv --output-file - --encoding utf-8";
+    dir.fail(&format!(r"printf 'city,n\n\243,1\n\257,2\n' >t.csv; {sum}"), &["UTF-8"]);
+}
