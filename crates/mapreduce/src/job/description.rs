@@ -218,7 +218,20 @@ impl Description {
             _ if self.key_ranges().any(|range| !range.values_only) => RowFormat::EscapedLines,
             _ => RowFormat::Lines,
         };
-        Ok(Destination::parse_fenced(output, self.fence.clone())?.with_format(format))
+        let is_escaped = matches!(format, RowFormat::EscapedLines);
+        let destination =
+            Destination::parse_fenced(output, self.fence.clone())?.with_format(format);
+        let mut parts = self.maps.iter().flat_map(|map| &map.parts);
+        if is_escaped
+            && matches!(destination, Destination::Keys(_))
+            && parts.any(|part| part.keys.is_none())
+        {
+            return Err(std::io::Error::other(
+                "a store's lines are escaped and those of files are not, so a job cannot write both \
+                 to a store\nhint: run one job for each kind of input, or write to a directory",
+            ));
+        }
+        Ok(destination)
     }
 
     pub(crate) fn directory_fence(&self) -> Option<DirectoryFence> {

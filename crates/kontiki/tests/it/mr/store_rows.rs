@@ -50,6 +50,11 @@ fn rows_keep_their_keys_and_bytes() {
         }
         let counts = succeed(&format!("wc --reduces 2 --input {}", store.url(0, "texts/")), "c/");
         assert_eq!(counts, ["c/log=2", "c/raft=3"]);
+        let (input, output) = (store.url(0, "c/"), store.url(0, "d/"));
+        let mixed =
+            format!("{run} --mapper cat --reduces 0 --input json {input} --output {output}");
+        dir.fail(&mixed, &["cannot write both to a store"]);
+        assert!(store.keys("d/").is_empty());
     });
 }
 
