@@ -140,6 +140,11 @@ pub(super) fn inspect(
     match files.iter().find(|name| !is_recorded(inventory, name) && !DirectoryFence::is_name(name))
     {
         Some(name) => foreign(&format!(": no job has written {}", Path::new(name).escaped())),
+        // Nothing records the files in it, and the user has asked to keep them.
+        None if overwrites && files.iter().any(|name| name == KEPT_WORK_DIR) => not_empty(
+            "",
+            &format!("--overwrite does not delete {KEPT_WORK_DIR}, so remove that first"),
+        ),
         None if overwrites || files.is_empty() => Ok(Some(Previous { descriptor, etag, files })),
         None => not_empty("", "choose another one, or replace it with --overwrite"),
     }
