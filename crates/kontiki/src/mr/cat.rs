@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use kontiki_mapreduce::client::{Client, JOB_DONE};
 use kontiki_mapreduce::driver::remote::describe_failure;
-use kontiki_mapreduce::output::descriptor::{check_complete, explain_empty};
+use kontiki_mapreduce::output::descriptor::{check_complete, explain_empty, missing_parts};
 use kontiki_mapreduce::output::lock::{self, Writer};
 use kontiki_mapreduce::output::results::outputs;
 use kontiki_mapreduce::table::Schema;
@@ -56,6 +56,9 @@ pub(super) fn list_outputs(dir: &Path) -> Result<Vec<Vec<u8>>> {
     if files.is_empty() {
         let cause = explain_empty(dir).map(|cause| format!(": {cause}")).unwrap_or_default();
         bail!("there is no output of a job in {display}{cause}");
+    }
+    if let Some(reason) = missing_parts(dir) {
+        bail!("{reason}\nhint: copy the output again, or rerun its job");
     }
     if let Some(warning) = warning {
         eprintln!("warning: {warning}");

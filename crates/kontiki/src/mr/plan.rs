@@ -25,6 +25,7 @@ pub(super) struct Plan {
 pub(super) fn claim(args: &RunArgs, description: Description) -> Result<OwnedOutput> {
     let options = ClaimOptions {
         overwrites: args.overwrite,
+        is_sequential: args.sequential,
         work: args.work.clone(),
         keeps_work: args.keep_work,
     };

@@ -31,6 +31,8 @@ const LOCAL_WORK_DIR: &str = "local";
 pub struct ClaimOptions {
     /// Whether to replace the complete output of an earlier job.
     pub overwrites: bool,
+    /// Whether the job runs sequentially, and so writes one part for all its tasks.
+    pub is_sequential: bool,
     /// The parent of a local run's temporary files, if that is not to be the output.
     pub work: Option<PathBuf>,
     /// Whether those files outlive a job that succeeds.
@@ -64,6 +66,9 @@ impl OwnedOutput {
         let destination = description.destination()?;
         let is_dir = matches!(destination, Destination::Folder(_));
         let mut files = description.inventory();
+        if options.is_sequential {
+            files.parts = 1;
+        }
         files.others.extend((is_dir && options.keeps_work).then(|| KEPT_WORK_DIR.to_owned()));
         files.claim =
             matches!(destination, Destination::Objects(_)).then(random_u64).transpose()?;

@@ -3,6 +3,7 @@
 //! A driver calls [`begin`] before the first task, and then [`finish`] or [`discard`]. Outputs of
 //! releases up to 0.3.0 have no descriptor, and neither has a Kontiki store.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
 use super::inventory::Inventory;
-use super::names::{DESCRIPTOR_FILE, is_part};
+use super::names::{DESCRIPTOR_FILE, Names, is_part};
 use crate::input::InputFiles;
 
 /// The file that a run locks.
@@ -162,6 +163,23 @@ pub fn discard(output: &Path) {
     {
         let _ = destination.remove_file(DESCRIPTOR_FILE);
     }
+}
+
+/// Describes the parts that a finished job has written to the directory `output`, and that are gone.
+pub fn missing_parts(output: &Path) -> Option<String> {
+    let found = Descriptor::of(output).ok()?.filter(|found| !found.is_unfinished)?;
+    let Inventory { parts, names, .. } = found.files?;
+    let files = std::fs::read_dir(output).ok()?.flatten();
+    // A part may have been compressed since.
+    let number =
+        |file: std::fs::DirEntry| Names::number(file.file_name().to_str()?.split('.').next()?);
+    let present: BTreeSet<u32> = files.filter_map(number).collect();
+    let first = (0..parts).find(|part| !present.contains(part))?;
+    Some(format!(
+        "{} lacks {}, which its job has written",
+        output.escaped(),
+        names.file_name(first)
+    ))
 }
 
 /// Checks that `output` can be read as a result. Returns a warning for an [`INCOMPLETE_FILE`],

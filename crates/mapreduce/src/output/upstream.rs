@@ -9,7 +9,7 @@ use kontiki_platform::names::FileName;
 use kontiki_types::CollectBTree;
 
 use super::descriptor::{
-    Descriptor, INCOMPLETE_FILE, Inherited, LOCK_FILE, check_complete, explain_empty,
+    Descriptor, INCOMPLETE_FILE, Inherited, LOCK_FILE, check_complete, explain_empty, missing_parts,
 };
 use super::names::{SUCCESS_FILE, is_part, split_path};
 use crate::input::{InputError, InputFiles, Listing, find_files, path_of};
@@ -63,6 +63,7 @@ pub fn check(
         if own.is_none() || fs::canonicalize(dir).ok() != own {
             let (warning, upstream) = (check_complete(dir)?, inherit(dir));
             inherited.is_localized |= upstream.is_localized;
+            partial.extend(missing_parts(dir).map(|reason| (dir.escaped(), reason)));
             match upstream.incomplete_source {
                 Some(source) => partial.push((source, warning.unwrap_or_default())),
                 None => warnings.extend(warning),

@@ -112,11 +112,25 @@ fn run_fails_when_its_worker_processes_are_gone() {
 }
 
 #[test]
+fn output_that_has_lost_parts_is_partial() {
+    let dir = Directory::with_files(&[("in", "a b c d e f\n")]);
+    dir.succeed("mr run wc --quiet --input in --output out --reduces 3");
+    let next = "mr run wc --quiet --input out --output-file -";
+    dir.succeed(&format!("gzip out/mr-out-2; {next}"));
+    dir.fail(&format!("rm out/mr-out-1; {next}"), &["lacks mr-out-1", "--allow-partial"]);
+    dir.fail("mr cat out", &["lacks mr-out-1"]);
+    dir.succeed(&format!("{next} --allow-partial"));
+}
+
+#[test]
 fn overwrite_replaces_only_a_complete_output() {
     let dir = Directory::with_files(&[("in", "a b\n"), ("mine/mr-out-0", "mine\n")]);
     let run = "mr run wc --quiet --input in";
     dir.succeed(&format!("{run} --output out --overwrite --keep-work --output-names hadoop"));
     dir.fail(&format!("{run} --output out"), &["is not empty", "--overwrite"]);
+    dir.write("out/_work/notes", "mine\n");
+    dir.fail(&format!("{run} --output out --overwrite"), &["does not delete _work"]);
+    dir.succeed("cat out/_work/notes && rm -r out/_work");
     dir.succeed(
         "mr run count --no-header --format tsv --quiet --input in --output out --overwrite",
     );
