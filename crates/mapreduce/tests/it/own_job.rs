@@ -34,6 +34,14 @@ fn build_example() -> PathBuf {
     profile.join("examples/own_job")
 }
 
+/// Reads an output's descriptor, without the list of its files.
+fn properties(descriptor: &Path) -> serde_json::Value {
+    let mut value: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(descriptor).unwrap()).unwrap();
+    value.as_object_mut().unwrap().remove("files");
+    value
+}
+
 #[test]
 fn example_runs_in_threads_and_processes() {
     let dir = tempfile::tempdir().unwrap();
@@ -47,8 +55,7 @@ fn example_runs_in_threads_and_processes() {
         let mut files: Vec<_> =
             std::fs::read_dir(&output).unwrap().map(|entry| entry.unwrap().path()).collect();
         files.sort();
-        let descriptor = std::fs::read_to_string(files.remove(0)).unwrap();
-        assert_eq!(descriptor, "{\"content\":\"lines\"}\n");
+        assert_eq!(properties(&files.remove(0)), serde_json::json!({"content": "lines"}));
         assert_eq!(files.len(), 4, "{files:?}");
         let parts: Vec<String> =
             files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
@@ -61,9 +68,10 @@ fn example_runs_in_threads_and_processes() {
     let marked = "{\"content\":\"lines\",\"localized\":true,\"incomplete_source\":\"a\"}\n";
     std::fs::write(first.join(".output.json"), marked).unwrap();
     let mut derive = Command::new(&program);
-    assert!(!derive.arg(&second).arg(first).output().unwrap().status.success());
+    assert!(!derive.arg(&second).arg(&first).output().unwrap().status.success());
     derive.arg("--allow-partial").output().unwrap();
-    assert_eq!(std::fs::read_to_string(second.join(".output.json")).unwrap(), marked);
+    let [first, second] = [first, second].map(|dir| properties(&dir.join(".output.json")));
+    assert_eq!(second, first);
     let unfinished = dir.path().join("threads");
     descriptor::begin(&unfinished, Content::Lines, &Inherited::default()).unwrap();
     let run = Command::new(&program).arg(dir.path().join("next")).arg(unfinished).output().unwrap();
