@@ -12,8 +12,6 @@
 //! - [`Event`] reports completions, which the event loop delivers to the core.
 //! - [`notes`] stores per-group metadata in the data directory.
 
-#[doc(hidden)]
-mod compat;
 mod error;
 mod event;
 mod log_driver;
@@ -41,6 +39,3 @@ pub use startup::{
     OpenOutcome, OpenedReplica, Opener, OpeningError, Replicas, bootstrap_groups, open_log,
 };
 pub use transfers::{SnapshotBuild, TransferCounts, Transfers};
-
-#[doc(hidden)]
-pub use compat::*;

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use kontiki_raft::{Base, Entry, Receipt, Recovered, WriteBatch};
 use kontiki_replica::Opened;
-use kontiki_storage::disk::Disk;
-use kontiki_storage::log::{Log, LogError};
-use kontiki_storage::recovery::finish_install;
-use kontiki_storage::snapshot::Snapshots;
 use kontiki_types::{GroupId, Index, Member};
+use kontiki_wal::disk::Disk;
+use kontiki_wal::log::{Log, LogError};
+use kontiki_wal::recovery::finish_install;
+use kontiki_wal::snapshot::Snapshots;
 use tracing::error;
 
 use crate::event::Event;

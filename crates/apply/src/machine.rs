@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use kontiki_kv::{Machine, MachineError, QueryAnswer, Store};
+use kontiki_kv::{Machine, MachineError, QueryAnswer};
 use kontiki_replica::ownership::{self, CONTROLLER, OwnershipBuilder};
 use kontiki_shard::{Answer, Configuration, Query};
 use kontiki_types::{GroupId, LogTime};
+use kontiki_values::Store;
 
 /// Opens a group's state machine.
 ///

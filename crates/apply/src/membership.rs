@@ -5,8 +5,8 @@ use std::path::Path;
 
 use kontiki_replica::Core;
 use kontiki_replica::membership::BootTokens;
-use kontiki_storage::directory::{Directory, DirectoryError};
-use kontiki_storage::disk::{Disk, read_file, replace_file};
+use kontiki_wal::directory::{Directory, DirectoryError};
+use kontiki_wal::disk::{Disk, read_file, replace_file};
 
 /// The file with the cached roster and the evidence about the peers.
 pub const FILE_NAME: &str = "members";

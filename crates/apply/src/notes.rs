@@ -8,16 +8,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kontiki_replica::FIRST_GROUP;
 use kontiki_replica::ownership::{CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::CONTROLLER_REPLICAS_MAX;
+use kontiki_session::FIRST_GROUP;
 use kontiki_shard::{Configuration, Controller, GroupRef};
-use kontiki_storage::directory::{Directory, DirectoryError};
-use kontiki_storage::disk::Disk;
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Member, NodeId, ReplicaId};
-
-#[doc(hidden)]
-pub use crate::compat::renamed::notes::*;
+use kontiki_wal::directory::{Directory, DirectoryError};
+use kontiki_wal::disk::Disk;
 
 /// The replica id of a group's initial members. Replicas added later get higher ids.
 pub const INITIAL_REPLICA: ReplicaId = ReplicaId(1);

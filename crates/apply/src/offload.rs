@@ -7,11 +7,12 @@
 //! Invariant: a group gets no other work while its state machine is offloaded.
 
 use bytes::Bytes;
-use kontiki_kv::{Machine, MachineError, Outcome, Proposal};
+use kontiki_commands::Proposal;
+use kontiki_kv::{Machine, MachineError, Outcome};
 use kontiki_raft::{Entries, Entry, EntryData};
-use kontiki_storage::disk::Disk;
 use kontiki_storage::engine::{Engine, GroupStore, Persist as _};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId};
+use kontiki_wal::disk::Disk;
 
 use crate::error::StageError;
 use crate::event::Event;

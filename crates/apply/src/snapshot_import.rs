@@ -5,10 +5,10 @@ use bytes::Bytes;
 use kontiki_kv::{Import, Machine};
 use kontiki_raft::{Recovered, SnapshotMeta};
 use kontiki_replica::placement::generation_of;
-use kontiki_storage::disk::Disk;
 use kontiki_storage::engine::{GroupStore, Persist as _};
-use kontiki_storage::snapshot::{SnapshotReceiver, Snapshots};
 use kontiki_types::{GroupId, Index, Member};
+use kontiki_wal::disk::Disk;
+use kontiki_wal::snapshot::{SnapshotReceiver, Snapshots};
 
 use crate::error::BoxError;
 use crate::machine::machine;

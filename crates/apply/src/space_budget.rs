@@ -3,8 +3,8 @@
 //! The limits are multiples of the free space below which the disk counts as full. A copy is planned
 //! against a wider margin than the one that stops it, because plans rest on estimates and old reports.
 
-use kontiki_storage::disk::Disk;
-use kontiki_storage::snapshot::SnapshotReceiver;
+use kontiki_wal::disk::Disk;
+use kontiki_wal::snapshot::SnapshotReceiver;
 
 /// A disk's limits for snapshots and migrations.
 #[doc(hidden)]

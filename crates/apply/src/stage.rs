@@ -14,18 +14,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use kontiki_commands::EventFlags;
 use kontiki_kv::{
-    Asked, EventFlags, Gate, Limit, Machine, MachineError, OffloadedRead, QueryAnswer, SlotSizes,
+    Asked, Gate, Limit, Machine, MachineError, OffloadedRead, QueryAnswer, SlotSizes,
 };
 use kontiki_raft::{Base, Config, Entries, EntryData, Membership, Recovered, SnapshotMeta};
+use kontiki_replica::Opened;
 use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
-use kontiki_replica::{Answer, Caller, Failure, Opened, PendingRead};
-use kontiki_storage::directory::Directory;
-use kontiki_storage::disk::Disk;
+use kontiki_session::{Answer, Caller, Failure, PendingRead};
 use kontiki_storage::engine::Engine;
-use kontiki_storage::snapshot::SnapshotError;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, GroupMap, Index, LogId, LogTime, Member, Slot};
+use kontiki_wal::directory::Directory;
+use kontiki_wal::disk::Disk;
+use kontiki_wal::snapshot::SnapshotError;
 use tracing::{info, warn};
 
 use crate::error::{BoxError, StageError};
@@ -162,7 +164,7 @@ impl<E: Engine, D: Disk> Default for Outputs<E, D> {
 /// Slow work that runs outside the stage.
 pub enum BackgroundJob<E: Engine, D: Disk> {
     /// Builds a snapshot. The resulting event goes to the event loop.
-    Build(Box<SnapshotBuild<<E::Store as kontiki_kv::Store>::View, D>>),
+    Build(Box<SnapshotBuild<<E::Store as kontiki_values::Store>::View, D>>),
     /// Imports a snapshot. The result goes to [`Stage::finish_install`].
     Fill(Box<SnapshotImport<E::Store, D>>),
     /// Executes a read that scans large values.

@@ -15,13 +15,13 @@ use kontiki_kv::{Machine, MachineError};
 use kontiki_raft::{Base, Config, Membership, Recovered};
 use kontiki_replica::Opened;
 use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
-use kontiki_storage::directory::{Directory, DirectoryError};
-use kontiki_storage::disk::{Disk, LOST_NODE_HINT, hint};
 use kontiki_storage::engine::{Engine, EngineError, RestoreOutcome, fits};
-use kontiki_storage::log::{self, Log, LogConfig, LogError, OpenError, is_segment};
-use kontiki_storage::recovery::finish_install;
-use kontiki_storage::snapshot::Snapshots;
 use kontiki_types::{GroupId, LogId, Member};
+use kontiki_wal::directory::{Directory, DirectoryError};
+use kontiki_wal::disk::{Disk, LOST_NODE_HINT, hint};
+use kontiki_wal::log::{self, Log, LogConfig, LogError, OpenError, is_segment};
+use kontiki_wal::recovery::finish_install;
+use kontiki_wal::snapshot::Snapshots;
 use thiserror::Error;
 use tracing::{error, info, warn};
 
@@ -145,7 +145,7 @@ pub fn bootstrap_groups<D: Disk>(
 }
 
 /// An opened replica with its state.
-pub struct OpenedReplica<S: kontiki_kv::Store> {
+pub struct OpenedReplica<S: kontiki_values::Store> {
     /// The replica's Raft state, for the core.
     pub opened: Opened,
     /// The state machine.
@@ -155,7 +155,7 @@ pub struct OpenedReplica<S: kontiki_kv::Store> {
 }
 
 /// The outcome of opening a replica.
-pub enum OpenOutcome<S: kontiki_kv::Store> {
+pub enum OpenOutcome<S: kontiki_values::Store> {
     /// The replica can serve.
     Whole(Box<OpenedReplica<S>>),
     /// The state is lost, and the log is compacted too far to rebuild it.

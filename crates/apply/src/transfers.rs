@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kontiki_kv::{Export, MachineError, StoreView};
+use kontiki_kv::{Export, MachineError};
 use kontiki_raft::{Membership, SnapshotMeta};
-use kontiki_storage::disk::Disk;
-use kontiki_storage::snapshot::{SnapshotHead, SnapshotReader, SnapshotReceiver, Snapshots};
 use kontiki_types::{GroupId, Index, LogId};
+use kontiki_values::StoreView;
+use kontiki_wal::disk::Disk;
+use kontiki_wal::snapshot::{SnapshotHead, SnapshotReader, SnapshotReceiver, Snapshots};
 use tracing::{info, warn};
 
 use crate::error::{BoxError, StageError};

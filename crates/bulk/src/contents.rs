@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Views};
-use kontiki_kv::command::Write;
-use kontiki_kv::rdb::{self, Item, VERSION_BYTES};
-use kontiki_kv::{KeyRow, RdbExport, Value};
+use kontiki_commands::KeyRow;
+use kontiki_commands::command::Write;
+use kontiki_commands::key_row::RdbExport;
 use kontiki_terminal::client_error;
 use kontiki_types::{SYSTEM_DATABASE, split_key};
+use kontiki_values::Value;
+use kontiki_values::rdb::{self, Item, VERSION_BYTES};
 
 /// Page size for reading a view.
 pub(crate) const PAGE_BYTES: u32 = 1 << 20;

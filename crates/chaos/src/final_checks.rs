@@ -8,9 +8,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
-use kontiki_kv::hash64;
 use kontiki_resp::Reply;
 use kontiki_sim::history::Request;
+use kontiki_values::hash64;
 
 use super::connection::Connection;
 use super::testbed::Testbed;

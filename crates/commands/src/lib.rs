@@ -4,7 +4,6 @@
 pub mod access;
 pub mod budget;
 pub mod command;
-mod compat;
 pub mod effects;
 pub mod key_row;
 pub mod key_rules;
@@ -21,8 +20,6 @@ pub use budget::Meter;
 pub use command::table;
 pub use command::txn::protocol::{TxnId, WITHDRAWN};
 pub use command::txn::values::{TransferredValue, Values};
-#[doc(hidden)]
-pub use compat::root::*;
 pub use effects::{Run, ScriptEffects};
 pub use key_row::KeyRow;
 pub use key_rules::{KEY_BYTES_MAX, STORED_KEY_BYTES_MAX, check_client_key, check_existing_key};

@@ -10,15 +10,18 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kontiki_apply::Stage;
-use kontiki_kv::{ChangedKeys, EventFlags, Machine, Store, TxnId};
-use kontiki_replica::{
-    ClusterView, FeedOutput, Invalidations, Message, Push, RoutingTable, Subscriptions, Tracking,
-    Unserved,
+use kontiki_commands::{EventFlags, TxnId};
+use kontiki_kv::{ChangedKeys, Machine};
+use kontiki_replica::FeedOutput;
+use kontiki_session::cluster_view::ClusterView;
+use kontiki_session::{
+    Invalidations, Message, Push, RoutingTable, Subscriptions, Tracking, Unserved,
 };
-use kontiki_storage::disk::Disk;
 use kontiki_storage::engine::Engine;
 use kontiki_types::injection::ServerBug;
 use kontiki_types::{ClientId, GroupId, Incarnation, Index, Instant, LogTime, NodeId, Slot};
+use kontiki_values::Store;
+use kontiki_wal::disk::Disk;
 use tracing::info;
 
 use crate::input::Input;

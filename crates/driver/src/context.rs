@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use kontiki_apply::Task;
 use kontiki_apply::scheduler::Work;
-use kontiki_kv::Reply;
-use kontiki_kv::command::Write;
+use kontiki_commands::command::Write;
 use kontiki_net::Failure;
+use kontiki_replica::Core;
 use kontiki_replica::ownership::InitialOwnership;
-use kontiki_replica::{Answer, Ask, Caller, Core, NodeInfo, RoutingTable, SessionWrite, Target};
+use kontiki_session::{Answer, Ask, Caller, NodeInfo, RoutingTable, SessionWrite, Target};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Member, NodeId, Seq, Slot};
+use kontiki_values::Reply;
 
 use crate::failure::answer_to_reply;
 use crate::metadata::MetadataView;

@@ -10,16 +10,14 @@ use kontiki_apply::SpaceBudget;
 use kontiki_kv::Limit;
 use kontiki_raft::RestartError;
 use kontiki_replica::health::SyncTotals;
-use kontiki_replica::host::ClientRegistry;
 use kontiki_replica::membership::AutomationSettings;
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_replica::{
-    Answer, Core, Effect, EventSetting, GroupConfig, MigratorLimits, NodeInfo, Readiness,
-    RoutingTable,
-};
-use kontiki_storage::directory::{Directory, DirectoryError};
-use kontiki_storage::disk::Disk;
+use kontiki_replica::{Core, Effect, EventSetting, GroupConfig, MigratorLimits};
+use kontiki_session::host::ClientRegistry;
+use kontiki_session::{Answer, NodeInfo, Readiness, RoutingTable};
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
+use kontiki_wal::directory::{Directory, DirectoryError};
+use kontiki_wal::disk::Disk;
 
 use crate::clients::ClientTables;
 use crate::context::{Context, Requester};

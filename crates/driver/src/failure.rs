@@ -1,10 +1,10 @@
 //! The conversion of the core's answers to the results of native calls.
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::import::{LOADING, LOADING_LINE};
+use kontiki_commands::command::import::{LOADING, LOADING_LINE};
 use kontiki_net::{Failure as NetFailure, FailureCode};
-use kontiki_replica::{Answer, Failure};
+use kontiki_session::{Answer, Failure};
 use kontiki_types::LogTime;
+use kontiki_values::Reply;
 
 /// Returns the reply of a successful request.
 ///

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_apply::{Event, LostReplica, StageError};
-use kontiki_kv::{ChangedKeys, EventFlags, Execution, KeyCounts, Limit, Machine, Store, TxnId};
+use kontiki_commands::{EventFlags, Execution, TxnId};
+use kontiki_kv::{ChangedKeys, KeyCounts, Limit, Machine};
 use kontiki_net::PeerEvent;
 use kontiki_net::proto::{NodeProfile, Resting};
 use kontiki_raft::SnapshotMeta;
 use kontiki_replica::membership::{AutomationSettings, RosterChange};
 use kontiki_replica::ownership::InitialOwnership;
-use kontiki_replica::{
-    Ask, Caller, ChangeKind, InspectionResult, Message, NodeInfo, PendingRead, Request,
-    ScriptTrace, Target,
-};
+use kontiki_replica::{InspectionResult, ScriptTrace};
+use kontiki_session::{Ask, Caller, ChangeKind, Message, NodeInfo, PendingRead, Request, Target};
 use kontiki_types::{ClientId, GroupId, Index, Member, NodeId, Seq, Slot, Term};
+use kontiki_values::Store;
 
 use crate::metadata::MetadataView;
 use crate::views::PendingView;

@@ -11,10 +11,8 @@ use kontiki_net::Failure;
 use kontiki_net::proto::{Register, Resting};
 use kontiki_raft::Role;
 use kontiki_replica::membership::MembershipEvent;
-use kontiki_replica::{
-    Answer, Caller, ChangeFailure, EventSetting, FrameError, Message, NodeInfo, Pace, Report,
-    RoutingTable, ScriptTrace,
-};
+use kontiki_replica::{EventSetting, FrameError, Pace, Report, ScriptTrace};
+use kontiki_session::{Answer, Caller, ChangeFailure, Message, NodeInfo, RoutingTable};
 use kontiki_shard::{Side, Stage};
 use kontiki_types::{Epoch, GroupId, LogTime, Member, NodeId, Term};
 
@@ -45,7 +43,7 @@ pub struct ScriptBatch {
     pub pace: Pace,
     /// The remaining time budget of a slow script.
     pub time_left: Duration,
-    /// See [`kontiki_kv::Base::is_full`].
+    /// See [`kontiki_commands::Base::is_full`].
     pub is_full: bool,
     pub writes: Vec<Bytes>,
 }

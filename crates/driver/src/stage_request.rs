@@ -3,9 +3,9 @@
 use kontiki_apply::scheduler::DriverRequest;
 use kontiki_apply::{Stage, StageError, notes};
 use kontiki_replica::Inspection;
-use kontiki_storage::disk::Disk;
 use kontiki_storage::engine::Engine;
 use kontiki_types::{GroupId, Member};
+use kontiki_wal::disk::Disk;
 use tracing::warn;
 
 use crate::input::Input;

@@ -11,12 +11,12 @@ use kontiki_raft::Config;
 use kontiki_replica::Opened;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_shard::Configuration;
-use kontiki_storage::directory::Directory;
-use kontiki_storage::disk::Disk;
 use kontiki_storage::engine::Engine;
-use kontiki_storage::log::{self, Log, LogConfig};
-use kontiki_storage::snapshot::{SnapshotError, Snapshots};
 use kontiki_types::{GroupId, ReplicaId};
+use kontiki_wal::directory::Directory;
+use kontiki_wal::disk::Disk;
+use kontiki_wal::log::{self, Log, LogConfig};
+use kontiki_wal::snapshot::{SnapshotError, Snapshots};
 use tracing::info;
 
 /// A node's storage, ready for its threads.

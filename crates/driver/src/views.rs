@@ -3,13 +3,14 @@
 //! The apply stage takes a view between two batches. Opening and reading it is slow, and needs
 //! neither the stage nor the driver.
 
-use kontiki_kv::{KeyPage, KeyView, Machine, MachineError, StoreError, StoreView};
+use kontiki_kv::{KeyPage, KeyView, Machine, MachineError};
 use kontiki_net::{Failure, FailureCode};
 use kontiki_replica::ownership::owned_slots_of;
-use kontiki_replica::{FIRST_GROUP, RoutingTable};
+use kontiki_session::{FIRST_GROUP, RoutingTable};
 use kontiki_shard::SlotSet;
 use kontiki_storage::engine::GroupStore;
 use kontiki_types::{GroupId, NodeId};
+use kontiki_values::{StoreError, StoreView};
 
 /// Returns the group of a view that is requested from `node`, and all groups. 0 requests the first.
 ///

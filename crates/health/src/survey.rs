@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_net::proto::{ClusterStatusResponse, InspectResponse};
+use kontiki_replica::Core;
 use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::membership::Planner;
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_replica::{Core, FIRST_GROUP, RoutingTable};
+use kontiki_session::{FIRST_GROUP, RoutingTable};
 use kontiki_types::{CollectBTree, NodeId, SLOTS};
 
 use crate::status::{StatusReport, inspect};

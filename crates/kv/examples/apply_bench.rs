@@ -8,12 +8,12 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::{self, Parsed};
-use kontiki_kv::{
-    Machine, MemStore, Outcome, Proposal, QueryAnswer, Store, Verdict, WriteRequest, WriteSet,
-};
+use kontiki_commands::command::{self, Parsed};
+use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_kv::{Machine, Outcome, QueryAnswer, Verdict};
 use kontiki_platform::clock::thread_cpu_time;
 use kontiki_types::{ClientId, Incarnation, Index, LogId, LogTime, Seq, Slot, Term};
+use kontiki_values::{MemStore, Store, WriteSet};
 
 const CLIENTS: u64 = 64;
 const KEYS: u64 = 100_000;

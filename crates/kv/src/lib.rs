@@ -32,8 +32,6 @@
 
 mod batch;
 mod changed_keys;
-#[doc(hidden)]
-mod compat;
 mod eviction;
 mod expiry;
 mod gc;
@@ -52,44 +50,6 @@ mod watched_keys;
 
 pub use changed_keys::ChangedKeys;
 pub use eviction::{Limit, Policy};
-pub use kontiki_commands::access::{Access, AccessMut, Record};
-pub use kontiki_commands::budget::Meter;
-pub use kontiki_commands::command;
-pub use kontiki_commands::command::table;
-pub use kontiki_commands::command::txn::barrier::{Barrier, BarrierStatus, barrier_key};
-pub use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
-pub use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
-pub use kontiki_commands::command::txn::locks::{Footprint, LockSet};
-pub use kontiki_commands::command::txn::protocol::{
-    Commit, CommitRecord, Control, InDoubt, Payload, Step, Txn, TxnId, WITHDRAWN,
-};
-pub use kontiki_commands::effects::{Run, ScriptEffects};
-pub use kontiki_commands::key_row::{KeyRow, RdbExport};
-pub use kontiki_commands::key_rules::{
-    KEY_BYTES_MAX, STORED_KEY_BYTES_MAX, check_client_key, check_existing_key,
-};
-pub use kontiki_commands::key_usage::Used;
-pub use kontiki_commands::notifications::{EventClass, EventFlags, KeyEvent};
-pub use kontiki_commands::proposal::consistency_check::{Check, Checked};
-pub use kontiki_commands::proposal::{Body, Proposal};
-pub use kontiki_commands::sha1::sha1_hex;
-#[doc(hidden)]
-pub use kontiki_commands::speculation::encode_expected_keys;
-pub use kontiki_commands::speculation::{
-    Base, Emitted, Entry, Execution, Groups, Interpreter, Plan, PlannedPart, Speculation,
-    SpeculationFailure, execute_batch, speculate,
-};
-pub use kontiki_commands::write_request::WriteRequest;
-pub use kontiki_commands::{TransferredValue, Values};
-pub use kontiki_values::checksum::hash64;
-pub use kontiki_values::collection::{Collection, FormLimits};
-pub use kontiki_values::encoding::BadBytes;
-pub use kontiki_values::kind::Kind;
-pub use kontiki_values::mem_store::{MemStore, MemView};
-pub use kontiki_values::rdb;
-pub use kontiki_values::reply::Reply;
-pub use kontiki_values::store::{PageRows, Store, StoreError, StoreView, WriteSet};
-pub use kontiki_values::value::{Held, Row, Value};
 pub use locks::TxnCounts;
 pub use lookup_stats::LookupCounts;
 pub use machine::{Asked, Machine, OffloadedRead, Register};
@@ -101,6 +61,3 @@ pub use snapshot::key_view::{KeyPage, KeyView};
 pub use snapshot::{Export, Import, SharedView, SnapshotError};
 pub use state::database_keys::{DatabaseKeys, EachDatabase};
 pub use state::expiry_stats::{Expiring, KeyCounts};
-
-#[doc(hidden)]
-pub use compat::*;

@@ -8,9 +8,6 @@ use kontiki_platform::names::FileName;
 
 use crate::shuffle::ShuffleError;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::error::*;
-
 /// An error from user code, with a human-readable message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]

@@ -18,8 +18,6 @@
 pub mod api;
 pub mod apps;
 pub mod client;
-#[doc(hidden)]
-mod compat;
 pub mod coordinator;
 pub mod driver;
 pub mod error;
@@ -37,6 +35,3 @@ pub mod table;
 pub mod task;
 pub mod text;
 pub mod worker;
-
-#[doc(hidden)]
-pub use compat::*;

@@ -60,5 +60,3 @@ pub use tls_stream::caller_address;
 pub mod proto {
     include!("generated/kontiki.v1.rs");
 }
-
-mod compat;

@@ -1,9 +1,9 @@
 //! The directory notes on the restore at bootstrap, and on the cluster's lineage.
 
 use kontiki_client::Lineage;
-use kontiki_storage::directory::{Directory, DirectoryError};
-use kontiki_storage::disk::{Disk, RealDisk};
 use kontiki_types::NodeId;
+use kontiki_wal::directory::{Directory, DirectoryError};
+use kontiki_wal::disk::{Disk, RealDisk};
 
 /// The note with the id of the node that restores a backup.
 const RESTORER: &str = "restorer";

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use kontiki_apply::OpeningError;
 use kontiki_net::SecurityError;
 use kontiki_raft::RestartError;
-use kontiki_storage::directory::DirectoryError;
-use kontiki_storage::disk::hint;
 use kontiki_storage::engine::EngineError;
 use kontiki_types::{GroupId, NodeId};
+use kontiki_wal::directory::DirectoryError;
+use kontiki_wal::disk::hint;
 use thiserror::Error;
 
 /// An error that prevented a node from starting, or made it exit.
@@ -79,7 +79,7 @@ pub enum StartError {
     },
     /// Snapshot files cannot be used.
     #[error(transparent)]
-    Snapshot(#[from] kontiki_storage::snapshot::SnapshotError),
+    Snapshot(#[from] kontiki_wal::snapshot::SnapshotError),
     /// A group's stored state is unreadable, and may be corrupt.
     #[error(
         "the stored state of group {group} is corrupt: {reason}\n\

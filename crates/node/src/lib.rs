@@ -21,8 +21,6 @@ mod backup_notes;
 mod backup_status;
 mod clients;
 mod cluster;
-#[doc(hidden)]
-mod compat;
 mod config;
 mod console;
 mod error;
@@ -56,16 +54,14 @@ pub use config::settings::{Membership, RaftLimits, Settings};
 pub use error::StartError;
 pub use health::import::reports_import;
 pub use kontiki_health::render::{condition_name, health_json};
-pub use kontiki_replica::host::PipelineOrder;
+pub use kontiki_replica::GroupConfig;
 pub use kontiki_replica::membership::{AutomationSettings, auto_group_count};
-pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};
+pub use kontiki_session::host::PipelineOrder;
+pub use kontiki_session::{CrossSlot, Redirect, RedisMode};
 #[doc(hidden)]
-pub use kontiki_storage::disk::DiskState;
+pub use kontiki_wal::disk::DiskState;
 pub use offline::comparison::compare_replicas;
 pub use offline::{salvage, verify};
 pub use start::{
     Bootstrapped, format_cluster, format_cluster_at, initial_layout, is_formatted, run, run_managed,
 };
-
-#[doc(hidden)]
-pub use compat::*;

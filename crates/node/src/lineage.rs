@@ -11,8 +11,8 @@ use std::time::Duration;
 use kontiki_client::Lineage;
 use kontiki_net::proto::kv_client::KvClient;
 use kontiki_net::proto::{MergeLineageRequest, MergeLineageResponse};
-use kontiki_storage::directory::{Directory, DirectoryError};
-use kontiki_storage::disk::RealDisk;
+use kontiki_wal::directory::{Directory, DirectoryError};
+use kontiki_wal::disk::RealDisk;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 

@@ -15,12 +15,13 @@ use kontiki_net::proto::NodeProfile;
 use kontiki_net::{ClusterId, HttpListener, Local, PeerTransport, serve_node};
 use kontiki_raft::{Config, StorageSpace};
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_replica::{GroupConfig, MigratorLimits, NodeInfo, Port, Readiness};
-use kontiki_storage::directory::{Directory, Expected, Format};
-use kontiki_storage::disk::RealDisk;
+use kontiki_replica::{GroupConfig, MigratorLimits};
+use kontiki_session::{NodeInfo, Port, Readiness};
 use kontiki_storage::engine::GroupStore;
-use kontiki_storage::log::LogConfig;
 use kontiki_types::{ClusterVersion, CollectBTree, GroupMap, Incarnation, Member, NodeId};
+use kontiki_wal::directory::{Directory, Expected, Format};
+use kontiki_wal::disk::RealDisk;
+use kontiki_wal::log::LogConfig;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tracing::warn;
@@ -205,7 +206,7 @@ impl Node {
         let sentinel = listeners.sentinel.as_ref().and_then(|listener| listener.local_addr().ok());
         let sentinel = sentinel.map(|it| advertised_address(&settings, &addresses, None, it));
         let profile = own_profile(&directory, &management, sentinel);
-        let seed = kontiki_storage::random_u64().map_err(StartError::Listener)?;
+        let seed = kontiki_wal::random_u64().map_err(StartError::Listener)?;
         let raft = settings.raft.config(Member::new(me.id, me.incarnation, INITIAL_REPLICA));
 
         let budgets = Budgets::new(settings.memory_bytes);
@@ -359,7 +360,7 @@ impl Node {
             (Arc::clone(&node.clients.pubsub), (clock::now(), clock::wall_time()));
         let mut driver = Driver::new(driver_settings, replicas, clients, time)
             .map_err(|(group, source)| StartError::Replica { group, source })?;
-        let token = kontiki_storage::random_u64().map_err(StartError::Listener)?;
+        let token = kontiki_wal::random_u64().map_err(StartError::Listener)?;
         let mut locked = directory.lock().unwrap_or_else(PoisonError::into_inner);
         driver.enable_membership((&RealDisk, &mut locked), token)?;
         drop(locked);
@@ -705,7 +706,7 @@ pub fn format_cluster_at(
     replicas: usize,
     groups: usize,
 ) -> Result<(), StartError> {
-    let random = || kontiki_storage::random_u64().map_err(StartError::Listener);
+    let random = || kontiki_wal::random_u64().map_err(StartError::Listener);
     let cluster = random()?;
     let mut members = Vec::new();
     for (node, dir) in nodes {

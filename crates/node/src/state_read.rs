@@ -4,8 +4,8 @@ use bytes::Bytes;
 use kontiki_apply::Transfers;
 use kontiki_net::proto::{ReadStateRequest, ReadStateResponse, StateMember};
 use kontiki_raft::SnapshotMeta;
-use kontiki_storage::disk::RealDisk;
 use kontiki_types::{GroupId, Index, LogId, Member, Term};
+use kontiki_wal::disk::RealDisk;
 use tokio::sync::oneshot;
 
 /// The most snapshot bytes in one response.

@@ -145,7 +145,6 @@
 
 extern crate alloc;
 
-mod compat;
 mod config;
 mod entry;
 mod error;

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::Read;
-use kontiki_kv::table::CommandId;
-use kontiki_kv::{EventFlags, Limit};
+use kontiki_commands::EventFlags;
+use kontiki_commands::command::Read;
+use kontiki_commands::table::CommandId;
+use kontiki_kv::Limit;
 use kontiki_raft::{Entries, Role, SnapshotMeta, WriteBatch};
 use kontiki_session::subscriptions::Message;
 use kontiki_session::types::{Answer, Caller, ChangeFailure, ClientKind, NodeInfo, PendingRead};
@@ -109,7 +110,7 @@ pub enum Effect {
         /// The reads.
         reads: Vec<PendingRead>,
     },
-    /// Execute the writes speculatively ([`kontiki_kv::execute_batch`]), then call
+    /// Execute the writes speculatively ([`kontiki_commands::execute_batch`]), then call
     /// [`Core::batch_executed`](crate::Core::batch_executed).
     Rehearse {
         /// The group.
@@ -253,7 +254,7 @@ pub enum Effect {
     /// The `maxmemory` settings have changed.
     Limit(Limit),
     /// The store has become full, or has room again. Subsequent speculative executions must see
-    /// this through [`kontiki_kv::Base::is_full`].
+    /// this through [`kontiki_commands::Base::is_full`].
     Full(bool),
     /// Set the size down to which a group evicts. Precedes [`Effect::ChooseVictims`].
     Quota {

@@ -20,8 +20,6 @@ mod blocking;
 mod change_feed;
 mod clock;
 mod cluster;
-#[doc(hidden)]
-mod compat;
 mod core;
 pub mod discovery;
 mod effect;
@@ -43,24 +41,6 @@ pub use self::core::{Core, Opened};
 pub use change_feed::FeedOutput;
 pub use effect::{Effect, Pace, ScriptTrace};
 pub use group::{GroupConfig, GroupStatus, Speculation, required_version};
-#[doc(hidden)]
-pub use kontiki_session::RequestLimit;
-pub use kontiki_session::cluster_view::ClusterView;
-pub use kontiki_session::connection::{
-    COMPATIBLE_WITH, Connection, ConnectionLimits, NativeTxn, Port, QueueBudget, audited_args,
-    encode_reply, native_command, quoted, reply_bytes, reply_too_large,
-};
-pub use kontiki_session::host::{
-    self, ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, AclDenial, Call, CrossSlot, Description, KillFilter,
-    Pause, Redirect, RedisMode, SlowCall,
-};
-pub use kontiki_session::routing_table::{GroupPlacement, Laggard, RoutingTable, Unserved};
-pub use kontiki_session::subscriptions::{Message, Push, Subscriptions, Topic};
-pub use kontiki_session::tracking::{Invalidations, Tracking, TrackingOptions};
-pub use kontiki_session::types::{
-    Answer, Ask, Caller, ChangeFailure, ChangeKind, ClientKind, Coordination, FIRST_GROUP, Failure,
-    NodeInfo, PendingRead, RETENTION_MILLIS, Readiness, Request, SessionWrite, Target,
-};
 pub use migrator::{
     Inspection, InspectionResult, Migrator, MigratorLimits, MigratorOutput, Report,
 };
@@ -69,6 +49,3 @@ pub use peer::{
     Gossip, GroupUsage, Led, LedGroup, LimitSetting, PEER_VERSION, PeerMessage, Published, Refusal,
 };
 pub use txn::messages::{LockMessage, LockMessageKind};
-
-#[doc(hidden)]
-pub use compat::*;

@@ -19,7 +19,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_kv::EventFlags;
+use kontiki_commands::EventFlags;
 use kontiki_session::subscriptions::Message;
 use kontiki_types::{Instant, NodeId};
 

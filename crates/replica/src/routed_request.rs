@@ -35,9 +35,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::command::Read;
-use kontiki_kv::command::run::AwaitedKeys;
-use kontiki_kv::{Body, Gate, Proposal};
+use kontiki_commands::command::Read;
+use kontiki_commands::command::run::AwaitedKeys;
+use kontiki_commands::{Body, Proposal};
+use kontiki_kv::Gate;
 use kontiki_session::types::{Ask, Caller, Failure, PendingRead, RETENTION_MILLIS, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Incarnation, Instant, LogTime, Slot};

@@ -49,8 +49,6 @@
 //! placement. Running tasks are not preempted.
 
 pub mod bisect;
-#[doc(hidden)]
-mod compat;
 mod config;
 mod copy_phase;
 mod counters;
@@ -93,8 +91,5 @@ pub use worker::{
     Cause, Failure, Heartbeat, HeartbeatReply, HeldOutput, Registration, Report, Running,
     STATUS_BYTES_MAX, UnknownWorker, truncate,
 };
-
-#[doc(hidden)]
-pub use compat::*;
 
 use task::Task;

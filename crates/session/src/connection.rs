@@ -29,11 +29,11 @@ mod redis;
 mod reply;
 
 use bytes::{Bytes, BytesMut};
-use kontiki_kv::Reply;
-use kontiki_kv::command::Parsed;
-use kontiki_kv::table::CommandId;
+use kontiki_commands::command::Parsed;
+use kontiki_commands::table::CommandId;
 use kontiki_resp::Protocol;
 use kontiki_types::{ClientId, Instant, Slot};
+use kontiki_values::Reply;
 
 use crate::host::{AsHost, CrossSlot, Description, Host};
 use crate::routing_table::RoutingTable;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
 use kontiki_types::{Instant, LogTime, NodeId};
+use kontiki_values::Reply;
 
 pub use crate::clients::{ClientRegistry, Description, KillFilter, Pause};
 pub use acl::{AccessControl, AclDenial};

@@ -20,8 +20,6 @@
 
 mod clients;
 pub mod cluster_view;
-#[doc(hidden)]
-pub mod compat;
 pub mod connection;
 pub mod host;
 mod request_limit;

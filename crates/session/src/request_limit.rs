@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kontiki_kv::command::REQUEST_BYTES_MAX;
+use kontiki_commands::command::REQUEST_BYTES_MAX;
 use kontiki_types::ClusterVersion;
 
 /// The limit at one cluster version. It displays as its name and value.

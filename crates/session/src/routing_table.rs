@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::{Parsed, Write, scripts};
+use kontiki_commands::command::{Parsed, Write, scripts};
 use kontiki_shard::Configuration;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, CollectBTree, Epoch, GroupId, NodeId, Slot};
+use kontiki_values::Reply;
 
 use crate::types::{CONTROLLER, FIRST_GROUP, NodeInfo, Target};
 

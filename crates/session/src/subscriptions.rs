@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_kv::command::glob;
-use kontiki_kv::{EventFlags, KeyEvent, Said};
+use kontiki_commands::Emitted;
+use kontiki_commands::command::glob;
+use kontiki_commands::{EventFlags, KeyEvent};
 
 /// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,8 +33,8 @@ pub struct Message {
     pub payload: Bytes,
 }
 
-impl From<Said> for Message {
-    fn from(Said { is_for_shard, channel, payload }: Said) -> Self {
+impl From<Emitted> for Message {
+    fn from(Emitted { is_for_shard, channel, payload }: Emitted) -> Self {
         let topic = if is_for_shard { Topic::Shard } else { Topic::Channel };
         Self { topic, channel, payload }
     }

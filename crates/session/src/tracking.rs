@@ -11,7 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_kv::{ChangedKeys, TxnId};
+use kontiki_commands::TxnId;
+use kontiki_kv::ChangedKeys;
 use kontiki_types::ClientId;
 
 use crate::subscriptions::Push;

@@ -27,8 +27,6 @@
 //! `docs/internals/sharding.md` has a diagram of a migration.
 
 pub mod balance;
-#[doc(hidden)]
-mod compat;
 mod controller;
 mod driver;
 mod ids;
@@ -59,9 +57,6 @@ pub use owned_slots::{
 };
 pub use slot_set::{NotSlots, SlotSet};
 pub use wire::BadBytes;
-
-#[doc(hidden)]
-pub use compat::*;
 
 #[cfg(test)]
 mod model;

@@ -23,8 +23,6 @@
 //! A seed fully determines a run. A run never reads a real clock, starts a thread or iterates over
 //! an unordered map.
 
-#[doc(hidden)]
-mod compat;
 mod guarantees;
 pub mod history;
 pub mod injection;
@@ -47,6 +45,3 @@ pub mod seeds;
 pub mod store_cluster;
 pub mod swarm;
 pub mod timeline;
-
-#[doc(hidden)]
-pub use compat::*;

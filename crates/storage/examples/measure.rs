@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kontiki_raft::{Entry, EntryData};
-use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::{Engine, FjallConfig, FjallEngine, GroupStore, Persist};
-use kontiki_storage::log::{Log, LogConfig, Update};
 use kontiki_types::{GroupId, Incarnation, Index, LogId, Term};
 use kontiki_values::{Store, WriteSet};
+use kontiki_wal::disk::RealDisk;
+use kontiki_wal::log::{Log, LogConfig, Update};
 
 type BoxError = Box<dyn std::error::Error>;
 

@@ -13,8 +13,5 @@
 //!
 //! This crate makes no decisions about terms, elections or commands.
 
-mod compat;
 pub mod engine;
 pub mod verify;
-
-pub use kontiki_wal::{directory, disk, log, random_u64, recovery, reserve, snapshot};

@@ -9,8 +9,6 @@ extern crate alloc;
 
 mod byte_reader;
 mod cluster_version;
-#[doc(hidden)]
-mod compat;
 mod database;
 mod group_map;
 mod ids;
@@ -36,6 +34,3 @@ pub use sliding_map::SlidingMap;
 pub use slot::{SLOTS, Slot, crc16, hash_tag};
 pub use split_mix::SplitMix64;
 pub use time::{Instant, LogTime};
-
-#[doc(hidden)]
-pub use compat::*;

@@ -27,7 +27,6 @@
 pub mod checksum;
 pub mod codec;
 pub mod collection;
-mod compat;
 pub mod encoding;
 pub mod geo;
 pub mod hyperloglog;

@@ -22,9 +22,6 @@ use crate::disk::{Disk, File as _, LOST_NODE_HINT, ReadOnlyDisk, hint, is_full};
 use crate::log::is_segment;
 use crate::small_file::{self, BadFile};
 
-#[doc(hidden)]
-pub use crate::compat::directory::*;
-
 const NAME: &str = "node";
 const LOG: &str = "log";
 const LOCK: &str = "lock";

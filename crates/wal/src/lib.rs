@@ -20,7 +20,6 @@
 //!
 //! This crate makes no decisions about terms, elections or commands.
 
-mod compat;
 pub mod directory;
 pub mod disk;
 pub mod log;

@@ -1,8 +1,10 @@
 //! Tests of the events that follow an applied batch.
 
-use kontiki_kv::command::Write;
-use kontiki_kv::command::txn::protocol::Part;
-use kontiki_kv::{Body, LockSet, Payload, Proposal, Step, Txn, TxnId, WriteRequest, encode_field};
+use kontiki_commands::command::Write;
+use kontiki_commands::command::txn::encoding::encode_field;
+use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::protocol::{Part, Payload, Step, Txn};
+use kontiki_commands::{Body, Proposal, TxnId, WriteRequest};
 use kontiki_types::{ClientId, LogTime, Seq, Slot, Term};
 
 use super::*;

@@ -1,12 +1,12 @@
 //! The execution of a slice of work, up to the point where it must move to another thread.
 
 use bytes::Bytes;
-use kontiki_kv::command::{Cost, Read};
-use kontiki_kv::hash64;
+use kontiki_commands::command::{Cost, Read};
 use kontiki_raft::{Entries, Entry};
-use kontiki_replica::PendingRead;
+use kontiki_session::PendingRead;
 use kontiki_types::injection::HandoverBug;
 use kontiki_types::{GroupId, LogTime};
+use kontiki_values::hash64;
 
 use super::work::{DriverRequest, Work, command_bytes};
 use crate::error::StageError;

@@ -1,10 +1,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::hash64;
 use kontiki_raft::{Entries, Entry, EntryData};
-use kontiki_replica::PendingRead;
+use kontiki_session::PendingRead;
 use kontiki_types::{Index, LogId, LogTime, Term};
+use kontiki_values::hash64;
 
 use super::*;
 use crate::{StageError, Task};

@@ -1,9 +1,9 @@
 //! Requests to the apply stage, and their weights for fair scheduling among groups.
 
 use bytes::Bytes;
-use kontiki_kv::command::Read;
+use kontiki_commands::command::Read;
 use kontiki_raft::{Entries, Entry, EntryData};
-use kontiki_replica::PendingRead;
+use kontiki_session::PendingRead;
 use kontiki_types::{GroupId, LogTime};
 
 use crate::stage::Task;

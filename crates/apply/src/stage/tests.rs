@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use kontiki_storage::directory::{Expected, Format};
-use kontiki_storage::disk::SimDisk;
 use kontiki_storage::engine::MemoryEngine;
-use kontiki_storage::snapshot::Snapshots;
 use kontiki_types::{Incarnation, NodeId, ReplicaId};
+use kontiki_wal::directory::{Expected, Format};
+use kontiki_wal::disk::SimDisk;
+use kontiki_wal::snapshot::Snapshots;
 
 use super::*;
 

@@ -3,11 +3,12 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use kontiki_kv::command::{Parsed, parse};
-use kontiki_kv::{Machine, Proposal, WriteRequest};
-use kontiki_storage::disk::SimDisk;
+use kontiki_commands::command::{Parsed, parse};
+use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_kv::Machine;
 use kontiki_storage::engine::{Engine, MemoryEngine, MemoryStore};
 use kontiki_types::{ClientId, LogTime, Seq, Slot, Term};
+use kontiki_wal::disk::SimDisk;
 
 use super::*;
 

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_client::{Client, Options};
-use kontiki_kv::command::SYSTEM_KEYS;
+use kontiki_commands::command::SYSTEM_KEYS;
 use kontiki_node::RestoreSource;
 use kontiki_terminal::calendar::{format_age, format_utc, now_ms};
 use kontiki_terminal::{client_error, error_chain};

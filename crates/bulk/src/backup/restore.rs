@@ -11,7 +11,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Lineage};
-use kontiki_kv::command::SYSTEM_KEYS;
+use kontiki_commands::command::SYSTEM_KEYS;
 use kontiki_terminal::calendar::{format_utc, now_ms};
 use kontiki_terminal::progress::{print_stderr, show_progress};
 use kontiki_terminal::{Connector, client_error};

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
 use kontiki_client::{AnyRow, Client};
-use kontiki_kv::command::glob;
+use kontiki_commands::command::glob;
 use kontiki_terminal::calendar::now_ms;
 use kontiki_terminal::{Connector, client_error};
 use kontiki_types::{ClusterVersion, SYSTEM_DATABASE, split_key};

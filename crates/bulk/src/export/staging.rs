@@ -12,7 +12,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use kontiki_kv::KeyRow;
+use kontiki_commands::KeyRow;
 use kontiki_resp::Reply;
 use kontiki_types::LogTime;
 use kontiki_values::Kind;

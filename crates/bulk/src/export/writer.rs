@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use kontiki_kv::rdb;
 use kontiki_resp::Reply;
 use kontiki_terminal::progress::notice;
 use kontiki_values::collection::field_expiry::FieldExpiry;
+use kontiki_values::rdb;
 
 use super::staging::{self, Command, StagedKey, command, number};
 use crate::contents::StoredKey;

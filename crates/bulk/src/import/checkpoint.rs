@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use kontiki_client::{Checkpoint, Client, ImportState};
-use kontiki_kv::command::import::COPYING_PHASE;
+use kontiki_commands::command::import::COPYING_PHASE;
 use kontiki_terminal::client_error;
 
 use super::replication::Position;

@@ -1,6 +1,6 @@
 //! The commands that a source's clients use, according to its `INFO commandstats`.
 
-use kontiki_kv::table;
+use kontiki_commands::table;
 
 use crate::redis::connection::Info;
 

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use kontiki_client::{Client, ImportError};
-use kontiki_kv::command::import::COPYING_PHASE;
+use kontiki_commands::command::import::COPYING_PHASE;
 use kontiki_terminal::client_error;
 use kontiki_terminal::progress::notice;
 

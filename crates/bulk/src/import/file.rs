@@ -6,7 +6,7 @@ use std::io::{Read, Seek};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use kontiki_kv::rdb::{self, Format, Item, Record, VERSION_BYTES};
+use kontiki_values::rdb::{self, Format, Item, Record, VERSION_BYTES};
 
 use super::{ImportSummary, RowBuffer};
 use crate::loader::BulkLoader;

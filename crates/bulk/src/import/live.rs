@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use kontiki_kv::rdb;
 use kontiki_terminal::progress::notice;
+use kontiki_values::rdb;
 
 use super::replication::{download_snapshot, scratch_file};
 use super::{ImportSummary, RowBuffer, command_stats, impact};

@@ -25,11 +25,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Error, LOAD_ALLOWANCE_BYTES, Row};
-use kontiki_kv::command::MAX_VALUE_BYTES;
-use kontiki_kv::{KeyRow, Reply, Value, check_client_key};
+use kontiki_commands::command::MAX_VALUE_BYTES;
+use kontiki_commands::{KeyRow, check_client_key};
 use kontiki_terminal::progress::{notice, show_progress};
 use kontiki_terminal::{Connector, client_error};
 use kontiki_types::{DATABASES, LogTime, key_in};
+use kontiki_values::{Reply, Value};
 
 use crate::loader::{
     ALLOW_PARTIAL, BulkLoader, ENTRY_OVERHEAD_BYTES, EvictionWatch, LargeString, Overwrite,

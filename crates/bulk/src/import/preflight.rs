@@ -6,8 +6,8 @@
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use kontiki_client::Client;
-use kontiki_kv::EventFlags;
-use kontiki_kv::command::users::{DEFAULT, Users};
+use kontiki_commands::EventFlags;
+use kontiki_commands::command::users::{DEFAULT, Users};
 use kontiki_resp::Reply;
 use kontiki_terminal::progress::notice;
 

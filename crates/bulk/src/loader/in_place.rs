@@ -9,11 +9,12 @@ use std::io::Write as _;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Compare, Error, Op, OpResult, Reason, Version};
-use kontiki_kv::command::Write;
-use kontiki_kv::{KeyRow, Kind};
+use kontiki_commands::KeyRow;
+use kontiki_commands::command::Write;
 use kontiki_terminal::calendar::now_ms;
 use kontiki_terminal::client_error;
 use kontiki_types::LogTime;
+use kontiki_values::Kind;
 use kontiki_values::collection::field_expiry::FieldExpiry;
 use tokio::sync::mpsc;
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 use kontiki_client::{AnyRow, Client};
-use kontiki_kv::command::MAX_VALUE_BYTES;
+use kontiki_commands::command::MAX_VALUE_BYTES;
 use kontiki_types::split_key;
 
 use super::{ENTRY_OVERHEAD_BYTES, describe_key};

@@ -20,10 +20,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Op, Options, Row};
-use kontiki_kv::{Value, check_client_key};
+use kontiki_commands::check_client_key;
 use kontiki_terminal::progress::{print_stderr, show_progress};
 use kontiki_terminal::{Connector, client_error};
 use kontiki_types::{ClusterVersion, DATABASES, SYSTEM_DATABASE, Slot, key_in, split_key};
+use kontiki_values::Value;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 

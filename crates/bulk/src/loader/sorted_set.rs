@@ -63,7 +63,8 @@ impl Regrouper {
 mod tests {
     use std::sync::Arc;
 
-    use kontiki_kv::{KeyRow, Kind, Value};
+    use kontiki_commands::KeyRow;
+    use kontiki_values::{Kind, Value};
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Atomic writes of whole keys, from cluster version 6 on.
 //!
-//! A value that takes several log entries goes through a [staged copy](kontiki_kv::command::staging).
+//! A value that takes several log entries goes through a [staged copy](kontiki_commands::command::staging).
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -8,12 +8,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Error, Op};
-use kontiki_kv::command::Write;
-use kontiki_kv::command::staging::{
+use kontiki_commands::KeyRow;
+use kontiki_commands::command::Write;
+use kontiki_commands::command::staging::{
     LEASE_MS, SetStagingLease, StagePart, UploadStatus, staging_keys,
 };
-use kontiki_kv::{KeyRow, Kind, decode_field};
+use kontiki_commands::command::txn::encoding::decode_field;
 use kontiki_types::LogTime;
+use kontiki_values::Kind;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 

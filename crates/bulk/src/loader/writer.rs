@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use kontiki_client::{AnyRow, Client, Error};
-use kontiki_kv::command::MAX_VALUE_BYTES;
+use kontiki_commands::command::MAX_VALUE_BYTES;
 use kontiki_terminal::client_error;
 
 /// Longer strings are written in two parts, because one of [`MAX_VALUE_BYTES`] does not fit in a log

@@ -93,9 +93,6 @@ pub use types::{
 
 pub use kontiki_values::position::ScanPosition;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::command::*;
-
 /// A parsed request.
 ///
 /// The set of data commands is open: [`Read::Data`] and [`Write::Data`] hold any type declared with

@@ -3,9 +3,10 @@
 use kontiki_apply::scheduler::Work;
 use kontiki_apply::{LogRequest, Task};
 use kontiki_raft::Role;
+use kontiki_replica::Effect;
 use kontiki_replica::membership::MembershipEvent;
 use kontiki_replica::ownership::{CONTROLLER, InitialOwnership};
-use kontiki_replica::{Effect, FIRST_GROUP};
+use kontiki_session::FIRST_GROUP;
 use kontiki_types::ClusterVersion;
 use tracing::{error, info, warn};
 

@@ -12,13 +12,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_client::BARRIER_GROUPS_MAX;
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{BarrierStatus, Control, InDoubt, Reply, Txn, TxnId, barrier_key, decode_field};
+use kontiki_commands::TxnId;
+use kontiki_commands::command::txn::barrier::{BarrierStatus, barrier_key};
+use kontiki_commands::command::txn::encoding::decode_field;
+use kontiki_commands::command::txn::protocol::{Control, InDoubt, Txn};
+use kontiki_commands::command::{Read, Write};
 use kontiki_net::proto::{Resting, RestingGroup};
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::{Answer, Ask, RETENTION_MILLIS, SessionWrite, Target};
+use kontiki_session::{Answer, Ask, RETENTION_MILLIS, SessionWrite, Target};
 use kontiki_types::injection::ServerBug;
 use kontiki_types::{ClientId, ClusterVersion, GroupId, Instant, LogTime, Seq, Slot};
+use kontiki_values::Reply;
 
 use crate::context::{Context, Requester};
 use crate::output::{Completion, Notice};

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use kontiki_replica::{Migrator, MigratorLimits, MigratorOutput, NodeInfo, Report, Target};
+use kontiki_replica::{Migrator, MigratorLimits, MigratorOutput, Report};
+use kontiki_session::{NodeInfo, Target};
 use kontiki_types::{ClientId, Instant};
 use tracing::warn;
 

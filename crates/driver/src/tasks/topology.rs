@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::Read;
-use kontiki_replica::{Answer, Ask, FIRST_GROUP, Target};
+use kontiki_commands::command::Read;
+use kontiki_session::{Answer, Ask, FIRST_GROUP, Target};
 use kontiki_types::{Instant, Slot};
+use kontiki_values::Reply;
 
 use crate::context::{Context, Requester};
 use crate::output::Notice;

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kontiki_kv::command::keys::Exists;
+use kontiki_commands::command::keys::Exists;
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::{Answer, Ask, Target};
+use kontiki_session::{Answer, Ask, Target};
 use kontiki_types::{Epoch, GroupId, Instant};
 
 use crate::context::{Context, Requester};

@@ -4,7 +4,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kontiki_kv::{EventFlags, Policy};
+use kontiki_commands::EventFlags;
+use kontiki_kv::Policy;
 use kontiki_net::{ClientCertificates, TlsMode};
 use kontiki_node::{CrossSlot, PipelineOrder, Redirect, RedisMode, parse_byte_size};
 use kontiki_types::ClusterVersion;

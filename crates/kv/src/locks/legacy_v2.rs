@@ -19,9 +19,14 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
 use kontiki_values::{Reply, layout};
 
-use crate::legacy_v2::{Change, Decided, Held, TxnStep, Unresolved, each_checked_key};
+use crate::legacy_v2::each_checked_key;
 use crate::state::overlay::{Overlay, Rows};
-use crate::{Barrier, LockSet, MachineError, TxnCounts, TxnId, decode_field, encode_field};
+use crate::{MachineError, TxnCounts};
+use kontiki_commands::TxnId;
+use kontiki_commands::command::txn::barrier::Barrier;
+use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
+use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::legacy_v2::{Change, Decided, Held, TxnStep, Unresolved};
 
 /// A group's lock table and commit records.
 #[derive(Clone, Debug, Default)]

@@ -12,8 +12,12 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, Index, LogTime, Slot};
 use kontiki_values::{Reply, layout};
 
+use crate::MachineError;
 use crate::state::overlay::{Overlay, Rows};
-use crate::{Barrier, Control, LockSet, MachineError, TxnId};
+use kontiki_commands::TxnId;
+use kontiki_commands::command::txn::barrier::Barrier;
+use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::protocol::Control;
 use prepared::PreparedTable;
 
 /// Statistics of a group's cross-group transactions since its state was opened.
@@ -153,7 +157,7 @@ impl Locks {
         self.barriers.iter().any(|barrier| predicate(Slot::of(&barrier.key)))
     }
 
-    /// Returns the encoded [`BarrierStatus`](crate::BarrierStatus).
+    /// Returns the encoded [`BarrierStatus`](kontiki_commands::command::txn::barrier::BarrierStatus).
     pub(crate) fn barrier_status(&self) -> Reply {
         self.legacy_v2.unresolved(&self.barriers)
     }

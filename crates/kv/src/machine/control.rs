@@ -5,7 +5,10 @@ use kontiki_values::{Reply, Store};
 
 use super::Machine;
 use super::write::Completed;
-use crate::{Barrier, Control, MachineError, Txn, TxnCounts, TxnId, Values, WITHDRAWN};
+use crate::{MachineError, TxnCounts};
+use kontiki_commands::command::txn::barrier::Barrier;
+use kontiki_commands::command::txn::protocol::{Control, Txn};
+use kontiki_commands::{TxnId, Values, WITHDRAWN};
 
 /// The digest of an abort record, which has no command.
 const ABORT_DIGEST: u64 = 0;

@@ -6,8 +6,8 @@ use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::Store;
 
 use super::Machine;
-use crate::LockSet;
 use crate::state::import_epoch::TOMBSTONE_TIME;
+use kontiki_commands::command::txn::locks::LockSet;
 
 /// The longest that log time stands still once a key has expired during an import. It bounds the
 /// delay of a read that finds an expiry which log time has not reached.

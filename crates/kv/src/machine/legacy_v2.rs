@@ -16,10 +16,12 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
 use kontiki_values::{BadBytes, Reply, Store};
 
-use crate::legacy_v2::{Decided, Decision, Held, RequestId, TxnStep};
 use crate::machine::Completed;
 use crate::state::delta_log::free_reply;
-use crate::{Control, Machine, MachineError, ScriptEffects, Txn};
+use crate::{Machine, MachineError};
+use kontiki_commands::ScriptEffects;
+use kontiki_commands::command::txn::protocol::{Control, Txn};
+use kontiki_commands::legacy_v2::{Decided, Decision, Held, RequestId, TxnStep};
 
 /// The maximum size of the values that a participant returns for one transaction.
 const TRANSFER_BYTES_MAX: usize = 4 << 20;

@@ -1,6 +1,7 @@
 //! Calls of every data command, generated from `COMMAND DOCS`.
 
-use kontiki_kv::{Reply, Value, rdb, table};
+use kontiki_commands::table;
+use kontiki_values::{Reply, Value, rdb};
 
 use crate::fixture::element;
 

@@ -1,6 +1,6 @@
 //! The aged store.
 
-use kontiki_kv::command::scripts::KeepScript;
+use kontiki_commands::command::scripts::KeepScript;
 use kontiki_storage::engine::FjallConfig;
 use kontiki_types::ClusterVersion;
 

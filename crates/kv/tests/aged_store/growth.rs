@@ -1,8 +1,10 @@
 //! The cost of every command and background step on an aged store, at one and at ten times the size.
 
-use kontiki_kv::{Check, Limit, Policy, Proposal, Reply};
+use kontiki_commands::{Check, Proposal};
+use kontiki_kv::{Limit, Policy};
 use kontiki_storage::engine::FjallConfig;
 use kontiki_types::ClusterVersion;
+use kontiki_values::Reply;
 
 use crate::calls::{Shape, calls};
 use crate::fixture::{CACHE, SESSIONS, SETTINGS, VALUES, aged_store};

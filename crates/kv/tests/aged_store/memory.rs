@@ -1,8 +1,10 @@
 //! The memory of work on data that is many times larger than the caches.
 
-use kontiki_kv::{KeyRow, KeyView, Reply, Store};
+use kontiki_commands::KeyRow;
+use kontiki_kv::KeyView;
 use kontiki_storage::engine::FjallConfig;
 use kontiki_types::ClusterVersion;
+use kontiki_values::{Reply, Store};
 
 use crate::replica::{Replica, parse};
 
@@ -85,14 +87,17 @@ fn huge_collections_refuse_whole_value_commands_before_loading() {
     );
     let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
     let add = |n: usize| {
-        kontiki_kv::command::parse(
+        kontiki_commands::command::parse(
             &["HSET".into(), "{a}".into(), n.to_string().into(), value.clone()],
             0,
         )
         .unwrap()
     };
     assert_eq!((0..130).position(|n| store.execute(&add(n)) != Reply::Integer(1)), Some(127));
-    store.apply(&kontiki_kv::Proposal::upgrade(store.machine.log_time(), ClusterVersion::FIFTH));
+    store.apply(&kontiki_commands::Proposal::upgrade(
+        store.machine.log_time(),
+        ClusterVersion::FIFTH,
+    ));
     assert!((127..130).all(|n| store.execute(&add(n)) == Reply::Integer(1)));
     store.machine.commit().unwrap();
     assert_fits(&mut store, 1, |store| {

@@ -1,15 +1,14 @@
 //! A state machine on the real engine, whose costs can be counted.
 
 use bytes::Bytes;
-use kontiki_kv::command::{self, Cost, Parsed, Write};
-use kontiki_kv::{
-    Asked, BadBytes, Gate, Machine, Proposal, QueryAnswer, Reply, SlotOwnership, SlotRows, Verdict,
-    WriteRequest,
-};
+use kontiki_commands::command::{self, Cost, Parsed, Write};
+use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_kv::{Asked, Gate, Machine, QueryAnswer, SlotOwnership, SlotRows, Verdict};
 use kontiki_storage::engine::{Engine, FjallConfig, FjallEngine, FjallStore, GroupStore, Persist};
 use kontiki_types::{
     ClientId, ClusterVersion, GroupId, Incarnation, Index, LogId, LogTime, Seq, Slot, Term,
 };
+use kontiki_values::{BadBytes, Reply};
 use tempfile::TempDir;
 
 pub struct Replica {

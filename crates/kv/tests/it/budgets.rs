@@ -2,11 +2,11 @@
 //! budget keep their effects.
 
 use bytes::Bytes;
-use kontiki_kv::command::{self, Parsed, parse};
-use kontiki_kv::{
-    Limit, Machine, MemStore, Proposal, Reply, Row, Store, StoreError, Verdict, WriteSet,
-};
+use kontiki_commands::Proposal;
+use kontiki_commands::command::{self, Parsed, parse};
+use kontiki_kv::{Limit, Machine, Verdict};
 use kontiki_types::{ClusterVersion, Index, LogId, LogTime, Slot, Term};
+use kontiki_values::{MemStore, Reply, Row, Store, StoreError, WriteSet};
 
 use crate::support::group::{Group, Write, bulk, parsed};
 use crate::support::requests::{FAMILIES, Random, request};

@@ -1,10 +1,12 @@
 //! Entries that contradict the commit protocol are reported. The protocol's own races are not.
 
 use bytes::Bytes;
+use kontiki_commands::command::txn::encoding::encode_field;
 use kontiki_commands::command::txn::protocol::{Commit, CommitRecord, Payload, Reads, Step, Txn};
-use kontiki_kv::{Body, Proposal, Reply, ScriptEffects, Store, TxnStep, command, encode_field};
+use kontiki_commands::legacy_v2::TxnStep;
+use kontiki_commands::{Body, Proposal, ScriptEffects, command};
 use kontiki_types::{GroupId, LogTime, Slot};
-use kontiki_values::layout;
+use kontiki_values::{Reply, Store, layout};
 
 use crate::participant::{id, prepare, resolve, submit};
 use crate::support::group::{Group, WINDOW, Write, bulk, done};

@@ -1,8 +1,10 @@
 //! Eviction under `maxmemory`.
 
-use kontiki_kv::command::{Parsed, Write, parse_in};
-use kontiki_kv::{EventFlags, Limit, Policy, Proposal, Reply};
+use kontiki_commands::command::{Parsed, Write, parse_in};
+use kontiki_commands::{EventFlags, Proposal};
+use kontiki_kv::{Limit, Policy};
 use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_values::Reply;
 
 use crate::storage::pages::{from_snapshot, restarted};
 use crate::support::group::{Group, args};

@@ -1,7 +1,8 @@
 //! Rule "exactly once": completion records, low-water marks and deadlines.
 
 use bytes::Bytes;
-use kontiki_kv::{RETRY_WINDOW_MAX_MS, Reply, Verdict};
+use kontiki_kv::{RETRY_WINDOW_MAX_MS, Verdict};
+use kontiki_values::Reply;
 
 use crate::support::group::{Group, WINDOW, Write, bulk, done, write};
 
@@ -208,7 +209,7 @@ fn long_reply_is_freed_after_deadline() {
 #[test]
 fn oversized_key_is_an_error_reply() {
     let mut group = Group::new();
-    let key = "k".repeat(kontiki_kv::KEY_BYTES_MAX + 1);
+    let key = "k".repeat(kontiki_commands::KEY_BYTES_MAX + 1);
     assert!(matches!(group.run(&format!("SET {key} v")), Reply::Error(_)));
     assert!(matches!(group.run(&format!("RENAME k {key}")), Reply::Error(_)));
     assert_eq!(group.run(&format!("SET {} v", &key[1..])), Reply::Ok);
@@ -222,9 +223,9 @@ fn nil_exec_reply_is_recorded() {
     let mut group = Group::new();
     let version = group.version("k");
     group.run("SET k changed");
-    let exec = kontiki_kv::command::Write::Exec {
+    let exec = kontiki_commands::command::Write::Exec {
         watched: vec![(Bytes::from_static(b"k"), version)],
-        commands: vec![kontiki_kv::command::Parsed::Write(write("SET k mine"))],
+        commands: vec![kontiki_commands::command::Parsed::Write(write("SET k mine"))],
     };
     let slot = kontiki_types::Slot::of(b"k");
     let exec = Write::from_command(1, 1, slot, &exec);

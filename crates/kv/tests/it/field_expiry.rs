@@ -5,16 +5,18 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
+use kontiki_commands::command::txn::encoding::encode_field;
+use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
 use kontiki_commands::command::txn::protocol::{Part, Reads, Step};
-use kontiki_kv::command::{Parsed, parse};
-use kontiki_kv::{
-    EventFlags, Fetch, Fetched, KeyRow, KeyView, Kind, Proposal, QueryAnswer, RdbExport, Reply,
-    Store, Value, Verdict, encode_field, rdb,
-};
+use kontiki_commands::command::{Parsed, parse};
+use kontiki_commands::key_row::RdbExport;
+use kontiki_commands::{EventFlags, KeyRow, Proposal};
+use kontiki_kv::{KeyView, QueryAnswer, Verdict};
 use kontiki_testkit::redis::{RedisServer, Reference};
 use kontiki_testkit::resp::Client;
 use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::collection::field_expiry::pages_version;
+use kontiki_values::{Kind, Reply, Store, Value, rdb};
 
 use crate::ownership::ImportingOwnership;
 use crate::participant::{prepare, resolve, submit};

@@ -1,16 +1,15 @@
 //! Live import in a single group. The simulator tests the cross-group transactions.
 
 use bytes::Bytes;
-use kontiki_kv::command::import::{
+use kontiki_commands::command::import::{
     COPYING_PHASE, FENCED, IMPORT_TIME, ImportAction, ImportCheckpoint, ImportFence, ImportOutcome,
     ImportStep, LOADING, READ_ONLY,
 };
-use kontiki_kv::command::run::WriteRun;
-use kontiki_kv::{
-    Access, Base, KeyView, Limit, Machine, MemStore, Policy, Proposal, QueryAnswer, Reply, Store,
-    Verdict, command,
-};
+use kontiki_commands::command::run::WriteRun;
+use kontiki_commands::{Access, Base, Proposal, command};
+use kontiki_kv::{KeyView, Limit, Machine, Policy, QueryAnswer, Verdict};
 use kontiki_types::{Index, LogTime, Slot};
+use kontiki_values::{MemStore, Reply, Store};
 
 use crate::speculation::{self, entry, entry_on};
 use crate::support::group::{Group, Write, bulk, done, parsed};

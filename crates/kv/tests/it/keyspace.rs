@@ -5,13 +5,12 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kontiki_kv::command::{self, Parsed, Read, ScanPosition};
-use kontiki_kv::table::parse_in;
-use kontiki_kv::{
-    Access, Base, Machine, MemStore, MemView, Proposal, QueryAnswer, Reply, Row, Store, StoreError,
-    Verdict, WriteSet,
-};
+use kontiki_commands::command::{self, Parsed, Read, ScanPosition};
+use kontiki_commands::table::parse_in;
+use kontiki_commands::{Access, Base, Proposal};
+use kontiki_kv::{Machine, QueryAnswer, Verdict};
 use kontiki_types::{Index, LogId, LogTime, Slot, Term, key_in};
+use kontiki_values::{MemStore, MemView, Reply, Row, Store, StoreError, WriteSet};
 
 use crate::speculation::entry_on;
 use crate::support::group::{Group, Write, args};

@@ -1,7 +1,8 @@
 //! Partial reads and writes of large strings.
 
-use kontiki_kv::command::{Parsed, Write};
-use kontiki_kv::{Import, Limit, Machine, MemStore, Policy, Reply, Verdict};
+use kontiki_commands::command::{Parsed, Write};
+use kontiki_kv::{Import, Limit, Machine, Policy, Verdict};
+use kontiki_values::{MemStore, Reply};
 
 use crate::speculation::{entry, write};
 use crate::support::group::{Group, parsed};

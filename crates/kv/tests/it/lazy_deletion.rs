@@ -1,10 +1,12 @@
 //! Version 5's lazy flushes, trims and renames, compared with the eager ones of version 4.
 
 use crate::support::random_log::Random;
-use kontiki_kv::command::scripts::{KeepScript, LOADED_BYTES_MAX};
-use kontiki_kv::command::{Parsed, Write, parse_in};
-use kontiki_kv::{KeyView, Limit, Proposal, Reply, Store, sha1_hex};
+use kontiki_commands::command::scripts::{KeepScript, LOADED_BYTES_MAX};
+use kontiki_commands::command::{Parsed, Write, parse_in};
+use kontiki_commands::{Proposal, sha1_hex};
+use kontiki_kv::{KeyView, Limit};
 use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_values::{Reply, Store};
 
 use crate::storage::pages::{from_snapshot, restarted};
 use crate::support::group::{Group, args};

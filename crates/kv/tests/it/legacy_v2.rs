@@ -1,12 +1,13 @@
 //! The replicated steps of version 2's two-phase commit, at the coordinator and the participants.
 
 use bytes::Bytes;
-use kontiki_kv::command::{Parsed, Read, Write as Command};
-use kontiki_kv::{
-    Decision, Gate, Kind, MemStore, Reply, RequestId, TxnId, TxnStep, Values, Verdict, WITHDRAWN,
-    barrier_key,
-};
+use kontiki_commands::command::txn::barrier::barrier_key;
+use kontiki_commands::command::{Parsed, Read, Write as Command};
+use kontiki_commands::legacy_v2::{Decision, RequestId, TxnStep};
+use kontiki_commands::{TxnId, Values, WITHDRAWN};
+use kontiki_kv::{Gate, Verdict};
 use kontiki_types::{LogTime, Seq, Slot};
+use kontiki_values::{Kind, MemStore, Reply};
 
 use crate::ownership::ImportingOwnership;
 use crate::support::group::{Group, WINDOW, Write, bulk, done, read, write};

@@ -1,7 +1,8 @@
 //! Detection of long-running writes.
 
-use kontiki_kv::command::{Parsed, Write as Command};
-use kontiki_kv::{Proposal, TxnId, TxnStep};
+use kontiki_commands::command::{Parsed, Write as Command};
+use kontiki_commands::legacy_v2::TxnStep;
+use kontiki_commands::{Proposal, TxnId};
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 
 use crate::support::group::{Group, Write, parsed};

@@ -8,9 +8,10 @@ mod large;
 mod watch;
 
 use bytes::Bytes;
+use kontiki_commands::{Body, Proposal};
 use kontiki_kv::{
-    BadBytes, Body, Gate, Import, KeyCounts, Machine, MachineError, MemStore, Outcome, Proposal,
-    QueryAnswer, Reply, SlotOwnership, SlotRows, Verdict,
+    Gate, Import, KeyCounts, Machine, MachineError, Outcome, QueryAnswer, SlotOwnership, SlotRows,
+    Verdict,
 };
 use kontiki_shard::{
     BadPayload, Changes, Command, Controller, Cursor, Entry, Garbage, GroupCommand, GroupRef,
@@ -19,6 +20,7 @@ use kontiki_shard::{
     target_step,
 };
 use kontiki_types::{GroupId, Index, LogId, LogTime, Seq, Slot, Term};
+use kontiki_values::{BadBytes, MemStore, Reply};
 
 use crate::support::group::{Write, read};
 
@@ -604,7 +606,8 @@ fn key_versions_survive_migration() {
     let mut cluster = Cluster::new();
     cluster.groups[0].run(10, "SET {k} 1");
     let version = |cluster: &Cluster, group: usize| {
-        let read = kontiki_kv::command::Read::Versions { keys: vec![Bytes::from_static(b"{k}")] };
+        let read =
+            kontiki_commands::command::Read::Versions { keys: vec![Bytes::from_static(b"{k}")] };
         let machine = &cluster.groups[group].machine;
         machine.query(&read, machine.log_time()).unwrap()
     };

@@ -1,6 +1,7 @@
 //! Rule "connection order": the writes of one connection on one slot take effect in the order sent.
 
-use kontiki_kv::{Reply, Verdict};
+use kontiki_kv::Verdict;
+use kontiki_values::Reply;
 
 use crate::support::group::{Group, WINDOW, Write, bulk, done};
 

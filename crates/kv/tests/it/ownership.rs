@@ -1,11 +1,13 @@
 //! Apply-time ownership checks for frozen and unowned slots.
 
 use bytes::Bytes;
+use kontiki_commands::{Body, Proposal};
 use kontiki_kv::{
-    BadBytes, Body, Export, Gate, Import, Machine, MachineError, MemStore, OwnershipFactory,
-    Proposal, QueryAnswer, Reply, SlotOwnership, SlotRows, Verdict,
+    Export, Gate, Import, Machine, MachineError, OwnershipFactory, QueryAnswer, SlotOwnership,
+    SlotRows, Verdict,
 };
 use kontiki_types::{Index, LogId, LogTime, Slot, Term};
+use kontiki_values::{BadBytes, MemStore, Reply};
 
 use crate::support::group::{Group, WINDOW, Write};
 
@@ -242,7 +244,7 @@ fn invalid_ownership_entry_stops_machine() {
 
 /// Builds a client's write that calls the ownership component.
 fn call(connection: u64, seq: u64, call: &'static [u8]) -> Write {
-    let command = kontiki_kv::command::Write::Steward { call: Bytes::from_static(call) };
+    let command = kontiki_commands::command::Write::Steward { call: Bytes::from_static(call) };
     Write::from_command(connection, seq, Slot::default(), &command).low(1)
 }
 
@@ -260,7 +262,7 @@ fn ownership_call_executes_once_despite_gate() {
     let before = group.machine.ownership_index();
     assert_eq!(group.write(first.proposal()), bulk(&[2, 0, 0]));
     assert_eq!(group.machine.ownership_index(), before);
-    let query = kontiki_kv::command::Read::Steward { query: Bytes::from_static(b"now ") };
+    let query = kontiki_commands::command::Read::Steward { query: Bytes::from_static(b"now ") };
     let answer = group.machine.query(&query, LogTime(0)).unwrap();
     assert_eq!(answer, QueryAnswer::Reply(Reply::Bulk(Bytes::from_static(b"now \0\0\0"))));
 }
@@ -344,7 +346,7 @@ impl SlotOwnership for ImportingOwnership {
 #[test]
 fn imported_marks_replay_after_call_mark() {
     let ownership = |seq, call: Bytes| {
-        let command = kontiki_kv::command::Write::Steward { call };
+        let command = kontiki_commands::command::Write::Steward { call };
         Write::from_command(7, seq, Slot::default(), &command)
     };
     let (mut source, mut target) = (Group::new(), Group::new());

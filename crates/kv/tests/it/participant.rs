@@ -1,11 +1,13 @@
 //! A participant's replicated locks. The leader's lock table usually keeps conflicting entries out of
 //! the log, so the simulator rarely reaches these checks.
 
+use kontiki_commands::command::txn::encoding::encode_field;
+use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Part, Payload, Reads, Step, Txn};
-use kontiki_kv::{
-    Import, LockSet, MemStore, Proposal, QueryAnswer, Reply, TxnId, Verdict, command, encode_field,
-};
+use kontiki_commands::{Proposal, TxnId, command};
+use kontiki_kv::{Import, QueryAnswer, Verdict};
 use kontiki_types::{ClientId, ClusterVersion, LogTime, Seq, Slot};
+use kontiki_values::{MemStore, Reply};
 
 use crate::ownership::ImportingOwnership;
 use crate::support::group::{Group, WINDOW, Write, bulk, done, read, write};

@@ -1,9 +1,11 @@
 //! Recency: the idle time of keys, and eviction from the script cache.
 
-use kontiki_kv::command::Parsed;
-use kontiki_kv::command::scripts::{ExecScripts, KeepScript};
-use kontiki_kv::{Limit, Policy, Proposal, Reply, sha1_hex};
+use kontiki_commands::command::Parsed;
+use kontiki_commands::command::scripts::{ExecScripts, KeepScript};
+use kontiki_commands::{Proposal, sha1_hex};
+use kontiki_kv::{Limit, Policy};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_values::Reply;
 
 use crate::speculation::{entry, write};
 use crate::support::group::{Group, Write, done, parsed};

@@ -1,7 +1,9 @@
 //! The group's register.
 
-use kontiki_kv::{Proposal, QueryAnswer, Register, Reply, Verdict};
+use kontiki_commands::Proposal;
+use kontiki_kv::{QueryAnswer, Register, Verdict};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_values::Reply;
 
 use crate::support::group::{Group, Write, bulk, done};
 

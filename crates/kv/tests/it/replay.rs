@@ -2,8 +2,9 @@
 //! batching, and across crashes, restarts and snapshots.
 
 use bytes::Bytes;
-use kontiki_kv::{Import, Machine, MemStore, Outcome, Reply, Verdict};
+use kontiki_kv::{Import, Machine, Outcome, Verdict};
 use kontiki_types::{Index, LogId, Term};
+use kontiki_values::{MemStore, Reply};
 
 use crate::support::group::{Group, Write};
 use crate::support::random_log::{Model, Random, Step, log};

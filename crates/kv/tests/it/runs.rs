@@ -1,9 +1,10 @@
 //! Runs: their commands have the results of separate entries, and replicas end them at the same one.
 
-use kontiki_kv::command::run::{ReadRun, WriteRun, may_be_logged};
-use kontiki_kv::command::{Parsed, Read, Spread, parse};
-use kontiki_kv::{Reply, Verdict};
+use kontiki_commands::command::run::{ReadRun, WriteRun, may_be_logged};
+use kontiki_commands::command::{Parsed, Read, Spread, parse};
+use kontiki_kv::Verdict;
 use kontiki_types::Slot;
+use kontiki_values::Reply;
 
 use crate::support::group::{Group, Write, bulk, parsed};
 use crate::support::requests::{FAMILIES, Random, request};

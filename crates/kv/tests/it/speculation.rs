@@ -2,14 +2,16 @@
 //! passed as its arguments.
 
 use bytes::Bytes;
-use kontiki_kv::command::scripting::seed::Seed;
-use kontiki_kv::command::scripts::{self, Eval, Source};
-use kontiki_kv::command::{self, Parsed, parse};
-use kontiki_kv::{
-    Access, Base, Interpreter, KeyRow, KeyView, Machine, MemStore, Proposal, Reply, Speculation,
-    SpeculationFailure, Store, TxnId, TxnStep, Verdict, speculate,
+use kontiki_commands::command::scripting::seed::Seed;
+use kontiki_commands::command::scripts::{self, Eval, Source};
+use kontiki_commands::command::{self, Parsed, parse};
+use kontiki_commands::legacy_v2::TxnStep;
+use kontiki_commands::{
+    Access, Base, Interpreter, KeyRow, Proposal, Speculation, SpeculationFailure, TxnId, speculate,
 };
+use kontiki_kv::{KeyView, Machine, Verdict};
 use kontiki_types::{Index, LogTime, Seq, Slot};
+use kontiki_values::{MemStore, Reply, Store};
 
 use crate::ownership::ImportingOwnership;
 use crate::support::group::{Group, WINDOW, Write, args, bulk, done};
@@ -47,7 +49,7 @@ impl Interpreter for Requests {
         if let Source::Text(text) = &script.source
             && !text.is_empty()
         {
-            speculation.cache_script(text, kontiki_kv::sha1_hex(text).as_bytes());
+            speculation.cache_script(text, kontiki_commands::sha1_hex(text).as_bytes());
         }
         let replies = script.args.iter().map(|request| {
             if request[..] == *b"IGNORE-LIMIT" {

@@ -1,15 +1,16 @@
 //! Staged loading of values that take several log entries.
 
 use bytes::Bytes;
-use kontiki_kv::command::staging::{
+use kontiki_commands::command::staging::{
     GONE, LEASE_MS, SetStagingLease, StagePart, UploadStatus, staging_keys,
 };
-use kontiki_kv::command::{Parsed, Write};
-use kontiki_kv::{
-    EventFlags, KeyView, Kind, Limit, Policy, Proposal, Reply, Store, Value, encode_field,
-};
+use kontiki_commands::command::txn::encoding::encode_field;
+use kontiki_commands::command::{Parsed, Write};
+use kontiki_commands::{EventFlags, Proposal};
+use kontiki_kv::{KeyView, Limit, Policy};
 use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::collection::expiring_hash::ExpiringHash;
+use kontiki_values::{Kind, Reply, Store, Value};
 
 use crate::storage::pages::{from_snapshot, restarted};
 use crate::support::group::{Group, bulk};
@@ -213,7 +214,7 @@ fn lost_copy_fails_the_upload_and_is_collected() {
         // No leader picks this victim, but the check must not rely on that.
         |group| {
             let (copy, mut version) = (staging_keys(b"k").0, 0);
-            let mut look = |state: &dyn kontiki_kv::Access, _| version = state.version(&copy);
+            let mut look = |state: &dyn kontiki_commands::Access, _| version = state.version(&copy);
             group.machine.inspect_at(LogTime(0), &mut look).unwrap();
             group.apply(&[Proposal::evict(LogTime(0), vec![(copy, version)])]);
         },

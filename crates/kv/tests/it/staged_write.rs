@@ -1,9 +1,12 @@
 //! Writes whose command spans several entries.
 
 use bytes::Bytes;
-use kontiki_kv::command::txn::staged_write::StagedWrite;
-use kontiki_kv::{Body, Payload, Proposal, Reply, Step, Txn, TxnId, Verdict};
+use kontiki_commands::command::txn::protocol::{Payload, Step, Txn};
+use kontiki_commands::command::txn::staged_write::StagedWrite;
+use kontiki_commands::{Body, Proposal, TxnId};
+use kontiki_kv::Verdict;
 use kontiki_types::{ClusterVersion, LogTime, Seq, Slot};
+use kontiki_values::Reply;
 
 use crate::support::group::{Group, WINDOW, Write, bulk, done, write};
 
@@ -70,7 +73,7 @@ fn strings_grow_to_32_mib_from_version_6() {
     }
     let is_refused = |line, version| {
         let command = crate::support::group::parsed(line).downgrade_to(version);
-        matches!(command, kontiki_kv::command::Parsed::Read(_))
+        matches!(command, kontiki_commands::command::Parsed::Read(_))
     };
     for line in ["SETBIT key 67108864 1", "BITFIELD key GET u8 0 SET u8 67108864 1"] {
         assert!(

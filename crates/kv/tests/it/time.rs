@@ -1,7 +1,9 @@
 //! Rule "log time": keys expire by log time, which only entries advance.
 
-use kontiki_kv::{QueryAnswer, Reply, command};
+use kontiki_commands::command;
+use kontiki_kv::QueryAnswer;
 use kontiki_types::{LogTime, Slot};
+use kontiki_values::Reply;
 
 use crate::support::group::{Group, Write, bulk, done};
 
@@ -231,7 +233,7 @@ fn expiry_is_independent_of_batching() {
 fn time_is_frozen_within_transaction() {
     let mut group = Group::new();
     let commands = ["SET k v PX 1", "GET k", "DBSIZE"].map(crate::support::group::parsed).to_vec();
-    let exec = kontiki_kv::command::Write::Exec { watched: Vec::new(), commands };
+    let exec = kontiki_commands::command::Write::Exec { watched: Vec::new(), commands };
     let exec = Write::from_command(1, 1, kontiki_types::Slot::of(b"k"), &exec).at(1_000).proposal();
     let replies = vec![Reply::Ok, bulk("v"), Reply::Integer(1)];
     assert_eq!(group.write(exec), done(Reply::Array(replies)));

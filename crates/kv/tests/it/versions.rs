@@ -1,9 +1,9 @@
 //! Rule "key versions": versions, WATCH and EXEC.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::{self, Parsed};
+use kontiki_commands::command::{self, Parsed};
 use kontiki_types::Slot;
+use kontiki_values::Reply;
 
 use crate::support::group::{Group, Write, bulk, done, write};
 

@@ -1,11 +1,13 @@
 //! `WATCH`: a key's version changes exactly when that key is written, even if it is absent.
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
-use kontiki_kv::command::txn::watch::WatchAbsent;
-use kontiki_kv::{Fetch, Fetched, Kind, Proposal, Reply};
+use kontiki_commands::Proposal;
+use kontiki_commands::command::Write;
+use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
+use kontiki_commands::command::txn::watch::WatchAbsent;
 use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::collection::field_expiry::pages_version;
+use kontiki_values::{Kind, Reply};
 
 use crate::support::group::{Group, parsed};
 

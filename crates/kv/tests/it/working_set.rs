@@ -4,12 +4,16 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use kontiki_kv::command::{self, Parsed};
-use kontiki_kv::{
-    Access, Base, Execution, Fetch, Fetched, Groups, Payload, Plan, Proposal, Reply, ScriptEffects,
-    SpeculationFailure, Step, Txn, TxnId, decode_field, encode_field, execute_batch,
+use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
+use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
+use kontiki_commands::command::txn::protocol::{Payload, Step, Txn};
+use kontiki_commands::command::{self, Parsed};
+use kontiki_commands::{
+    Access, Base, Execution, Groups, Plan, Proposal, ScriptEffects, SpeculationFailure, TxnId,
+    execute_batch,
 };
 use kontiki_types::{ClientId, ClusterVersion, GroupId, Index, LogTime, Seq, Slot};
+use kontiki_values::Reply;
 
 use crate::speculation::{Requests, script};
 use crate::support::group::{Group, WINDOW, Write, args, bulk, done, parsed};

@@ -29,9 +29,6 @@ pub use values::{ValueSource, Values};
 
 use crate::error::{TaskError, UserError};
 
-#[doc(hidden)]
-pub use crate::compat::renamed::api::*;
-
 /// The sink for a mapper's key/value pairs.
 ///
 /// The methods are infallible. An error, such as a full disk, fails the attempt at the end of the

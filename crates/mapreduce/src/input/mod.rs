@@ -43,9 +43,6 @@ pub(crate) use source::InputSource;
 pub use split::{SPLIT_BYTES, plan, plan_lines};
 pub use versions::PinnedObjects;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::input::*;
-
 /// A byte stream. It is boxed so that decoders can be stacked and each is compiled once.
 type Stream<'a> = Box<dyn Read + 'a>;
 

@@ -25,9 +25,6 @@ pub(crate) use verifier::BucketVerifier;
 pub(crate) use writer::put_varint;
 pub use writer::{BLOCK_BYTES, ShuffleTotals, ShuffleWriter};
 
-#[doc(hidden)]
-pub use crate::compat::renamed::shuffle::*;
-
 /// An error reading a bucket. The map task that it names must be re-executed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ShuffleError {

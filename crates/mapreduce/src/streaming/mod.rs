@@ -70,9 +70,6 @@ pub use partition::Partitioning;
 use settings::Settings;
 pub use settings::{AGGREGATE, HADOOP, ORDER};
 
-#[doc(hidden)]
-pub use crate::compat::renamed::streaming::*;
-
 /// The variable that makes mappers receive raw input lines.
 pub const RAW_LINES: &str = "kontiki_raw_lines";
 

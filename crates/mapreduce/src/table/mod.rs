@@ -54,9 +54,6 @@ use crate::api::{NOT_UTF8, find_non_text};
 use crate::input_plan::InputError;
 use crate::text::tokenizer::to_nfc;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::table::*;
-
 /// The counter group for the lines that are not rows, and for other facts about the input.
 pub const COUNTER_GROUP: &str = "table";
 

@@ -34,9 +34,6 @@ pub(crate) use reduce::reduce_with;
 pub use reduce::{ReduceOutput, ReduceStats, ReduceTask};
 pub(crate) use selection::Selection;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::task::*;
-
 /// Opens a part of a map task's input.
 pub(crate) fn open_part<'a>(
     part: &'a Part,

@@ -3,7 +3,7 @@
 use std::io;
 
 use kontiki_client::{AnyRow, Client, Views};
-use kontiki_kv::RdbExport;
+use kontiki_commands::key_row::RdbExport;
 
 /// The page size for reading a view.
 const PAGE_BYTES: u32 = 1 << 20;

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use kontiki_apply::notes;
 use kontiki_client::Lineage;
-use kontiki_storage::directory::{Directory, DirectoryError};
-use kontiki_storage::disk::RealDisk;
 use kontiki_types::{CollectBTree, NodeId};
+use kontiki_wal::directory::{Directory, DirectoryError};
+use kontiki_wal::disk::RealDisk;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 

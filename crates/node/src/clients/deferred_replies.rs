@@ -12,8 +12,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_kv::command::Read;
-use kontiki_replica::{Ask, Request};
+use kontiki_commands::command::Read;
+use kontiki_session::{Ask, Request};
 use kontiki_types::SlidingMap;
 
 use super::ledger::SMALL_BYTES;
@@ -118,7 +118,7 @@ impl DeferredReplies {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_replica::{FIRST_GROUP, Target};
+    use kontiki_session::{FIRST_GROUP, Target};
 
     use super::*;
 

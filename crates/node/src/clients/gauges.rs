@@ -9,10 +9,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use kontiki_kv::hash64;
-use kontiki_kv::table::CommandId;
-use kontiki_replica::{Connection, Description};
+use kontiki_commands::table::CommandId;
+use kontiki_session::{Connection, Description};
 use kontiki_types::Instant;
+use kontiki_values::hash64;
 
 /// The retention period of the peak output size.
 const PEAK_RETENTION: Duration = Duration::from_secs(5);

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use kontiki_replica::{Answer, PendingRead, Push, reply_bytes};
+use kontiki_session::{Answer, PendingRead, Push, reply_bytes};
 use kontiki_types::Instant;
 use tokio::sync::Notify;
 use tokio::task::coop;
@@ -373,7 +373,7 @@ pub(crate) fn answer_bytes(answer: &Answer) -> usize {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kontiki_kv::Reply;
+    use kontiki_values::Reply;
 
     use super::*;
 

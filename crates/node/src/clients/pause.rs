@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use kontiki_replica::Pause;
+use kontiki_session::Pause;
 
 use crate::runtime::clock;
 

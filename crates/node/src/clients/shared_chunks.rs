@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use kontiki_kv::hash64;
+use kontiki_values::hash64;
 
 use super::ledger::Purpose;
 use super::memory::ClientMemory;

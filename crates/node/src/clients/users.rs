@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::users::Users;
-use kontiki_replica::AclDenial;
+use kontiki_commands::command::users::Users;
+use kontiki_session::AclDenial;
 use kontiki_types::{Instant, LogTime};
+use kontiki_values::Reply;
 
 use crate::runtime::clock;
 

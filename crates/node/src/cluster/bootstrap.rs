@@ -18,10 +18,10 @@ use kontiki_apply::{membership, notes};
 use kontiki_net::{ClusterId, Limits, Local, PeerConfig, PeerTransport, proto, serve_node};
 use kontiki_replica::discovery::{Discovery, DiscoveryStep, InitialLayout};
 use kontiki_replica::membership::{SHARDED_REPLICAS, auto_group_count};
-use kontiki_replica::{NodeInfo, Readiness};
-use kontiki_storage::directory::{Directory, DirectoryError, Expected, Format};
-use kontiki_storage::disk::{RealDisk, replace_file};
+use kontiki_session::{NodeInfo, Readiness};
 use kontiki_types::{ClusterVersion, CollectBTree, Incarnation, NodeId};
+use kontiki_wal::directory::{Directory, DirectoryError, Expected, Format};
+use kontiki_wal::disk::{RealDisk, replace_file};
 use tokio::sync::oneshot;
 use tonic::Code;
 use tracing::{info, warn};
@@ -357,7 +357,7 @@ fn unwritable(dir: &Path) -> impl FnOnce(std::io::Error) -> StartError {
 }
 
 fn random() -> Result<u64, StartError> {
-    kontiki_storage::random_u64().map_err(StartError::Listener)
+    kontiki_wal::random_u64().map_err(StartError::Listener)
 }
 
 fn save_peers(dir: &Path, nodes: &[proto::NodeInfo], me: NodeId) -> Result<(), StartError> {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_replica::membership::AutomationSettings;
-use kontiki_storage::directory::{Directory, DirectoryError};
-use kontiki_storage::disk::RealDisk;
+use kontiki_wal::directory::{Directory, DirectoryError};
+use kontiki_wal::disk::RealDisk;
 use tokio::sync::watch;
 use tracing::warn;
 

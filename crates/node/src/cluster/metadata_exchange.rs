@@ -11,10 +11,10 @@ use kontiki_net::proto::metadata_server::Metadata;
 use kontiki_net::proto::{
     DescribeRequest, DescribeResponse, InitialGroup, NodeProfile, StateMember,
 };
-use kontiki_replica::NodeInfo;
-use kontiki_storage::directory::Directory;
-use kontiki_storage::disk::RealDisk;
+use kontiki_session::NodeInfo;
 use kontiki_types::Member;
+use kontiki_wal::directory::Directory;
+use kontiki_wal::disk::RealDisk;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use kontiki_driver::metadata::successor;
 use kontiki_net::proto::Register;
-use kontiki_storage::directory::Directory;
-use kontiki_storage::disk::RealDisk;
+use kontiki_wal::directory::Directory;
+use kontiki_wal::disk::RealDisk;
 use tokio::sync::watch;
 use tracing::warn;
 

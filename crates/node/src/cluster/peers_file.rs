@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kontiki_replica::{NodeInfo, Readiness};
-use kontiki_storage::disk::{RealDisk, replace_file};
+use kontiki_session::{NodeInfo, Readiness};
 use kontiki_types::{ClusterVersion, Incarnation, NodeId};
+use kontiki_wal::disk::{RealDisk, replace_file};
 use serde::{Deserialize, Serialize};
 
 use crate::error::StartError;

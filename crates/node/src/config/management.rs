@@ -9,8 +9,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use kontiki_client::Options;
-use kontiki_replica::host::PipelineOrder;
 use kontiki_replica::membership::AutomationSettings;
+use kontiki_session::host::PipelineOrder;
 use tokio::sync::watch;
 
 /// The management settings of a node. By default, it changes nothing on its own.

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kontiki_kv::{EventFlags, Limit};
+use kontiki_commands::EventFlags;
+use kontiki_kv::Limit;
 use kontiki_net::{ClientCertificates, Limits, LiveSecurity, PeerConfig, Security};
 use kontiki_raft::{Config, Lease};
-use kontiki_replica::host::PipelineOrder;
-use kontiki_replica::{
-    ConnectionLimits, CrossSlot, GroupConfig, Redirect, RedisMode, RequestLimit,
-};
+use kontiki_replica::GroupConfig;
 use kontiki_resp::RequestLimits;
+use kontiki_session::host::PipelineOrder;
+use kontiki_session::{ConnectionLimits, CrossSlot, Redirect, RedisMode, RequestLimit};
 use kontiki_types::{ClusterVersion, Incarnation, Member, NodeId, ReplicaId};
 
 /// The way in which a node becomes a member of a cluster.

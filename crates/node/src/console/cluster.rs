@@ -3,8 +3,8 @@
 use axum::http::StatusCode;
 use kontiki_console::ApiError;
 use kontiki_health::render::health_json;
-use kontiki_replica::FIRST_GROUP;
 use kontiki_replica::health::NodeVitals;
+use kontiki_session::FIRST_GROUP;
 use kontiki_types::{GroupId, IndirectSort, NodeId};
 use serde_json::{Value, json};
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use bytes::Bytes;
+use kontiki_commands::command::users::Denied;
+use kontiki_commands::command::{Parsed, ScanPosition, parse_in};
 use kontiki_console::ApiError;
-use kontiki_kv::Reply;
-use kontiki_kv::command::users::Denied;
-use kontiki_kv::command::{Parsed, ScanPosition, parse_in};
-use kontiki_replica::{Answer, Target};
+use kontiki_session::{Answer, Target};
 use kontiki_types::{DATABASES, IndirectSort, Slot};
+use kontiki_values::Reply;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use bytes::Bytes;
+use kontiki_commands::command::Parsed;
+use kontiki_commands::command::users::{self, Denied, User};
+use kontiki_commands::table;
 use kontiki_console::{ApiError, Credentials};
-use kontiki_kv::command::Parsed;
-use kontiki_kv::command::users::{self, Denied, User};
-use kontiki_kv::table;
-use kontiki_replica::host::AccessControl;
-use kontiki_replica::{Answer, Target};
+use kontiki_session::host::AccessControl;
+use kontiki_session::{Answer, Target};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

@@ -2,13 +2,15 @@
 
 use std::net::SocketAddr;
 
-use kontiki_kv::command::{MAX_VALUE_BYTES, Parsed, scripts};
-use kontiki_kv::{Reply, hash64, table};
+use kontiki_commands::command::{MAX_VALUE_BYTES, Parsed, scripts};
+use kontiki_commands::table;
 use kontiki_net::proto::{
     CommandReplies, CommandReply, CommandRequest, CommandResponse, command_reply,
 };
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::{audited_args, native_command, reply_bytes};
+use kontiki_session::connection::audited_args;
+use kontiki_session::{native_command, reply_bytes};
+use kontiki_values::{Reply, hash64};
 use tonic::Status;
 
 use crate::audit::Actor;

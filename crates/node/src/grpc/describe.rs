@@ -1,14 +1,14 @@
 //! The description of the store for the command line.
 
+use kontiki_commands::command::users::{self, AllUsers, Home};
 use kontiki_driver::metadata::value;
 use kontiki_driver::views::list_groups;
-use kontiki_kv::command::users::{self, AllUsers, Home};
 use kontiki_net::proto::{
     DescribeStoreRequest, DescribeStoreResponse, KeyUsageResponse, NodeLatencies, ReplicaUsage,
     RoundTrip,
 };
 use kontiki_replica::health::NodeVitals;
-use kontiki_replica::host::{AccessControl, ServerConfig};
+use kontiki_session::host::{AccessControl, ServerConfig};
 use kontiki_types::{GroupId, NodeId};
 use tonic::Status;
 

@@ -3,17 +3,19 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use kontiki_kv::command::import::{
+use kontiki_commands::command::import::{
     IMPORT_KEY, ImportAction, ImportCheckpoint, ImportOutcome, ImportState, ImportStep,
 };
-use kontiki_kv::command::strings::Get;
-use kontiki_kv::command::txn::publish::Publish;
-use kontiki_kv::command::{Parsed, parse_in};
-use kontiki_kv::{Reply, decode_field, table};
+use kontiki_commands::command::strings::Get;
+use kontiki_commands::command::txn::encoding::decode_field;
+use kontiki_commands::command::txn::publish::Publish;
+use kontiki_commands::command::{Parsed, parse_in};
+use kontiki_commands::table;
 use kontiki_net::proto::import_request::Action;
 use kontiki_net::proto::import_response::Verdict;
 use kontiki_net::proto::{self, ImportCommand, ImportRequest, ImportResponse};
 use kontiki_types::{ClusterVersion, DATABASES, LogTime};
+use kontiki_values::Reply;
 use tonic::Status;
 
 use crate::audit::Actor;

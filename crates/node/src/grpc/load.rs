@@ -5,14 +5,15 @@
 
 use bytes::Bytes;
 use kontiki_client::{LOAD_ALLOWANCE_BYTES, STAGE_COMMAND};
-use kontiki_kv::command::dump::Restore;
-use kontiki_kv::command::keys::Del;
-use kontiki_kv::command::staging::{SetStagingLease, StagePart};
-use kontiki_kv::command::strings::{Condition, Set};
-use kontiki_kv::command::{Deadline, Expiry, Parsed, Read, Write};
-use kontiki_kv::{KeyRow, Reply};
+use kontiki_commands::KeyRow;
+use kontiki_commands::command::dump::Restore;
+use kontiki_commands::command::keys::Del;
+use kontiki_commands::command::staging::{SetStagingLease, StagePart};
+use kontiki_commands::command::strings::{Condition, Set};
+use kontiki_commands::command::{Deadline, Expiry, Parsed, Read, Write};
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure, FailureCode};
+use kontiki_values::Reply;
 
 /// Returns the commands of a load, or `None` if it has operations other than sets and deletes.
 pub(super) fn commands(ops: &[proto::Op], if_absent: bool) -> Option<Vec<Parsed>> {

@@ -3,20 +3,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_commands::command::import::{ImportFence, is_import};
+use kontiki_commands::command::keys::{Del, Exists};
+use kontiki_commands::command::strings::Append;
+use kontiki_commands::command::{MAX_VALUE_BYTES, Parsed, Read, Write};
+use kontiki_commands::legacy_v2::RequestId;
+use kontiki_commands::{Proposal, WriteRequest, check_client_key, check_existing_key};
 use kontiki_driver::{Call, Completion, answer_to_reply, to_net_failure};
-use kontiki_kv::command::import::{ImportFence, is_import};
-use kontiki_kv::command::keys::{Del, Exists};
-use kontiki_kv::command::strings::Append;
-use kontiki_kv::command::{MAX_VALUE_BYTES, Parsed, Read, Write};
-use kontiki_kv::{Proposal, Reply, RequestId, WriteRequest, check_client_key, check_existing_key};
 use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure as NetFailure, FailureCode, KeyForm};
-use kontiki_replica::{
+use kontiki_session::{
     Answer, Ask, Caller, CrossSlot, FIRST_GROUP, NativeTxn, RETENTION_MILLIS, Request,
     RoutingTable, SessionWrite, Target,
 };
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
+use kontiki_values::Reply;
 use tokio::sync::oneshot;
 use tonic::{Response, Status};
 

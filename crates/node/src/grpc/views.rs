@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_commands::KeyRow;
+use kontiki_commands::command::import::LOADING_LINE;
 use kontiki_driver::views::{DynKeyView, resolve_group};
 use kontiki_driver::{Call, Completion};
-use kontiki_kv::command::import::LOADING_LINE;
-use kontiki_kv::{KeyRow, Kind};
 use kontiki_net::proto::{self, Element, KeyAndValue};
 use kontiki_net::{Failure, FailureCode};
 use kontiki_types::{GroupId, LogTime, SYSTEM_DATABASE, split_key};
+use kontiki_values::Kind;
 use tonic::Status;
 
 use crate::grpc::service::{KvService, invalid, shutting_down};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kontiki_commands::command::import::is_following;
 use kontiki_health::qualify;
-use kontiki_kv::command::import::is_following;
 use kontiki_net::proto::HealthResponse;
 use tokio::time::timeout;
 

@@ -8,10 +8,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::wrong_subcommand;
-use kontiki_kv::table::{CommandId, Flag};
-use kontiki_replica::{Call, SlowCall};
+use kontiki_commands::command::wrong_subcommand;
+use kontiki_commands::table::{CommandId, Flag};
+use kontiki_session::{Call, SlowCall};
+use kontiki_values::Reply;
 
 use crate::metrics::statistics::Statistics;
 use crate::runtime::clock;

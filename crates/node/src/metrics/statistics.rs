@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use kontiki_commands::table::{CommandId, Entry};
 use kontiki_kv::LookupCounts;
-use kontiki_kv::table::{CommandId, Entry};
-use kontiki_replica::Call;
+use kontiki_session::Call;
 use kontiki_types::Instant;
 
 /// The number of error prefixes beyond which only [`SERVER_ERROR_CODES`] are added.

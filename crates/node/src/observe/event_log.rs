@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_net::PeerEvent;
-use kontiki_replica::RoutingTable;
 use kontiki_replica::health::ClusterHealth;
+use kontiki_session::RoutingTable;
 use kontiki_types::{GroupId, Instant, NodeId};
 use tracing::info;
 

@@ -7,7 +7,7 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use kontiki_kv::{DatabaseKeys, KeyCounts};
-use kontiki_replica::{COMPATIBLE_WITH, FIRST_GROUP, RedisMode, Topic};
+use kontiki_session::{COMPATIBLE_WITH, FIRST_GROUP, RedisMode, Topic};
 use kontiki_types::DATABASES;
 
 use crate::metrics;
@@ -242,13 +242,15 @@ fn replication(node: &Shared) -> Vec<String> {
 
 fn latencies(statistics: &Statistics) -> Vec<String> {
     let called = statistics.commands().filter(|(_, calls)| calls.calls() > 0);
-    let line =
-        |(entry, calls): (&kontiki_kv::table::Entry, &crate::metrics::statistics::CommandStats)| {
-            let times = PERCENTILES.map(|percent| {
-                format!("p{percent}={:.3}", calls.latencies().percentile(percent) as f64)
-            });
-            format!("latency_percentiles_usec_{}:{}", entry.name, times.join(","))
-        };
+    let line = |(entry, calls): (
+        &kontiki_commands::table::Entry,
+        &crate::metrics::statistics::CommandStats,
+    )| {
+        let times = PERCENTILES.map(|percent| {
+            format!("p{percent}={:.3}", calls.latencies().percentile(percent) as f64)
+        });
+        format!("latency_percentiles_usec_{}:{}", entry.name, times.join(","))
+    };
     called.map(line).collect()
 }
 

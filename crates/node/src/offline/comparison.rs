@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kontiki_kv::command::Read;
-use kontiki_kv::{InDoubt, Machine, MachineError, QueryAnswer, Reply, decode_field};
-use kontiki_storage::directory::Directory;
-use kontiki_storage::disk::ReadOnlyDisk;
+use kontiki_commands::command::Read;
+use kontiki_commands::command::txn::encoding::decode_field;
+use kontiki_commands::command::txn::protocol::InDoubt;
+use kontiki_kv::{Machine, MachineError, QueryAnswer};
 use kontiki_storage::engine::{FjallConfig, FjallEngine, FjallStore, link_states};
-use kontiki_storage::log::inspect_log;
 use kontiki_storage::verify::lock;
 use kontiki_types::{GroupId, Index};
+use kontiki_values::Reply;
+use kontiki_wal::directory::Directory;
+use kontiki_wal::disk::ReadOnlyDisk;
+use kontiki_wal::log::inspect_log;
 
 use super::replay::{open_state, replay};
 use super::salvage::SalvageError;

@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
-use kontiki_kv::legacy_v2::{Decided, Held, TxnStep, Unresolved};
-use kontiki_kv::{BadBytes, TxnId, decode_field};
+use kontiki_commands::TxnId;
+use kontiki_commands::command::Write;
+use kontiki_commands::command::txn::encoding::decode_field;
+use kontiki_commands::legacy_v2::{Decided, Held, TxnStep, Unresolved};
 use kontiki_types::{CollectBTree, GroupId, Slot};
+use kontiki_values::BadBytes;
 
 /// The locks and commit records of all groups.
 #[derive(Default)]

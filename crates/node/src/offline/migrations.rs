@@ -7,13 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_kv::Store;
 use kontiki_replica::ownership::{decode_command_reply, encode_command};
 use kontiki_shard::{
     Call, Gate, GroupRef, Import, ImportStage, Move, OwnedSlots, Phase, SlotSet, Told, Verdict,
     activation,
 };
 use kontiki_types::{CollectBTree, GroupId, LogTime, Slot};
+use kontiki_values::Store;
 
 use super::replay::ReplayedGroup;
 

@@ -10,15 +10,17 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use kontiki_apply::notes;
-use kontiki_kv::command::Write;
-use kontiki_kv::{Machine, Outcome, Proposal, Reply, Store, Verdict, WriteRequest};
+use kontiki_commands::command::Write;
+use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_kv::{Machine, Outcome, Verdict};
 use kontiki_raft::{EntryData, Recovered};
 use kontiki_replica::ownership::BEGINS_AFTER;
 use kontiki_replica::placement::generation_of;
-use kontiki_storage::directory::Directory;
-use kontiki_storage::disk::ReadOnlyDisk;
 use kontiki_storage::engine::{Engine, FjallEngine, FjallStore};
 use kontiki_types::{ClientId, GroupId, IndirectSort, LogId, LogTime, Member, Seq};
+use kontiki_values::{Reply, Store};
+use kontiki_wal::directory::Directory;
+use kontiki_wal::disk::ReadOnlyDisk;
 
 /// The number of entries applied per commit.
 const BATCH_ENTRIES: usize = 1024;

@@ -17,20 +17,22 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use kontiki_apply::notes;
 use kontiki_client::Lineage;
-use kontiki_kv::command::import::is_loading;
-pub use kontiki_kv::{KeyRow, Kind};
-use kontiki_kv::{KeyView, Store};
-use kontiki_replica::FIRST_GROUP;
+pub use kontiki_commands::KeyRow;
+use kontiki_commands::command::import::is_loading;
+use kontiki_kv::KeyView;
 use kontiki_replica::ownership::{CONTROLLER, owned_slots_of};
+use kontiki_session::FIRST_GROUP;
 use kontiki_shard::{GroupRef, OwnedSlots, SlotSet};
-use kontiki_storage::directory::{Directory, DirectoryError};
-use kontiki_storage::disk::ReadOnlyDisk;
 use kontiki_storage::engine::{
     Engine, EngineError, FjallConfig, FjallEngine, FjallStore, link_states,
 };
-use kontiki_storage::log::{OpenError, inspect_log};
 use kontiki_storage::verify::{VerifyError, lock};
 use kontiki_types::{CollectBTree, GroupId, LogId, Slot};
+pub use kontiki_values::Kind;
+use kontiki_values::Store;
+use kontiki_wal::directory::{Directory, DirectoryError};
+use kontiki_wal::disk::ReadOnlyDisk;
+use kontiki_wal::log::{OpenError, inspect_log};
 use thiserror::Error;
 
 use super::replay::{ReplayedGroup, SurvivingReplica, open_state};

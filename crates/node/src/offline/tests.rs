@@ -5,19 +5,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
-use kontiki_kv::command::strings::Append;
-use kontiki_kv::command::txn::protocol::Part;
-use kontiki_kv::{
-    Body, Commit, CommitRecord, Decision, KeyView, LockSet, Machine, MemStore, Payload, Proposal,
-    ScriptEffects, Step, Txn, TxnId, TxnStep, WriteRequest, encode_field,
-};
+use kontiki_commands::command::Write;
+use kontiki_commands::command::strings::Append;
+use kontiki_commands::command::txn::encoding::encode_field;
+use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::protocol::{Commit, CommitRecord, Part, Payload, Step, Txn};
+use kontiki_commands::legacy_v2::{Decision, TxnStep};
+use kontiki_commands::{Body, Proposal, ScriptEffects, TxnId, WriteRequest};
+use kontiki_kv::{KeyView, Machine};
 use kontiki_raft::{Base, Entry, EntryData, Membership, Recovered};
 use kontiki_replica::placement::first_replica;
 use kontiki_types::{
     ClientId, GroupId, Incarnation, Index, LogId, LogTime, Member, NodeId, ReplicaId, Seq, Slot,
     Term,
 };
+use kontiki_values::MemStore;
 
 use super::replay::{ReplayedGroup, SurvivingReplica, replay};
 use super::transactions::resolve;
@@ -80,7 +82,7 @@ fn recover(replicas: Vec<SurvivingReplica<MemStore>>) -> ReplayedGroup<MemStore>
 }
 
 fn value(group: &ReplayedGroup<MemStore>) -> Bytes {
-    let view = kontiki_kv::Store::view(group.machine.store()).unwrap();
+    let view = kontiki_values::Store::view(group.machine.store()).unwrap();
     let view = KeyView::open(view, group.machine.applied()).unwrap();
     let mut page = view.page(b"", 0, u64::MAX, None, 1 << 20).unwrap();
     page.rows.pop().map(|row| row.value).unwrap_or_default()

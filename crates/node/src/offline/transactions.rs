@@ -11,12 +11,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{
-    Body, Control, InDoubt, LockSet, Proposal, QueryAnswer, Reply, Step, Store, TxnId, decode_field,
-};
+use kontiki_commands::command::txn::encoding::decode_field;
+use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::protocol::{Control, InDoubt, Step};
+use kontiki_commands::command::{Read, Write};
+use kontiki_commands::{Body, Proposal, TxnId};
+use kontiki_kv::QueryAnswer;
 use kontiki_raft::EntryData;
 use kontiki_types::{CollectBTree, GroupId, Slot, split_key};
+use kontiki_values::{Reply, Store};
 
 use super::legacy_v2;
 use super::replay::ReplayedGroup;

@@ -20,13 +20,15 @@ use kontiki_apply::{
     BackgroundJob, Event, Offloaded, Outputs, SnapshotBuild, SnapshotImport, Stage, StageError,
     Task,
 };
-use kontiki_kv::command::Read;
-use kontiki_kv::{Access, KeyCounts, LookupCounts, StoreView, TxnCounts};
+use kontiki_commands::Access;
+use kontiki_commands::command::Read;
+use kontiki_kv::{KeyCounts, LookupCounts, TxnCounts};
 use kontiki_raft::{Entries, Entry, EntryData};
-use kontiki_replica::PendingRead;
-use kontiki_storage::disk::RealDisk;
+use kontiki_session::PendingRead;
 use kontiki_storage::engine::{Engine, EngineMeter, GroupStore};
 use kontiki_types::{GroupId, GroupMap, Index, LogId, LogTime};
+use kontiki_values::StoreView;
+use kontiki_wal::disk::RealDisk;
 use tracing::warn;
 
 use crate::clients::outbox;

@@ -6,8 +6,8 @@
 
 use std::path::Path;
 
-use kontiki_storage::disk::{Disk, RealDisk};
-use kontiki_storage::reserve::Reserve;
+use kontiki_wal::disk::{Disk, RealDisk};
+use kontiki_wal::reserve::Reserve;
 use tracing::warn;
 
 use crate::config::FREE_BYTES_MIN;

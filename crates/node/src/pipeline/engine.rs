@@ -1,7 +1,7 @@
 //! Opening of the node's state engine.
 
-use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::{Damage, FjallConfig, FjallEngine};
+use kontiki_wal::disk::RealDisk;
 use tracing::{error, warn};
 
 use crate::config::settings::Settings;

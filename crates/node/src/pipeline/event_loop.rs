@@ -16,7 +16,7 @@ use kontiki_net::PeerTransport;
 use kontiki_raft::StorageSpace;
 use kontiki_replica::EventSetting;
 use kontiki_replica::health::SyncTotals;
-use kontiki_replica::host::ClientRegistry;
+use kontiki_session::host::ClientRegistry;
 use kontiki_types::Instant;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};

@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Plan;
+use kontiki_commands::Plan;
 
 use crate::pipeline::script_memory::MEMORY_MIN;
 
@@ -54,7 +54,7 @@ impl ExecutionMemory {
 }
 
 impl Reservation {
-    /// See [`kontiki_kv::Groups::memory`].
+    /// See [`kontiki_commands::Groups::memory`].
     pub(super) fn memory(&self) -> u64 {
         self.node.memory
     }

@@ -4,11 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kontiki_kv::command::Read;
-use kontiki_kv::command::functions::LibraryCache;
-use kontiki_kv::{Access, Base, Fetch, Fetched, Groups, Reply, decode_field};
-use kontiki_replica::{Answer, Ask, Caller, CrossSlot, RoutingTable, Target};
+use kontiki_commands::command::Read;
+use kontiki_commands::command::functions::LibraryCache;
+use kontiki_commands::command::txn::encoding::decode_field;
+use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
+use kontiki_commands::{Access, Base, Groups};
+use kontiki_session::{Answer, Ask, Caller, CrossSlot, RoutingTable, Target};
 use kontiki_types::{GroupId, Index, LogTime, Slot};
+use kontiki_values::Reply;
 use tokio::sync::oneshot;
 
 use crate::input::Input;

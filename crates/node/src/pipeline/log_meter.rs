@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kontiki_replica::health::SyncTotals;
-use kontiki_storage::log::Counters;
 use kontiki_types::Instant;
+use kontiki_wal::log::Counters;
 
 use crate::runtime::clock;
 

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kontiki_apply::{Batches, Event, LogDriver, LogRequest, Receipts, execute_log_requests};
 use kontiki_raft::{StableStorage, StorageSpace, WriteBatch, persist};
-use kontiki_storage::disk::{Disk, RealDisk};
-use kontiki_storage::log::{Log, LogError, SegmentFile};
-use kontiki_storage::reserve::Reserve;
-use kontiki_storage::snapshot::Snapshots;
 use kontiki_types::GroupId;
+use kontiki_wal::disk::{Disk, RealDisk};
+use kontiki_wal::log::{Log, LogError, SegmentFile};
+use kontiki_wal::reserve::Reserve;
+use kontiki_wal::snapshot::Snapshots;
 use tracing::{error, info, warn};
 
 use crate::config::FREE_BYTES_MIN;

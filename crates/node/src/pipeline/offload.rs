@@ -6,9 +6,9 @@
 use std::sync::mpsc;
 
 use kontiki_apply::{ImportResult, Offloaded, SnapshotImport};
-use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::GroupStore;
 use kontiki_types::GroupId;
+use kontiki_wal::disk::RealDisk;
 
 use crate::input::{FailOnPanic, LoopSender};
 use crate::runtime::mailbox::{Sender, mailbox};

@@ -8,10 +8,10 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use kontiki_apply::{Event, StageError};
-use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::{Compacted, Effort, EngineError, EngineMeter, Persist};
-use kontiki_storage::reserve::Reserve;
 use kontiki_types::GroupId;
+use kontiki_wal::disk::RealDisk;
+use kontiki_wal::reserve::Reserve;
 use tracing::{error, warn};
 
 use crate::input::{Input, LoopSender};

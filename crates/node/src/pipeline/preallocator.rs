@@ -5,10 +5,10 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kontiki_storage::disk::{RealDisk, is_full};
 use kontiki_storage::engine::EngineMeter;
-use kontiki_storage::log::SparePool;
-use kontiki_storage::reserve::Reserve;
+use kontiki_wal::disk::{RealDisk, is_full};
+use kontiki_wal::log::SparePool;
+use kontiki_wal::reserve::Reserve;
 use tracing::warn;
 
 use crate::config::FREE_BYTES_MIN;

@@ -11,9 +11,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kontiki_commands::command::functions::{self, Fcall};
+use kontiki_commands::{Emitted, Execution, SpeculationFailure, execute_batch};
 use kontiki_driver::ScriptBatch;
-use kontiki_kv::command::functions::{self, Fcall};
-use kontiki_kv::{Emitted, Execution, SpeculationFailure, execute_batch};
 use kontiki_replica::{Pace, ScriptTrace};
 use kontiki_script::{Control, Engine, STACK_BYTES, Stop};
 use tracing::warn;

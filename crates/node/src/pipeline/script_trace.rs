@@ -2,8 +2,9 @@
 //! takes effect.
 
 use bytes::Bytes;
-use kontiki_kv::table::CommandId;
-use kontiki_replica::{ScriptTrace, audited_args};
+use kontiki_commands::table::CommandId;
+use kontiki_replica::ScriptTrace;
+use kontiki_session::connection::audited_args;
 use tracing::warn;
 
 use crate::audit::Actor;

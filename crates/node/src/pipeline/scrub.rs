@@ -14,11 +14,11 @@ use std::thread;
 use std::time::Duration;
 
 use kontiki_apply::StageError;
-use kontiki_storage::disk::{Disk as _, RealDisk};
 use kontiki_storage::engine::TableFile;
-use kontiki_storage::log::SegmentFile;
-use kontiki_storage::snapshot::{SnapshotError, Snapshots};
 use kontiki_types::GroupId;
+use kontiki_wal::disk::{Disk as _, RealDisk};
+use kontiki_wal::log::SegmentFile;
+use kontiki_wal::snapshot::{SnapshotError, Snapshots};
 use tracing::{error, info, warn};
 
 use crate::input::{Input, LoopInput, LoopSender};

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use kontiki_kv::table;
+use kontiki_commands::table;
 use kontiki_types::{IndirectSort, Slot, SplitMix64};
 
 /// The number of commands to sample per second.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_kv::command::users::Users;
+use kontiki_commands::command::users::Users;
 use tracing::warn;
 
 use crate::input::Input;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::{Parsed, users};
-use kontiki_replica::{Answer, Target};
+use kontiki_commands::command::{Parsed, users};
+use kontiki_session::{Answer, Target};
+use kontiki_values::Reply;
 use tokio::sync::watch;
 
 use crate::shared::ClientServices;

@@ -7,10 +7,10 @@ mod inert;
 mod setting;
 
 use bytes::Bytes;
+use kontiki_commands::command::glob;
 use kontiki_driver::metadata::value;
-use kontiki_kv::command::glob;
 use kontiki_kv::{Limit, Policy};
-use kontiki_replica::host::{PipelineOrder, PubSub};
+use kontiki_session::host::{PipelineOrder, PubSub};
 use kontiki_shard::NODES_PER_GROUP_MAX;
 use kontiki_types::{DATABASES, IndirectSort};
 

@@ -5,17 +5,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::users::Users;
-use kontiki_kv::{Policy, Reply};
-use kontiki_replica::host::{
+use kontiki_commands::command::users::Users;
+use kontiki_kv::Policy;
+use kontiki_session::cluster_view::ClusterView;
+use kontiki_session::host::{
     AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PipelineOrder, PubSub, ServerConfig,
     Telemetry, Topology,
 };
-use kontiki_replica::{
-    AclDenial, Call, ClusterView, Coordination, CrossSlot, Description, Invalidations, KillFilter,
-    Message, Pause, Port, Redirect, RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking,
+use kontiki_session::types::Coordination;
+use kontiki_session::{
+    AclDenial, Call, CrossSlot, Description, Invalidations, KillFilter, Message, Pause, Port,
+    Redirect, RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking,
 };
 use kontiki_types::{Instant, LogTime, NodeId};
+use kontiki_values::Reply;
 
 use crate::audit::Actor;
 use crate::observe::info;
@@ -44,7 +47,7 @@ impl Entropy for Shared {
     }
 
     fn secure_random(&self) -> Option<u64> {
-        kontiki_storage::random_u64().ok()
+        kontiki_wal::random_u64().ok()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The delivery of commands to `MONITOR` clients.
 
 use bytes::Bytes;
-use kontiki_replica::quoted;
+use kontiki_session::quoted;
 
 use crate::input::Input;
 use crate::redis::control_message::ControlMessage;

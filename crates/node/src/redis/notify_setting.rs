@@ -6,10 +6,10 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kontiki_kv::EventFlags;
+use kontiki_commands::EventFlags;
 use kontiki_replica::EventSetting;
-use kontiki_storage::directory::Directory;
-use kontiki_storage::disk::RealDisk;
+use kontiki_wal::directory::Directory;
+use kontiki_wal::disk::RealDisk;
 use tokio::sync::watch;
 use tracing::warn;
 

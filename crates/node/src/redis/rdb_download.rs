@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use kontiki_client::Client;
-use kontiki_replica::host::Entropy;
+use kontiki_session::host::Entropy;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::warn;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kontiki_net::proto::{ReportRequest, ReportResponse};
 use kontiki_raft::PeerState;
-use kontiki_replica::SlowCall;
+use kontiki_session::SlowCall;
 use kontiki_types::GroupId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

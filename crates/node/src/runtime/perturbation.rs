@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kontiki_apply::scheduler::InlineLimits;
-use kontiki_kv::hash64;
 use kontiki_types::injection::{HandoverBug, PLANTABLE};
+use kontiki_values::hash64;
 
 static SEED: LazyLock<Option<u64>> =
     LazyLock::new(|| std::env::var("KONTIKI_CHAOS_SEED").ok()?.parse().ok());

@@ -1,7 +1,7 @@
 //! The announcement of a failover on the Redis ports.
 
 use kontiki_driver::ClientAction;
-use kontiki_replica::Port;
+use kontiki_session::Port;
 use kontiki_types::NodeId;
 
 use super::command::{ClientPort, failover_events};

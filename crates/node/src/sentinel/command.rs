@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use kontiki_driver::metadata::{EXCHANGE_TIMEOUT, is_cut_off};
-use kontiki_kv::Reply;
-use kontiki_replica::{Message, NodeInfo, Port, RoutingTable, Topic};
+use kontiki_session::{Message, NodeInfo, Port, RoutingTable, Topic};
 use kontiki_types::NodeId;
+use kontiki_values::Reply;
 
 use crate::config::advertise::split_host_port;
 use crate::shared::ControlPlane;

@@ -9,14 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kontiki_commands::command::{glob, unknown};
+use kontiki_commands::table;
 use kontiki_driver::metadata::{REMINDER_DELAY, value};
-use kontiki_kv::command::{glob, unknown};
-use kontiki_kv::{Reply, table};
-use kontiki_replica::{COMPATIBLE_WITH, encode_reply};
 use kontiki_resp::{
     Encoder, Protocol, RequestLimits, RequestParse, RequestParser, is_http_request,
 };
+use kontiki_session::COMPATIBLE_WITH;
+use kontiki_session::connection::encode_reply;
 use kontiki_types::NodeId;
+use kontiki_values::Reply;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;

@@ -4,7 +4,8 @@ use super::LocalNode;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kontiki_driver::{ClientAction, ClientTables};
-use kontiki_replica::{ClusterView, QueueBudget, Tracking};
+use kontiki_session::cluster_view::ClusterView;
+use kontiki_session::{QueueBudget, Tracking};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::clients::backpressure::FlowControl;

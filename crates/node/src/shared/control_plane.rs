@@ -9,9 +9,9 @@ use std::time::Duration;
 use kontiki_driver::ShutdownPhase;
 use kontiki_net::LiveSecurity;
 use kontiki_net::proto::NodeProfile;
-use kontiki_storage::directory::Directory;
-use kontiki_storage::disk::RealDisk;
 use kontiki_types::NodeId;
+use kontiki_wal::directory::Directory;
+use kontiki_wal::disk::RealDisk;
 use tokio::sync::{Notify, watch};
 
 use crate::backup_status::BackupStatus;

@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kontiki_commands::command::Read;
 use kontiki_driver::{Call, Completion};
 use kontiki_health::StatusReport;
-use kontiki_kv::command::Read;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::membership::AutoGroups;
-use kontiki_replica::{
-    Answer, Ask, Caller, Coordination, Failure, RedisMode, RequestLimit, RoutingTable, Target,
+use kontiki_session::types::Coordination;
+use kontiki_session::{
+    Answer, Ask, Caller, Failure, RedisMode, RequestLimit, RoutingTable, Target,
 };
-use kontiki_storage::disk::DiskSpace;
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, SplitMix64};
+use kontiki_wal::disk::DiskSpace;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::audit::AuditLog;

@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::Read;
+use kontiki_commands::command::Read;
 use kontiki_session::types::{Caller, Target};
 use kontiki_types::{GroupId, Instant, NodeId};
+use kontiki_values::Reply;
 
 use crate::peer::ForwardedAnswer;
 

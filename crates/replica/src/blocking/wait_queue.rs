@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::{Parsed, Read};
+use kontiki_commands::command::{Parsed, Read};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, CollectBTree, Instant, LogTime, NodeId};
 

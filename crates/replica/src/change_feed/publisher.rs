@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_kv::{ChangedKeys, TxnId};
+use kontiki_commands::TxnId;
+use kontiki_kv::ChangedKeys;
 use kontiki_shard::GroupRef;
 use kontiki_types::{CollectBTree, GroupId, Index, Instant, NodeId};
 

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kontiki_kv::{ChangedKeys, TxnId};
+use kontiki_commands::TxnId;
+use kontiki_kv::ChangedKeys;
 use kontiki_types::{CollectBTree, GroupId, Index, Instant};
 
 use super::{FEED_TIMEOUT, RENEWAL_INTERVAL};

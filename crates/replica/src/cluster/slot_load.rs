@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_kv::command::Write;
-use kontiki_kv::command::run::ReadRun;
-use kontiki_kv::{Body, Proposal};
+use kontiki_commands::command::Write;
+use kontiki_commands::command::run::ReadRun;
+use kontiki_commands::{Body, Proposal};
 use kontiki_session::types::Ask;
 use kontiki_shard::balance::{Loads, SlotLoad};
 use kontiki_types::{Instant, NodeId, SLOTS, Slot};

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kontiki_kv::command::Read;
-use kontiki_kv::{Outcome, Reply};
+use kontiki_commands::command::Read;
+use kontiki_kv::Outcome;
 use kontiki_session::types::{Answer, Caller, Failure, PendingRead, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Instant, NodeId};
+use kontiki_values::Reply;
 
 use super::Core;
 use super::internal::InternalCaller;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_kv::{ChangedKeys, TxnId};
+use kontiki_commands::TxnId;
+use kontiki_kv::ChangedKeys;
 use kontiki_session::types::FIRST_GROUP;
 use kontiki_shard::GroupRef;
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, NodeId};

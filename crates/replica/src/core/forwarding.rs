@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::Read;
-use kontiki_kv::{Body, Proposal, Reply};
+use kontiki_commands::command::Read;
+use kontiki_commands::{Body, Proposal};
 use kontiki_session::types::{Answer, Ask, Failure, SessionWrite, Target};
 use kontiki_types::{GroupId, NodeId};
+use kontiki_values::Reply;
 
 use super::Core;
 use super::internal::InternalCaller;

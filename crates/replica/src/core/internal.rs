@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::{Reply, TxnId};
+use kontiki_commands::TxnId;
 use kontiki_session::types::{Caller, ChangeKind, Target};
 use kontiki_shard::Observed;
 use kontiki_types::{GroupId, NodeId, Slot, Term};
+use kontiki_values::Reply;
 
 use crate::peer::Asker;
 use crate::txn::messages::StepTicket;

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
-use kontiki_kv::command::txn::resolved::AwaitResolved;
-use kontiki_kv::{Body, Proposal};
+use kontiki_commands::command::Write;
+use kontiki_commands::command::txn::resolved::AwaitResolved;
+use kontiki_commands::{Body, Proposal};
 use kontiki_session::types::{Answer, Ask, Caller, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Slot};

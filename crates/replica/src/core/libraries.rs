@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::Read;
-use kontiki_kv::command::functions::{Home, LibrariesOf, library_reference};
+use kontiki_commands::command::Read;
+use kontiki_commands::command::functions::{Home, LibrariesOf, library_reference};
 use kontiki_session::types::{Answer, Ask, Caller, Target};
 use kontiki_types::Instant;
+use kontiki_values::Reply;
 
 use super::Core;
 use super::internal::{InternalCaller, LibraryCall, LibraryRead};

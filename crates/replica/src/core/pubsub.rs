@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_kv::command::txn::publish::{Publication, Publish};
-use kontiki_kv::{Emitted, EventFlags, KeyEvent};
+use kontiki_commands::command::txn::publish::{Publication, Publish};
+use kontiki_commands::{Emitted, EventFlags, KeyEvent};
 use kontiki_raft::Membership;
 use kontiki_session::subscriptions::Message;
 use kontiki_session::types::NodeInfo;

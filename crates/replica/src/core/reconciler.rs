@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
-use kontiki_kv::{Register, Reply};
+use kontiki_commands::command::Write;
+use kontiki_kv::Register;
 use kontiki_raft::Status;
 use kontiki_session::types::{
     Answer, Ask, CONTROLLER, ChangeKind, FIRST_GROUP, Readiness, SessionWrite, Target,
 };
 use kontiki_shard::{Call, GroupRef, Observed, Op, Query, Told};
 use kontiki_types::{ClientId, GroupId, Instant, Member, NodeId, Seq, Slot, Term};
+use kontiki_values::Reply;
 
 use super::Core;
 use super::internal::{InternalCaller, ReconcilerCall};

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::{Checked, Outcome};
+use kontiki_commands::Checked;
+use kontiki_kv::Outcome;
 use kontiki_raft::{ElectionEvent, Entries, Raft, Receipt, RestartError, SnapshotMeta, Traffic};
 use kontiki_session::types::{Caller, ChangeFailure, ChangeKind, Readiness};
 use kontiki_shard::SlotSet;

@@ -23,8 +23,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{Body, Gate, Proposal};
+use kontiki_commands::command::{Read, Write};
+use kontiki_commands::{Body, Proposal};
+use kontiki_kv::Gate;
 use kontiki_session::types::{Answer, Ask, Caller, FIRST_GROUP, Failure, PendingRead, Target};
 use kontiki_types::{ClusterVersion, GroupId, Slot};
 

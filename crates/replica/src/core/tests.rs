@@ -3,11 +3,11 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::Read;
+use kontiki_commands::command::Read;
 use kontiki_raft::{Base, Body, Membership, Message, StableStorage, StorageSpace, WriteBatch};
 use kontiki_session::types::{Ask, Target};
 use kontiki_types::{ClientId, Incarnation, Index, Member, Term};
+use kontiki_values::Reply;
 
 use super::*;
 use crate::peer::{
@@ -241,7 +241,7 @@ fn run_until_idle(core: &mut Core) -> Option<Caller> {
 /// empty.
 fn wait_read(command: &[&'static str]) -> Read {
     let args: Vec<Bytes> = command.iter().map(|arg| Bytes::from_static(arg.as_bytes())).collect();
-    let attempts = kontiki_kv::command::parse(&args, 0).into_iter().collect();
+    let attempts = kontiki_commands::command::parse(&args, 0).into_iter().collect();
     Read::Wait { client: ClientId::default(), since: LogTime(0), is_new: true, attempts }
 }
 

@@ -1,6 +1,6 @@
 //! The transport between coordinators and their participants.
 
-use kontiki_kv::Execution;
+use kontiki_commands::Execution;
 use kontiki_session::types::{Coordination, PendingRead, Target};
 use kontiki_types::{ClusterVersion, GroupId, NodeId, Term};
 
@@ -24,7 +24,7 @@ impl Core {
     }
 
     /// Completes an [`Effect::Rehearse`](crate::Effect::Rehearse) with the result of
-    /// [`kontiki_kv::execute_batch`]. If the batch takes effect, `trace` is emitted as
+    /// [`kontiki_commands::execute_batch`]. If the batch takes effect, `trace` is emitted as
     /// [`Effect::Traced`](crate::Effect::Traced).
     pub fn batch_executed(
         &mut self,

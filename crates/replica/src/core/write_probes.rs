@@ -1,4 +1,4 @@
-//! The leader's side of [probes](kontiki_kv::command::probe), and the hints that start them.
+//! The leader's side of [probes](kontiki_commands::command::probe), and the hints that start them.
 //!
 //! The probe of a plain write is an ordinary read. One with scripts, or with keys of other groups,
 //! is executed like its write, against states that may be stale. Linearizable reads then validate
@@ -10,11 +10,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_kv::command::probe::{ValidateReads, WriteProbe};
-use kontiki_kv::command::{Read, scripts};
-use kontiki_kv::{Execution, Reply};
+use kontiki_commands::Execution;
+use kontiki_commands::command::probe::{ValidateReads, WriteProbe};
+use kontiki_commands::command::{Read, scripts};
 use kontiki_session::types::{Answer, Ask, Caller, Target};
 use kontiki_types::{ClientId, ClusterVersion, GroupId, Seq, Slot};
+use kontiki_values::Reply;
 
 use super::Core;
 use super::internal::InternalCaller;

@@ -1,10 +1,12 @@
 //! The leader's admission of writes: to the log, to the lock queue, or to the coordinator.
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
-use kontiki_kv::command::import::is_import;
-use kontiki_kv::command::run::WriteRun;
-use kontiki_kv::{Body, Footprint, LockSet, Proposal, Step, WriteRequest};
+use kontiki_commands::command::Write;
+use kontiki_commands::command::import::is_import;
+use kontiki_commands::command::run::WriteRun;
+use kontiki_commands::command::txn::locks::{Footprint, LockSet};
+use kontiki_commands::command::txn::protocol::Step;
+use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_raft::Reason;
 use kontiki_types::{ClusterVersion, LogTime, NodeId, Slot};
 

@@ -2,7 +2,7 @@
 //! in a full store.
 
 use bytes::Bytes;
-use kontiki_kv::Proposal;
+use kontiki_commands::Proposal;
 use kontiki_types::{ClusterVersion, Index, LogTime};
 
 use super::admission::decode;

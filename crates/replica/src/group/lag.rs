@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Proposal;
+use kontiki_commands::Proposal;
 use kontiki_raft::{Entries, Entry, EntryData, Role};
 
 use super::{Group, Node};

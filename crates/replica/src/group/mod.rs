@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Checked;
+use kontiki_commands::Checked;
 use kontiki_raft::{ElectionEvent, EntryData, Output, Raft, Receipt, Role, Status, Traffic};
 use kontiki_session::routing_table::GroupPlacement;
 use kontiki_session::types::{Answer, Ask, Caller, Failure, PendingRead, Target};

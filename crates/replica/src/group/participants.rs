@@ -1,7 +1,7 @@
 //! The participants of commits whose replies wait for cache invalidations.
 
 use bytes::Bytes;
-use kontiki_kv::{Body, Proposal};
+use kontiki_commands::{Body, Proposal};
 use kontiki_raft::{Entries, EntryData};
 use kontiki_session::types::{Answer, Caller};
 use kontiki_types::Index;

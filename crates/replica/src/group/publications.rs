@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_kv::command::txn::publish::Publication;
+use kontiki_commands::command::txn::publish::Publication;
 use kontiki_raft::Membership;
 use kontiki_session::types::{Answer, Caller};
 use kontiki_types::{ClientId, Index, Instant, Member, NodeId, Term};

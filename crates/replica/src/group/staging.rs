@@ -1,4 +1,4 @@
-//! The leader's side of [staged writes](kontiki_kv::command::txn::staged_write).
+//! The leader's side of [staged writes](kontiki_commands::command::txn::staged_write).
 //!
 //! A large write's chunks are logged one per round, so other writes pass between them. They take no
 //! locks and have no effect. The write is admitted once they are all proposed, like any other.
@@ -8,9 +8,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::command::txn::staged_write::{StagedWrite, large_bytes};
-use kontiki_kv::command::{MAX_VALUE_BYTES, Write};
-use kontiki_kv::{Body, Payload, Proposal, Step, Txn, WriteRequest};
+use kontiki_commands::command::txn::protocol::{Payload, Step, Txn};
+use kontiki_commands::command::txn::staged_write::{StagedWrite, large_bytes};
+use kontiki_commands::command::{MAX_VALUE_BYTES, Write};
+use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_raft::Reason;
 use kontiki_session::types::SessionWrite;
 use kontiki_types::{ClusterVersion, Index, Instant, LogTime};

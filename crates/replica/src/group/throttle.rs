@@ -7,8 +7,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
-use kontiki_kv::{Body, LockSet, Proposal, Step};
+use kontiki_commands::command::Write;
+use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::protocol::Step;
+use kontiki_commands::{Body, Proposal};
 use kontiki_shard::SlotSet;
 use kontiki_types::{Instant, Slot};
 
@@ -145,8 +147,8 @@ impl Throttle {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_kv::WriteRequest;
-    use kontiki_kv::command::strings::Append;
+    use kontiki_commands::WriteRequest;
+    use kontiki_commands::command::strings::Append;
     use kontiki_types::{ClientId, LogTime, Seq};
 
     use super::*;

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
-use kontiki_kv::{Body, Check, Checked, Outcome, Proposal, Verdict};
+use kontiki_commands::command::Write;
+use kontiki_commands::{Body, Check, Checked, Proposal};
+use kontiki_kv::{Outcome, Verdict};
 use kontiki_raft::{Reason, Refused};
 use kontiki_session::types::{Answer, Ask, Caller, Failure, SessionWrite, Target};
 use kontiki_types::injection::{InjectedBug, injected};

@@ -27,9 +27,9 @@ mod task;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_kv::command::Read;
-use kontiki_kv::command::txn::staged_write::large_bytes;
-use kontiki_kv::{Machine, MachineError, SizeEstimate, SizeEstimator, Store};
+use kontiki_commands::command::Read;
+use kontiki_commands::command::txn::staged_write::large_bytes;
+use kontiki_kv::{Machine, MachineError, SizeEstimate, SizeEstimator};
 use kontiki_session::types::{Answer, Ask, SessionWrite};
 use kontiki_shard::{
     Answer as ShardAnswer, Call, GroupOp, ImportStatus, Limits, Move, MoveId, Op, Phase, Query,
@@ -38,6 +38,7 @@ use kontiki_shard::{
 };
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot, Term};
+use kontiki_values::Store;
 
 use crate::ownership::{
     CONTROLLER, SourceRows, decode_command_reply, decode_query_reply, encode_command, encode_query,

@@ -1,12 +1,13 @@
 //! Adapters from `kontiki-shard`'s data traits to `kontiki-kv`'s rows.
 
 use bytes::Bytes;
-use kontiki_kv::{Machine, MachineError, SlotPiece, SlotRows, Store};
+use kontiki_kv::{Machine, MachineError, SlotPiece, SlotRows};
 use kontiki_shard::{
     BadPayload, Changes, Cursor, Garbage, Piece, SlotData, SlotIncarnation, SlotSet, SourceData,
     Sums,
 };
 use kontiki_types::{Index, LogTime, Slot};
+use kontiki_values::Store;
 
 /// Maximum number of unsent dirty keys. Beyond it, the copy cannot catch up with the writers.
 const DIRTY_KEYS_MAX: u64 = 1 << 20;

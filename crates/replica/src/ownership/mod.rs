@@ -32,13 +32,14 @@ mod data;
 use core::fmt;
 
 use bytes::Bytes;
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{BadBytes, Gate, OwnershipFactory, Register, Reply, SlotOwnership, SlotRows};
+use kontiki_commands::command::{Read, Write};
+use kontiki_kv::{Gate, OwnershipFactory, Register, SlotOwnership, SlotRows};
 use kontiki_shard::{
     Answer, Call, Controller, Entry, GroupCommand, GroupOp, GroupRef, ImportStatus, Op, OwnedSlots,
     Query, Refusal, Told, What, balance, initial_slots,
 };
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId, LogTime, NodeId, Slot, Term};
+use kontiki_values::{BadBytes, Reply};
 
 pub(crate) use data::Rows;
 pub use data::SourceRows;

@@ -1,7 +1,9 @@
-use kontiki_kv::command::strings::SetNx;
-use kontiki_kv::{Machine, MemStore, Outcome, Proposal, QueryAnswer, Verdict, WriteRequest};
+use kontiki_commands::command::strings::SetNx;
+use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_kv::{Machine, Outcome, QueryAnswer, Verdict};
 use kontiki_shard::{MoveAnswer, Phase, Reply as Decision, SlotSet};
 use kontiki_types::{ClientId, Epoch, Incarnation, Seq};
+use kontiki_values::MemStore;
 
 use super::*;
 

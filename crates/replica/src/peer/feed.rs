@@ -1,7 +1,7 @@
 //! Wire format of the change feeds, in the log codec.
 
 use bytes::Bytes;
-use kontiki_kv::TxnId;
+use kontiki_commands::TxnId;
 use kontiki_types::{ClientId, GroupId, Index};
 use kontiki_values::codec::{Field, decode_exact, fields, tagged};
 

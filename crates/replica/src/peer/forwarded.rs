@@ -1,9 +1,10 @@
 //! Wire format of requests forwarded to a node with a replica of their group.
 
 use bytes::Bytes;
-use kontiki_kv::{Gate, Reply};
+use kontiki_kv::Gate;
 use kontiki_session::types::Failure;
 use kontiki_types::{Epoch, GroupId, Slot};
+use kontiki_values::Reply;
 
 use super::gossip::put_boot_id;
 use super::{ANSWER, BootId, Frame, FrameBuilder, FrameError, PeerMessage, REQUEST};

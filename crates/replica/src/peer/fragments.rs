@@ -13,8 +13,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::dump::PAYLOAD_BYTES_MAX;
-use kontiki_kv::command::txn::staged_write::large_bytes;
+use kontiki_commands::command::dump::PAYLOAD_BYTES_MAX;
+use kontiki_commands::command::txn::staged_write::large_bytes;
 use kontiki_shard::wire;
 use kontiki_types::{ClientId, Instant, LogTime, NodeId, Seq};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::Proposal;
-use kontiki_kv::command::txn::staged_write::large_bytes;
+use kontiki_commands::Proposal;
+use kontiki_commands::command::txn::staged_write::large_bytes;
 use kontiki_types::{ClientId, Instant, LogTime, NodeId, Seq};
 
 use super::FrameBuilder;

@@ -5,7 +5,8 @@
 //! that sees a peer lagging resends the missing changes, so the next gossip repairs any lost
 //! message. In a steady state only this summary is sent, however many groups there are.
 
-use kontiki_kv::{DatabaseKeys, EventFlags, Expiring, KeyCounts, Limit, Policy};
+use kontiki_commands::EventFlags;
+use kontiki_kv::{DatabaseKeys, Expiring, KeyCounts, Limit, Policy};
 use kontiki_raft::StorageSpace;
 use kontiki_shard::Configuration;
 use kontiki_types::{Epoch, GroupId, Incarnation, LogTime, NodeId, Term};

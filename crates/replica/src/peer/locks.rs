@@ -1,7 +1,8 @@
 //! The wire format of lock messages. Only nodes that support cluster version 3 receive them.
 
 use bytes::Bytes;
-use kontiki_kv::{TxnId, decode_field, encode_field};
+use kontiki_commands::TxnId;
+use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
 use kontiki_types::{GroupId, LogTime, Seq};
 
 use super::{Frame, FrameBuilder, FrameError, LOCK, PeerMessage};

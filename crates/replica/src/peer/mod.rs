@@ -568,9 +568,10 @@ impl Frame {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_kv::{Expiring, Gate, KeyCounts, Reply};
+    use kontiki_kv::{Expiring, Gate, KeyCounts};
     use kontiki_raft::StorageSpace;
     use kontiki_types::{Epoch, Term};
+    use kontiki_values::Reply;
 
     use super::*;
     use kontiki_session::types::Failure;

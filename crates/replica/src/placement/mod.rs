@@ -23,9 +23,6 @@ use crate::ownership::CONTROLLER;
 
 pub use backoff::Pace;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::placement::*;
-
 /// Maximum number of controller replicas.
 pub const CONTROLLER_REPLICAS_MAX: usize = 5;
 

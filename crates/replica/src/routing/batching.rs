@@ -126,7 +126,7 @@ impl<W> WriteBatcher<W> {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_kv::Reply;
+    use kontiki_values::Reply;
 
     use super::*;
 

@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::{LockSet, TxnId};
+use kontiki_commands::TxnId;
+use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_types::{ClientId, GroupId, Index, Instant, LogTime, NodeId, Seq};
 
 /// The time for which a lock or a request outlives its last renewal. A prepared transaction cannot

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::{LockSet, Reply, Txn, TxnId};
+use kontiki_commands::TxnId;
+use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::protocol::Txn;
 use kontiki_session::types::{Answer, Ask, Caller, Failure};
 use kontiki_types::{GroupId, LogTime, NodeId, Term};
+use kontiki_values::Reply;
 
 /// A message about the locks of a transaction in one group. Any of them may be lost.
 #[derive(Clone, Debug, PartialEq)]

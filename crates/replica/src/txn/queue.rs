@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use kontiki_kv::command::run;
-use kontiki_kv::{Footprint, LockSet};
+use kontiki_commands::command::run;
+use kontiki_commands::command::txn::locks::{Footprint, LockSet};
 use kontiki_session::types::Coordination;
 use kontiki_types::{ClientId, GroupId, Instant, Seq};
 

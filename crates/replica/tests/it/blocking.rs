@@ -1,10 +1,10 @@
 //! Tests of blocked clients: the state machine's watches, and hand-offs.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::{Parsed, Read, parse};
-use kontiki_replica::{Answer, Ask, Caller, FIRST_GROUP, Target};
+use kontiki_commands::command::{Parsed, Read, parse};
+use kontiki_session::{Answer, Ask, Caller, FIRST_GROUP, Target};
 use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_values::Reply;
 
 use crate::world::{World, client, session, set};
 

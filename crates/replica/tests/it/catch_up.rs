@@ -1,8 +1,8 @@
 //! Tests of catch-up after a node starts.
 
-use kontiki_kv::Reply;
-use kontiki_replica::{Answer, Ask, Readiness, Target};
+use kontiki_session::{Answer, Ask, Readiness, Target};
 use kontiki_types::{GroupId, NodeId};
+use kontiki_values::Reply;
 
 use crate::world::{World, client, get, set};
 

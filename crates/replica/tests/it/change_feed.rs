@@ -1,9 +1,9 @@
 //! Tests of the invalidations for the groups that a gateway does not serve.
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
-use kontiki_kv::command::numbers::IncrBy;
-use kontiki_replica::{Answer, Ask, Target};
+use kontiki_commands::command::Write;
+use kontiki_commands::command::numbers::IncrBy;
+use kontiki_session::{Answer, Ask, Target};
 use kontiki_types::{ClusterVersion, GroupId, NodeId, Slot, SplitMix64};
 
 use crate::world::{World, client, session, set};

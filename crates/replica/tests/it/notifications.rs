@@ -1,7 +1,7 @@
 //! Tests that every node delivers each keyspace notification once, with or without a local replica.
 
-use kontiki_kv::EventFlags;
-use kontiki_replica::{Ask, Target};
+use kontiki_commands::EventFlags;
+use kontiki_session::{Ask, Target};
 use kontiki_types::{NodeId, Slot};
 
 use crate::world::{World, client, set};

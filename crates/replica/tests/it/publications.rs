@@ -1,10 +1,10 @@
 //! Tests of the messages that transactions publish through the log.
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
-use kontiki_kv::command::numbers::IncrBy;
-use kontiki_kv::command::txn::publish::Publish;
-use kontiki_replica::{Ask, Message, Target};
+use kontiki_commands::command::Write;
+use kontiki_commands::command::numbers::IncrBy;
+use kontiki_commands::command::txn::publish::Publish;
+use kontiki_session::{Ask, Message, Target};
 use kontiki_types::{ClusterVersion, NodeId, Slot};
 
 use crate::world::{World, client, session};

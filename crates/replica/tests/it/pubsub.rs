@@ -1,7 +1,8 @@
 //! Tests of pub/sub across a restart of the publisher's node. Subscribers are disconnected only if
 //! a message may have been lost.
 
-use kontiki_replica::{Core, Effect, GroupConfig, Message, NodeInfo, Topic};
+use kontiki_replica::{Core, Effect, GroupConfig};
+use kontiki_session::{Message, NodeInfo, Topic};
 use kontiki_types::{ClusterVersion, Instant, LogTime, NodeId};
 
 const SENDER: NodeId = NodeId(1);

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use kontiki_raft::{
     Config, Membership, Receipt, Recovered, Role, StableStorage, WriteBatch, persist,
 };
-use kontiki_replica::{Core, Effect, GroupConfig, NodeInfo, Opened};
+use kontiki_replica::{Core, Effect, GroupConfig, Opened};
+use kontiki_session::NodeInfo;
 use kontiki_types::{
     ClusterVersion, GroupId, Incarnation, Instant, LogId, LogTime, Member, NodeId, ReplicaId,
 };

@@ -1,10 +1,10 @@
 //! Tests of writes rejected on a full disk, and of later writes on the same connection.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::strings::Append;
-use kontiki_replica::{Answer, Ask, Failure, Target};
+use kontiki_commands::command::strings::Append;
+use kontiki_session::{Answer, Ask, Failure, Target};
 use kontiki_types::GroupId;
+use kontiki_values::Reply;
 
 use crate::world::{World, client, get, session, set};
 

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::expiry::{Expire, ExpireCondition, TimeUnit, Ttl};
-use kontiki_kv::command::numbers::IncrBy;
-use kontiki_kv::command::strings::{Append, Get, MGet};
-use kontiki_kv::command::{Deadline, Read};
+use kontiki_commands::command::expiry::{Expire, ExpireCondition, TimeUnit, Ttl};
+use kontiki_commands::command::numbers::IncrBy;
+use kontiki_commands::command::strings::{Append, Get, MGet};
+use kontiki_commands::command::{Deadline, Read};
 use kontiki_replica::ownership::{CONTROLLER, decode_command_reply, encode_command};
-use kontiki_replica::{Answer, Ask, Failure, Target};
+use kontiki_session::{Answer, Ask, Failure, Target};
 use kontiki_shard::{Call, Op, Reply as Decision, SlotSet, Told};
 use kontiki_types::{ClusterVersion, GroupId, NodeId, ReplicaId, Slot};
+use kontiki_values::Reply;
 
 use crate::configurations::configuration;
 use crate::world::{World, client, get, session, set};

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kontiki_kv::command::Parsed;
-use kontiki_kv::command::numbers::IncrBy;
-use kontiki_kv::command::scripts::Eval;
-use kontiki_kv::{
-    Access, Base, Execution, Fetch, Fetched, Groups, Interpreter, Machine, MemStore, Reply,
-    Speculation, execute_batch,
-};
-use kontiki_replica::RoutingTable;
+use kontiki_commands::command::Parsed;
+use kontiki_commands::command::numbers::IncrBy;
+use kontiki_commands::command::scripts::Eval;
+use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
+use kontiki_commands::{Access, Base, Execution, Groups, Interpreter, Speculation, execute_batch};
+use kontiki_kv::Machine;
+use kontiki_session::RoutingTable;
 use kontiki_types::{GroupId, Index, LogTime, Slot};
+use kontiki_values::{MemStore, Reply};
 
 type Machines = BTreeMap<GroupId, Machine<MemStore>>;
 

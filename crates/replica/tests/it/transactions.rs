@@ -1,12 +1,15 @@
 //! Tests of the coordinator's decision on a cross-group transaction.
 
-use kontiki_kv::command::numbers::IncrBy;
-use kontiki_kv::command::scripting::seed::Seed;
-use kontiki_kv::command::scripts::{Eval, Source};
-use kontiki_kv::command::{Parsed, Write};
-use kontiki_kv::{Control, Reply, Txn, TxnId, barrier_key};
-use kontiki_replica::{Answer, Ask, SessionWrite, Target};
+use kontiki_commands::TxnId;
+use kontiki_commands::command::numbers::IncrBy;
+use kontiki_commands::command::scripting::seed::Seed;
+use kontiki_commands::command::scripts::{Eval, Source};
+use kontiki_commands::command::txn::barrier::barrier_key;
+use kontiki_commands::command::txn::protocol::{Control, Txn};
+use kontiki_commands::command::{Parsed, Write};
+use kontiki_session::{Answer, Ask, SessionWrite, Target};
 use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, Seq, Slot};
+use kontiki_values::Reply;
 
 use crate::world::{World, client, get, session};
 

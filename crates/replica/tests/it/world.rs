@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::strings::{Get, Set};
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{EventFlags, Machine, MemStore, Proposal, QueryAnswer, WriteRequest};
+use kontiki_commands::command::strings::{Get, Set};
+use kontiki_commands::command::{Read, Write};
+use kontiki_commands::{EventFlags, Proposal, WriteRequest};
+use kontiki_kv::{Machine, QueryAnswer};
 use kontiki_raft::{
     Base, Config, EntryData, Membership, Receipt, Recovered, Role, StableStorage, WriteBatch,
 };
@@ -17,14 +18,15 @@ use kontiki_replica::ownership::{
     self, BEGINS_AFTER, CONTROLLER, InitialOwnership, OwnershipBuilder,
 };
 use kontiki_replica::{
-    Answer, Ask, Caller, Core, Effect, GroupConfig, Migrator, MigratorLimits, MigratorOutput,
-    NodeInfo, Opened, Readiness, SessionWrite, Target,
+    Core, Effect, GroupConfig, Migrator, MigratorLimits, MigratorOutput, Opened,
 };
+use kontiki_session::{Answer, Ask, Caller, NodeInfo, Readiness, SessionWrite, Target};
 use kontiki_shard::{Answer as ShardAnswer, Limits, Query};
 use kontiki_types::{
     ClientId, ClusterVersion, GroupId, Incarnation, Index, Instant, LogId, LogTime, Member, NodeId,
     ReplicaId, Seq, Slot,
 };
+use kontiki_values::MemStore;
 
 use crate::speculation::execute;
 

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kontiki_commands::command::scripting::seed::Seed;
 use kontiki_commands::command::scripts::{Eval, Source};
-use kontiki_commands::{Access, Base, Speculation};
-use kontiki_kv::{Machine, Proposal};
+use kontiki_commands::{Access, Base, Proposal, Speculation};
+use kontiki_kv::Machine;
 use kontiki_script::{Engine, STACK_BYTES};
 use kontiki_types::{ClusterVersion, Index, LogId, LogTime, Term};
 use kontiki_values::{MemStore, Reply};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::command::glob;
+use kontiki_commands::command::glob;
 
 use crate::subscriptions::{Message, Subscriptions, Topic};
 

@@ -8,9 +8,9 @@
 //! Invariant: `arguments` holds the arguments of every queued command, in order.
 
 use bytes::{Buf, Bytes};
-use kontiki_kv::Reply;
-use kontiki_kv::table::{CommandId, Entry, Flag};
+use kontiki_commands::table::{CommandId, Entry, Flag};
 use kontiki_types::Instant;
+use kontiki_values::Reply;
 
 use super::Step;
 use super::args::redact_secrets;

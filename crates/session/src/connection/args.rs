@@ -1,11 +1,11 @@
 //! Parsing and inspection of commands and their arguments.
 
 use bytes::Bytes;
-use kontiki_kv::command::keyspace::SwapDb;
-use kontiki_kv::command::sort::{Sort, SortStore, Sorting};
-use kontiki_kv::command::{Parsed, Spread, no_writes, parse_in};
-use kontiki_kv::table::{self, Entry};
-use kontiki_kv::{FormLimits, Reply};
+use kontiki_commands::command::keyspace::SwapDb;
+use kontiki_commands::command::sort::{Sort, SortStore, Sorting};
+use kontiki_commands::command::{Parsed, Spread, no_writes, parse_in};
+use kontiki_commands::table::{self, Entry};
+use kontiki_values::{FormLimits, Reply};
 
 use super::error;
 use crate::host::{ARGUMENT_BYTES_MAX, Host};

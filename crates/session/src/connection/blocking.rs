@@ -12,11 +12,11 @@
 
 use std::time::Duration;
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::streams::{XReadGroup, combine_xreads};
-use kontiki_kv::command::{Blocking, Parsed, Read};
+use kontiki_commands::command::streams::{XReadGroup, combine_xreads};
+use kontiki_commands::command::{Blocking, Parsed, Read};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, IndirectSort, Instant, LogTime, Seq, Slot};
+use kontiki_values::Reply;
 
 use super::cluster::CROSS_SLOT;
 use super::operation::coordinated::CoordinatedTxn;

@@ -6,10 +6,10 @@ pub(crate) mod auth;
 
 use std::sync::Arc;
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::users::User;
+use kontiki_commands::command::users::User;
 use kontiki_resp::Protocol;
 use kontiki_types::DATABASES;
+use kontiki_values::Reply;
 
 use super::args::{parse_integer, to_text};
 use super::error;

@@ -17,8 +17,8 @@ pub(crate) mod slot_map;
 
 use std::collections::BTreeSet;
 
-use kontiki_kv::Reply;
 use kontiki_types::{GroupId, NodeId, Slot};
+use kontiki_values::Reply;
 
 use super::error;
 use crate::host::{Host, Redirect, RedisMode, ServerConfig};

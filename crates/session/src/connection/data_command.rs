@@ -1,7 +1,7 @@
 //! The unit of work that passes from dispatch to an operation.
 
-use kontiki_kv::command::scripts::{self, ExecScripts};
-use kontiki_kv::command::{Parsed, Write};
+use kontiki_commands::command::scripts::{self, ExecScripts};
+use kontiki_commands::command::{Parsed, Write};
 use kontiki_types::{GroupId, Slot};
 
 use crate::routing_table::RoutingTable;
@@ -16,7 +16,7 @@ pub(crate) struct DataCommand {
     pub(crate) ticket: u64,
     /// The size of its arguments.
     pub(crate) bytes: usize,
-    /// See [`kontiki_kv::command::run::weight`].
+    /// See [`kontiki_commands::command::run::weight`].
     pub(crate) weight: usize,
     /// Whether it may share a request with other commands.
     pub(crate) may_join_run: bool,

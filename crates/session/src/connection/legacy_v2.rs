@@ -1,9 +1,9 @@
 //! The gateway's two-phase commit for native clients.
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::Write;
-use kontiki_kv::legacy_v2::RequestId;
+use kontiki_commands::command::Write;
+use kontiki_commands::legacy_v2::RequestId;
 use kontiki_types::{ClientId, Instant};
+use kontiki_values::Reply;
 
 use super::operation::legacy_v2::Gateway;
 use super::operation::request_ids::RequestIds;

@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::txn::publish::Publish;
-use kontiki_kv::command::users::User;
-use kontiki_kv::command::{CommandList, Parsed, Read};
-use kontiki_kv::table::Entry;
+use kontiki_commands::command::txn::publish::Publish;
+use kontiki_commands::command::users::User;
+use kontiki_commands::command::{CommandList, Parsed, Read};
+use kontiki_commands::table::Entry;
+use kontiki_values::Reply;
 
 use super::args::may_write;
 use super::client::auth::AclContext;

@@ -1,9 +1,9 @@
 //! The requests of native clients, which retry unanswered requests, possibly on other nodes.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::Parsed;
-use kontiki_kv::command::table::{self, Group};
+use kontiki_commands::command::Parsed;
+use kontiki_commands::command::table::{self, Group};
+use kontiki_values::Reply;
 
 use crate::connection::args::{is_whole_keyspace, parse_with_seed};
 use crate::connection::error;

@@ -10,10 +10,10 @@
 //! succeed.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::{Parsed, Write, no_writes};
-use kontiki_kv::table::{self, Entry, Flag};
+use kontiki_commands::command::{Parsed, Write, no_writes};
+use kontiki_commands::table::{self, Entry, Flag};
 use kontiki_types::Instant;
+use kontiki_values::Reply;
 
 use super::args::{may_write, parse_command};
 use super::{Connection, error};

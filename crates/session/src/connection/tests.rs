@@ -4,15 +4,15 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_kv::Body;
-use kontiki_kv::command::keys::Del;
-use kontiki_kv::command::run::ReadRun;
-use kontiki_kv::command::strings::MGet;
-use kontiki_kv::command::users::Users;
+use kontiki_commands::Body;
+use kontiki_commands::command::keys::Del;
+use kontiki_commands::command::run::ReadRun;
+use kontiki_commands::command::strings::MGet;
+use kontiki_commands::command::users::Users;
 use kontiki_types::{Incarnation, NodeId};
 
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{Proposal, WriteRequest};
+use kontiki_commands::command::{Read, Write};
+use kontiki_commands::{Proposal, WriteRequest};
 use kontiki_types::{LogTime, Seq, Slot};
 
 use super::*;

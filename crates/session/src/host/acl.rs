@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::users::Users;
+use kontiki_commands::command::users::Users;
+use kontiki_values::Reply;
 
 /// The node's password, cached ACL users and ACL log.
 pub trait AccessControl {

@@ -1,8 +1,8 @@
 //! Command statistics, the slow log and `MONITOR`.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::table::CommandId;
+use kontiki_commands::table::CommandId;
+use kontiki_values::Reply;
 
 use super::config::RedisMode;
 

@@ -1,9 +1,10 @@
 //! Requests, with their callers, targets and answers.
 
 use bytes::Bytes;
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{Proposal, Reply, WriteRequest};
+use kontiki_commands::command::{Read, Write};
+use kontiki_commands::{Proposal, WriteRequest};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
+use kontiki_values::Reply;
 
 use super::Failure;
 

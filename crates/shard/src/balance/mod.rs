@@ -30,9 +30,6 @@ pub use skew::{Skew, plan_weighted};
 use crate::SlotSet;
 use crate::controller::{Configuration, Move, Phase};
 
-#[doc(hidden)]
-pub use crate::compat::renamed::balance::*;
-
 /// Size and load statistics of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct SlotLoad {

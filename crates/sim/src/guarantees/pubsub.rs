@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_kv::EventFlags;
+use kontiki_commands::EventFlags;
 use kontiki_resp::Reply;
 use kontiki_types::{Epoch, Instant, NodeId};
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use kontiki_kv::EventFlags;
-use kontiki_replica::{ChangeKind, GroupConfig};
+use kontiki_commands::EventFlags;
+use kontiki_replica::GroupConfig;
 use kontiki_resp::Reply;
+use kontiki_session::ChangeKind;
 use kontiki_types::NodeId;
 
 use super::link::number_in;

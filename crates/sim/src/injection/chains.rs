@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
-use kontiki_kv::command::{Parsed, parse};
-use kontiki_kv::{Proposal, Reply, WriteRequest};
-use kontiki_replica::{Answer, Ask, RETENTION_MILLIS, SessionWrite};
+use kontiki_commands::command::{Parsed, parse};
+use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_session::{Answer, Ask, RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{ClientId, ClusterVersion, Incarnation, LogTime, Seq, Slot};
+use kontiki_values::Reply;
 
 use crate::invariants::{Checked, Violation};
 use crate::network::Quality;

@@ -28,9 +28,6 @@ pub use slot_ownership::SlotOwnership;
 pub use state_machine_safety::StateMachineSafety;
 pub use votes::Votes;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::invariants::*;
-
 /// A violation of a checked property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {

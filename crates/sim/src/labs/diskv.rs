@@ -8,9 +8,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kontiki_kv::Reply;
-use kontiki_replica::ChangeKind;
+use kontiki_session::ChangeKind;
 use kontiki_types::NodeId;
+use kontiki_values::Reply;
 
 use super::kvraft::append_all;
 use super::store::{Appenders, Clerk, SMALL_LOG, Service, compacting, config};

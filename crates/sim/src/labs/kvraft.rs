@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use kontiki_kv::Reply;
-use kontiki_storage::disk::Crash;
 use kontiki_types::NodeId;
+use kontiki_values::Reply;
+use kontiki_wal::disk::Crash;
 
 use super::store::{Event, Generic, SMALL_LOG, Service, compacting, config};
 use super::{Lab, fails, lab};

@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::keyspace::DbSize;
-use kontiki_kv::command::strings::Get;
-use kontiki_kv::command::{Parsed, Read, Write};
+use kontiki_commands::command::keyspace::DbSize;
+use kontiki_commands::command::strings::Get;
+use kontiki_commands::command::{Parsed, Read, Write};
+use kontiki_values::Reply;
 
 use super::kvraft::append_all;
 use super::store::{Clerk, Event, Generic, HistoryRecorder, Service, compacting, config};
@@ -167,7 +167,7 @@ fn put_many(seed: u64) -> Checked {
     let mut service = Service::new(large_value_config(), seed);
     let put = |index: usize| {
         let words = ["SET".into(), index.to_string().into(), Bytes::new()];
-        kontiki_kv::command::parse(&words, 0).unwrap_or(DbSize {}.into())
+        kontiki_commands::command::parse(&words, 0).unwrap_or(DbSize {}.into())
     };
     let per_client = bytes_per_client(&mut service, put)?;
     demand!(per_client <= 200, "{per_client} bytes for each client");

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::keys::Del;
-use kontiki_kv::command::{Parsed, Read, Write};
+use kontiki_commands::command::keys::Del;
+use kontiki_commands::command::{Parsed, Read, Write};
+use kontiki_values::Reply;
 
 use super::store::{Clerk, Done, Event, Service, config};
 use super::{Lab, fails, lab};

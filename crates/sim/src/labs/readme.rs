@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kontiki_resp::Reply;
-use kontiki_storage::disk::Crash;
+use kontiki_wal::disk::Crash;
 
 use super::fails;
 use crate::invariants::Violation;

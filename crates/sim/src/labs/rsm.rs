@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kontiki_kv::Reply;
 use kontiki_resp::Reply as Redis;
-use kontiki_storage::disk::Crash;
 use kontiki_types::{CollectBTree, NodeId};
+use kontiki_values::Reply;
+use kontiki_wal::disk::Crash;
 
 use super::store::{Clerk, Event, SMALL_LOG, Service, compacting, config};
 use super::{Lab, fails, lab};

@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
-use kontiki_replica::{ChangeKind, GroupConfig};
-use kontiki_storage::disk::Crash;
+use kontiki_replica::GroupConfig;
+use kontiki_session::ChangeKind;
 use kontiki_types::{ClusterVersion, NodeId};
+use kontiki_wal::disk::Crash;
 
 use crate::invariants::{Checked, Violation};
 use crate::scenarios::PREVIOUS_VERSION;

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_net::proto::HealthResponse;
+use kontiki_replica::GroupConfig;
 use kontiki_replica::membership::AutomationSettings;
-use kontiki_replica::{GroupConfig, RoutingTable};
 use kontiki_resp::Reply;
+use kontiki_session::RoutingTable;
 use kontiki_types::{CollectBTree, Instant, NodeId};
 
 use super::harmlessness::Harmlessness;

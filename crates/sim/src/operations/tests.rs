@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_replica::FIRST_GROUP;
+use kontiki_session::FIRST_GROUP;
 use kontiki_testkit::form::scaled;
 use kontiki_types::NodeId;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_resp::Reply;
-use kontiki_storage::disk::Crash;
 use kontiki_types::{ClusterVersion, Instant, LogTime, NodeId, Slot};
+use kontiki_wal::disk::Crash;
 
 use super::backend::Backend;
 use super::history::{History, Operation};

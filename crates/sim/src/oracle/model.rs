@@ -11,11 +11,13 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
-use kontiki_kv::command::txn::watch::WatchAbsent;
-use kontiki_kv::command::{self, Parsed, Read, Write};
-use kontiki_kv::{Machine, MemStore, Proposal, QueryAnswer, Verdict, hash64, rdb};
+use kontiki_commands::Proposal;
+use kontiki_commands::command::txn::watch::WatchAbsent;
+use kontiki_commands::command::{self, Parsed, Read, Write};
+use kontiki_kv::{Machine, QueryAnswer, Verdict};
 use kontiki_resp::Reply;
 use kontiki_types::{ClientId, ClusterVersion, LogId, LogTime, Seq, Term, key_in};
+use kontiki_values::{MemStore, hash64, rdb};
 
 use super::history::{Action, History, Operation, Outcome};
 use super::keyspace::{DATABASES, KEYS, KeySet};
@@ -260,9 +262,9 @@ impl<'a> Model<'a> {
         (0..ROWS).map(stored).collect()
     }
 
-    fn versions(&self) -> Vec<kontiki_kv::Reply> {
+    fn versions(&self) -> Vec<kontiki_values::Reply> {
         match self.machine.query(&Read::Versions { keys: self.stored_keys() }) {
-            kontiki_kv::Reply::Array(versions) => versions,
+            kontiki_values::Reply::Array(versions) => versions,
             other => panic!("the versions are {other:?}"),
         }
     }
@@ -300,7 +302,7 @@ impl SerialMachine {
         })
     }
 
-    fn write(&mut self, write: &Write) -> kontiki_kv::Reply {
+    fn write(&mut self, write: &Write) -> kontiki_values::Reply {
         let seq = Seq(self.machine.applied().index.0);
         let write = session_write(write, ClientId::default(), seq, self.now);
         match self.apply(write.proposal) {
@@ -309,7 +311,7 @@ impl SerialMachine {
         }
     }
 
-    fn query(&self, read: &Read) -> kontiki_kv::Reply {
+    fn query(&self, read: &Read) -> kontiki_values::Reply {
         match self.machine.query(read, self.now) {
             Ok(QueryAnswer::Reply(reply)) => reply,
             other => panic!("the model's read ends as {other:?}"),

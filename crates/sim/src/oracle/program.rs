@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
-use kontiki_kv::sha1_hex;
-use kontiki_kv::table::{self, Flag};
+use kontiki_commands::sha1_hex;
+use kontiki_commands::table::{self, Flag};
 use kontiki_types::{ClusterVersion, LogTime};
 
 use super::Feature;

@@ -1,15 +1,15 @@
 //! Reply comparison, ignoring the details that Redis leaves unspecified.
 
 use bytes::Bytes;
-use kontiki_kv::command::format_double;
+use kontiki_commands::command::format_double;
 use kontiki_resp::Reply;
 use kontiki_types::IndirectSort;
 
 use super::program::Command;
 
 /// Converts a reply of the state machine to the form in which a RESP2 client receives it.
-pub(super) fn to_resp2(reply: kontiki_kv::Reply) -> Reply {
-    use kontiki_kv::Reply as Stored;
+pub(super) fn to_resp2(reply: kontiki_values::Reply) -> Reply {
+    use kontiki_values::Reply as Stored;
     let pair = |(first, second)| [to_resp2(first), to_resp2(second)];
     match reply {
         Stored::Ok => Reply::Simple(Bytes::from_static(b"OK")),

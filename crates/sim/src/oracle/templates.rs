@@ -229,7 +229,7 @@ pub(super) const GENERIC: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use kontiki_kv::table::{self, Entry};
+    use kontiki_commands::table::{self, Entry};
 
     use super::*;
 

@@ -7,14 +7,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kontiki_replica::GroupConfig;
 use kontiki_replica::discovery::{
     Discovery, DiscoveryStep, InitialLayout, PeerStatus, Registration,
 };
 use kontiki_replica::placement::{Placing, place, readmission, unsharded_nodes};
-use kontiki_replica::{ChangeKind, GroupConfig};
+use kontiki_session::ChangeKind;
 use kontiki_shard::balance::PlacementPolicy;
-use kontiki_storage::disk::Crash;
 use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId};
+use kontiki_wal::disk::Crash;
 
 use super::Load;
 use crate::invariants::{Checked, Violation};

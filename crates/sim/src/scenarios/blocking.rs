@@ -8,11 +8,11 @@
 use std::time::Duration;
 
 use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_replica::{Ask, Target};
 use kontiki_resp::Reply;
+use kontiki_session::{Ask, Target};
 use kontiki_shard::{Call as Told, Op};
-use kontiki_storage::disk::Crash;
 use kontiki_types::{ClientId as Session, GroupId, LogTime, NodeId, Seq, Slot};
+use kontiki_wal::disk::Crash;
 
 use crate::invariants::{Checked, Violation};
 use crate::store_cluster::{Call, ClientId, StoreCluster, StoreConfig};

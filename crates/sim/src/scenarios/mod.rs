@@ -17,6 +17,3 @@ pub use power_loss::{DataLoss, PowerLoss, PowerLossStats};
 pub use random_faults::RandomFaults;
 pub use registers::Registers;
 pub use upgrade::{PREVIOUS_VERSION, Upgrade};
-
-#[doc(hidden)]
-pub use crate::compat::renamed::scenarios::*;

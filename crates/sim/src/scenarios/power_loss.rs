@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use kontiki_replica::GroupConfig;
-use kontiki_storage::disk::Crash;
+use kontiki_wal::disk::Crash;
 
 use super::Load;
 use crate::invariants::Violation;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kontiki_storage::disk::Crash;
 use kontiki_types::NodeId;
+use kontiki_wal::disk::Crash;
 
 use crate::invariants::{Checked, Violation};
 use crate::network::Quality;

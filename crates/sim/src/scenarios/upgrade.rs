@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use kontiki_replica::GroupConfig;
-use kontiki_storage::disk::Crash;
 use kontiki_types::{ClusterVersion, NodeId};
+use kontiki_wal::disk::Crash;
 
 use super::Load;
 use crate::invariants::{Checked, Violation};

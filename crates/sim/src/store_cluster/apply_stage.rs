@@ -10,16 +10,20 @@ use kontiki_apply::{
     BackgroundJob, Event, ImportResult, LogRequest, Offloaded, Outputs, Stage, StageError,
     StageErrorKind, Task,
 };
+use kontiki_commands::command::functions::LibraryCache;
+use kontiki_commands::command::txn::fetch::Fetch;
+use kontiki_commands::execute_batch;
 use kontiki_driver::{ClientAction, ClientTables, Input, ScriptBatch, StageRequest};
-use kontiki_kv::command::functions::LibraryCache;
-use kontiki_kv::{Fetch, Machine, Store as _, execute_batch};
+use kontiki_kv::Machine;
 use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_replica::ownership::owned_slots_of;
-use kontiki_replica::{Answer, Caller, PendingRead, ScriptTrace, required_version};
+use kontiki_replica::{ScriptTrace, required_version};
 use kontiki_script::Engine;
-use kontiki_storage::disk::SimDisk;
+use kontiki_session::{Answer, Caller, PendingRead};
 use kontiki_storage::engine::{GroupStore, MemoryEngine, MemoryStore, Persist};
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, LogId, LogTime};
+use kontiki_values::Store as _;
+use kontiki_wal::disk::SimDisk;
 
 use super::execution::{Job, Lent, SimBase, SimGroups};
 use super::job_times::JobFrequency;

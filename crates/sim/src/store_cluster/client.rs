@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::{Body, Proposal};
+use kontiki_commands::{Body, Proposal};
 use kontiki_resp::Reply;
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
 
-use kontiki_replica::{Answer, Ask, Failure, Target};
+use kontiki_session::{Answer, Ask, Failure, Target};
 
 use super::{Delivery, Event, GROUP, StoreCluster, StreamEvent, describe};
 use crate::invariants::Violation;

@@ -7,10 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use kontiki_commands::command::functions::LibraryCache;
+use kontiki_commands::command::txn::encoding::encode_field;
+use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
+use kontiki_commands::{Access, Base, Groups};
 use kontiki_driver::ScriptBatch;
-use kontiki_kv::command::functions::LibraryCache;
-use kontiki_kv::{Access, Base, Fetch, Fetched, Groups, Machine, MachineError, encode_field};
-use kontiki_replica::RoutingTable;
+use kontiki_kv::{Machine, MachineError};
+use kontiki_session::RoutingTable;
 use kontiki_storage::engine::MemoryStore;
 use kontiki_types::{GroupId, Index, NodeId, Slot};
 

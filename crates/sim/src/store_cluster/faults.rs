@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_apply::Event;
+use kontiki_commands::Access;
 use kontiki_driver::{Exit, Input, ShutdownPhase};
-use kontiki_kv::Access;
 use kontiki_replica::EventSetting;
-use kontiki_storage::disk::{Crash, SimDisk};
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, NodeId, Slot};
+use kontiki_wal::disk::{Crash, SimDisk};
 
 use super::{GROUP, Node, StoreCluster, startup};
 use crate::invariants::{Checked, Violation};

@@ -8,17 +8,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_driver::metadata::{MetadataView, is_cut_off};
 use kontiki_driver::{ClientAction, ClientTables};
-use kontiki_kv::Reply;
 use kontiki_replica::health::ClusterHealth;
-use kontiki_replica::host::{
+use kontiki_session::cluster_view::ClusterView;
+use kontiki_session::host::{
     AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PipelineOrder, PubSub, ServerConfig,
     Telemetry, Topology,
 };
-use kontiki_replica::{
-    ClusterView, Coordination, Description, Invalidations, KillFilter, Message, Port, Redirect,
-    RedisMode, RoutingTable, Subscriptions, Tracking,
+use kontiki_session::types::Coordination;
+use kontiki_session::{
+    Description, Invalidations, KillFilter, Message, Port, Redirect, RedisMode, RoutingTable,
+    Subscriptions, Tracking,
 };
 use kontiki_types::{Instant, LogTime, NodeId};
+use kontiki_values::Reply;
 
 use crate::random::Random;
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 use kontiki_apply::{Batches, Event, LogDriver, LogRequest, Receipts, execute_log_requests};
 use kontiki_raft::{StorageSpace, persist};
 use kontiki_replica::health::SyncTotals;
-use kontiki_storage::disk::SimDisk;
-use kontiki_storage::log::{Log, LogError};
-use kontiki_storage::snapshot::Snapshots;
 use kontiki_types::Instant;
+use kontiki_wal::disk::SimDisk;
+use kontiki_wal::log::{Log, LogError};
+use kontiki_wal::snapshot::Snapshots;
 
 use crate::random::Random;
 

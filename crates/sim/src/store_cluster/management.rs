@@ -12,15 +12,16 @@ use kontiki_driver::metadata::successor;
 use kontiki_health::Survey;
 use kontiki_net::PeerEvent;
 use kontiki_net::proto::NodeProfile;
+use kontiki_replica::Core;
 use kontiki_replica::discovery::{
     Discovery, DiscoveryStep, InitialLayout, PeerStatus, Registration,
 };
 use kontiki_replica::membership::{AutomationSettings, MembershipEvent, NodeState, RosterChange};
-use kontiki_replica::{Core, NodeInfo};
-use kontiki_storage::directory::Directory;
-use kontiki_storage::disk::{Crash, SimDisk};
+use kontiki_session::NodeInfo;
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{CollectBTree, Incarnation, Instant, NodeId};
+use kontiki_wal::directory::Directory;
+use kontiki_wal::disk::{Crash, SimDisk};
 
 use super::{StoreCluster, StoreConfig, startup};
 use crate::invariants::{Checked, Violation};

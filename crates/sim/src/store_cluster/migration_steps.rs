@@ -1,8 +1,8 @@
 //! Classification of log entries as slot migration steps.
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
-use kontiki_kv::{Body, Proposal};
+use kontiki_commands::command::Write;
+use kontiki_commands::{Body, Proposal};
 use kontiki_shard::{Call, GroupOp, Op, Tag, Then};
 use kontiki_types::{GroupId, NodeId};
 

@@ -36,26 +36,21 @@ use kontiki_driver::{Completion, Input};
 use kontiki_kv::Limit;
 use kontiki_net::proto::Register;
 use kontiki_raft::Config;
-use kontiki_replica::host::PipelineOrder;
 use kontiki_replica::ownership::BEGINS_AFTER;
-use kontiki_replica::{
-    Answer, Ask, ChangeFailure, ChangeKind, EventSetting, FIRST_GROUP, GroupConfig, MigratorLimits,
-    Target,
-};
+use kontiki_replica::{EventSetting, GroupConfig, MigratorLimits};
 use kontiki_resp::Reply;
-use kontiki_storage::disk::SimDisk;
+use kontiki_session::host::PipelineOrder;
+use kontiki_session::{Answer, Ask, ChangeFailure, ChangeKind, FIRST_GROUP, Target};
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{
     ClusterVersion, CollectBTree, GroupId, Incarnation, Index, Instant, LogTime, Member, NodeId,
     ReplicaId,
 };
+use kontiki_wal::disk::SimDisk;
 
 pub use client::{Call, ClientId, CompletedCall, CompletedRequest};
 pub use log_stage::DiskSpeed;
 pub use migration_steps::{AppliedStep, MoveStep};
-
-#[doc(hidden)]
-pub use crate::compat::renamed::store_cluster::*;
 
 use crate::invariants::{Checked, SlotOwnership, Violation};
 use crate::network::{Network, Quality};

@@ -11,15 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_apply::{Event, LogRequest, Task};
+use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
+use kontiki_commands::command::txn::fetch::Fetch;
 use kontiki_driver::{Driver, Exit, Host, Input, Notice, Output, ShutdownPhase, StageRequest};
-use kontiki_kv::{Fetch, decode_field, encode_field};
 use kontiki_net::PeerEvent;
+use kontiki_replica::Core;
 use kontiki_replica::health::SyncTotals;
-use kontiki_replica::host::ClientRegistry;
-use kontiki_replica::{Answer, Caller, Core, NativeTxn};
-use kontiki_storage::disk::SimDisk;
+use kontiki_session::host::ClientRegistry;
+use kontiki_session::{Answer, Caller, NativeTxn};
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
+use kontiki_wal::disk::SimDisk;
 
 use super::apply_stage::{ApplyStage, Background, Work};
 use super::execution::Job;
@@ -411,7 +413,7 @@ impl Running {
     fn resume_execution(&mut self, ticket: u64, answer: Answer) {
         let Some((mut job, group, fetch)) = self.suspended.remove(&ticket) else { return };
         let fetched = match answer {
-            Answer::Reply(kontiki_kv::Reply::Bulk(bytes)) => decode_field(&bytes).ok(),
+            Answer::Reply(kontiki_values::Reply::Bulk(bytes)) => decode_field(&bytes).ok(),
             _ => None,
         };
         job.answers.insert((group, encode_field(&fetch)), fetched);

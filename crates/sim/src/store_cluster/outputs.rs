@@ -1,8 +1,8 @@
 //! The execution of a node's outputs, and the checks that follow each step.
 
 use bytes::Bytes;
+use kontiki_commands::Proposal;
 use kontiki_driver::{Completion, Notice};
-use kontiki_kv::Proposal;
 use kontiki_raft::Role;
 use kontiki_replica::Report;
 use kontiki_replica::ownership::CONTROLLER;

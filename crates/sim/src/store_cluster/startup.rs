@@ -7,13 +7,15 @@ use std::sync::{Arc, Mutex};
 
 use kontiki_apply::notes::INITIAL_REPLICA;
 use kontiki_driver::{ClientTables, Driver, DriverSettings, RecoveredStorage, recover};
-use kontiki_replica::{ClusterView, GroupConfig, NodeInfo, Readiness, Tracking};
-use kontiki_storage::directory::{Directory, Expected, Format};
-use kontiki_storage::disk::{Disk, SimDisk};
+use kontiki_replica::GroupConfig;
+use kontiki_session::cluster_view::ClusterView;
+use kontiki_session::{NodeInfo, Readiness, Tracking};
 use kontiki_storage::engine::MemoryEngine;
-use kontiki_storage::log::{LogConfig, is_index};
-use kontiki_storage::snapshot::Snapshots;
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, Member, NodeId};
+use kontiki_wal::directory::{Directory, Expected, Format};
+use kontiki_wal::disk::{Disk, SimDisk};
+use kontiki_wal::log::{LogConfig, is_index};
+use kontiki_wal::snapshot::Snapshots;
 
 use super::apply_stage::ApplyStage;
 use super::host::{Published, SimHost};

@@ -5,9 +5,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_commands::EventFlags;
 use kontiki_driver::{Call, Completion, Input, ShutdownPhase};
-use kontiki_kv::EventFlags;
-use kontiki_replica::RoutingTable;
+use kontiki_session::RoutingTable;
 use kontiki_types::{GroupId, Instant, NodeId};
 
 use super::{ClientId, StoreCluster, StreamEvent};

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use kontiki_replica::FIRST_GROUP;
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_storage::disk::Crash;
+use kontiki_session::FIRST_GROUP;
 use kontiki_types::{GroupId, NodeId};
+use kontiki_wal::disk::Crash;
 
 use super::workloads::strings::StringWorkload;
 use super::{Alarm, FaultKind, GUARANTEE_TICK, OPERATIONS_MIN, Swarm, TIME_MIN};

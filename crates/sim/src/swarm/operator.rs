@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use kontiki_replica::ChangeKind;
-use kontiki_storage::disk::Crash;
+use kontiki_session::ChangeKind;
 use kontiki_types::{GroupId, Instant, Member, NodeId};
+use kontiki_wal::disk::Crash;
 
 use super::{Alarm, FaultKind, Swarm};
 use crate::invariants::{Checked, Violation};

@@ -1,8 +1,8 @@
 //! Construction of session writes, as a node's internal tasks make them.
 
-use kontiki_kv::command::Write;
-use kontiki_kv::{Proposal, WriteRequest};
-use kontiki_replica::{RETENTION_MILLIS, SessionWrite};
+use kontiki_commands::command::Write;
+use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_session::{RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{ClientId, LogTime, Seq};
 
 /// Wraps `write` as request `seq` of a session that has the replies to all its earlier writes.

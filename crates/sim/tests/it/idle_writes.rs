@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_kv::sha1_hex;
+use kontiki_commands::sha1_hex;
 use kontiki_resp::Reply;
 use kontiki_sim::store_cluster::{ClientId, StoreCluster, StoreConfig};
 use kontiki_types::NodeId;

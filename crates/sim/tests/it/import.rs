@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::import::{
+use kontiki_commands::command::import::{
     COPYING_PHASE, IMPORT_KEY, ImportAction, ImportCheckpoint, ImportOutcome, ImportState,
     ImportStep, LOADING_LINE,
 };
-use kontiki_kv::command::{Write, parse_in};
+use kontiki_commands::command::{Write, parse_in};
 use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_replica::{Answer, Ask, SessionWrite, Target};
 use kontiki_resp::Reply;
+use kontiki_session::{Answer, Ask, SessionWrite, Target};
 use kontiki_shard::Op;
 use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
-use kontiki_storage::disk::Crash;
 use kontiki_types::{ClientId, GroupId, NodeId, Seq, Slot};
+use kontiki_wal::disk::Crash;
 
 const ROUNDS: u64 = 6;
 

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::{Limit, Policy, Proposal, WriteRequest};
+use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_kv::{Limit, Policy};
 use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_replica::{Ask, SessionWrite, Target};
 use kontiki_resp::Reply;
+use kontiki_session::{Ask, SessionWrite, Target};
 use kontiki_shard::{Op, SlotSet};
 use kontiki_sim::store_cluster::{Call, ClientId, StoreCluster, StoreConfig};
-use kontiki_storage::disk::Crash;
 use kontiki_testkit::form::scaled;
 use kontiki_types::{ClusterVersion, GroupId, LogTime, NodeId, Seq, Slot};
+use kontiki_wal::disk::Crash;
 
 use crate::each_seed;
 

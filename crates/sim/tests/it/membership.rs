@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kontiki_replica::{ChangeFailure, ChangeKind};
+use kontiki_session::{ChangeFailure, ChangeKind};
 use kontiki_sim::scenarios::{AutomaticMembership, Bootstrap};
 use kontiki_sim::store_cluster::{StoreCluster, StoreConfig};
-use kontiki_storage::disk::Crash;
+use kontiki_wal::disk::Crash;
 
 use crate::each_seed;
 

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use kontiki_kv::{Limit, Policy};
 use kontiki_raft::Lease;
-use kontiki_replica::{ChangeKind, GroupConfig};
+use kontiki_replica::GroupConfig;
 use kontiki_resp::Reply;
+use kontiki_session::ChangeKind;
 use kontiki_sim::invariants::Checked;
 use kontiki_sim::network::Quality;
 use kontiki_sim::scenarios::{Load, RandomFaults, Registers};
 use kontiki_sim::store_cluster::{Call, CompletedCall, GROUP, StoreCluster, StoreConfig};
-use kontiki_storage::disk::Crash;
 use kontiki_testkit::form::scaled;
 use kontiki_types::NodeId;
+use kontiki_wal::disk::Crash;
 
 use crate::each_seed;
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use kontiki_replica::ChangeKind;
 use kontiki_resp::Reply;
+use kontiki_session::ChangeKind;
 use kontiki_sim::scenarios::{PREVIOUS_VERSION, Upgrade};
 use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
-use kontiki_storage::disk::Crash;
 use kontiki_testkit::form::scaled;
 use kontiki_types::{ClusterVersion, NodeId};
+use kontiki_wal::disk::Crash;
 
 use crate::each_seed;
 

@@ -40,9 +40,6 @@ pub use memtable::overlay::EngineCounts;
 pub use table_file::TableFile;
 pub use verify::{GroupState, link_states, verify_states};
 
-#[doc(hidden)]
-pub use crate::compat::renamed::engine::*;
-
 /// A storage engine for the states of all groups on a node.
 pub trait Engine: Send + 'static {
     /// A single group's state.

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use kontiki_raft::{
     Base, Config, EntryData, Membership, Output, Raft, Receipt, Recovered, WriteBatch, persist,
 };
-use kontiki_storage::disk::{Crash, SimDisk};
 use kontiki_storage::engine::{Engine, GroupStore, MemoryEngine, Persist, fits};
-use kontiki_storage::log::{Log, LogConfig};
 use kontiki_types::{GroupId, Incarnation, Index, Instant, LogId, Member, NodeId, ReplicaId};
 use kontiki_values::Store;
+use kontiki_wal::disk::{Crash, SimDisk};
+use kontiki_wal::log::{Log, LogConfig};
 
 const GROUP: GroupId = GroupId(1);
 

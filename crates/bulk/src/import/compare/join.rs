@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use kontiki_kv::hash64;
+use kontiki_values::hash64;
 
 use crate::digest::Digest;
 use crate::import::replication::scratch_file;

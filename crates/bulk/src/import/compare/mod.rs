@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use kontiki_client::Client;
-use kontiki_kv::rdb;
 use kontiki_terminal::client_error;
 use kontiki_terminal::progress::{ProgressLine, notice};
 use kontiki_types::LogTime;
+use kontiki_values::rdb;
 
 use super::checkpoint::{await_position, ensure_following};
 use super::impact::BACKLOG_HINT;

@@ -7,7 +7,7 @@ use std::fmt;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
-use kontiki_kv::table;
+use kontiki_commands::table;
 use kontiki_resp::{RequestLimits, RequestParse, RequestParser, parse_integer};
 
 use crate::loader::describe_key;

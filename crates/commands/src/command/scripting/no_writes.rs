@@ -6,9 +6,6 @@ use super::functions::{Function, Library, libraries_of};
 use super::scripts;
 use crate::command::{Read, Write};
 
-#[doc(hidden)]
-pub use crate::compat::renamed::command_scripting_no_writes::*;
-
 const NO_WRITES: &str = "no-writes";
 
 /// Returns whether a script's shebang line declares `no-writes`.

@@ -34,9 +34,6 @@ use super::scripting::scripts::Eval;
 use crate::command::{Parsed, Read};
 use kontiki_values::Reply;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::command_table::*;
-
 /// Returns all top-level commands. Subcommands are nested in their containers.
 pub fn all() -> impl Iterator<Item = &'static Entry> {
     super::TABLES.iter().flat_map(|table| table.iter().copied())

@@ -17,6 +17,3 @@ pub mod swap_db;
 pub(crate) mod values;
 pub mod watch;
 pub mod writes;
-
-#[doc(hidden)]
-pub use crate::compat::steps;

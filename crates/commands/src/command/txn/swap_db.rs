@@ -8,8 +8,6 @@ use kontiki_values::codec::fields;
 use crate::budget::{ELEMENT_STEPS, logical_bytes};
 use crate::command::framework::error;
 use crate::command::slot_ranges::{SlotRanges, for_each_key, split_served, to_ranges};
-#[doc(hidden)]
-pub use crate::compat::swap_db::*;
 use crate::{Access, AccessMut, Record};
 
 /// The maximum number of keys that SWAPDB accepts. It rewrites each of them while other commands

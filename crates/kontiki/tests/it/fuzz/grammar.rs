@@ -1,8 +1,8 @@
 //! The grammar of every command, from the command table's answer to COMMAND DOCS.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::table::{self, Entry};
+use kontiki_commands::table::{self, Entry};
+use kontiki_values::Reply;
 
 /// A command or subcommand.
 pub(super) struct Grammar {

@@ -5,11 +5,13 @@ use std::panic::{self, AssertUnwindSafe};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kontiki_kv::command::{Parsed, parse_in};
-use kontiki_kv::table::Group;
-use kontiki_kv::{Asked, Machine, MemStore, Proposal, QueryAnswer, Reply, Verdict, WriteRequest};
+use kontiki_commands::command::{Parsed, parse_in};
+use kontiki_commands::table::Group;
+use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_kv::{Asked, Machine, QueryAnswer, Verdict};
 use kontiki_sim::random::Random;
 use kontiki_types::{ClientId, ClusterVersion, Index, LogId, LogTime, Seq, Term};
+use kontiki_values::{MemStore, Reply};
 
 use super::generator::{Request, request};
 use super::session::{abbreviate, words};

@@ -28,7 +28,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use kontiki_kv::table::{Entry, Flag};
+use kontiki_commands::table::{Entry, Flag};
 use kontiki_resp::Reply;
 use kontiki_sim::random::Random;
 use kontiki_testkit::form::parameter;
@@ -153,7 +153,7 @@ impl CaseGenerator {
             ],
         );
         let declared =
-            kontiki_kv::table::keys_of(&request).ok().filter(|_| self.random.chance(500));
+            kontiki_commands::table::keys_of(&request).ok().filter(|_| self.random.chance(500));
         let keys: Vec<Bytes> = declared.into_iter().flatten().cloned().collect();
         let head = vec![command.into(), program.into(), keys.len().to_string().into()];
         [head, keys, vec![times.to_string().into()], request].concat()

@@ -1,8 +1,8 @@
 //! Properties of the parsers, on generated requests and without a cluster.
 
 use bytes::Bytes;
-use kontiki_kv::command::{Parsed, Read, Write, parse_in};
-use kontiki_kv::table::{self, Group};
+use kontiki_commands::command::{Parsed, Read, Write, parse_in};
+use kontiki_commands::table::{self, Group};
 use kontiki_sim::random::Random;
 use kontiki_types::{SYSTEM_DATABASE, split_key};
 

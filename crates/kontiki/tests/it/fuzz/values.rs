@@ -1,8 +1,8 @@
 //! Ordinary and extreme values for an argument, chosen by its type and name.
 
 use bytes::Bytes;
-use kontiki_kv::KEY_BYTES_MAX;
-use kontiki_kv::table::{Entry, Group};
+use kontiki_commands::KEY_BYTES_MAX;
+use kontiki_commands::table::{Entry, Group};
 use kontiki_sim::random::Random;
 use kontiki_types::{SYSTEM_DATABASE, key_in};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_client::{Checkpoint, Client, ImportCommand, ImportError, ImportState, Op, Options};
-use kontiki_kv::command::import::COPYING_PHASE;
+use kontiki_commands::command::import::COPYING_PHASE;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 

@@ -4,10 +4,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use kontiki_kv::Value;
-use kontiki_kv::rdb::{self, FileWriter};
 use kontiki_testkit::resp::{self, Frame};
 use kontiki_types::SplitMix64;
+use kontiki_values::Value;
+use kontiki_values::rdb::{self, FileWriter};
 
 use crate::support::{Cluster, Nodes, Redis, TIMEOUT, kontiki, run, scaled, temp_dir};
 

@@ -1,7 +1,7 @@
 //! Results that follow Redis 7.0 up to cluster version 4, and Redis 7.4 from version 5.
 
-use kontiki_kv::Proposal;
-use kontiki_kv::command::{Parsed, Write, users};
+use kontiki_commands::Proposal;
+use kontiki_commands::command::{Parsed, Write, users};
 use kontiki_types::{ClusterVersion, LogTime};
 
 use crate::support::group::{Group, parsed};

@@ -1,7 +1,7 @@
 //! Targeted differential tests against Redis, with byte-exact replies.
 
 use bytes::Bytes;
-use kontiki_kv::table;
+use kontiki_commands::table;
 use kontiki_testkit::redis::Reference;
 
 use crate::support::pair::{Pair, Request};
@@ -152,7 +152,7 @@ fn doubles_print_as_in_redis() {
     request.extend(numbers.iter().map(|number| format!("{number:e}")));
     let theirs = redis.call(&request);
     for (index, number) in numbers.into_iter().enumerate() {
-        let ours = to_frame(&kontiki_kv::Reply::Double(number), Protocol::Resp2);
+        let ours = to_frame(&kontiki_values::Reply::Double(number), Protocol::Resp2);
         assert_eq!(ours, theirs.elements()[index]);
     }
 }

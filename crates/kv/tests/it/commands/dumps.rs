@@ -7,9 +7,10 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kontiki_kv::{Proposal, Reply, command};
+use kontiki_commands::{Proposal, command};
 use kontiki_testkit::redis::Reference;
 use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_values::Reply;
 
 use crate::support::group::{Group, parsed};
 use crate::support::pair::{Pair, Request};

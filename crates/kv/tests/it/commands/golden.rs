@@ -7,9 +7,9 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::{Parsed, parse};
+use kontiki_commands::command::{Parsed, parse};
 use kontiki_types::LogTime;
+use kontiki_values::Reply;
 
 use crate::support::model::Model;
 use crate::support::redis::{Protocol, Server, to_frame};

@@ -1,12 +1,12 @@
 //! Key validation: a client's key must not be too long for the state engine, or alias a system key.
 
 use bytes::Bytes;
-use kontiki_kv::command::strings::{Get, Set};
-use kontiki_kv::command::{parse_in, table};
-use kontiki_kv::{
-    Body, KEY_BYTES_MAX, Proposal, Reply, Run, STORED_KEY_BYTES_MAX, ScriptEffects, Verdict,
-};
+use kontiki_commands::command::strings::{Get, Set};
+use kontiki_commands::command::{parse_in, table};
+use kontiki_commands::{Body, KEY_BYTES_MAX, Proposal, Run, STORED_KEY_BYTES_MAX, ScriptEffects};
+use kontiki_kv::Verdict;
 use kontiki_types::{ClusterVersion, LogTime, SYSTEM_DATABASE, Slot, key_in};
+use kontiki_values::Reply;
 
 use crate::support::group::{Group, Write, args, bulk, write};
 use crate::support::requests::{FAMILIES, Random, request};
@@ -76,7 +76,7 @@ fn sort_patterns_cannot_reach_reserved_keys() {
     group.run("MOVE k 1");
     group.run("RPUSH list k");
     let sort = [args("SORT list BY nosort GET"), vec![key_in(1, b"*").into()]].concat();
-    let Ok(kontiki_kv::command::Parsed::Read(read)) = parse_in(0, &sort, 0) else { panic!() };
+    let Ok(kontiki_commands::command::Parsed::Read(read)) = parse_in(0, &sort, 0) else { panic!() };
     assert_eq!(group.execute_read(&read), Reply::Array(vec![Reply::Nil]));
 }
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::command::{Parsed, parse};
-use kontiki_kv::{EventFlags, KeyEvent, Proposal};
+use kontiki_commands::command::{Parsed, parse};
+use kontiki_commands::{EventFlags, KeyEvent, Proposal};
 use kontiki_testkit::redis::Reference;
 use kontiki_types::{ClusterVersion, LogTime, Slot};
 

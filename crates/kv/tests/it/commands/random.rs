@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use kontiki_kv::Reply;
+use kontiki_values::Reply;
 
 use crate::support::group::Group;
 use crate::support::pair::{Difference, Pair, Request};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kontiki_kv::table;
+use kontiki_commands::table;
 
 /// Set `KONTIKI_REWRITE=1` to regenerate the page.
 #[test]

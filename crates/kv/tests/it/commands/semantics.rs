@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kontiki_kv::command::keyspace::Flush;
-use kontiki_kv::command::{Parsed, Read, ScanPosition, Write, parse};
-use kontiki_kv::{Access, AccessMut, Reply};
+use kontiki_commands::command::keyspace::Flush;
+use kontiki_commands::command::{Parsed, Read, ScanPosition, Write, parse};
+use kontiki_commands::{Access, AccessMut};
 use kontiki_types::{LogTime, Slot};
+use kontiki_values::Reply;
 
 use crate::support::model::Model;
 

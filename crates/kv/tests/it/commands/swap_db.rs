@@ -1,12 +1,14 @@
 //! `SWAPDB` across two groups.
 
 use bytes::Bytes;
-use kontiki_kv::command::{Parsed, Read, Write as Command, parse_in};
-use kontiki_kv::{
-    BadBytes, Change, Decision, Gate, Machine, MemStore, QueryAnswer, Reply, SlotOwnership,
-    SlotRows, TxnId, TxnStep, Unresolved, Values, Verdict, group_lock_key, is_missing_slots_error,
+use kontiki_commands::command::{Parsed, Read, Write as Command, parse_in};
+use kontiki_commands::legacy_v2::{
+    Change, Decision, TxnStep, Unresolved, group_lock_key, is_missing_slots_error,
 };
+use kontiki_commands::{TxnId, Values};
+use kontiki_kv::{Gate, Machine, QueryAnswer, SlotOwnership, SlotRows, Verdict};
 use kontiki_types::{Index, LogTime, Seq, Slot};
+use kontiki_values::{BadBytes, MemStore, Reply};
 
 use crate::support::group::{Group, WINDOW, Write, args, bulk, done, write};
 

@@ -1,10 +1,12 @@
 //! Stored ACL users and function libraries: no content of these system keys may stop a replica.
 
 use bytes::Bytes;
-use kontiki_kv::command::users::{self, UNREADABLE, Users};
-use kontiki_kv::command::{self, Parsed};
-use kontiki_kv::{Proposal, Reply, Verdict};
+use kontiki_commands::Proposal;
+use kontiki_commands::command::users::{self, UNREADABLE, Users};
+use kontiki_commands::command::{self, Parsed};
+use kontiki_kv::Verdict;
 use kontiki_types::{ClusterVersion, LogTime, SYSTEM_DATABASE, key_in};
+use kontiki_values::Reply;
 
 use crate::support::group::{Group, Write, args};
 

@@ -1,8 +1,10 @@
 //! A lazy `FLUSHDB` at each step of a migration.
 
-use kontiki_kv::command::{Parsed, parse_in};
-use kontiki_kv::{Limit, Proposal, QueryAnswer, Reply, Verdict};
+use kontiki_commands::Proposal;
+use kontiki_commands::command::{Parsed, parse_in};
+use kontiki_kv::{Limit, QueryAnswer, Verdict};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_values::Reply;
 
 use super::{Cluster, Group, bulk, slots_of};
 use crate::support::group::{Write, args};

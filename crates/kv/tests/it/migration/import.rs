@@ -1,7 +1,7 @@
 //! Migration during a live import.
 
-use kontiki_kv::Proposal;
-use kontiki_kv::command::import::{READ_ONLY, RaiseImportEpoch};
+use kontiki_commands::Proposal;
+use kontiki_commands::command::import::{READ_ONLY, RaiseImportEpoch};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
 
 use super::{Cluster, slots_of};

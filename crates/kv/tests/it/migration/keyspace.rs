@@ -1,11 +1,12 @@
 //! Whole-keyspace commands (`DBSIZE`, `KEYS`, `SCAN`, `FLUSHALL`) during a migration.
 
 use bytes::Bytes;
-use kontiki_kv::command::keyspace::Scan;
-use kontiki_kv::command::{Read, ScanPosition};
-use kontiki_kv::{Gate, QueryAnswer, Reply, Verdict};
+use kontiki_commands::command::keyspace::Scan;
+use kontiki_commands::command::{Read, ScanPosition};
+use kontiki_kv::{Gate, QueryAnswer, Verdict};
 use kontiki_shard::SlotSet;
 use kontiki_types::{LogTime, Slot};
+use kontiki_values::Reply;
 
 use super::{Cluster, Group, bulk, slots_of};
 use crate::support::group::Write;
@@ -103,7 +104,7 @@ impl Cluster {
         for group in &mut self.groups {
             let Some((home, _)) = remaining.first().copied() else { break };
             *seq += 1;
-            let flush = kontiki_kv::command::Write::FlushSlots { slots: remaining.clone() };
+            let flush = kontiki_commands::command::Write::FlushSlots { slots: remaining.clone() };
             let now = group.machine.log_time().0;
             match group.write(&Write::from_command(77, *seq, home, &flush).at(now)) {
                 Verdict::Done(reply) => {
@@ -211,7 +212,7 @@ fn partial_command_for_foreign_slot_is_redirected() {
     let from = ScanPosition::start_of(slot);
     let scan = Scan { from, pattern: None, count: 10, other_type: false }.into();
     assert_eq!(first.machine.query(&scan, LogTime(0)).unwrap(), away);
-    let flush = kontiki_kv::command::Write::FlushSlots { slots: all_slots() };
+    let flush = kontiki_commands::command::Write::FlushSlots { slots: all_slots() };
     let first_slot = Slot::default();
     let part = Write::from_command(77, 1, first_slot, &flush).at(0);
     let away = Verdict::Closed { slot: first_slot, gate: Gate::Away };

@@ -1,9 +1,11 @@
 //! Migration of large collections, page by page.
 
-use kontiki_kv::command::Parsed;
-use kontiki_kv::command::staging::UploadStatus;
-use kontiki_kv::{Proposal, QueryAnswer, Reply, Verdict};
+use kontiki_commands::Proposal;
+use kontiki_commands::command::Parsed;
+use kontiki_commands::command::staging::UploadStatus;
+use kontiki_kv::{QueryAnswer, Verdict};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_values::Reply;
 
 use super::{Cluster, Group, Limits, slots_of};
 use crate::staged_load::{parts_of, source, status};

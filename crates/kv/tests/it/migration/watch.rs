@@ -1,7 +1,8 @@
 //! Migration of watch markers.
 
-use kontiki_kv::command::txn::watch::WatchAbsent;
-use kontiki_kv::{Proposal, Verdict};
+use kontiki_commands::Proposal;
+use kontiki_commands::command::txn::watch::WatchAbsent;
+use kontiki_kv::Verdict;
 use kontiki_types::{ClusterVersion, LogTime, Slot};
 
 use super::{Cluster, Group, slots_of};

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_kv::{Reply, Verdict};
+use kontiki_kv::Verdict;
 use kontiki_types::Slot;
+use kontiki_values::Reply;
 
 use crate::support::group::{Group, Write, bulk, done};
 
@@ -191,8 +192,9 @@ fn randomkey_covers_all_keys() {
     for choice in 0..2_000u64 {
         let choice = choice.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let parsed =
-            kontiki_kv::command::parse(&crate::support::group::args("RANDOMKEY"), choice).unwrap();
-        let kontiki_kv::command::Parsed::Read(read) = parsed else { panic!() };
+            kontiki_commands::command::parse(&crate::support::group::args("RANDOMKEY"), choice)
+                .unwrap();
+        let kontiki_commands::command::Parsed::Read(read) = parsed else { panic!() };
         let answer = group.machine.query(&read, kontiki_types::LogTime(0)).unwrap();
         drawn.insert(format!("{answer:?}"));
     }

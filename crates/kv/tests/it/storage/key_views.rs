@@ -2,20 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_kv::command::strings::Set;
-use kontiki_kv::{KeyRow, KeyView, Store};
+use kontiki_commands::KeyRow;
+use kontiki_commands::command::strings::Set;
+use kontiki_kv::KeyView;
 use kontiki_types::{LogTime, Slot};
+use kontiki_values::Store;
 
 use crate::support::group::{Group, Write};
 
-fn view(group: &Group) -> KeyView<<kontiki_kv::MemStore as Store>::View> {
+fn view(group: &Group) -> KeyView<<kontiki_values::MemStore as Store>::View> {
     let store_view = group.machine.store().view().unwrap();
     KeyView::open(store_view, group.machine.applied()).unwrap()
 }
 
 /// Reads all parts in pages of about `bytes_max` bytes, and checks that each key appears once.
 fn read(
-    view: &KeyView<<kontiki_kv::MemStore as Store>::View>,
+    view: &KeyView<<kontiki_values::MemStore as Store>::View>,
     prefix: &str,
     parts: u32,
     bytes_max: u64,

@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use kontiki_kv::{
-    Access, Asked, Base, Machine, MemStore, MemView, PageRows, Proposal, QueryAnswer, Reply, Row,
-    Store, StoreError, Verdict, WriteSet, command,
-};
+use kontiki_commands::{Access, Base, Proposal, command};
+use kontiki_kv::{Asked, Machine, QueryAnswer, Verdict};
 use kontiki_types::{Index, LogId, LogTime, Slot, Term};
+use kontiki_values::{MemStore, MemView, PageRows, Reply, Row, Store, StoreError, WriteSet};
 
 use crate::speculation::{entry_on, write};
 use crate::support::group::{Group, Write, bulk, parsed, read};

@@ -1,13 +1,12 @@
 //! Paged collections, checked against a model that keeps them in one piece.
 
 use bytes::Bytes;
-use kontiki_kv::command::{Parsed, parse};
-use kontiki_kv::{
-    Asked, Check, Import, KeyRow, KeyView, Limit, MemStore, Policy, Proposal, QueryAnswer, Reply,
-    Row, Store, Verdict, WriteSet,
-};
+use kontiki_commands::command::{Parsed, parse};
+use kontiki_commands::{Check, KeyRow, Proposal};
+use kontiki_kv::{Asked, Import, KeyView, Limit, Policy, QueryAnswer, Verdict};
 use kontiki_testkit::form::scaled;
 use kontiki_types::{LogTime, PAGE_MARK, Slot};
+use kontiki_values::{MemStore, Reply, Row, Store, WriteSet};
 
 use crate::support::group::{Group, Write, parsed, read};
 use crate::support::model::Model;

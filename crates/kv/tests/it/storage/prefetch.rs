@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kontiki_kv::{Machine, MemStore, MemView, Row, Store, StoreError, WriteSet};
+use kontiki_kv::Machine;
 use kontiki_types::{Index, LogId, LogTime, Term};
+use kontiki_values::{MemStore, MemView, Row, Store, StoreError, WriteSet};
 
 use crate::support::group::{Write, read};
 

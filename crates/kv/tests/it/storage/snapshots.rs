@@ -1,7 +1,8 @@
 //! The snapshot byte stream: size, corruption and versions.
 
-use kontiki_kv::{Import, Machine, MemStore, Reply, SnapshotError, Store};
+use kontiki_kv::{Import, Machine, SnapshotError};
 use kontiki_types::LogId;
+use kontiki_values::{MemStore, Reply, Store};
 
 use crate::support::group::{Group, Write, bulk};
 
@@ -122,9 +123,9 @@ fn import_needs_empty_store_and_finish() {
 struct Shared(std::rc::Rc<std::cell::RefCell<MemStore>>);
 
 impl Store for Shared {
-    type View = kontiki_kv::MemView;
+    type View = kontiki_values::MemView;
 
-    fn get(&self, key: &[u8]) -> Result<Option<kontiki_kv::Row>, kontiki_kv::StoreError> {
+    fn get(&self, key: &[u8]) -> Result<Option<kontiki_values::Row>, kontiki_values::StoreError> {
         self.0.borrow().get(key)
     }
 
@@ -133,15 +134,15 @@ impl Store for Shared {
         from: &[u8],
         to: &[u8],
         limit: usize,
-    ) -> Result<Vec<(bytes::Bytes, kontiki_kv::Row)>, kontiki_kv::StoreError> {
+    ) -> Result<Vec<(bytes::Bytes, kontiki_values::Row)>, kontiki_values::StoreError> {
         self.0.borrow().range(from, to, limit)
     }
 
     fn commit(
         &mut self,
-        batch: &mut kontiki_kv::WriteSet,
+        batch: &mut kontiki_values::WriteSet,
         applied: LogId,
-    ) -> Result<(), kontiki_kv::StoreError> {
+    ) -> Result<(), kontiki_values::StoreError> {
         self.0.borrow_mut().commit(batch, applied)
     }
 
@@ -149,7 +150,7 @@ impl Store for Shared {
         self.0.borrow().applied()
     }
 
-    fn view(&self) -> Result<Self::View, kontiki_kv::StoreError> {
+    fn view(&self) -> Result<Self::View, kontiki_values::StoreError> {
         self.0.borrow().view()
     }
 }

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use kontiki_kv::{
-    Machine, MemStore, MemView, Proposal, Row, SizeEstimate, SizeEstimator, Store, StoreError,
-    WriteSet,
-};
+use kontiki_commands::Proposal;
+use kontiki_kv::{Machine, SizeEstimate, SizeEstimator};
 use kontiki_types::{Index, LogId, LogTime, SLOTS, Slot, Term};
+use kontiki_values::{MemStore, MemView, Row, Store, StoreError, WriteSet};
 
 use crate::support::group::{Group, Write};
 

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_kv::{
-    Machine, MemStore, MemView, PageRows, Proposal, Row, Store, StoreError, WriteSet, command,
-};
+use kontiki_commands::{Proposal, command};
+use kontiki_kv::Machine;
 use kontiki_types::{Index, LogId, LogTime, Term};
 use kontiki_values::store::{TableLimits, TableUsage};
+use kontiki_values::{MemStore, MemView, PageRows, Row, Store, StoreError, WriteSet};
 
 use crate::support::group::{Group, parsed, read, write};
 use crate::support::random_log::{Random, log};
@@ -146,7 +146,11 @@ fn paged_collections_match_write_through() {
                 commands.extend(excessive.into_iter().filter(|_| rolls_back));
                 let reply =
                     reference.execute(&command::Write::Exec { watched: Vec::new(), commands });
-                assert_eq!(matches!(reply, kontiki_kv::Reply::Error(_)), rolls_back, "{reply:?}");
+                assert_eq!(
+                    matches!(reply, kontiki_values::Reply::Error(_)),
+                    rolls_back,
+                    "{reply:?}"
+                );
             } else {
                 reference.execute(&write(&collection_command(&mut random)));
             }

@@ -1,14 +1,13 @@
 //! A single-replica test group, which applies proposals and returns their verdicts.
 
 use bytes::Bytes;
-use kontiki_kv::command::{self, Parsed, Read};
-use kontiki_kv::{
-    Asked, Machine, MachineError, MemStore, Outcome, Proposal, QueryAnswer, Reply, Verdict,
-    WriteRequest,
-};
+use kontiki_commands::command::{self, Parsed, Read};
+use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_kv::{Asked, Machine, MachineError, Outcome, QueryAnswer, Verdict};
 use kontiki_types::{
     ClientId, ClusterVersion, Incarnation, Index, LogId, LogTime, Seq, Slot, Term,
 };
+use kontiki_values::{MemStore, Reply};
 
 /// The retry window in these tests: the distance from a write's send time to its deadline.
 pub const WINDOW: u64 = 10_000;

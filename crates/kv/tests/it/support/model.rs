@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kontiki_kv::command::ScanPosition;
-use kontiki_kv::{Access, AccessMut, BadBytes, Record, Value};
+use kontiki_commands::command::ScanPosition;
+use kontiki_commands::{Access, AccessMut, Record};
 use kontiki_types::{LogTime, split_key};
+use kontiki_values::{BadBytes, Value};
 
 /// A single map in `SCAN` order, with a manually advanced clock.
 #[derive(Debug, Default)]

@@ -5,10 +5,11 @@
 //! `MEMORY USAGE`) are compared only for errors and missing keys.
 
 use bytes::Bytes;
-use kontiki_kv::command::{Parsed, Read, Write, blocking, parse_in};
-use kontiki_kv::{Reply, table};
+use kontiki_commands::command::{Parsed, Read, Write, blocking, parse_in};
+use kontiki_commands::table;
 use kontiki_testkit::redis::Reference;
 use kontiki_types::LogTime;
+use kontiki_values::Reply;
 
 use crate::support::model::Model;
 use crate::support::redis::{Client, Frame, Protocol, Server, to_frame};

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_kv::{Proposal, RETRY_WINDOW_MAX_MS, Reply, Verdict};
+use kontiki_commands::Proposal;
+use kontiki_kv::{RETRY_WINDOW_MAX_MS, Verdict};
 use kontiki_types::LogTime;
+use kontiki_values::Reply;
 
 use crate::support::group::Write;
 
@@ -80,7 +82,7 @@ impl Op {
             Self::Flush => "FLUSHALL".to_string(),
             Self::Size => {
                 let commands = vec![crate::support::group::parsed("DBSIZE")];
-                let exec = kontiki_kv::command::Write::Exec { watched: Vec::new(), commands };
+                let exec = kontiki_commands::command::Write::Exec { watched: Vec::new(), commands };
                 return Write::from_command(connection, seq, kontiki_types::Slot::of(b"x"), &exec);
             }
         };

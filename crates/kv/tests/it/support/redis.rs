@@ -1,10 +1,10 @@
 //! A reference Redis server, and the conversion of our replies to its wire representation.
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::format_double;
+use kontiki_commands::command::format_double;
 use kontiki_testkit::redis::{RedisServer, Reference};
 use kontiki_testkit::resp;
 pub use kontiki_testkit::resp::Frame;
+use kontiki_values::Reply;
 
 /// A `redis-server` child process, killed on drop.
 pub struct Server(RedisServer, pub Reference);

@@ -7,8 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kontiki_apply::membership;
-use kontiki_storage::directory::Directory;
-use kontiki_storage::disk::{Disk, RealDisk};
+use kontiki_wal::directory::Directory;
+use kontiki_wal::disk::{Disk, RealDisk};
 
 /// The file that makes a directory formatted. It moves last, so that a restart finishes the move.
 const IDENTITY: &str = "node";

@@ -1,4 +1,4 @@
-use kontiki_replica::{FIRST_GROUP, GroupPlacement, NodeInfo};
+use kontiki_session::{FIRST_GROUP, GroupPlacement, NodeInfo};
 
 use super::*;
 

@@ -4,7 +4,7 @@
 
 use std::sync::PoisonError;
 
-use kontiki_replica::host::Topology;
+use kontiki_session::host::Topology;
 use tracing::level_filters::LevelFilter;
 
 use super::setting::{Effect, Setting, ValueType};

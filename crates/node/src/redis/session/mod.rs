@@ -20,9 +20,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
-use kontiki_replica::host::AccessControl;
-use kontiki_replica::{Connection, Port, Push, Request};
 use kontiki_resp::RequestParser;
+use kontiki_session::host::AccessControl;
+use kontiki_session::{Connection, Port, Push, Request};
 use kontiki_types::ClientId;
 use tokio::time::Instant;
 use tracing::debug;

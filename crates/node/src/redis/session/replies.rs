@@ -1,6 +1,6 @@
 //! The reply path, from the outbox to the socket.
 
-use kontiki_replica::{Answer, reply_too_large};
+use kontiki_session::{Answer, reply_too_large};
 use tracing::warn;
 
 use super::Session;

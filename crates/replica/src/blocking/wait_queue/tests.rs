@@ -1,4 +1,4 @@
-use kontiki_kv::command::parse;
+use kontiki_commands::command::parse;
 
 use super::*;
 

@@ -10,12 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::legacy_v2::{Change, Decided, Held, TxnStep, Unresolved};
-use kontiki_kv::{Reply, TxnId, WITHDRAWN};
+use kontiki_commands::command::{Read, Write};
+use kontiki_commands::legacy_v2::{Change, Decided, Held, TxnStep, Unresolved};
+use kontiki_commands::{TxnId, WITHDRAWN};
 use kontiki_session::types::{Answer, Ask, PendingRead, SessionWrite, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, CollectBTree, GroupId, Instant, Seq, Slot};
+use kontiki_values::Reply;
 
 use super::Core;
 use super::internal::{InternalCaller, RecoveryStep};

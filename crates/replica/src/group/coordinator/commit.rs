@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_kv::{
-    Body, Commit, CommitRecord, LockSet, Payload, Plan, PlannedPart, Proposal, Reply, Step, Txn,
-};
+use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::protocol::{Commit, CommitRecord, Payload, Step, Txn};
+use kontiki_commands::{Body, Plan, PlannedPart, Proposal};
 use kontiki_raft::Reason;
 use kontiki_session::types::{Coordination, Failure};
 use kontiki_types::injection::{HandoverBug, InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Index, Seq};
+use kontiki_values::Reply;
 
 use super::{Batch, CAUTIOUS_FOR, Decision, PESSIMISTIC_FOR, Phase, Planned, Setback};
 use crate::effect::Effect;

@@ -9,12 +9,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{
-    BarrierStatus, CommitRecord, Control, Footprint, InDoubt, Reply, Step, Txn, TxnId, decode_field,
-};
+use kontiki_commands::TxnId;
+use kontiki_commands::command::txn::barrier::BarrierStatus;
+use kontiki_commands::command::txn::encoding::decode_field;
+use kontiki_commands::command::txn::locks::Footprint;
+use kontiki_commands::command::txn::protocol::{CommitRecord, Control, InDoubt, Step, Txn};
+use kontiki_commands::command::{Read, Write};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, Instant, Slot};
+use kontiki_values::Reply;
 
 use crate::group::{Group, Node};
 use crate::txn::messages::{Purpose, StepResult};

@@ -7,7 +7,7 @@
 //! 1. *Locking*, one group after another, if a request has lost to other writes before.
 //! 2. *Syncing*: the local replicas of the participants catch up, which also shows that they have a
 //!    quorum. An optimistic attempt skips the participants that have just answered a step.
-//! 3. *Executing* ([`kontiki_kv::execute_batch`]), on one of the driver's threads.
+//! 3. *Executing* ([`kontiki_commands::execute_batch`]), on one of the driver's threads.
 //! 4. *Staging* the chunks of payloads that exceed an entry.
 //! 5. *Preparing* all participants in parallel.
 //! 6. *Committing* in the own log. [`decisions`] then delivers the decision.
@@ -22,18 +22,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::import::IMPORT_TIME;
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{
-    Emitted, Entry, Execution, Footprint, LockSet, Plan, PlannedPart, Reply, SpeculationFailure,
-    Txn, TxnId,
-};
+use kontiki_commands::command::import::IMPORT_TIME;
+use kontiki_commands::command::txn::locks::{Footprint, LockSet};
+use kontiki_commands::command::txn::protocol::Txn;
+use kontiki_commands::command::{Read, Write};
+use kontiki_commands::{Emitted, Entry, Execution, Plan, PlannedPart, SpeculationFailure, TxnId};
 use kontiki_session::types::{Ask, Failure, RETENTION_MILLIS, SessionWrite};
 use kontiki_types::injection::ServerBug;
 use kontiki_types::{
     ClientId, ClusterVersion, CollectBTree, GroupId, Incarnation, Index, Instant, LogTime, Seq,
     Slot, Term,
 };
+use kontiki_values::Reply;
 
 use super::admission::decode;
 use super::{Group, Node};
@@ -78,7 +78,7 @@ const BATCHES_MAX: usize = 32;
 const TXN_CONNECTION: u64 = u64::MAX - 2;
 pub(super) const STEP_CONNECTION: u64 = u64::MAX - 3;
 
-/// The result of [`kontiki_kv::speculate`], which executes a batch for a single group.
+/// The result of [`kontiki_commands::speculate`], which executes a batch for a single group.
 #[derive(Debug)]
 pub struct Speculation {
     /// The batch id from the request.
@@ -147,7 +147,9 @@ impl Batch {
         }
         // An import must be its batch's only input.
         let has_keys = !keys.is_empty() && !self.is_import();
-        writes.chain(has_keys.then(|| kontiki_kv::encode_expected_keys(keys))).collect()
+        writes
+            .chain(has_keys.then(|| kontiki_commands::speculation::encode_expected_keys(keys)))
+            .collect()
     }
 }
 

@@ -17,10 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::keyspace::SwapDb;
-use kontiki_kv::command::txn::protocol::Part;
-use kontiki_kv::command::{QueueUse, Write};
-use kontiki_kv::{Payload, Plan, Run, ScriptEffects, decode_field};
+use kontiki_commands::command::keyspace::SwapDb;
+use kontiki_commands::command::txn::encoding::decode_field;
+use kontiki_commands::command::txn::protocol::{Part, Payload};
+use kontiki_commands::command::{QueueUse, Write};
+use kontiki_commands::{Plan, Run, ScriptEffects};
 use kontiki_types::{ClientId, CollectBTree, Index, Instant, Seq};
 
 use super::{Group, Node};

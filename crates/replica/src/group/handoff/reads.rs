@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::run::AwaitedKeys;
+use kontiki_commands::command::run::AwaitedKeys;
 use kontiki_session::types::{Answer, PendingRead};
 use kontiki_types::{Index, Instant};
+use kontiki_values::Reply;
 
 use super::{HOLD_MAX, ROUND_MAX};
 use crate::group::{Group, Node};

@@ -1,8 +1,8 @@
 //! The answers to a run: its next round, the replies of its prefix, or its failure.
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::{Parsed, Write};
+use kontiki_commands::command::{Parsed, Write};
 use kontiki_types::{GroupId, Slot};
+use kontiki_values::Reply;
 
 use super::{Run, RunKind};
 use crate::connection::data_command::DataCommand;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::collections::vec_deque::Iter;
 
-use kontiki_kv::command::run::WEIGHT_MAX;
+use kontiki_commands::command::run::WEIGHT_MAX;
 
 use crate::connection::data_command::DataCommand;
 use crate::connection::plan::run::RUN_BYTES_MAX;

@@ -16,7 +16,7 @@ mod start;
 
 use std::sync::Arc;
 
-use kontiki_kv::command::txn::publish::Publish;
+use kontiki_commands::command::txn::publish::Publish;
 use kontiki_shard::Configuration;
 use kontiki_types::{Epoch, GroupId, Seq, Slot};
 

@@ -1,6 +1,6 @@
 //! The probes of the writes that a backlog sends alone.
 
-use kontiki_kv::command::Parsed;
+use kontiki_commands::command::Parsed;
 use kontiki_types::ClusterVersion;
 
 use crate::connection::operation::probe::{ProbedWrite, WriteKind};

@@ -1,6 +1,6 @@
 //! The start of a backlog's next run.
 
-use kontiki_kv::command::Parsed;
+use kontiki_commands::command::Parsed;
 use kontiki_types::Slot;
 
 use super::{Backlog, RunKind};

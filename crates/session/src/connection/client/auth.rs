@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::Parsed;
-use kontiki_kv::command::users::{self, Denied, User};
-use kontiki_kv::table::Entry;
+use kontiki_commands::command::Parsed;
+use kontiki_commands::command::users::{self, Denied, User};
+use kontiki_commands::table::Entry;
 use kontiki_resp::Protocol;
+use kontiki_values::Reply;
 
 use super::{COMPATIBLE_WITH, ClientState, Login, invalid_name, parse_attribute};
 use crate::connection::args::{parse_integer, to_lowercase, to_text};

@@ -10,9 +10,9 @@
 use std::fmt::Write;
 
 use bytes::{Bytes, BytesMut};
-use kontiki_kv::Reply;
 use kontiki_resp::Protocol;
 use kontiki_types::{GroupId, NodeId, SLOTS, Slot};
+use kontiki_values::Reply;
 
 use crate::connection::reply::encode;
 use crate::routing_table::RoutingTable;

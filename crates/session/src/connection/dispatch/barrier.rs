@@ -1,7 +1,7 @@
 //! Barriers: the commands outside the backlogs that wait for all earlier ones, and stall the connection.
 
 use bytes::Bytes;
-use kontiki_kv::table::Entry;
+use kontiki_commands::table::Entry;
 
 use crate::connection::Connection;
 use crate::host::Host;

@@ -5,10 +5,10 @@ mod plain;
 mod route;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::{self, Blocking, Parsed, scripts, unknown, wrong_arity};
-use kontiki_kv::table::{self, Entry, Flag};
+use kontiki_commands::command::{self, Blocking, Parsed, scripts, unknown, wrong_arity};
+use kontiki_commands::table::{self, Entry, Flag};
 use kontiki_resp::is_http_request;
+use kontiki_values::Reply;
 
 use crate::connection::args::{parse_resolved, unknown_subcommand};
 use crate::connection::cluster::slot_map;

@@ -6,8 +6,8 @@
 //! Pauses and ACLs are still checked for each command.
 
 use bytes::Bytes;
-use kontiki_kv::command::Parsed;
-use kontiki_kv::table::{self, Entry};
+use kontiki_commands::command::Parsed;
+use kontiki_commands::table::{self, Entry};
 use kontiki_types::ClusterVersion;
 
 use crate::connection::data_command::DataCommand;

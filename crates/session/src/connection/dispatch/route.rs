@@ -1,10 +1,10 @@
 //! Command routing: redirects a command, or prepares it for a backlog.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::functions::{accesses_system_key, mark_broadcast};
-use kontiki_kv::command::{Parsed, scripts};
+use kontiki_commands::command::functions::{accesses_system_key, mark_broadcast};
+use kontiki_commands::command::{Parsed, scripts};
 use kontiki_types::{Slot, key_in};
+use kontiki_values::Reply;
 
 use crate::connection::cluster::CROSS_SLOT;
 use crate::connection::operation::scatter_gather::ScatterGather;
@@ -76,7 +76,9 @@ impl Connection {
 
     /// Routes a `WATCH`.
     pub(crate) fn route_watch(&mut self, keys: &[Bytes], host: &dyn Host) -> Step {
-        if let Err(refusal) = keys.iter().try_for_each(|key| kontiki_kv::check_client_key(key)) {
+        if let Err(refusal) =
+            keys.iter().try_for_each(|key| kontiki_commands::check_client_key(key))
+        {
             return Step::Reply(refusal);
         }
         let keys: Vec<Bytes> =

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_kv::command::users::{self, Denied, User};
-use kontiki_kv::command::{Parsed, Read};
-use kontiki_kv::{Reply, table};
+use kontiki_commands::command::users::{self, Denied, User};
+use kontiki_commands::command::{Parsed, Read};
+use kontiki_commands::table;
+use kontiki_values::Reply;
 
 use crate::RequestLimit;
 use crate::connection::client::ClientState;

@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::scripts::{self, ExecScripts, Lacked, ScriptText};
-use kontiki_kv::command::{Parsed, Read, Write, functions};
+use kontiki_commands::command::scripts::{self, ExecScripts, Lacked, ScriptText};
+use kontiki_commands::command::{Parsed, Read, Write, functions};
 use kontiki_types::{ClusterVersion, GroupId, Instant, Seq, Slot};
+use kontiki_values::Reply;
 
 use super::{Context, Operation, Progress, TxnAction, legacy_v2};
 use crate::connection::cluster::CROSS_SLOT;

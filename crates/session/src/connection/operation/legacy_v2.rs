@@ -16,13 +16,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_kv::command::keyspace::SwapDb;
-use kontiki_kv::command::scripts::{self, ExecScripts};
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::legacy_v2::{Decision, RequestId, TxnStep, is_missing_slots_error};
-use kontiki_kv::{Reply, TransferredValue, TxnId, Values, WITHDRAWN};
+use kontiki_commands::command::keyspace::SwapDb;
+use kontiki_commands::command::scripts::{self, ExecScripts};
+use kontiki_commands::command::{Read, Write};
+use kontiki_commands::legacy_v2::{Decision, RequestId, TxnStep, is_missing_slots_error};
+use kontiki_commands::{TransferredValue, TxnId, Values, WITHDRAWN};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, LogTime, Seq, Slot};
+use kontiki_values::Reply;
 
 use super::TxnAction;
 use super::request_ids::{RequestIds, retry_deadline};

@@ -12,10 +12,10 @@ pub(crate) mod snapshot_read;
 mod validator;
 pub(crate) mod waiters;
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::Parsed;
-use kontiki_kv::command::scripts::{self, Lacked};
+use kontiki_commands::command::Parsed;
+use kontiki_commands::command::scripts::{self, Lacked};
 use kontiki_types::{Instant, Seq};
+use kontiki_values::Reply;
 
 use super::{error, into_reply};
 use crate::host::Host;

@@ -3,11 +3,12 @@
 //! A probe takes the place of the write that an operation is about to send. The write's request id
 //! leaves the connection only if the probe is declined, so no copy of an answered write can exist.
 
-use kontiki_kv::command::functions::Fcall;
-use kontiki_kv::command::probe::WriteProbe;
-use kontiki_kv::command::scripts::{self, Eval, Source};
-use kontiki_kv::command::{Parsed, Write};
-use kontiki_kv::{Body, Proposal, Reply, hash64};
+use kontiki_commands::command::functions::Fcall;
+use kontiki_commands::command::probe::WriteProbe;
+use kontiki_commands::command::scripts::{self, Eval, Source};
+use kontiki_commands::command::{Parsed, Write};
+use kontiki_commands::{Body, Proposal};
+use kontiki_values::{Reply, hash64};
 
 use crate::connection::data_command::transaction;
 use crate::types::{Answer, Ask, Failure, Request};

@@ -5,10 +5,10 @@
 
 use std::vec::IntoIter;
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::run::{ReadRun, StaleReadVersions, StaleVersions};
-use kontiki_kv::command::{Parsed, Read, Spread};
+use kontiki_commands::command::run::{ReadRun, StaleReadVersions, StaleVersions};
+use kontiki_commands::command::{Parsed, Read, Spread};
 use kontiki_types::{ClusterVersion, GroupId, Slot};
+use kontiki_values::Reply;
 
 use super::validator::{Validator, initial_reply, merge, split_keys};
 use crate::connection::data_command::DataCommand;

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use kontiki_kv::command::dump::LargeRestore;
-use kontiki_kv::command::run::WriteRun;
-use kontiki_kv::command::{Parsed, Write};
-use kontiki_kv::{Proposal, Reply, WriteRequest};
+use kontiki_commands::command::dump::LargeRestore;
+use kontiki_commands::command::run::WriteRun;
+use kontiki_commands::command::{Parsed, Write};
+use kontiki_commands::{Proposal, WriteRequest};
 use kontiki_types::{ClientId, ClusterVersion, LogTime, Seq, Slot};
+use kontiki_values::Reply;
 
 use crate::connection::error;
 use crate::host::{Clock, Host};

@@ -13,11 +13,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::keyspace::{DbSize, Flush, Keys, RandomKey, ScanRequest};
-use kontiki_kv::command::txn::watch::{ABSENT_VERSION, WatchAbsent};
-use kontiki_kv::command::{Gather, Parsed, Read, ScanPosition, SlotRanges, Spread, Write};
+use kontiki_commands::command::keyspace::{DbSize, Flush, Keys, RandomKey, ScanRequest};
+use kontiki_commands::command::txn::watch::{ABSENT_VERSION, WatchAbsent};
+use kontiki_commands::command::{Gather, Parsed, Read, ScanPosition, SlotRanges, Spread, Write};
 use kontiki_types::{GroupId, NodeId, SLOTS, Seq, Slot};
+use kontiki_values::Reply;
 
 use super::coordinated::SCRIPT_SEARCH_GROUPS_MAX;
 use super::validator::split_keys;

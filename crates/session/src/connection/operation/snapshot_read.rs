@@ -13,10 +13,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::command::{Parsed, Read, Spread, scripts};
-use kontiki_kv::{OffloadedRead, Reply, TransferredValue, Values};
+use kontiki_commands::command::{Parsed, Read, Spread, scripts};
+use kontiki_commands::{TransferredValue, Values};
+use kontiki_kv::OffloadedRead;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{CollectBTree, LogTime, Slot};
+use kontiki_values::Reply;
 
 use super::coordinated::CoordinatedTxn;
 use super::scatter_gather::PARTS_MAX;

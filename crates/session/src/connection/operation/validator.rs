@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::{Gather, Parsed, Read, Spread};
+use kontiki_commands::command::{Gather, Parsed, Read, Spread};
+use kontiki_values::Reply;
 
 /// The evidence about one part of a read.
 #[derive(Debug, Default)]

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::dump::Restore;
-use kontiki_kv::command::run::AwaitedKeys;
-use kontiki_kv::command::{Parsed, QueueUse, Write, scripts};
+use kontiki_commands::command::dump::Restore;
+use kontiki_commands::command::run::AwaitedKeys;
+use kontiki_commands::command::{Parsed, QueueUse, Write, scripts};
 use kontiki_types::{GroupId, Slot};
+use kontiki_values::Reply;
 
 use crate::connection::data_command::{DataCommand, transaction};
 use crate::routing_table::RoutingTable;

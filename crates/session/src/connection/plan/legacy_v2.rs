@@ -1,7 +1,7 @@
 //! The plans of cluster version 2, which has no coordinators.
 
-use kontiki_kv::command::keyspace::SwapDb;
-use kontiki_kv::command::{Parsed, Spread};
+use kontiki_commands::command::keyspace::SwapDb;
+use kontiki_commands::command::{Parsed, Spread};
 use kontiki_types::ClusterVersion;
 
 use super::{Plan, Planner};

@@ -7,12 +7,12 @@ mod legacy_v2;
 pub(crate) mod run;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::functions::libraries_of;
-use kontiki_kv::command::keyspace::SwapDb;
-use kontiki_kv::command::scripts::{self, ExecScripts};
-use kontiki_kv::command::{Parsed, Read, Spread, Write};
+use kontiki_commands::command::functions::libraries_of;
+use kontiki_commands::command::keyspace::SwapDb;
+use kontiki_commands::command::scripts::{self, ExecScripts};
+use kontiki_commands::command::{Parsed, Read, Spread, Write};
 use kontiki_types::{ClusterVersion, NodeId, Slot};
+use kontiki_values::Reply;
 
 use crate::connection::args::{has_key_patterns, is_whole_keyspace};
 use crate::connection::cluster::CROSS_SLOT;

@@ -2,9 +2,9 @@
 
 use std::collections::vec_deque::Iter;
 
-use kontiki_kv::command::functions::{accesses_system_key, libraries_of};
-use kontiki_kv::command::scripts::{self, Eval};
-use kontiki_kv::command::{Parsed, run};
+use kontiki_commands::command::functions::{accesses_system_key, libraries_of};
+use kontiki_commands::command::scripts::{self, Eval};
+use kontiki_commands::command::{Parsed, run};
 use kontiki_types::{ClusterVersion, Slot};
 
 use super::Planner;

@@ -9,10 +9,10 @@
 //! writes is logged with them too.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::scripts::needs_leader;
-use kontiki_kv::command::{Parsed, Read};
+use kontiki_commands::command::scripts::needs_leader;
+use kontiki_commands::command::{Parsed, Read};
 use kontiki_types::{ClusterVersion, Slot};
+use kontiki_values::Reply;
 
 use super::subscriber::{Change, apply_changes, encode_confirmations};
 use crate::connection::client::ClientState;

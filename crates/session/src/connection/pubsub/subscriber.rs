@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
-use kontiki_kv::Reply;
-use kontiki_kv::table::Entry;
+use kontiki_commands::table::Entry;
 use kontiki_resp::{Encoder, Protocol};
+use kontiki_values::Reply;
 
 use super::quota::NameQuota;
 use crate::connection::error;

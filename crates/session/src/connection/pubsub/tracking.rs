@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::Parsed;
-use kontiki_kv::command::functions::Fcall;
-use kontiki_kv::command::scripting::read_report;
-use kontiki_kv::command::scripts::{Eval, Source};
-use kontiki_kv::table::{self, Flag};
+use kontiki_commands::command::Parsed;
+use kontiki_commands::command::functions::Fcall;
+use kontiki_commands::command::scripting::read_report;
+use kontiki_commands::command::scripts::{Eval, Source};
+use kontiki_commands::table::{self, Flag};
 use kontiki_types::{ClusterVersion, split_key};
+use kontiki_values::Reply;
 
 use super::quota::NameQuota;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
@@ -384,7 +384,7 @@ fn merge_prefixes(mut existing: BTreeSet<Bytes>, new: &[Bytes]) -> Result<BTreeS
 
 #[cfg(test)]
 mod tests {
-    use kontiki_kv::command::parse;
+    use kontiki_commands::command::parse;
 
     use super::*;
 

@@ -8,10 +8,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::users::{self, Denied, User, Users};
-use kontiki_kv::command::{Parsed, wrong_arity};
-use kontiki_kv::table::{self, Category};
+use kontiki_commands::command::users::{self, Denied, User, Users};
+use kontiki_commands::command::{Parsed, wrong_arity};
+use kontiki_commands::table::{self, Category};
+use kontiki_values::Reply;
 
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::client::auth::requires_password;

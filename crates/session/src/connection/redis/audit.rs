@@ -4,8 +4,8 @@
 //! evade the log by disconnecting.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::table::Entry;
+use kontiki_commands::table::Entry;
+use kontiki_values::Reply;
 
 use crate::connection::args::redact_secrets;
 use crate::connection::{Connection, Step};

@@ -5,8 +5,8 @@
 //! `EXEC` makes one call for all its commands, once it has committed.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
 use kontiki_types::NodeId;
+use kontiki_values::Reply;
 
 use super::client::parse_client_command;
 use crate::cluster_view::ClientCommand;

@@ -1,9 +1,9 @@
 //! The `CLIENT` command.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::wrong_subcommand;
+use kontiki_commands::command::wrong_subcommand;
 use kontiki_types::ClusterVersion;
+use kontiki_values::Reply;
 
 use crate::cluster_view::ClientCommand;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};

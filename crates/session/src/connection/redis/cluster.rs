@@ -1,9 +1,9 @@
 //! The Redis Cluster commands: `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::wrong_arity;
+use kontiki_commands::command::wrong_arity;
 use kontiki_types::Slot;
+use kontiki_values::Reply;
 
 use crate::connection::args::{parse_integer, to_lowercase, unknown_subcommand};
 use crate::connection::cluster::slot_map::{self, SlotMapKind};

@@ -1,8 +1,9 @@
 //! Connection and server commands, which touch neither data nor the log.
 
 use bytes::Bytes;
-use kontiki_kv::command::{wait_reply, wrong_arity};
-use kontiki_kv::{Reply, table};
+use kontiki_commands::command::{wait_reply, wrong_arity};
+use kontiki_commands::table;
+use kontiki_values::Reply;
 
 use super::acl::request_users;
 use super::pubsub::pubsub_command;

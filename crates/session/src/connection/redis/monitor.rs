@@ -6,8 +6,8 @@
 use std::io::Write;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::table::{Entry, Flag};
+use kontiki_commands::table::{Entry, Flag};
+use kontiki_values::Reply;
 
 use crate::connection::args::redact_secrets;
 use crate::connection::pubsub::deferred::DeferredAction;

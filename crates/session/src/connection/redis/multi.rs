@@ -1,10 +1,10 @@
 //! The commands inside a transaction: queueing, `EXEC` and `DISCARD`.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::{Parsed, Read};
-use kontiki_kv::table::{self, Flag};
+use kontiki_commands::command::{Parsed, Read};
+use kontiki_commands::table::{self, Flag};
 use kontiki_types::ClusterVersion;
+use kontiki_values::Reply;
 
 use crate::connection::args::parse_command;
 use crate::connection::cluster::slot_map;

@@ -6,9 +6,9 @@
 //! `EXEC` undoes.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::{Parsed, scripts};
+use kontiki_commands::command::{Parsed, scripts};
 use kontiki_types::split_key;
+use kontiki_values::Reply;
 
 use crate::connection::multi::{LocalCommand, PostCommit};
 use crate::connection::peer_calls::Broadcast;

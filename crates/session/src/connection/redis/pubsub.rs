@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::{glob, wrong_subcommand};
+use kontiki_commands::command::{glob, wrong_subcommand};
+use kontiki_values::Reply;
 
 use crate::connection::args::to_lowercase;
 use crate::connection::peer_calls::with_view;

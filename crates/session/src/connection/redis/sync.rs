@@ -1,7 +1,7 @@
 //! `REPLCONF` and `SYNC`, as far as `redis-cli --rdb` uses them.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
+use kontiki_values::Reply;
 
 use crate::connection::args::to_lowercase;
 use crate::connection::{Connection, Step, error};

@@ -1,9 +1,9 @@
 //! Encoding of the state machine's replies as RESP2 or RESP3.
 
 use bytes::BytesMut;
-use kontiki_kv::Reply;
-use kontiki_kv::command::format_double;
+use kontiki_commands::command::format_double;
 use kontiki_resp::{Encoder, Protocol};
+use kontiki_values::Reply;
 
 /// Appends `reply` to `out`.
 #[inline(always)]

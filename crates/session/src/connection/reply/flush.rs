@@ -1,6 +1,6 @@
 //! The entry of commands into the reply queue, and the output and accounting of their replies.
 
-use kontiki_kv::Reply;
+use kontiki_values::Reply;
 
 use crate::connection::accounting::CommandRecord;
 use crate::connection::{CommandState, Connection, INVALIDATE_ALL, QueueItem};

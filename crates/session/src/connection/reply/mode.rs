@@ -4,8 +4,8 @@
 //! The mode can change inside `EXEC`, in which case only part of the array is written.
 
 use bytes::{Bytes, BytesMut};
-use kontiki_kv::Reply;
 use kontiki_resp::{Encoder, Protocol};
+use kontiki_values::Reply;
 
 use super::encode;
 

@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
-use kontiki_kv::Reply;
 use kontiki_types::Instant;
+use kontiki_values::Reply;
 
 use super::encode;
 use super::mode::{ReplyMode, ReplySwitch};

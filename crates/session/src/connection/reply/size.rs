@@ -1,6 +1,6 @@
 //! Reply size estimation and limits.
 
-use kontiki_kv::Reply;
+use kontiki_values::Reply;
 
 use crate::connection::error;
 

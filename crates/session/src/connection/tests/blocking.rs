@@ -1,6 +1,6 @@
 //! Tests of blocking commands.
 
-use kontiki_kv::command::Write;
+use kontiki_commands::command::Write;
 
 use super::*;
 

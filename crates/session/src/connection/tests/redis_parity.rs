@@ -1,9 +1,10 @@
 //! A harness for differential tests against `redis-server`.
 
-use kontiki_kv::{Machine, MemStore, QueryAnswer, Verdict};
+use kontiki_kv::{Machine, QueryAnswer, Verdict};
 use kontiki_testkit::redis::RedisServer;
 use kontiki_testkit::resp;
 use kontiki_types::{Index, LogId, Term};
+use kontiki_values::MemStore;
 
 use super::*;
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_kv::command::SlotRanges;
+use kontiki_commands::command::SlotRanges;
 use kontiki_shard::{Command, Controller, Op, SlotSet};
 use kontiki_types::{ClusterVersion, GroupId, Index, NodeId};
 
@@ -475,8 +475,8 @@ fn cluster_client_sees_only_led_groups() {
     client.send("SCAN 0 COUNT 1");
     let (ticket, to, _) = client.single_request();
     assert_eq!(to, Target::Slot(slot(0)));
-    let elsewhere = kontiki_kv::command::ScanPosition::start_of(slot(5461)).cursor();
-    let first_of_third = kontiki_kv::command::ScanPosition::start_of(slot(10923)).cursor();
+    let elsewhere = kontiki_commands::command::ScanPosition::start_of(slot(5461)).cursor();
+    let first_of_third = kontiki_commands::command::ScanPosition::start_of(slot(10923)).cursor();
     let step = |cursor: u64, keys: &[&str]| {
         let keys = keys.iter().map(|key| bulk(key)).collect();
         Reply::Array(vec![bulk(&cursor.to_string()), Reply::Array(keys)])
@@ -511,7 +511,7 @@ fn sparse_scan_takes_bounded_steps() {
     while let Some((ticket, to, _)) = client.take_requests().pop() {
         assert_eq!(to, Target::Slot(slot(steps * 100)));
         steps += 1;
-        let next = kontiki_kv::command::ScanPosition::start_of(slot(steps * 100)).cursor();
+        let next = kontiki_commands::command::ScanPosition::start_of(slot(steps * 100)).cursor();
         client
             .answer(ticket, Reply::Array(vec![bulk(&next.to_string()), Reply::Array(Vec::new())]));
     }

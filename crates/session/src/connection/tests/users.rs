@@ -1,6 +1,6 @@
 //! Tests of ACL users and authentication.
 
-use kontiki_kv::command::scripts;
+use kontiki_commands::command::scripts;
 use kontiki_types::ClusterVersion;
 
 use super::*;
@@ -136,7 +136,7 @@ fn queued_script_uses_rules_at_exec() {
     let commands = submitted(&mut exec_under(&["EVAL text 0"], rules));
     let script: &scripts::Eval = commands[0].data().expect("a script");
     let user =
-        kontiki_kv::command::users::decode_script_user(script.user.as_ref().expect("a user"));
+        kontiki_commands::command::users::decode_script_user(script.user.as_ref().expect("a user"));
     assert_eq!(user, **users(2, &[rules]).get(b"ann").expect("a user"));
 }
 

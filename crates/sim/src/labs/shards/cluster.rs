@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use kontiki_kv::command::Parsed;
+use kontiki_commands::command::Parsed;
+use kontiki_replica::GroupConfig;
 use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_replica::{GroupConfig, Target};
+use kontiki_session::Target;
 use kontiki_shard::balance::{self, BatchLimits, Loads};
 use kontiki_shard::{Answer, Call, Configuration, Op, Query, Reply, SlotSet, Told};
 use kontiki_types::{Epoch, GroupId, NodeId, Slot};
@@ -200,7 +201,7 @@ impl ShardedStore {
         let keys: Vec<String> = (0..count).map(|index| format!("key-{index}")).collect();
         for key in &keys {
             let reply = self.service.execute(clerk, &["SET", key, &value(key, bytes)])?;
-            demand_eq!(reply, kontiki_kv::Reply::Ok, "a put");
+            demand_eq!(reply, kontiki_values::Reply::Ok, "a put");
         }
         Ok(keys)
     }
@@ -240,7 +241,7 @@ impl ShardedStore {
             let Some(index) = clerks.iter().position(|clerk| *clerk == done.clerk) else {
                 continue;
             };
-            let expected = kontiki_kv::Reply::Bulk(value(&keys[index], bytes).into());
+            let expected = kontiki_values::Reply::Bulk(value(&keys[index], bytes).into());
             demand_eq!(done.reply, expected, "a value");
             readable.push(keys[index].clone());
         }

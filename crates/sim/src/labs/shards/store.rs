@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kontiki_kv::command::{Parsed, parse};
-use kontiki_replica::Target;
+use kontiki_commands::command::{Parsed, parse};
 use kontiki_replica::ownership::CONTROLLER;
+use kontiki_session::Target;
 use kontiki_shard::{Op, Phase, SlotSet};
 use kontiki_types::{GroupId, Slot};
 
@@ -146,7 +146,7 @@ fn rejection(seed: u64) -> Checked {
         let reader = sharded.service.clerk();
         demand_eq!(&sharded.service.get(reader, &key)?[..], &b"wrong"[..], "the value");
         let append = sharded.service.execute(reader, &["SET", &key, &key.repeat(10)[..10]])?;
-        demand_eq!(append, kontiki_kv::Reply::Ok, "a put");
+        demand_eq!(append, kontiki_values::Reply::Ok, "a put");
     }
     Ok(())
 }

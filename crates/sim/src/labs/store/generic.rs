@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_kv::Reply;
 use kontiki_types::{CollectBTree, Instant};
+use kontiki_values::Reply;
 
 use super::recorder::HistoryRecorder;
 use super::{Clerk, Done, Event, SMALL_LOG, Service, compacting, config};

@@ -1,9 +1,9 @@
 //! History recording for clerks, as input to the linearizability checker.
 
-use kontiki_kv::Reply;
-use kontiki_kv::command::Parsed;
-use kontiki_kv::command::numbers::IncrBy;
-use kontiki_kv::command::strings::{Append, Condition, Get, Set};
+use kontiki_commands::command::Parsed;
+use kontiki_commands::command::numbers::IncrBy;
+use kontiki_commands::command::strings::{Append, Condition, Get, Set};
+use kontiki_values::Reply;
 
 use super::service::Done;
 use crate::history::{History, Operation, Outcome, Request};

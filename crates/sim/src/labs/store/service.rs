@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::keys::Exists;
-use kontiki_kv::command::{Parsed, Write, parse};
-use kontiki_kv::{Proposal, Reply, WriteRequest};
-use kontiki_replica::{Answer, Ask, ChangeKind, RETENTION_MILLIS, SessionWrite, Target};
-use kontiki_storage::disk::Crash;
+use kontiki_commands::command::keys::Exists;
+use kontiki_commands::command::{Parsed, Write, parse};
+use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_session::{Answer, Ask, ChangeKind, RETENTION_MILLIS, SessionWrite, Target};
 use kontiki_types::{ClientId, Incarnation, Instant, LogTime, NodeId, Seq};
+use kontiki_values::Reply;
+use kontiki_wal::disk::Crash;
 
 use crate::invariants::{Checked, Violation};
 use crate::labs::fails;

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use kontiki_driver::{ClientAction, Input};
-use kontiki_replica::host::PipelineOrder;
-use kontiki_replica::{Answer, Connection, ConnectionLimits, Request};
 use kontiki_resp::{ReplyParse, ReplyParser};
+use kontiki_session::host::PipelineOrder;
+use kontiki_session::{Answer, Connection, ConnectionLimits, Request};
 use kontiki_types::{ClientId, Instant};
 
 use super::{NodeOutput, Running, Step};

@@ -1,9 +1,10 @@
 //! The requests of native clients on a simulated node.
 
+use kontiki_commands::command::Write;
+use kontiki_commands::legacy_v2::RequestId;
+use kontiki_commands::{Body, Proposal};
 use kontiki_driver::Input;
-use kontiki_kv::command::Write;
-use kontiki_kv::{Body, Proposal, Stamp};
-use kontiki_replica::{Answer, Ask, Caller, ConnectionLimits, NativeTxn, Request, Target};
+use kontiki_session::{Answer, Ask, Caller, ConnectionLimits, NativeTxn, Request, Target};
 
 use super::{NATIVE_TXN, NodeOutput, Running};
 
@@ -54,11 +55,11 @@ impl Running {
 }
 
 /// Decodes a native client's request as a transaction and its request id, if it is one.
-fn transaction(ask: &Ask) -> Option<(Write, Stamp)> {
+fn transaction(ask: &Ask) -> Option<(Write, RequestId)> {
     let Ask::Write(write) = ask else { return None };
     let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(&write.proposal) else {
         return None;
     };
     let write = Write::decode(&request.command).ok()?;
-    matches!(write, Write::Transaction { .. }).then(|| (write, Stamp::of(&request)))
+    matches!(write, Write::Transaction { .. }).then(|| (write, RequestId::of(&request)))
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_driver::{Exit, Notice};
 use kontiki_raft::ElectionEvent;
-use kontiki_replica::Answer;
 use kontiki_resp::Reply;
+use kontiki_session::Answer;
 use kontiki_types::{ClusterVersion, GroupId, Instant, LogId, Member, NodeId, Term};
 
 use crate::store_cluster::shadow_log::{Change, ShadowLog};

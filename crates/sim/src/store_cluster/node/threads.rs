@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use kontiki_apply::scheduler::{Completion, InlineLimits, Scheduler};
 use kontiki_apply::{BackgroundJob, Event, StageError};
+use kontiki_commands::command::Read;
 use kontiki_driver::{Exit, Input, StageRequest};
-use kontiki_kv::command::Read;
-use kontiki_replica::{Ask, Caller, Target};
+use kontiki_session::{Ask, Caller, Target};
 
 use super::{FETCHER, NodeOutput, Running, Step};
 use crate::random::Random;

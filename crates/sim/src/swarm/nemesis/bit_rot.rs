@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kontiki_storage::disk::SimDisk;
+use kontiki_wal::disk::SimDisk;
 
 use crate::random::Random;
 use crate::swarm::FaultKind;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kontiki_storage::disk::{Crash, Fault as DiskFault};
 use kontiki_types::{GroupId, IndirectSort, NodeId};
+use kontiki_wal::disk::{Crash, Fault as DiskFault};
 
 use super::bit_rot;
 use super::planned::FaultTarget;

@@ -9,11 +9,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::{Parsed, parse};
-use kontiki_kv::{Proposal, Reply as StoreReply, WriteRequest};
-use kontiki_replica::{Answer, Ask, Failure, RETENTION_MILLIS, SessionWrite};
+use kontiki_commands::command::{Parsed, parse};
+use kontiki_commands::{Proposal, WriteRequest};
 use kontiki_resp::Reply;
+use kontiki_session::{Answer, Ask, Failure, RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{ClientId as Session, Incarnation, Instant, LogTime, NodeId, Seq};
+use kontiki_values::Reply as StoreReply;
 
 use super::strings::StringWorkload;
 use crate::history::{Operation, Outcome, Request};

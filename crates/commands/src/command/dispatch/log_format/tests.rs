@@ -26,7 +26,8 @@ use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::{Assign, SwapSlots};
 use crate::command::types::strings::Set;
 use crate::command::{ScanPosition, parse};
-use crate::{Decision, RequestId, TransferredValue, TxnId, TxnStep};
+use crate::legacy_v2::{Decision, RequestId, TxnStep};
+use crate::{TransferredValue, TxnId};
 
 /// Requests that together cover every field of every command type.
 const REQUESTS: &[&str] = &[

@@ -28,9 +28,6 @@ pub(crate) use dump::parse_sources;
 pub use library::{BAD_NAME, FLAGS, Function, Library, header, is_name};
 pub(crate) use library::{find_by_function, load_readable};
 
-#[doc(hidden)]
-pub use crate::compat::renamed::command_scripting_functions::*;
-
 pub(crate) const COMMANDS: &[&Entry] = &[&FCALL, &FCALL_RO, &FUNCTION];
 
 const DIFFERS: &str = "A function is aborted with an error after 5 seconds. A library's local \

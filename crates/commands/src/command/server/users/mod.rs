@@ -35,9 +35,6 @@ pub use selector::Denied;
 use selector::RuleOrigin;
 pub use user::User;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::command_server_users::*;
-
 pub(crate) const COMMANDS: &[&Entry] = &[&ACL];
 
 /// The name of the built-in user.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_kv::table;
+use kontiki_commands::table;
 use kontiki_sim::random::Random;
 
 use crate::support::WireClient;

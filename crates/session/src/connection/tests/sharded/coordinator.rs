@@ -65,7 +65,7 @@ fn woken_xread_reads_all_its_streams() {
 fn woken_xread_reads_a_repeated_stream_twice() {
     let xread = |streams: &'static str| {
         let words = ["XREAD", "STREAMS"].into_iter().chain(streams.split(' '));
-        kontiki_kv::command::parse(&words.map(Into::into).collect::<Vec<_>>(), 0).unwrap()
+        kontiki_commands::command::parse(&words.map(Into::into).collect::<Vec<_>>(), 0).unwrap()
     };
     let attempts = ["a 1", "a 2"].map(|streams| {
         let Parsed::Read(read) = xread(streams) else { panic!("XREAD is a read") };

@@ -1,8 +1,11 @@
 //! Tests of the cross-group transactions of cluster version 2.
 
-use kontiki_kv::command::scripts::Lacked;
-use kontiki_kv::{Change, Decision, Kind, Stamp, TransferredValue, TxnStep, Values, WITHDRAWN};
+use kontiki_commands::command::scripts::Lacked;
+use kontiki_commands::legacy_v2::RequestId;
+use kontiki_commands::legacy_v2::{Change, Decision, TxnStep};
+use kontiki_commands::{TransferredValue, Values, WITHDRAWN};
 use kontiki_types::Instant;
+use kontiki_values::Kind;
 
 use super::*;
 use crate::connection::NativeTxn;
@@ -265,13 +268,13 @@ fn cross_slot_refuse_rejects_undeclared_keys() {
 fn begin_native_txn(host: &FakeHost) -> (NativeTxn, Request) {
     let commands = ["SET b 1", "SET a 1"].map(|line| {
         let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
-        kontiki_kv::command::parse(&words, 0).expect("a command")
+        kontiki_commands::command::parse(&words, 0).expect("a command")
     });
     let write = Write::Transaction { compare: Vec::new(), commands: commands.into() };
     assert_eq!(NativeTxn::target(&write, &host.routing_table), None);
     let client = ClientId { incarnation: Incarnation(5), boot: 1, connection: 1 };
     let (seq, deadline, digest) = (Seq(3), LogTime(1 << 40), 9);
-    let request_id = Stamp { client, seq, low: seq, deadline, slot: slot(B), digest };
+    let request_id = RequestId { client, seq, low: seq, deadline, slot: slot(B), digest };
     let (session, mut requests) = (ClientId { boot: 2, ..client }, Vec::new());
     let limits = ConnectionLimits::default();
     let txn = NativeTxn::begin(session, (write, request_id), limits, host, &mut requests);

@@ -1,7 +1,7 @@
 //! The planner's choice for each kind of request, cluster version and setting.
 
-use kontiki_kv::command::scripts::{exec, needs_leader};
-use kontiki_kv::command::{Parsed, parse};
+use kontiki_commands::command::scripts::{exec, needs_leader};
+use kontiki_commands::command::{Parsed, parse};
 
 use super::*;
 use crate::connection::plan::{Plan, Planner};

@@ -1,6 +1,6 @@
 //! Connection order: the runs that a pipeline becomes, and their partial answers and failures.
 
-use kontiki_kv::command::run::{AwaitedKeys, StaleVersions, WriteRun};
+use kontiki_commands::command::run::{AwaitedKeys, StaleVersions, WriteRun};
 
 use super::*;
 

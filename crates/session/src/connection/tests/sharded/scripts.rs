@@ -1,7 +1,8 @@
 //! Tests of scripts in a sharded store of version 2, whose gateways find scripts and undeclared keys.
 
-use kontiki_kv::command::scripts::{Eval, ExecScripts, Lacked, NO_SCRIPT, Source, UNKNOWN};
-use kontiki_kv::{TxnStep, Values};
+use kontiki_commands::Values;
+use kontiki_commands::command::scripts::{Eval, ExecScripts, Lacked, NO_SCRIPT, Source, UNKNOWN};
+use kontiki_commands::legacy_v2::TxnStep;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Order per slot: one backlog for each group, and the commands that drain them.
 
-use kontiki_kv::command::run::WriteRun;
+use kontiki_commands::command::run::WriteRun;
 use kontiki_types::SplitMix64;
 
 use super::*;
@@ -81,7 +81,7 @@ fn writes_to_a_key_take_effect_in_the_order_sent() {
                 2..14 if unsent > 0 && client.connection.accepts() => {
                     let line =
                         ["INCR a", "INCR b", "INCR c", "INCR d", "DEL a d", "DEL a b"][below(6)];
-                    let command = kontiki_kv::command::parse(
+                    let command = kontiki_commands::command::parse(
                         &line.split(' ').map(Bytes::from).collect::<Vec<_>>(),
                         0,
                     )

@@ -1,6 +1,7 @@
 //! Tests of snapshot reads across groups.
 
-use kontiki_kv::{Kind, TransferredValue, Values};
+use kontiki_commands::{TransferredValue, Values};
+use kontiki_values::Kind;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests of a node that does not know yet whether the store is sharded.
 
-use kontiki_kv::command::scripts::Lacked;
+use kontiki_commands::command::scripts::Lacked;
 
 use super::*;
 

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use kontiki_kv::command::{Parsed, Write, parse};
-use kontiki_replica::{Answer, Ask, Failure, SessionWrite, Target};
+use kontiki_commands::command::{Parsed, Write, parse};
+use kontiki_session::{Answer, Ask, Failure, SessionWrite, Target};
 use kontiki_types::{ClientId, Incarnation, Instant, LogTime, Seq};
 
 use super::{LEDGERS, THINK, Transfer, violation};
@@ -147,7 +147,7 @@ impl Swarm {
         match response.answer {
             Some(Answer::Reply(reply)) => {
                 let sent = self.bank.native_clients[index].in_flight.take();
-                if !matches!(reply, kontiki_kv::Reply::Array(_)) {
+                if !matches!(reply, kontiki_values::Reply::Array(_)) {
                     violation(format!("a native bank client receives {reply:?}"))?;
                 }
                 let entry = sent.and_then(|sent| self.bank.transfers.get_mut(&sent.transfer));
