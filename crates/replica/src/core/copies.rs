@@ -13,7 +13,7 @@ use super::Core;
 use crate::membership::Planner;
 use crate::membership::automation::GroupReport;
 use crate::membership::message::MembershipMessage;
-use crate::membership::space::copy_cost;
+use crate::membership::space::{copy_cost, replica_cost};
 
 /// The time for which the cost that a cancelled copy has revealed overrides the estimate.
 const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(600);
@@ -107,9 +107,7 @@ impl Core {
     /// without data, counts as nothing: the rescue of full disks needs them.
     fn replica_cost(&self, id: GroupId, status: &Status) -> u64 {
         let bytes = self.capacity.sizes.get(&id).map_or(0, |it| it.bytes);
-        // A replica may catch up from the log, even after a snapshot that was built for another. All of
-        // the log may become state, in large values that the sample has missed.
-        let estimate = if bytes > 0 { copy_cost(bytes.max(status.log_bytes)) } else { 0 };
+        let estimate = if bytes > 0 { replica_cost(bytes, status.log_bytes) } else { 0 };
         let measured = self.copies.get(&id).map(|it| it.measured_cost);
         measured.filter(|(_, expiry)| self.now < *expiry).map_or(0, |(cost, _)| cost).max(estimate)
     }

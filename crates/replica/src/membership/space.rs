@@ -13,6 +13,15 @@ pub(crate) fn copy_cost(bytes: u64) -> u64 {
     bytes.saturating_mul(2)
 }
 
+/// Returns the peak space that a new replica takes, given its group's sampled data and log.
+///
+/// The receiver may store the whole log, even after a snapshot that was built for another node. That
+/// log may become twice as much state as the sample shows: large values that it has missed, and rows
+/// that are not keys, such as completion records.
+pub(crate) fn replica_cost(data_bytes: u64, log_bytes: u64) -> u64 {
+    copy_cost(data_bytes.max(log_bytes)).saturating_add(log_bytes)
+}
+
 impl Planner {
     /// Returns the space that a node offers. It is unlimited if the node does not report it.
     pub(crate) fn offered_space(&self, node: NodeId) -> u64 {
@@ -78,5 +87,18 @@ impl Planner {
         } else {
             Suitability::Suitable
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_cost_covers_a_log_that_becomes_a_larger_state() {
+        // A simulated copy, in KiB: the sample showed 13, and a log of 398 became 776 of state.
+        assert!(replica_cost(13, 398) >= 398 + 776);
+        // A snapshot, its state, and the entries behind it.
+        assert_eq!(replica_cost(1000, 10), 2010);
     }
 }
