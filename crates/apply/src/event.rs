@@ -7,7 +7,7 @@ use kontiki_commands::{Checked, KeyEvent};
 use kontiki_kv::{Gate, Outcome};
 use kontiki_raft::{Entries, Receipt, RestartError, SnapshotMeta, StorageSpace};
 use kontiki_replica::{Core, Opened};
-use kontiki_session::{Answer, Caller, PendingRead};
+use kontiki_routing::{Answer, Caller, PendingRead};
 use kontiki_shard::Configuration;
 use kontiki_storage::engine::Presence;
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId, LogTime, Member, Slot};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use kontiki_replica::ownership::{CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::CONTROLLER_REPLICAS_MAX;
-use kontiki_session::FIRST_GROUP;
+use kontiki_routing::FIRST_GROUP;
 use kontiki_shard::{Configuration, Controller, GroupRef};
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Member, NodeId, ReplicaId};
 use kontiki_wal::directory::{Directory, DirectoryError};

@@ -21,7 +21,7 @@ use kontiki_kv::{
 use kontiki_raft::{Base, Config, Entries, EntryData, Membership, Recovered, SnapshotMeta};
 use kontiki_replica::Opened;
 use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
-use kontiki_session::{Answer, Caller, Failure, PendingRead};
+use kontiki_routing::{Answer, Caller, Failure, PendingRead};
 use kontiki_storage::engine::Engine;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, GroupMap, Index, LogId, LogTime, Member, Slot};

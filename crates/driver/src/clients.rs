@@ -13,10 +13,9 @@ use kontiki_apply::Stage;
 use kontiki_commands::{EventFlags, TxnId};
 use kontiki_kv::{ChangedKeys, Machine};
 use kontiki_replica::FeedOutput;
+use kontiki_routing::{Message, RoutingTable, Unserved};
 use kontiki_session::cluster_view::ClusterView;
-use kontiki_session::{
-    Invalidations, Message, Push, RoutingTable, Subscriptions, Tracking, Unserved,
-};
+use kontiki_session::{Invalidations, Push, Subscriptions, Tracking};
 use kontiki_storage::engine::Engine;
 use kontiki_types::injection::ServerBug;
 use kontiki_types::{ClientId, GroupId, Incarnation, Index, Instant, LogTime, NodeId, Slot};

@@ -8,7 +8,7 @@ use kontiki_commands::command::Write;
 use kontiki_net::Failure;
 use kontiki_replica::Core;
 use kontiki_replica::ownership::InitialOwnership;
-use kontiki_session::{Answer, Ask, Caller, NodeInfo, RoutingTable, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, Caller, NodeInfo, RoutingTable, SessionWrite, Target};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Member, NodeId, Seq, Slot};
 use kontiki_values::Reply;
 

@@ -2,7 +2,7 @@
 
 use kontiki_commands::command::import::{LOADING, LOADING_LINE};
 use kontiki_net::{Failure as NetFailure, FailureCode};
-use kontiki_session::{Answer, Failure};
+use kontiki_routing::{Answer, Failure};
 use kontiki_types::LogTime;
 use kontiki_values::Reply;
 

@@ -12,7 +12,7 @@ use kontiki_raft::SnapshotMeta;
 use kontiki_replica::membership::{AutomationSettings, RosterChange};
 use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{InspectionResult, ScriptTrace};
-use kontiki_session::{Ask, Caller, ChangeKind, Message, NodeInfo, PendingRead, Request, Target};
+use kontiki_routing::{Ask, Caller, ChangeKind, Message, NodeInfo, PendingRead, Request, Target};
 use kontiki_types::{ClientId, GroupId, Index, Member, NodeId, Seq, Slot, Term};
 use kontiki_values::Store;
 

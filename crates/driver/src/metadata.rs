@@ -13,7 +13,7 @@ use std::time::Duration;
 use kontiki_net::proto::{NodeProfile, Register};
 use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::membership::{ClusterSettings, NodeSettings};
-use kontiki_session::{NodeInfo, RoutingTable};
+use kontiki_routing::{NodeInfo, RoutingTable};
 use kontiki_types::{CollectBTree, Incarnation, NodeId};
 
 /// The time after which a peer that has not responded to an exchange counts as unreachable.

@@ -12,7 +12,7 @@ use kontiki_net::proto::{Register, Resting};
 use kontiki_raft::Role;
 use kontiki_replica::membership::MembershipEvent;
 use kontiki_replica::{EventSetting, FrameError, Pace, Report, ScriptTrace};
-use kontiki_session::{Answer, Caller, ChangeFailure, Message, NodeInfo, RoutingTable};
+use kontiki_routing::{Answer, Caller, ChangeFailure, Message, NodeInfo, RoutingTable};
 use kontiki_shard::{Side, Stage};
 use kontiki_types::{Epoch, GroupId, LogTime, Member, NodeId, Term};
 

@@ -6,7 +6,7 @@
 use kontiki_kv::{KeyPage, KeyView, Machine, MachineError};
 use kontiki_net::{Failure, FailureCode};
 use kontiki_replica::ownership::owned_slots_of;
-use kontiki_session::{FIRST_GROUP, RoutingTable};
+use kontiki_routing::{FIRST_GROUP, RoutingTable};
 use kontiki_shard::SlotSet;
 use kontiki_storage::engine::GroupStore;
 use kontiki_types::{GroupId, NodeId};

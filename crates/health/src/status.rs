@@ -4,7 +4,7 @@ use kontiki_net::proto::{self, InspectResponse, MembershipEntry};
 use kontiki_raft::PeerState;
 use kontiki_replica::membership::Planner;
 use kontiki_replica::{Core, GroupStatus};
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_types::{GroupId, NodeId};
 
 /// A node's view of its cluster.

@@ -8,7 +8,7 @@ use kontiki_replica::Core;
 use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::membership::Planner;
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_session::{FIRST_GROUP, RoutingTable};
+use kontiki_routing::{FIRST_GROUP, RoutingTable};
 use kontiki_types::{CollectBTree, NodeId, SLOTS};
 
 use crate::status::{StatusReport, inspect};

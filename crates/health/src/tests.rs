@@ -7,7 +7,7 @@ use kontiki_net::proto::{
     MembershipEntry, NodeStatus, ReplicaStatus,
 };
 use kontiki_replica::health::Sickness;
-use kontiki_session::{NodeInfo, Readiness};
+use kontiki_routing::{NodeInfo, Readiness};
 use kontiki_types::{Incarnation, NodeId};
 
 use crate::verdict::{NodeReport, Survey};

@@ -12,7 +12,7 @@ use kontiki_net::proto::{
     NodeHealth, ReplicaHealth,
 };
 use kontiki_replica::health::ClusterHealth;
-use kontiki_session::{NodeInfo, Readiness};
+use kontiki_routing::{NodeInfo, Readiness};
 use kontiki_types::CollectBTree;
 
 use crate::{sickness, text};

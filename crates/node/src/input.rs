@@ -5,7 +5,7 @@ use std::sync::mpsc;
 pub(crate) use kontiki_driver::Input;
 use kontiki_driver::{Call, Completion};
 use kontiki_health::StatusReport;
-use kontiki_session::{FIRST_GROUP, Request};
+use kontiki_routing::{FIRST_GROUP, Request};
 use kontiki_shard::balance::Loads;
 use kontiki_storage::engine::TableFile;
 use kontiki_types::{GroupId, Instant};

@@ -9,8 +9,7 @@ use kontiki_commands::command::Read;
 use kontiki_commands::table::CommandId;
 use kontiki_kv::Limit;
 use kontiki_raft::{Entries, Role, SnapshotMeta, WriteBatch};
-use kontiki_session::subscriptions::Message;
-use kontiki_session::types::{Answer, Caller, ChangeFailure, ClientKind, NodeInfo, PendingRead};
+use kontiki_routing::{Answer, Caller, ChangeFailure, ClientKind, Message, NodeInfo, PendingRead};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Member, NodeId, Term};
 
 /// The time limit for the speculative execution of a script.

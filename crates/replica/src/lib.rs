@@ -13,8 +13,6 @@
 //! - [`ownership`]: the slot ownership state of a sharded store's groups, with its commands and
 //!   queries.
 //! - [`Frame`]: the peer-to-peer wire protocol.
-//!
-//! It also re-exports the client session from `kontiki-session`, including [`Connection`].
 
 mod blocking;
 mod change_feed;

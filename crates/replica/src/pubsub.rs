@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_commands::EventFlags;
-use kontiki_session::subscriptions::Message;
+use kontiki_routing::Message;
 use kontiki_types::{Instant, NodeId};
 
 use crate::peer::{BootId, EventSetting, Frames, Subject};

@@ -39,7 +39,7 @@ use kontiki_commands::command::Read;
 use kontiki_commands::command::run::AwaitedKeys;
 use kontiki_commands::{Body, Proposal};
 use kontiki_kv::Gate;
-use kontiki_session::types::{Ask, Caller, Failure, PendingRead, RETENTION_MILLIS, Target};
+use kontiki_routing::{Ask, Caller, Failure, PendingRead, RETENTION_MILLIS, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Incarnation, Instant, LogTime, Slot};
 

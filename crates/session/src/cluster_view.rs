@@ -25,12 +25,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_routing::{Message, Topic};
 use kontiki_types::injection::ServerBug;
 use kontiki_types::{Instant, NodeId};
 use kontiki_values::codec::decode_exact;
 
 use crate::clients::ClientRegistry;
-use crate::subscriptions::{Message, Push, Subscriptions, Topic};
+use crate::subscriptions::{Push, Subscriptions};
 use crate::tracking::Invalidations;
 pub(crate) use command::{ClientCommand, CommandOutcome};
 use counts::{NameCount, SubscriberCounts};

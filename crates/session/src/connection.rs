@@ -32,13 +32,13 @@ use bytes::{Bytes, BytesMut};
 use kontiki_commands::command::Parsed;
 use kontiki_commands::table::CommandId;
 use kontiki_resp::Protocol;
+use kontiki_routing::{Answer, Coordination, Message, Request, RoutingTable};
 use kontiki_types::{ClientId, Instant, Slot};
 use kontiki_values::Reply;
 
 use crate::host::{AsHost, CrossSlot, Description, Host};
-use crate::routing_table::RoutingTable;
-use crate::subscriptions::{Message, Push};
-use crate::types::{Answer, Coordination, Request};
+use crate::port::Port;
+use crate::subscriptions::Push;
 use accounting::{Accounting, CommandRecord};
 use backlog::Backlogs;
 use blocking::Blocked;
@@ -61,7 +61,6 @@ use redis::sync::SyncState;
 use reply::queue::ReplyQueue;
 
 pub use client::COMPATIBLE_WITH;
-pub use cluster::slot_map::Port;
 pub use legacy_v2::NativeTxn;
 pub use multi::queue_budget::QueueBudget;
 pub use native::native_command;

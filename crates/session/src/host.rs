@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_routing::{Coordination, Message, RoutingTable};
 use kontiki_types::{Instant, LogTime, NodeId};
 use kontiki_values::Reply;
 
@@ -20,10 +21,9 @@ pub use config::{CrossSlot, PipelineOrder, Redirect, RedisMode, ServerConfig};
 pub use telemetry::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Monitoring, SlowCall, Telemetry};
 
 use crate::cluster_view::ClusterView;
-use crate::routing_table::RoutingTable;
-use crate::subscriptions::{Message, Subscriptions};
+use crate::port::Port;
+use crate::subscriptions::Subscriptions;
 use crate::tracking::{Invalidations, Tracking};
-use crate::types::{Coordination, Port};
 
 /// All node-wide services that a connection needs. Implemented for every type that has all roles.
 pub trait Host:

@@ -33,7 +33,7 @@ const fn tool(dir: &'static str) -> CrateInfo {
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const CRATES: [CrateInfo; 32] = [
+pub const CRATES: [CrateInfo; 33] = [
     core("types", 0),
     driver("platform", 0),
     core("raft", 1),
@@ -46,19 +46,20 @@ pub const CRATES: [CrateInfo; 32] = [
     driver("net", 2),
     driver("console", 2),
     core("kv", 3),
+    core("routing", 3),
     driver("client", 3),
     core("session", 4),
     driver("script", 3),
     driver("storage", 3),
     driver("mapreduce", 4),
     driver("terminal", 4),
-    core("replica", 5),
-    driver("apply", 6),
-    driver("health", 6),
-    CrateInfo { is_deterministic: true, ..driver("driver", 7) },
-    driver("node", 8),
-    driver("bulk", 9),
-    driver(BINARY, 10),
+    core("replica", 4),
+    driver("apply", 5),
+    driver("health", 5),
+    CrateInfo { is_deterministic: true, ..driver("driver", 6) },
+    driver("node", 7),
+    driver("bulk", 8),
+    driver(BINARY, 9),
     tool("sim"),
     tool("chaos"),
     tool("bench"),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::{Cost, Read};
 use kontiki_raft::{Entries, Entry};
-use kontiki_session::PendingRead;
+use kontiki_routing::PendingRead;
 use kontiki_types::injection::HandoverBug;
 use kontiki_types::{GroupId, LogTime};
 use kontiki_values::hash64;

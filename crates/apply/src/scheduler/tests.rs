@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_raft::{Entries, Entry, EntryData};
-use kontiki_session::PendingRead;
+use kontiki_routing::PendingRead;
 use kontiki_types::{Index, LogId, LogTime, Term};
 use kontiki_values::hash64;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::Read;
 use kontiki_raft::{Entries, Entry, EntryData};
-use kontiki_session::PendingRead;
+use kontiki_routing::PendingRead;
 use kontiki_types::{GroupId, LogTime};
 
 use crate::stage::Task;

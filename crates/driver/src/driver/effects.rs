@@ -6,7 +6,7 @@ use kontiki_raft::Role;
 use kontiki_replica::Effect;
 use kontiki_replica::membership::MembershipEvent;
 use kontiki_replica::ownership::{CONTROLLER, InitialOwnership};
-use kontiki_session::FIRST_GROUP;
+use kontiki_routing::FIRST_GROUP;
 use kontiki_types::ClusterVersion;
 use tracing::{error, info, warn};
 

@@ -4,7 +4,7 @@ use kontiki_apply::scheduler::Work;
 use kontiki_apply::{Event, StageError, StageErrorKind, Task};
 use kontiki_net::PeerEvent;
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_session::{Caller, Request};
+use kontiki_routing::{Caller, Request};
 use kontiki_shard::GroupRef;
 use tracing::warn;
 

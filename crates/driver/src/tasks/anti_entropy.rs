@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_net::proto::NodeProfile;
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_types::{Incarnation, Instant, NodeId};
 
 use crate::context::Context;

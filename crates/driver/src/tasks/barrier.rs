@@ -19,7 +19,7 @@ use kontiki_commands::command::txn::protocol::{Control, InDoubt, Txn};
 use kontiki_commands::command::{Read, Write};
 use kontiki_net::proto::{Resting, RestingGroup};
 use kontiki_net::{Failure, FailureCode};
-use kontiki_session::{Answer, Ask, RETENTION_MILLIS, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, RETENTION_MILLIS, SessionWrite, Target};
 use kontiki_types::injection::ServerBug;
 use kontiki_types::{ClientId, ClusterVersion, GroupId, Instant, LogTime, Seq, Slot};
 use kontiki_values::Reply;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use kontiki_apply::notes::INITIAL_REPLICA;
 use kontiki_replica::ownership::{self, BEGINS_AFTER, CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::{first_replica, generation_of};
-use kontiki_session::{Answer, Ask, FIRST_GROUP, Target};
+use kontiki_routing::{Answer, Ask, FIRST_GROUP, Target};
 use kontiki_shard::{Call, Configuration, GroupRef, Observed, Op, Query, Told};
 use kontiki_types::{GroupId, Instant, Member, ReplicaId, Slot};
 use kontiki_values::Reply;

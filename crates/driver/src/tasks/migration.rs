@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use kontiki_replica::{Migrator, MigratorLimits, MigratorOutput, Report};
-use kontiki_session::{NodeInfo, Target};
+use kontiki_routing::{NodeInfo, Target};
 use kontiki_types::{ClientId, Instant};
 use tracing::warn;
 

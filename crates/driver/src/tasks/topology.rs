@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use kontiki_commands::command::Read;
-use kontiki_session::{Answer, Ask, FIRST_GROUP, Target};
+use kontiki_routing::{Answer, Ask, FIRST_GROUP, Target};
 use kontiki_types::{Instant, Slot};
 use kontiki_values::Reply;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_commands::command::keys::Exists;
 use kontiki_net::{Failure, FailureCode};
-use kontiki_session::{Answer, Ask, Target};
+use kontiki_routing::{Answer, Ask, Target};
 use kontiki_types::{Epoch, GroupId, Instant};
 
 use crate::context::{Context, Requester};

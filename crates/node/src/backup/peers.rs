@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_net::proto::ReportRequest;
 use kontiki_net::proto::monitor_client::MonitorClient;
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_types::{CollectBTree, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

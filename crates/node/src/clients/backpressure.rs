@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kontiki_session::{Ask, Request};
+use kontiki_routing::{Ask, Request};
 use kontiki_types::Instant;
 
 use crate::runtime::semaphore::{Pool, Reservation};
@@ -167,7 +167,7 @@ impl WriteTracker {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kontiki_session::{FIRST_GROUP, SessionWrite, Target};
+    use kontiki_routing::{FIRST_GROUP, SessionWrite, Target};
     use kontiki_types::{ClientId, Seq};
 
     use super::*;

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_commands::command::Read;
-use kontiki_session::{Ask, Request};
+use kontiki_routing::{Ask, Request};
 use kontiki_types::SlidingMap;
 
 use super::ledger::SMALL_BYTES;
@@ -118,7 +118,8 @@ impl DeferredReplies {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_session::{FIRST_GROUP, Target};
+
+    use kontiki_routing::{FIRST_GROUP, Target};
 
     use super::*;
 

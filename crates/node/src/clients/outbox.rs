@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use kontiki_session::{Answer, PendingRead, Push, reply_bytes};
+use kontiki_routing::{Answer, PendingRead};
+use kontiki_session::{Push, reply_bytes};
 use kontiki_types::Instant;
 use tokio::sync::Notify;
 use tokio::task::coop;

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kontiki_session::{Answer, Caller, Description, KillFilter, PendingRead, Push};
+use kontiki_routing::{Answer, Caller, PendingRead};
+use kontiki_session::{Description, KillFilter, Push};
 use kontiki_types::Instant;
 use tokio::sync::{Notify, oneshot};
 use tracing::warn;

@@ -14,7 +14,7 @@ use kontiki_net::{
 };
 use kontiki_replica::membership::NodeState;
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_session::{ChangeFailure, ChangeKind, FIRST_GROUP, NodeInfo};
+use kontiki_routing::{ChangeFailure, ChangeKind, FIRST_GROUP, NodeInfo};
 use kontiki_types::{GroupId, NodeId};
 use tonic::{Request, Response, Status};
 

@@ -18,7 +18,7 @@ use kontiki_apply::{membership, notes};
 use kontiki_net::{ClusterId, Limits, Local, PeerConfig, PeerTransport, proto, serve_node};
 use kontiki_replica::discovery::{Discovery, DiscoveryStep, InitialLayout};
 use kontiki_replica::membership::{SHARDED_REPLICAS, auto_group_count};
-use kontiki_session::{NodeInfo, Readiness};
+use kontiki_routing::{NodeInfo, Readiness};
 use kontiki_types::{ClusterVersion, CollectBTree, Incarnation, NodeId};
 use kontiki_wal::directory::{Directory, DirectoryError, Expected, Format};
 use kontiki_wal::disk::{RealDisk, replace_file};

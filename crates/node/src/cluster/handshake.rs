@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::{PROTOCOL_VERSION, proto};
-use kontiki_session::{NodeInfo, Readiness};
+use kontiki_routing::{NodeInfo, Readiness};
 use kontiki_types::{ClusterVersion, Incarnation, NodeId};
 use tonic::Status;
 

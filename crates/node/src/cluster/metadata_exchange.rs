@@ -11,7 +11,7 @@ use kontiki_net::proto::metadata_server::Metadata;
 use kontiki_net::proto::{
     DescribeRequest, DescribeResponse, InitialGroup, NodeProfile, StateMember,
 };
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_types::Member;
 use kontiki_wal::directory::Directory;
 use kontiki_wal::disk::RealDisk;

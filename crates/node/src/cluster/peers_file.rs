@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kontiki_session::{NodeInfo, Readiness};
+use kontiki_routing::{NodeInfo, Readiness};
 use kontiki_types::{ClusterVersion, Incarnation, NodeId};
 use kontiki_wal::disk::{RealDisk, replace_file};
 use serde::{Deserialize, Serialize};

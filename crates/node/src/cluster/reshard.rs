@@ -10,10 +10,10 @@ use std::time::Duration;
 use kontiki_driver::to_net_failure;
 use kontiki_net::proto::reshape_request::Change;
 use kontiki_net::{Failure, FailureCode, Outcome, proto};
+use kontiki_routing::{Answer as CoreAnswer, Ask, Caller, RoutingTable, SessionWrite, Target};
 use kontiki_values::Reply as KvReply;
 
 use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
-use kontiki_session::{Answer as CoreAnswer, Ask, Caller, RoutingTable, SessionWrite, Target};
 use kontiki_shard::balance::{self, BatchLimits, Loads, Placements};
 use kontiki_shard::{
     Answer, Call, Configuration, GroupRef, Move, Observed, Op, Phase, Query, Refusal, Reply,

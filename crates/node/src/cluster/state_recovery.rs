@@ -9,7 +9,7 @@ use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::{ReadStateRequest, ReadStateResponse, StateMember};
 use kontiki_net::{Authenticated, Failure, FailureCode, LiveSecurity};
 use kontiki_raft::{Membership, SnapshotMeta};
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_types::{GroupId, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Term};
 use kontiki_wal::disk::RealDisk;
 use kontiki_wal::snapshot::{SnapshotReceiver, Snapshots};

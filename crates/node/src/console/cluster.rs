@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use kontiki_console::ApiError;
 use kontiki_health::render::health_json;
 use kontiki_replica::health::NodeVitals;
-use kontiki_session::FIRST_GROUP;
+use kontiki_routing::FIRST_GROUP;
 use kontiki_types::{GroupId, IndirectSort, NodeId};
 use serde_json::{Value, json};
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kontiki_commands::command::users::Denied;
 use kontiki_commands::command::{Parsed, ScanPosition, parse_in};
 use kontiki_console::ApiError;
-use kontiki_session::{Answer, Target};
+use kontiki_routing::{Answer, Target};
 use kontiki_types::{DATABASES, IndirectSort, Slot};
 use kontiki_values::Reply;
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_console::ApiError;
-use kontiki_session::FIRST_GROUP;
+use kontiki_routing::FIRST_GROUP;
 use kontiki_shard::{Move, Phase};
 use kontiki_types::{IndirectSort, SLOTS, Slot};
 use serde_json::{Value, json};

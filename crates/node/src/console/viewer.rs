@@ -9,8 +9,8 @@ use kontiki_commands::command::Parsed;
 use kontiki_commands::command::users::{self, Denied, User};
 use kontiki_commands::table;
 use kontiki_console::{ApiError, Credentials};
+use kontiki_routing::{Answer, Target};
 use kontiki_session::host::AccessControl;
-use kontiki_session::{Answer, Target};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

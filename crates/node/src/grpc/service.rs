@@ -13,10 +13,10 @@ use kontiki_driver::{Call, Completion, answer_to_reply, to_net_failure};
 use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure as NetFailure, FailureCode, KeyForm};
-use kontiki_session::{
-    Answer, Ask, Caller, CrossSlot, FIRST_GROUP, NativeTxn, RETENTION_MILLIS, Request,
-    RoutingTable, SessionWrite, Target,
+use kontiki_routing::{
+    Answer, Ask, Caller, FIRST_GROUP, RETENTION_MILLIS, Request, RoutingTable, SessionWrite, Target,
 };
+use kontiki_session::{CrossSlot, NativeTxn};
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 use tokio::sync::oneshot;

@@ -12,7 +12,7 @@ use kontiki_net::proto::{
     ClusterStatusRequest, Condition, GroupHealth, HealthRequest, HealthResponse, InspectRequest,
     InspectResponse, ReportRequest, ReportResponse,
 };
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_types::{GroupId, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};

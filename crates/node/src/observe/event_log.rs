@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kontiki_net::PeerEvent;
 use kontiki_replica::health::ClusterHealth;
-use kontiki_session::RoutingTable;
+use kontiki_routing::RoutingTable;
 use kontiki_types::{GroupId, Instant, NodeId};
 use tracing::info;
 

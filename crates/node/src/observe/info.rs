@@ -7,7 +7,8 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use kontiki_kv::{DatabaseKeys, KeyCounts};
-use kontiki_session::{COMPATIBLE_WITH, FIRST_GROUP, RedisMode, Topic};
+use kontiki_routing::{FIRST_GROUP, Topic};
+use kontiki_session::{COMPATIBLE_WITH, RedisMode};
 use kontiki_types::DATABASES;
 
 use crate::metrics;

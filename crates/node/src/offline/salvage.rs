@@ -21,7 +21,7 @@ pub use kontiki_commands::KeyRow;
 use kontiki_commands::command::import::is_loading;
 use kontiki_kv::KeyView;
 use kontiki_replica::ownership::{CONTROLLER, owned_slots_of};
-use kontiki_session::FIRST_GROUP;
+use kontiki_routing::FIRST_GROUP;
 use kontiki_shard::{GroupRef, OwnedSlots, SlotSet};
 use kontiki_storage::engine::{
     Engine, EngineError, FjallConfig, FjallEngine, FjallStore, link_states,

@@ -24,7 +24,7 @@ use kontiki_commands::Access;
 use kontiki_commands::command::Read;
 use kontiki_kv::{KeyCounts, LookupCounts, TxnCounts};
 use kontiki_raft::{Entries, Entry, EntryData};
-use kontiki_session::PendingRead;
+use kontiki_routing::PendingRead;
 use kontiki_storage::engine::{Engine, EngineMeter, GroupStore};
 use kontiki_types::{GroupId, GroupMap, Index, LogId, LogTime};
 use kontiki_values::StoreView;

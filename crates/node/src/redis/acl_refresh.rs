@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_commands::command::{Parsed, users};
-use kontiki_session::{Answer, Target};
+use kontiki_routing::{Answer, Target};
 use kontiki_values::Reply;
 use tokio::sync::watch;
 

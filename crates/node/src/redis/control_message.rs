@@ -4,7 +4,7 @@
 //! order and at most once, and older releases ignore them.
 
 use bytes::Bytes;
-use kontiki_session::{Message, Topic};
+use kontiki_routing::{Message, Topic};
 
 const MONITOR_SUBSCRIBE: u8 = 0;
 const SCRIPT_COMMAND: u8 = 1;

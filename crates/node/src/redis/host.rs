@@ -7,15 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::command::users::Users;
 use kontiki_kv::Policy;
+use kontiki_routing::{Coordination, Message, RoutingTable};
 use kontiki_session::cluster_view::ClusterView;
 use kontiki_session::host::{
     AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PipelineOrder, PubSub, ServerConfig,
     Telemetry, Topology,
 };
-use kontiki_session::types::Coordination;
 use kontiki_session::{
-    AclDenial, Call, CrossSlot, Description, Invalidations, KillFilter, Message, Pause, Port,
-    Redirect, RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking,
+    AclDenial, Call, CrossSlot, Description, Invalidations, KillFilter, Pause, Port, Redirect,
+    RedisMode, SlowCall, Subscriptions, Tracking,
 };
 use kontiki_types::{Instant, LogTime, NodeId};
 use kontiki_values::Reply;

@@ -1,7 +1,7 @@
 //! The node's own part of pub/sub: settings, control messages and closed connections.
 
 use kontiki_commands::EventFlags;
-use kontiki_session::Message;
+use kontiki_routing::Message;
 
 use crate::input::Input;
 use crate::redis::control_message::ControlMessage;

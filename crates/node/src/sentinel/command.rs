@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kontiki_driver::metadata::{EXCHANGE_TIMEOUT, is_cut_off};
-use kontiki_session::{Message, NodeInfo, Port, RoutingTable, Topic};
+use kontiki_routing::{Message, NodeInfo, RoutingTable, Topic};
+use kontiki_session::Port;
 use kontiki_types::NodeId;
 use kontiki_values::Reply;
 

@@ -10,10 +10,8 @@ use kontiki_health::StatusReport;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::membership::AutoGroups;
-use kontiki_session::types::Coordination;
-use kontiki_session::{
-    Answer, Ask, Caller, Failure, RedisMode, RequestLimit, RoutingTable, Target,
-};
+use kontiki_routing::{Answer, Ask, Caller, Coordination, Failure, RoutingTable, Target};
+use kontiki_session::{RedisMode, RequestLimit};
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, SplitMix64};
 use kontiki_wal::disk::DiskSpace;
 use tokio::sync::{Notify, oneshot, watch};

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kontiki_commands::command::Read;
-use kontiki_session::types::{Caller, Target};
+use kontiki_routing::{Caller, Target};
 use kontiki_types::{GroupId, Instant, NodeId};
 use kontiki_values::Reply;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_raft::PeerState;
-use kontiki_session::types::Readiness;
+use kontiki_routing::Readiness;
 use kontiki_types::{GroupId, Instant, NodeId};
 
 use super::nodes::Nodes;

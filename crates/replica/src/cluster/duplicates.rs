@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_session::types::{NodeInfo, Readiness};
+use kontiki_routing::{NodeInfo, Readiness};
 use kontiki_types::{CollectBTree, Instant, NodeId};
 
 /// The time for which a superseded process must keep announcing itself. Delayed frames from before a

@@ -15,8 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_raft::StorageSpace;
-use kontiki_session::routing_table::GroupPlacement;
-use kontiki_session::types::{FIRST_GROUP, Target};
+use kontiki_routing::{FIRST_GROUP, GroupPlacement, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{Epoch, GroupId, Incarnation, Instant, LogTime, NodeId, Term};
 

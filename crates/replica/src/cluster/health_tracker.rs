@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_session::types::Readiness;
+use kontiki_routing::Readiness;
 use kontiki_types::{CollectBTree, Incarnation, Instant, NodeId};
 
 use super::Nodes;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_session::types::{NodeInfo, Readiness};
+use kontiki_routing::{NodeInfo, Readiness};
 use kontiki_types::{ClusterVersion, CollectBTree, Instant, LogTime, NodeId};
 
 use crate::clock::WallClocks;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::run::ReadRun;
 use kontiki_commands::{Body, Proposal};
-use kontiki_session::types::Ask;
+use kontiki_routing::Ask;
 use kontiki_shard::balance::{Loads, SlotLoad};
 use kontiki_types::{Instant, NodeId, SLOTS, Slot};
 

@@ -10,8 +10,7 @@
 //! The relevant nodes are the group's members. In a sharded store they also include every node in
 //! the configuration, since any of them may receive slots or snapshots.
 
-use kontiki_session::routing_table::Laggard;
-use kontiki_session::types::ChangeFailure;
+use kontiki_routing::{ChangeFailure, Laggard};
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, Member, NodeId};
 
 use super::gossip::GossipState;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kontiki_raft::StorageSpace;
-use kontiki_session::types::{CONTROLLER, FIRST_GROUP};
+use kontiki_routing::{CONTROLLER, FIRST_GROUP};
 use kontiki_types::{
     ClusterVersion, CollectBTree, GroupId, Member, NodeId, ReplicaId, SLOTS, Slot,
 };

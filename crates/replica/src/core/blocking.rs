@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_commands::command::Read;
 use kontiki_kv::Outcome;
-use kontiki_session::types::{Answer, Caller, Failure, PendingRead, Target};
+use kontiki_routing::{Answer, Caller, Failure, PendingRead, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Instant, NodeId};
 use kontiki_values::Reply;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kontiki_commands::TxnId;
 use kontiki_kv::ChangedKeys;
-use kontiki_session::types::FIRST_GROUP;
+use kontiki_routing::FIRST_GROUP;
 use kontiki_shard::GroupRef;
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, NodeId};
 

@@ -4,7 +4,7 @@
 //! still receives messages while it is alive, so that it learns of the removal and exits. After
 //! that it is forgotten.
 
-use kontiki_session::types::{ClientKind, NodeInfo, Readiness};
+use kontiki_routing::{ClientKind, NodeInfo, Readiness};
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, IndirectSort, NodeId};
 
 use super::Core;

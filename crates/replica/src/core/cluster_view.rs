@@ -1,4 +1,4 @@
-//! The transport of the [`ClusterView`](kontiki_session::cluster_view::ClusterView)'s packets.
+//! The transport of the packets of `ClusterView`, which is in `kontiki-session`.
 
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, NodeId};

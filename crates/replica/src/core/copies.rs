@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_raft::{PeerState, PeerStatus, Raft, Status};
-use kontiki_session::types::{ChangeFailure, ChangeKind};
+use kontiki_routing::{ChangeFailure, ChangeKind};
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, Instant, NodeId};
 
 use super::Core;

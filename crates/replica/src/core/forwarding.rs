@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::command::Read;
 use kontiki_commands::{Body, Proposal};
-use kontiki_session::types::{Answer, Ask, Failure, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, Failure, SessionWrite, Target};
 use kontiki_types::{GroupId, NodeId};
 use kontiki_values::Reply;
 

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_kv::KeyCounts;
-use kontiki_session::routing_table::RoutingTable;
-use kontiki_session::types::FIRST_GROUP;
+use kontiki_routing::{FIRST_GROUP, RoutingTable};
 use kontiki_shard::Configuration;
 use kontiki_shard::balance::Loads;
 use kontiki_types::{CollectBTree, GroupId, LogTime, Member, NodeId};
@@ -65,7 +64,7 @@ impl Core {
 
     /// Returns the highest known log time of any group, or zero if none is known.
     ///
-    /// Write deadlines are computed from it ([`kontiki_session::RETENTION_MILLIS`]), whichever
+    /// Write deadlines are computed from it ([`kontiki_routing::RETENTION_MILLIS`]), whichever
     /// group a write goes to. This is safe, because a group checks a deadline against its own log
     /// time when it applies the write. It works in practice because all groups follow the highest
     /// log time that their node knows. A group that is nevertheless 30 s behind rejects the write

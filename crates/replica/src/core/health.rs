@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_raft::StorageSpace;
-use kontiki_session::types::Readiness;
+use kontiki_routing::Readiness;
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Instant, NodeId};
 
 use super::Core;

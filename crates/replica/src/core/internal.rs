@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_commands::TxnId;
-use kontiki_session::types::{Caller, ChangeKind, Target};
+use kontiki_routing::{Caller, ChangeKind, Target};
 use kontiki_shard::Observed;
 use kontiki_types::{GroupId, NodeId, Slot, Term};
 use kontiki_values::Reply;

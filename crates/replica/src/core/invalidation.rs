@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::txn::resolved::AwaitResolved;
 use kontiki_commands::{Body, Proposal};
-use kontiki_session::types::{Answer, Ask, Caller, Target};
+use kontiki_routing::{Answer, Ask, Caller, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Slot};
 

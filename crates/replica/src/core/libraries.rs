@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::command::Read;
 use kontiki_commands::command::functions::{Home, LibrariesOf, library_reference};
-use kontiki_session::types::{Answer, Ask, Caller, Target};
+use kontiki_routing::{Answer, Ask, Caller, Target};
 use kontiki_types::Instant;
 use kontiki_values::Reply;
 

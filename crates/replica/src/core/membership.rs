@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_session::types::{CONTROLLER, FIRST_GROUP};
+use kontiki_routing::{CONTROLLER, FIRST_GROUP};
 use kontiki_shard::wire;
 use kontiki_types::{ClusterVersion, GroupId, IndirectSort, Instant, NodeId, Term};
 

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_raft::{Config, ElectionEvent, Recovered};
-use kontiki_session::types::{Answer, Caller, NodeInfo};
+use kontiki_routing::{Answer, Caller, NodeInfo};
 #[cfg(feature = "plants")]
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use kontiki_commands::command::txn::publish::{Publication, Publish};
 use kontiki_commands::{Emitted, EventFlags, KeyEvent};
 use kontiki_raft::Membership;
-use kontiki_session::subscriptions::Message;
-use kontiki_session::types::NodeInfo;
+use kontiki_routing::{Message, NodeInfo};
 use kontiki_types::{CollectBTree, GroupId, NodeId};
 
 use super::Core;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_kv::Register;
 use kontiki_raft::Status;
-use kontiki_session::types::{
+use kontiki_routing::{
     Answer, Ask, CONTROLLER, ChangeKind, FIRST_GROUP, Readiness, SessionWrite, Target,
 };
 use kontiki_shard::{Call, GroupRef, Observed, Op, Query, Told};

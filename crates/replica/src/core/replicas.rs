@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_commands::Checked;
 use kontiki_kv::Outcome;
 use kontiki_raft::{ElectionEvent, Entries, Raft, Receipt, RestartError, SnapshotMeta, Traffic};
-use kontiki_session::types::{Caller, ChangeFailure, ChangeKind, Readiness};
+use kontiki_routing::{Caller, ChangeFailure, ChangeKind, Readiness};
 use kontiki_shard::SlotSet;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Index, LogId, LogTime, Member, NodeId, ReplicaId};

@@ -26,7 +26,7 @@ use std::time::Duration;
 use kontiki_commands::command::{Read, Write};
 use kontiki_commands::{Body, Proposal};
 use kontiki_kv::Gate;
-use kontiki_session::types::{Answer, Ask, Caller, FIRST_GROUP, Failure, PendingRead, Target};
+use kontiki_routing::{Answer, Ask, Caller, FIRST_GROUP, Failure, PendingRead, Target};
 use kontiki_types::{ClusterVersion, GroupId, Slot};
 
 use super::Core;
@@ -47,7 +47,7 @@ impl Core {
 
     /// Resubmits a request. A retried write may already have been applied, so unlike a new write it
     /// keeps an expired deadline, and fails with
-    /// [`Failure::Unknown`](kontiki_session::Failure::Unknown).
+    /// [`Failure::Unknown`](kontiki_routing::Failure::Unknown).
     pub fn retry(&mut self, to: Target, caller: Caller, request: Ask) {
         let attempts = u32::from(matches!(request, Ask::Write(_)));
         self.accept_request(to, caller, request, attempts);

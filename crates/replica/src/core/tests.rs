@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kontiki_commands::command::Read;
 use kontiki_raft::{Base, Body, Membership, Message, StableStorage, StorageSpace, WriteBatch};
-use kontiki_session::types::{Ask, Target};
+use kontiki_routing::{Ask, Target};
 use kontiki_types::{ClientId, Incarnation, Index, Member, Term};
 use kontiki_values::Reply;
 

@@ -1,7 +1,7 @@
 //! The transport between coordinators and their participants.
 
 use kontiki_commands::Execution;
-use kontiki_session::types::{Coordination, PendingRead, Target};
+use kontiki_routing::{Coordination, PendingRead, Target};
 use kontiki_types::{ClusterVersion, GroupId, NodeId, Term};
 
 use super::Core;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use kontiki_commands::Execution;
 use kontiki_commands::command::probe::{ValidateReads, WriteProbe};
 use kontiki_commands::command::{Read, scripts};
-use kontiki_session::types::{Answer, Ask, Caller, Target};
+use kontiki_routing::{Answer, Ask, Caller, Target};
 use kontiki_types::{ClientId, ClusterVersion, GroupId, Seq, Slot};
 use kontiki_values::Reply;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use kontiki_raft::{
     ChangeError, Membership, PeerState, PeerStatus, Reason, Role, Status, TransferError,
 };
-use kontiki_session::types::{Answer, Caller, ChangeFailure, ChangeKind, Failure};
+use kontiki_routing::{Answer, Caller, ChangeFailure, ChangeKind, Failure};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Incarnation, Index, Instant, LogId, Member, NodeId, ReplicaId, Term};
 use kontiki_values::Reply;

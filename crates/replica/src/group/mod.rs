@@ -31,8 +31,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::Checked;
 use kontiki_raft::{ElectionEvent, EntryData, Output, Raft, Receipt, Role, Status, Traffic};
-use kontiki_session::routing_table::GroupPlacement;
-use kontiki_session::types::{Answer, Ask, Caller, Failure, PendingRead, Target};
+use kontiki_routing::{Answer, Ask, Caller, Failure, GroupPlacement, PendingRead, Target};
 use kontiki_shard::{Configuration, SlotSet};
 use kontiki_types::injection::{HandoverBug, InjectedBug, injected};
 use kontiki_types::{

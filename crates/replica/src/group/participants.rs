@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::{Body, Proposal};
 use kontiki_raft::{Entries, EntryData};
-use kontiki_session::types::{Answer, Caller};
+use kontiki_routing::{Answer, Caller};
 use kontiki_types::Index;
 
 use super::{Group, Node};

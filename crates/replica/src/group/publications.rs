@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use kontiki_commands::command::txn::publish::Publication;
 use kontiki_raft::Membership;
-use kontiki_session::types::{Answer, Caller};
+use kontiki_routing::{Answer, Caller};
 use kontiki_types::{ClientId, Index, Instant, Member, NodeId, Term};
 
 use super::coordinator::STEP_CONNECTION;

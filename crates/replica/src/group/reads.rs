@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use kontiki_commands::command::probe::{ValidateReads, WriteProbe};
-use kontiki_session::types::{Caller, Failure, PendingRead, Target};
+use kontiki_routing::{Caller, Failure, PendingRead, Target};
 use kontiki_types::injection::{InjectedBug, ServerBug, injected};
 use kontiki_types::{Index, Instant, LogTime};
 

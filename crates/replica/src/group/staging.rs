@@ -13,7 +13,7 @@ use kontiki_commands::command::txn::staged_write::{StagedWrite, large_bytes};
 use kontiki_commands::command::{MAX_VALUE_BYTES, Write};
 use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_raft::Reason;
-use kontiki_session::types::SessionWrite;
+use kontiki_routing::SessionWrite;
 use kontiki_types::{ClusterVersion, Index, Instant, LogTime};
 
 use super::admission::{Admission, may_use_reserve};

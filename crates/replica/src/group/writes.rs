@@ -8,7 +8,7 @@ use kontiki_commands::command::Write;
 use kontiki_commands::{Body, Check, Checked, Proposal};
 use kontiki_kv::{Outcome, Verdict};
 use kontiki_raft::{Reason, Refused};
-use kontiki_session::types::{Answer, Ask, Caller, Failure, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, Caller, Failure, SessionWrite, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, Index, Instant, LogId, LogTime, NodeId, Seq, Term};
 

@@ -27,7 +27,7 @@ pub(crate) mod space;
 #[cfg(test)]
 mod tests;
 
-use kontiki_session::types::ChangeKind;
+use kontiki_routing::ChangeKind;
 use kontiki_types::{GroupId, Member, NodeId};
 
 pub use automation::{AutoGroups, AutomationSettings, auto_group_count};

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_raft::Membership;
-use kontiki_session::routing_table::GroupPlacement;
-use kontiki_session::types::{CONTROLLER, FIRST_GROUP, NodeInfo, Readiness};
+use kontiki_routing::{CONTROLLER, FIRST_GROUP, GroupPlacement, NodeInfo, Readiness};
 use kontiki_shard::balance::{PlacementPolicy, Placements};
 use kontiki_shard::{Configuration, REMOVED_NODES_MAX};
 use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_session::types::FIRST_GROUP;
+use kontiki_routing::FIRST_GROUP;
 use kontiki_shard::balance::{self, BatchLimits, Loads, Placements, Skew, Suitability};
 use kontiki_shard::{Configuration, Op, SlotSet};
 use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId, Slot};

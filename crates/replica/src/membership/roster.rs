@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_session::types::{CONTROLLER, FIRST_GROUP, NodeInfo, Readiness};
+use kontiki_routing::{CONTROLLER, FIRST_GROUP, NodeInfo, Readiness};
 use kontiki_shard::wire;
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, NodeId};
 

@@ -2,7 +2,7 @@ mod automation;
 
 use std::sync::Arc;
 
-use kontiki_session::types::{CONTROLLER, FIRST_GROUP, NodeInfo};
+use kontiki_routing::{CONTROLLER, FIRST_GROUP, NodeInfo};
 use kontiki_shard::Controller;
 use kontiki_types::{ClusterVersion, Incarnation, NodeId};
 

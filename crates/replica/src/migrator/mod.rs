@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_commands::command::Read;
 use kontiki_commands::command::txn::staged_write::large_bytes;
 use kontiki_kv::{Machine, MachineError, SizeEstimate, SizeEstimator};
-use kontiki_session::types::{Answer, Ask, SessionWrite};
+use kontiki_routing::{Answer, Ask, SessionWrite};
 use kontiki_shard::{
     Answer as ShardAnswer, Call, GroupOp, ImportStatus, Limits, Move, MoveId, Op, Phase, Query,
     Side, SlotSet, Source, Stage, Step, Tag, Then, Told, Verdict, Why, source_stage, source_step,
@@ -607,8 +607,8 @@ impl Migrator {
         self.unanswered.insert(seq);
         let low = self.unanswered.first().copied().unwrap_or(seq);
         let ticket = self.ticket(purpose, Some(seq));
-        let id = (self.client, Seq(seq), Seq(low));
-        let write = SessionWrite::from_encoded(command, id, Slot::default(), self.log_time);
+        let (seq, low, slot) = (Seq(seq), Seq(low), Slot::default());
+        let write = SessionWrite::from_encoded(command, self.client, seq, low, slot, self.log_time);
         self.outputs.push(MigratorOutput::Ask { ticket, to, ask: Ask::Write(write) });
     }
 

@@ -7,7 +7,7 @@ use kontiki_commands::command::Write;
 use kontiki_commands::command::strings::{Append, Get};
 use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_kv::{Outcome, QueryAnswer, Verdict as WriteVerdict};
-use kontiki_session::types::Failure;
+use kontiki_routing::Failure;
 use kontiki_shard::{GroupOp, Op, Phase, Place, Reply as Decision, SlotSet, Tag, Why};
 use kontiki_types::{Incarnation, Index, LogId, NodeId};
 use kontiki_values::{MemStore, Reply};

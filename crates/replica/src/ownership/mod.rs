@@ -42,9 +42,9 @@ use kontiki_types::{ClusterVersion, GroupId, Index, LogId, LogTime, NodeId, Slot
 use kontiki_values::{BadBytes, Reply};
 
 pub(crate) use data::Rows;
-pub use data::SourceRows;
+pub use kontiki_routing::CONTROLLER;
 
-pub use kontiki_session::types::CONTROLLER;
+pub use data::SourceRows;
 
 /// The log position after which the log starts in a group that is bootstrapped with slot ownership.
 pub const BEGINS_AFTER: LogId = LogId::new(Term(0), Index(1));

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_kv::Gate;
-use kontiki_session::types::Failure;
+use kontiki_routing::Failure;
 use kontiki_types::{Epoch, GroupId, Slot};
 use kontiki_values::Reply;
 

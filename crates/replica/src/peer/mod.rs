@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_raft::{Message, wire};
-use kontiki_session::types::{ClientKind, NodeInfo, Readiness};
+use kontiki_routing::{ClientKind, NodeInfo, Readiness};
 use kontiki_shard::Configuration;
 use kontiki_types::{
     ByteReader, ClientId, ClusterVersion, GroupId, Incarnation, LogTime, NodeId, Seq, Slot,
@@ -570,11 +570,11 @@ impl Frame {
 mod tests {
     use kontiki_kv::{Expiring, Gate, KeyCounts};
     use kontiki_raft::StorageSpace;
+    use kontiki_routing::Failure;
     use kontiki_types::{Epoch, Term};
     use kontiki_values::Reply;
 
     use super::*;
-    use kontiki_session::types::Failure;
 
     fn sample() -> Bytes {
         let mut builder = FrameBuilder::default();

@@ -1,7 +1,7 @@
 //! Wire format of pub/sub messages.
 
 use bytes::Bytes;
-use kontiki_session::subscriptions::{Message, Topic};
+use kontiki_routing::{Message, Topic};
 
 use super::gossip::put_boot_id;
 use super::{BootId, Frame, FrameBuilder, FrameError, PUBLISHED, PeerMessage};

@@ -14,7 +14,7 @@ mod backoff;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_raft::{PeerState, Status};
-use kontiki_session::types::{ChangeKind, NodeInfo, Readiness};
+use kontiki_routing::{ChangeKind, NodeInfo, Readiness};
 use kontiki_shard::balance::PlacementPolicy;
 use kontiki_shard::{Configuration, balance};
 use kontiki_types::{CollectBTree, GroupId, NodeId, ReplicaId};

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use kontiki_session::types::{Answer, Caller};
+use kontiki_routing::{Answer, Caller};
 use kontiki_types::Instant;
 
 use crate::effect::Effect;

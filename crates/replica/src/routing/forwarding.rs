@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_commands::command::Read;
-use kontiki_session::types::{Ask, Target};
+use kontiki_routing::{Ask, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{ClientId, GroupId, Instant, NodeId, Seq};
 

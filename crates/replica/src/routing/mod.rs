@@ -8,7 +8,7 @@ mod parked;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_session::types::{Ask, Target};
+use kontiki_routing::{Ask, Target};
 use kontiki_types::Instant;
 
 use crate::routed_request::Routed;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kontiki_session::types::Ask;
+use kontiki_routing::Ask;
 use kontiki_types::{ClientId, Instant, Seq};
 
 use crate::routed_request::{Routed, remove_matching};

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kontiki_session::types::Coordination;
+use kontiki_routing::Coordination;
 use kontiki_types::Instant;
 
 /// The number of local requests in flight from which a gateway is busy, for `BUSY_FOR`.

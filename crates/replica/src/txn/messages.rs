@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_commands::TxnId;
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::Txn;
-use kontiki_session::types::{Answer, Ask, Caller, Failure};
+use kontiki_routing::{Answer, Ask, Caller, Failure};
 use kontiki_types::{GroupId, LogTime, NodeId, Term};
 use kontiki_values::Reply;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kontiki_commands::command::run;
 use kontiki_commands::command::txn::locks::{Footprint, LockSet};
-use kontiki_session::types::Coordination;
+use kontiki_routing::Coordination;
 use kontiki_types::{ClientId, GroupId, Instant, Seq};
 
 use super::locks::QueuedWrite;

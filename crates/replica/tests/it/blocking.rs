@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::{Parsed, Read, parse};
-use kontiki_session::{Answer, Ask, Caller, FIRST_GROUP, Target};
+use kontiki_routing::{Answer, Ask, Caller, FIRST_GROUP, Target};
 use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::Reply;
 

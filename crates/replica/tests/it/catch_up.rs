@@ -1,6 +1,6 @@
 //! Tests of catch-up after a node starts.
 
-use kontiki_session::{Answer, Ask, Readiness, Target};
+use kontiki_routing::{Answer, Ask, Readiness, Target};
 use kontiki_types::{GroupId, NodeId};
 use kontiki_values::Reply;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::numbers::IncrBy;
-use kontiki_session::{Answer, Ask, Target};
+use kontiki_routing::{Answer, Ask, Target};
 use kontiki_types::{ClusterVersion, GroupId, NodeId, Slot, SplitMix64};
 
 use crate::world::{World, client, session, set};

@@ -1,7 +1,7 @@
 //! Configurations built directly from their encoding, which would take a controller many steps to
 //! reach.
 
-use kontiki_session::RoutingTable;
+use kontiki_routing::RoutingTable;
 use kontiki_shard::Configuration;
 use kontiki_types::{GroupId, NodeId, SLOTS};
 

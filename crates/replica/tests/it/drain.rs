@@ -1,6 +1,6 @@
 //! Tests of leadership transfer at graceful shutdown.
 
-use kontiki_session::Readiness;
+use kontiki_routing::Readiness;
 use kontiki_types::NodeId;
 
 use crate::world::World;

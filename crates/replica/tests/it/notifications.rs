@@ -1,7 +1,7 @@
 //! Tests that every node delivers each keyspace notification once, with or without a local replica.
 
 use kontiki_commands::EventFlags;
-use kontiki_session::{Ask, Target};
+use kontiki_routing::{Ask, Target};
 use kontiki_types::{NodeId, Slot};
 
 use crate::world::{World, client, set};

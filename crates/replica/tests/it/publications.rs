@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::numbers::IncrBy;
 use kontiki_commands::command::txn::publish::Publish;
-use kontiki_session::{Ask, Message, Target};
+use kontiki_routing::{Ask, Message, Target};
 use kontiki_types::{ClusterVersion, NodeId, Slot};
 
 use crate::world::{World, client, session};

@@ -2,7 +2,7 @@
 //! a message may have been lost.
 
 use kontiki_replica::{Core, Effect, GroupConfig};
-use kontiki_session::{Message, NodeInfo, Topic};
+use kontiki_routing::{Message, NodeInfo, Topic};
 use kontiki_types::{ClusterVersion, Instant, LogTime, NodeId};
 
 const SENDER: NodeId = NodeId(1);

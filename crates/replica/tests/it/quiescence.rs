@@ -9,7 +9,7 @@ use kontiki_raft::{
     Config, Membership, Receipt, Recovered, Role, StableStorage, WriteBatch, persist,
 };
 use kontiki_replica::{Core, Effect, GroupConfig, Opened};
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_types::{
     ClusterVersion, GroupId, Incarnation, Instant, LogId, LogTime, Member, NodeId, ReplicaId,
 };

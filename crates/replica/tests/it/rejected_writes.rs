@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::strings::Append;
-use kontiki_session::{Answer, Ask, Failure, Target};
+use kontiki_routing::{Answer, Ask, Failure, Target};
 use kontiki_types::GroupId;
 use kontiki_values::Reply;
 

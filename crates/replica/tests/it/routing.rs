@@ -9,7 +9,7 @@ use kontiki_commands::command::numbers::IncrBy;
 use kontiki_commands::command::strings::{Append, Get, MGet};
 use kontiki_commands::command::{Deadline, Read};
 use kontiki_replica::ownership::{CONTROLLER, decode_command_reply, encode_command};
-use kontiki_session::{Answer, Ask, Failure, Target};
+use kontiki_routing::{Answer, Ask, Failure, Target};
 use kontiki_shard::{Call, Op, Reply as Decision, SlotSet, Told};
 use kontiki_types::{ClusterVersion, GroupId, NodeId, ReplicaId, Slot};
 use kontiki_values::Reply;

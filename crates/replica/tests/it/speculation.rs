@@ -10,7 +10,7 @@ use kontiki_commands::command::scripts::Eval;
 use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
 use kontiki_commands::{Access, Base, Execution, Groups, Interpreter, Speculation, execute_batch};
 use kontiki_kv::Machine;
-use kontiki_session::RoutingTable;
+use kontiki_routing::RoutingTable;
 use kontiki_types::{GroupId, Index, LogTime, Slot};
 use kontiki_values::{MemStore, Reply};
 

@@ -7,7 +7,7 @@ use kontiki_commands::command::scripts::{Eval, Source};
 use kontiki_commands::command::txn::barrier::barrier_key;
 use kontiki_commands::command::txn::protocol::{Control, Txn};
 use kontiki_commands::command::{Parsed, Write};
-use kontiki_session::{Answer, Ask, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, SessionWrite, Target};
 use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 

@@ -20,7 +20,7 @@ use kontiki_replica::ownership::{
 use kontiki_replica::{
     Core, Effect, GroupConfig, Migrator, MigratorLimits, MigratorOutput, Opened,
 };
-use kontiki_session::{Answer, Ask, Caller, NodeInfo, Readiness, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, Caller, NodeInfo, Readiness, SessionWrite, Target};
 use kontiki_shard::{Answer as ShardAnswer, Limits, Query};
 use kontiki_types::{
     ClientId, ClusterVersion, GroupId, Incarnation, Index, Instant, LogId, LogTime, Member, NodeId,

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_commands::command::glob;
+use kontiki_routing::{Message, Topic};
 
-use crate::subscriptions::{Message, Subscriptions, Topic};
+use crate::subscriptions::Subscriptions;
 
 /// The memory per name, besides its bytes.
 const NAME_OVERHEAD: usize = 64;

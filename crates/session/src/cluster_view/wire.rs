@@ -7,7 +7,6 @@ use super::CallId;
 use super::command::{ClientCommand, CommandOutcome};
 use super::counts::NameCount;
 use crate::clients::KillFilter;
-use crate::subscriptions::Topic;
 
 /// A packet of the stream protocol.
 #[derive(Debug)]
@@ -85,7 +84,6 @@ tagged!(ClientCommand, "client command", {
     4 => Unpause {}
     5 => Redirect { 0: target }
 });
-tagged!(Topic, "topic", { 0 => Channel {} 1 => Pattern {} 2 => Shard {} });
 fields!(NameCount { topic, name, count });
 fields!(CommandOutcome { count, lists });
 

@@ -1,12 +1,13 @@
 //! The delivery of an answer to the run or the command that owns its ticket.
 
+use kontiki_routing::{Answer, Caller, Request};
+
 use super::backlog::FIRST_RUN_TICKET;
 use super::operation::Progress;
 use super::operation::probe::PROBE_TICKET;
 use super::pause::is_script_query;
 use super::{CommandState, Connection, Continuation};
 use crate::host::Host;
-use crate::types::{Answer, Caller, Request};
 
 impl Connection {
     pub(crate) fn on_answer(

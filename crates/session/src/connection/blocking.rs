@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use kontiki_commands::command::streams::{XReadGroup, combine_xreads};
 use kontiki_commands::command::{Blocking, Parsed, Read};
+use kontiki_routing::{Answer, Ask, FIRST_GROUP, Failure, Request, RoutingTable, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, IndirectSort, Instant, LogTime, Seq, Slot};
 use kontiki_values::Reply;
@@ -26,8 +27,6 @@ use super::pause::PauseState;
 use super::reply::queue::ReplyQueue;
 use super::{CommandState, Connection, QueueItem, Step, error, into_reply};
 use crate::host::{AsHost, CrossSlot, Host};
-use crate::routing_table::RoutingTable;
-use crate::types::{Answer, Ask, FIRST_GROUP, Failure, Request, Target};
 
 /// The time after which a command counts as blocked at the end of input, even if no leader has
 /// answered it.

@@ -17,13 +17,13 @@ pub(crate) mod slot_map;
 
 use std::collections::BTreeSet;
 
+use kontiki_routing::RoutingTable;
 use kontiki_types::{GroupId, NodeId, Slot};
 use kontiki_values::Reply;
 
 use super::error;
 use crate::host::{Host, Redirect, RedisMode, ServerConfig};
-use crate::routing_table::RoutingTable;
-use slot_map::Port;
+use crate::port::Port;
 
 /// Maximum number of redirected slots remembered. All are forgotten when it is reached.
 const REDIRECTED_MAX: usize = 1024;

@@ -2,9 +2,8 @@
 
 use kontiki_commands::command::scripts::{self, ExecScripts};
 use kontiki_commands::command::{Parsed, Write};
+use kontiki_routing::RoutingTable;
 use kontiki_types::{GroupId, Slot};
-
-use crate::routing_table::RoutingTable;
 
 /// A parsed command on keys, or an `EXEC`.
 #[derive(Debug)]

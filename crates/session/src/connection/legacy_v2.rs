@@ -2,6 +2,7 @@
 
 use kontiki_commands::command::Write;
 use kontiki_commands::legacy_v2::RequestId;
+use kontiki_routing::{Answer, Request, RoutingTable, Target};
 use kontiki_types::{ClientId, Instant};
 use kontiki_values::Reply;
 
@@ -12,8 +13,6 @@ use super::plan::Planner;
 use crate::connection::ConnectionLimits;
 use crate::connection::operation::coordinated::CoordinatedTxn;
 use crate::host::{AsHost, Host};
-use crate::routing_table::RoutingTable;
-use crate::types::{Answer, Request, Target};
 
 /// A native client's cross-group transaction in progress. It has at most one request in flight.
 #[derive(Debug)]

@@ -16,13 +16,13 @@ use kontiki_commands::command::txn::publish::Publish;
 use kontiki_commands::command::users::User;
 use kontiki_commands::command::{CommandList, Parsed, Read};
 use kontiki_commands::table::Entry;
+use kontiki_routing::{Message, Topic};
 use kontiki_values::Reply;
 
 use super::args::may_write;
 use super::client::auth::AclContext;
 use super::{ExecMessage, MonitorLine, SideEffects, error};
 use crate::RequestLimit;
-use crate::subscriptions::{Message, Topic};
 use acl_check::QueuedRequests;
 use queue_budget::{QueueBudget, Reservation};
 

@@ -12,13 +12,13 @@
 use bytes::Bytes;
 use kontiki_commands::command::{Parsed, Write, no_writes};
 use kontiki_commands::table::{self, Entry, Flag};
+use kontiki_routing::{Answer, Ask, Failure, Request};
 use kontiki_types::Instant;
 use kontiki_values::Reply;
 
 use super::args::{may_write, parse_command};
 use super::{Connection, error};
 use crate::host::{Host, Pause};
-use crate::types::{Answer, Ask, Failure, Request};
 
 /// A connection's paused command, if any.
 #[derive(Debug, Default)]

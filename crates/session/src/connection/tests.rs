@@ -9,6 +9,7 @@ use kontiki_commands::command::keys::Del;
 use kontiki_commands::command::run::ReadRun;
 use kontiki_commands::command::strings::MGet;
 use kontiki_commands::command::users::Users;
+use kontiki_routing::{Ask, Coordination, Failure, RETENTION_MILLIS, RoutingTable, Target};
 use kontiki_types::{Incarnation, NodeId};
 
 use kontiki_commands::command::{Read, Write};
@@ -20,10 +21,8 @@ use crate::host::{
     AccessControl, ClientRegistry, Clock, CrossSlot, Description, Entropy, KillFilter, Monitoring,
     Pause, PipelineOrder, PubSub, Redirect, RedisMode, ServerConfig, Telemetry, Topology,
 };
-use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Push, Subscriptions};
 use crate::tracking::{Invalidations, Tracking};
-use crate::types::{Ask, Coordination, Failure, RETENTION_MILLIS, Target};
 
 mod blocking;
 mod client_reply;

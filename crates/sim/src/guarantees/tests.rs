@@ -5,7 +5,7 @@ use std::time::Duration;
 use kontiki_commands::EventFlags;
 use kontiki_replica::GroupConfig;
 use kontiki_resp::Reply;
-use kontiki_session::ChangeKind;
+use kontiki_routing::ChangeKind;
 use kontiki_types::NodeId;
 
 use super::link::number_in;

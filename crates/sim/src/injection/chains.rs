@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kontiki_commands::command::{Parsed, parse};
 use kontiki_commands::{Proposal, WriteRequest};
-use kontiki_session::{Answer, Ask, RETENTION_MILLIS, SessionWrite};
+use kontiki_routing::{Answer, Ask, RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{ClientId, ClusterVersion, Incarnation, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kontiki_session::ChangeKind;
+use kontiki_routing::ChangeKind;
 use kontiki_types::NodeId;
 use kontiki_values::Reply;
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kontiki_replica::GroupConfig;
-use kontiki_session::ChangeKind;
+use kontiki_routing::ChangeKind;
 use kontiki_types::{ClusterVersion, NodeId};
 use kontiki_wal::disk::Crash;
 

@@ -8,7 +8,7 @@ use kontiki_net::proto::HealthResponse;
 use kontiki_replica::GroupConfig;
 use kontiki_replica::membership::AutomationSettings;
 use kontiki_resp::Reply;
-use kontiki_session::RoutingTable;
+use kontiki_routing::RoutingTable;
 use kontiki_types::{CollectBTree, Instant, NodeId};
 
 use super::harmlessness::Harmlessness;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_session::FIRST_GROUP;
+use kontiki_routing::FIRST_GROUP;
 use kontiki_testkit::form::scaled;
 use kontiki_types::NodeId;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_session::{Ask, Target};
+use kontiki_routing::{Ask, Target};
 use kontiki_shard::Op;
 use kontiki_types::{ClientId as Session, LogTime, NodeId, Seq, Slot};
 

@@ -12,7 +12,7 @@ use kontiki_replica::discovery::{
     Discovery, DiscoveryStep, InitialLayout, PeerStatus, Registration,
 };
 use kontiki_replica::placement::{Placing, place, readmission, unsharded_nodes};
-use kontiki_session::ChangeKind;
+use kontiki_routing::ChangeKind;
 use kontiki_shard::balance::PlacementPolicy;
 use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId};
 use kontiki_wal::disk::Crash;

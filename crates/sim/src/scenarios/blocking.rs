@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_resp::Reply;
-use kontiki_session::{Ask, Target};
+use kontiki_routing::{Ask, Target};
 use kontiki_shard::{Call as Told, Op};
 use kontiki_types::{ClientId as Session, GroupId, LogTime, NodeId, Seq, Slot};
 use kontiki_wal::disk::Crash;

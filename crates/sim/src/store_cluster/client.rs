@@ -7,9 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::{Body, Proposal};
 use kontiki_resp::Reply;
+use kontiki_routing::{Answer, Ask, Failure, Target};
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
-
-use kontiki_session::{Answer, Ask, Failure, Target};
 
 use super::{Delivery, Event, GROUP, StoreCluster, StreamEvent, describe};
 use crate::invariants::Violation;

@@ -13,7 +13,7 @@ use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
 use kontiki_commands::{Access, Base, Groups};
 use kontiki_driver::ScriptBatch;
 use kontiki_kv::{Machine, MachineError};
-use kontiki_session::RoutingTable;
+use kontiki_routing::RoutingTable;
 use kontiki_storage::engine::MemoryStore;
 use kontiki_types::{GroupId, Index, NodeId, Slot};
 

@@ -8,7 +8,7 @@ use kontiki_kv::{Machine, QueryAnswer};
 use kontiki_raft::{Membership, PeerState, Role};
 use kontiki_replica::GroupStatus;
 use kontiki_replica::ownership::{self, CONTROLLER, owned_slots_of};
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_shard::{Answer, Configuration, Move, OwnedSlots, Query};
 use kontiki_storage::engine::MemoryStore;
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, NodeId, Term};

@@ -9,15 +9,14 @@ use bytes::Bytes;
 use kontiki_driver::metadata::{MetadataView, is_cut_off};
 use kontiki_driver::{ClientAction, ClientTables};
 use kontiki_replica::health::ClusterHealth;
+use kontiki_routing::{Coordination, Message, RoutingTable};
 use kontiki_session::cluster_view::ClusterView;
 use kontiki_session::host::{
     AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PipelineOrder, PubSub, ServerConfig,
     Telemetry, Topology,
 };
-use kontiki_session::types::Coordination;
 use kontiki_session::{
-    Description, Invalidations, KillFilter, Message, Port, Redirect, RedisMode, RoutingTable,
-    Subscriptions, Tracking,
+    Description, Invalidations, KillFilter, Port, Redirect, RedisMode, Subscriptions, Tracking,
 };
 use kontiki_types::{Instant, LogTime, NodeId};
 use kontiki_values::Reply;

@@ -5,7 +5,7 @@ use kontiki_apply::notes::INITIAL_REPLICA;
 use kontiki_driver::Input;
 use kontiki_replica::ownership::{BEGINS_AFTER, CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::{first_replica, generation_of};
-use kontiki_session::FIRST_GROUP;
+use kontiki_routing::FIRST_GROUP;
 use kontiki_shard::{Configuration, GroupRef};
 use kontiki_types::{GroupId, Member, NodeId, ReplicaId};
 

@@ -17,7 +17,7 @@ use kontiki_replica::discovery::{
     Discovery, DiscoveryStep, InitialLayout, PeerStatus, Registration,
 };
 use kontiki_replica::membership::{AutomationSettings, MembershipEvent, NodeState, RosterChange};
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{CollectBTree, Incarnation, Instant, NodeId};
 use kontiki_wal::directory::Directory;

@@ -39,8 +39,8 @@ use kontiki_raft::Config;
 use kontiki_replica::ownership::BEGINS_AFTER;
 use kontiki_replica::{EventSetting, GroupConfig, MigratorLimits};
 use kontiki_resp::Reply;
+use kontiki_routing::{Answer, Ask, ChangeFailure, ChangeKind, FIRST_GROUP, Target};
 use kontiki_session::host::PipelineOrder;
-use kontiki_session::{Answer, Ask, ChangeFailure, ChangeKind, FIRST_GROUP, Target};
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{
     ClusterVersion, CollectBTree, GroupId, Incarnation, Index, Instant, LogTime, Member, NodeId,

@@ -17,8 +17,9 @@ use kontiki_driver::{Driver, Exit, Host, Input, Notice, Output, ShutdownPhase, S
 use kontiki_net::PeerEvent;
 use kontiki_replica::Core;
 use kontiki_replica::health::SyncTotals;
+use kontiki_routing::{Answer, Caller};
+use kontiki_session::NativeTxn;
 use kontiki_session::host::ClientRegistry;
-use kontiki_session::{Answer, Caller, NativeTxn};
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
 use kontiki_wal::disk::SimDisk;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::EventFlags;
 use kontiki_driver::{Call, Completion, Input, ShutdownPhase};
-use kontiki_session::RoutingTable;
+use kontiki_routing::RoutingTable;
 use kontiki_types::{GroupId, Instant, NodeId};
 
 use super::{ClientId, StoreCluster, StreamEvent};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_session::FIRST_GROUP;
+use kontiki_routing::FIRST_GROUP;
 use kontiki_types::{GroupId, NodeId};
 use kontiki_wal::disk::Crash;
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_session::FIRST_GROUP;
+use kontiki_routing::FIRST_GROUP;
 use kontiki_shard::GroupRef;
 use kontiki_types::{CollectBTree, GroupId, Incarnation, Instant, NodeId};
 

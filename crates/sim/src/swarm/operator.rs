@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kontiki_session::ChangeKind;
+use kontiki_routing::ChangeKind;
 use kontiki_types::{GroupId, Instant, Member, NodeId};
 use kontiki_wal::disk::Crash;
 

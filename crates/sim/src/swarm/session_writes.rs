@@ -2,7 +2,7 @@
 
 use kontiki_commands::command::Write;
 use kontiki_commands::{Proposal, WriteRequest};
-use kontiki_session::{RETENTION_MILLIS, SessionWrite};
+use kontiki_routing::{RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{ClientId, LogTime, Seq};
 
 /// Wraps `write` as request `seq` of a session that has the replies to all its earlier writes.

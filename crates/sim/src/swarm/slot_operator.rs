@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_session::{Answer, Ask, FIRST_GROUP, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, FIRST_GROUP, SessionWrite, Target};
 use kontiki_shard::balance::{self, BatchLimits, Loads};
 use kontiki_shard::{
     Answer as Said, Call, Configuration, GroupRef, Move, Op, Phase, Query, Reply, SlotSet, Then,

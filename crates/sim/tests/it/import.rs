@@ -10,7 +10,7 @@ use kontiki_commands::command::import::{
 use kontiki_commands::command::{Write, parse_in};
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_resp::Reply;
-use kontiki_session::{Answer, Ask, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, SessionWrite, Target};
 use kontiki_shard::Op;
 use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
 use kontiki_types::{ClientId, GroupId, NodeId, Seq, Slot};

@@ -7,7 +7,7 @@ use kontiki_commands::{Proposal, WriteRequest};
 use kontiki_kv::{Limit, Policy};
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_resp::Reply;
-use kontiki_session::{Ask, SessionWrite, Target};
+use kontiki_routing::{Ask, SessionWrite, Target};
 use kontiki_shard::{Op, SlotSet};
 use kontiki_sim::store_cluster::{Call, ClientId, StoreCluster, StoreConfig};
 use kontiki_testkit::form::scaled;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_session::{ChangeFailure, ChangeKind};
+use kontiki_routing::{ChangeFailure, ChangeKind};
 use kontiki_sim::scenarios::{AutomaticMembership, Bootstrap};
 use kontiki_sim::store_cluster::{StoreCluster, StoreConfig};
 use kontiki_wal::disk::Crash;

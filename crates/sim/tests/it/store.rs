@@ -7,7 +7,7 @@ use kontiki_kv::{Limit, Policy};
 use kontiki_raft::Lease;
 use kontiki_replica::GroupConfig;
 use kontiki_resp::Reply;
-use kontiki_session::ChangeKind;
+use kontiki_routing::ChangeKind;
 use kontiki_sim::invariants::Checked;
 use kontiki_sim::network::Quality;
 use kontiki_sim::scenarios::{Load, RandomFaults, Registers};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kontiki_resp::Reply;
-use kontiki_session::ChangeKind;
+use kontiki_routing::ChangeKind;
 use kontiki_sim::scenarios::{PREVIOUS_VERSION, Upgrade};
 use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
 use kontiki_testkit::form::scaled;

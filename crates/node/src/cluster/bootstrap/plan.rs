@@ -7,7 +7,7 @@ use kontiki_apply::notes::{self, INITIAL_REPLICA};
 use kontiki_net::proto::{self, DescribeResponse};
 use kontiki_replica::discovery::InitialLayout;
 use kontiki_replica::membership::SHARDED_REPLICAS;
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_types::{
     ClusterVersion, GroupId, Incarnation, IndirectSort, Member, NodeId, ReplicaId,
 };

@@ -9,7 +9,7 @@ use kontiki_net::proto::metadata_client::MetadataClient;
 use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_net::proto::{self, DescribeRequest, DescribeResponse, InitialGroup, StateMember};
 use kontiki_replica::discovery::{InitialLayout, PeerStatus, Registration, Round};
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_types::{CollectBTree, Incarnation, Member, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

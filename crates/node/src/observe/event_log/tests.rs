@@ -1,4 +1,4 @@
-use kontiki_session::{FIRST_GROUP, GroupPlacement, NodeInfo};
+use kontiki_routing::{FIRST_GROUP, GroupPlacement, NodeInfo};
 
 use super::*;
 

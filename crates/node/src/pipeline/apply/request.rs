@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 
 use kontiki_apply::scheduler::{self, DriverRequest};
-use kontiki_session::NodeInfo;
+use kontiki_routing::NodeInfo;
 use kontiki_storage::engine::TableFile;
 use kontiki_types::{GroupId, NodeId};
 

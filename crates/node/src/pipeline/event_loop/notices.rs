@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_driver::{Call, Completion, Notice};
 use kontiki_replica::membership::{MembershipEvent, NodeState};
-use kontiki_session::{ChangeKind, RoutingTable};
+use kontiki_routing::{ChangeKind, RoutingTable};
 use kontiki_types::GroupId;
 use tokio::sync::oneshot;
 use tracing::{info, warn};

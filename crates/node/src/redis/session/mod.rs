@@ -21,8 +21,9 @@ use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use kontiki_resp::RequestParser;
+use kontiki_routing::Request;
 use kontiki_session::host::AccessControl;
-use kontiki_session::{Connection, Port, Push, Request};
+use kontiki_session::{Connection, Port, Push};
 use kontiki_types::ClientId;
 use tokio::time::Instant;
 use tracing::debug;

@@ -1,6 +1,7 @@
 //! The reply path, from the outbox to the socket.
 
-use kontiki_session::{Answer, reply_too_large};
+use kontiki_routing::Answer;
+use kontiki_session::reply_too_large;
 use tracing::warn;
 
 use super::Session;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kontiki_commands::command::{Read, Write};
 use kontiki_commands::legacy_v2::{Change, Decided, Held, TxnStep, Unresolved};
 use kontiki_commands::{TxnId, WITHDRAWN};
-use kontiki_session::types::{Answer, Ask, PendingRead, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, PendingRead, SessionWrite, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, CollectBTree, GroupId, Instant, Seq, Slot};
 use kontiki_values::Reply;

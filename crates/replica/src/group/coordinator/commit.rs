@@ -6,7 +6,7 @@ use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Commit, CommitRecord, Payload, Step, Txn};
 use kontiki_commands::{Body, Plan, PlannedPart, Proposal};
 use kontiki_raft::Reason;
-use kontiki_session::types::{Coordination, Failure};
+use kontiki_routing::{Coordination, Failure};
 use kontiki_types::injection::{HandoverBug, InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Index, Seq};
 use kontiki_values::Reply;

@@ -27,7 +27,7 @@ use kontiki_commands::command::txn::locks::{Footprint, LockSet};
 use kontiki_commands::command::txn::protocol::Txn;
 use kontiki_commands::command::{Read, Write};
 use kontiki_commands::{Emitted, Entry, Execution, Plan, PlannedPart, SpeculationFailure, TxnId};
-use kontiki_session::types::{Ask, Failure, RETENTION_MILLIS, SessionWrite};
+use kontiki_routing::{Ask, Failure, RETENTION_MILLIS, SessionWrite};
 use kontiki_types::injection::ServerBug;
 use kontiki_types::{
     ClientId, ClusterVersion, CollectBTree, GroupId, Incarnation, Index, Instant, LogTime, Seq,

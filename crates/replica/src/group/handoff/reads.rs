@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_commands::command::run::AwaitedKeys;
-use kontiki_session::types::{Answer, PendingRead};
+use kontiki_routing::{Answer, PendingRead};
 use kontiki_types::{Index, Instant};
 use kontiki_values::Reply;
 

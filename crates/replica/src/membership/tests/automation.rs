@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kontiki_session::routing_table::GroupPlacement;
+use kontiki_routing::GroupPlacement;
 use kontiki_shard::balance::{Loads, SlotLoad};
 use kontiki_shard::{Observed, Op, Reply, Side};
 use kontiki_types::{GroupId, Index, Instant, LogId, LogTime, Slot};

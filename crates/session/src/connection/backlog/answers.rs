@@ -1,6 +1,7 @@
 //! The answers to a run: its next round, the replies of its prefix, or its failure.
 
 use kontiki_commands::command::{Parsed, Write};
+use kontiki_routing::{Answer, FIRST_GROUP, Failure, Request};
 use kontiki_types::{GroupId, Slot};
 use kontiki_values::Reply;
 
@@ -12,7 +13,6 @@ use crate::connection::plan::run::ReadPath;
 use crate::connection::reply::size::limit_size;
 use crate::connection::{CommandState, Connection, error};
 use crate::host::Host;
-use crate::types::{Answer, FIRST_GROUP, Failure, Request};
 
 /// The number of reads below which a run that ends in a conflict has made too little progress.
 const PROGRESS_MIN: usize = 16;

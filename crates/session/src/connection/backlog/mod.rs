@@ -17,6 +17,7 @@ mod start;
 use std::sync::Arc;
 
 use kontiki_commands::command::txn::publish::Publish;
+use kontiki_routing::{Ask, Request, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{Epoch, GroupId, Seq, Slot};
 
@@ -25,7 +26,6 @@ use super::operation::probe::ProbedWrite;
 use super::operation::reads::Reads;
 use super::operation::waiters::WaiterCheck;
 use super::plan::run::ReadPath;
-use crate::types::{Ask, Request, Target};
 use commands::Commands;
 
 /// First ticket of the range reserved for runs.

@@ -1,13 +1,12 @@
 //! The probes of the writes that a backlog sends alone.
 
 use kontiki_commands::command::Parsed;
+use kontiki_routing::{Answer, Request, RoutingTable};
 use kontiki_types::ClusterVersion;
 
 use crate::connection::operation::probe::{ProbedWrite, WriteKind};
 use crate::connection::operation::{Operation, Progress};
 use crate::connection::{CommandState, Connection};
-use crate::routing_table::RoutingTable;
-use crate::types::{Answer, Request};
 
 impl Connection {
     /// Decides whether a backlog probes the command that it is about to send alone.

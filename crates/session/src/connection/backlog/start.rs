@@ -1,6 +1,7 @@
 //! The start of a backlog's next run.
 
 use kontiki_commands::command::Parsed;
+use kontiki_routing::{Ask, Request, RoutingTable};
 use kontiki_types::Slot;
 
 use super::{Backlog, RunKind};
@@ -13,8 +14,6 @@ use crate::connection::plan::Planner;
 use crate::connection::plan::run::RunPlan;
 use crate::connection::{CommandState, Connection};
 use crate::host::Host;
-use crate::routing_table::RoutingTable;
-use crate::types::{Ask, Request};
 
 impl Connection {
     /// Starts the commands whose predecessors have all been answered.

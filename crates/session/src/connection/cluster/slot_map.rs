@@ -11,13 +11,12 @@ use std::fmt::Write;
 
 use bytes::{Bytes, BytesMut};
 use kontiki_resp::Protocol;
+use kontiki_routing::{FIRST_GROUP, NodeInfo, RoutingTable};
 use kontiki_types::{GroupId, NodeId, SLOTS, Slot};
 use kontiki_values::Reply;
 
 use crate::connection::reply::encode;
-use crate::routing_table::RoutingTable;
-pub use crate::types::Port;
-use crate::types::{FIRST_GROUP, NodeInfo};
+use crate::port::Port;
 
 /// The cached slot map replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,35 +24,6 @@ pub(crate) enum SlotMapKind {
     Slots,
     Shards,
     Nodes,
-}
-
-impl Port {
-    /// Returns the node's ordinary address of this kind and that of its cluster port; either may be
-    /// empty.
-    fn addresses(self, info: &NodeInfo) -> (&str, &str) {
-        match self {
-            Self::Plain => (&info.resp, &info.resp_cluster),
-            Self::Tls => (&info.resp_tls, &info.resp_cluster_tls),
-        }
-    }
-
-    /// Returns the address that the slot map and `MOVED` name.
-    fn address(self, info: &NodeInfo) -> &str {
-        match self.addresses(info) {
-            (ordinary, "") => ordinary,
-            (_, cluster) => cluster,
-        }
-    }
-
-    /// Returns whether the node has a cluster port of this kind.
-    pub(crate) fn has_cluster_port(self, info: &NodeInfo) -> bool {
-        !self.addresses(info).1.is_empty()
-    }
-
-    /// Returns whether the node has a port of this kind.
-    pub(crate) fn exists_on(self, info: &NodeInfo) -> bool {
-        !self.address(info).is_empty()
-    }
 }
 
 /// Returns a slot map reply encoded for `protocol`, from the cache if possible. `me` is the local

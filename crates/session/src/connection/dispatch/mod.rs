@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kontiki_commands::command::{self, Blocking, Parsed, scripts, unknown, wrong_arity};
 use kontiki_commands::table::{self, Entry, Flag};
 use kontiki_resp::is_http_request;
+use kontiki_routing::Request;
 use kontiki_values::Reply;
 
 use crate::connection::args::{parse_resolved, unknown_subcommand};
@@ -18,7 +19,6 @@ use crate::connection::redis::cluster::is_reconfiguration;
 use crate::connection::redis::monitor::accesses_keys;
 use crate::connection::{CommandState, Connection, Step, error};
 use crate::host::Host;
-use crate::types::Request;
 
 impl Connection {
     /// Dispatches a newly read command, unless it must wait for a pause to end.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::functions::{accesses_system_key, mark_broadcast};
 use kontiki_commands::command::{Parsed, scripts};
+use kontiki_routing::RoutingTable;
 use kontiki_types::{Slot, key_in};
 use kontiki_values::Reply;
 
@@ -11,7 +12,6 @@ use crate::connection::operation::scatter_gather::ScatterGather;
 use crate::connection::plan::{Plan, Planner};
 use crate::connection::{Connection, Continuation, Step, error};
 use crate::host::{Host, PipelineOrder};
-use crate::routing_table::RoutingTable;
 
 impl Connection {
     /// Routes a data command.

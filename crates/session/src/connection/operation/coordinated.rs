@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::command::scripts::{self, ExecScripts, Lacked, ScriptText};
 use kontiki_commands::command::{Parsed, Read, Write, functions};
+use kontiki_routing::{Answer, Ask, Failure, Request, RoutingTable, Target};
 use kontiki_types::{ClusterVersion, GroupId, Instant, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -17,8 +18,6 @@ use crate::connection::cluster::CROSS_SLOT;
 use crate::connection::data_command::transaction;
 use crate::connection::{error, into_reply};
 use crate::host::CrossSlot;
-use crate::routing_table::RoutingTable;
-use crate::types::{Answer, Ask, Failure, Request, Target};
 
 /// Time after the first attempt during which retries may start.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);

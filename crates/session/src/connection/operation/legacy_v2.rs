@@ -21,6 +21,7 @@ use kontiki_commands::command::scripts::{self, ExecScripts};
 use kontiki_commands::command::{Read, Write};
 use kontiki_commands::legacy_v2::{Decision, RequestId, TxnStep, is_missing_slots_error};
 use kontiki_commands::{TransferredValue, TxnId, Values, WITHDRAWN};
+use kontiki_routing::{Answer, Ask, Failure, RoutingTable, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, LogTime, Seq, Slot};
 use kontiki_values::Reply;
@@ -29,8 +30,6 @@ use super::TxnAction;
 use super::request_ids::{RequestIds, retry_deadline};
 use crate::connection::{error, into_reply};
 use crate::host::Host;
-use crate::routing_table::RoutingTable;
-use crate::types::{Answer, Ask, Failure, Target};
 
 /// The protocol state of a transaction.
 #[derive(Debug)]

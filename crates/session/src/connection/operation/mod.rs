@@ -14,12 +14,12 @@ pub(crate) mod waiters;
 
 use kontiki_commands::command::Parsed;
 use kontiki_commands::command::scripts::{self, Lacked};
+use kontiki_routing::{Answer, Ask, Failure, Request, Target};
 use kontiki_types::{Instant, Seq};
 use kontiki_values::Reply;
 
 use super::{error, into_reply};
 use crate::host::Host;
-use crate::types::{Answer, Ask, Failure, Request, Target};
 use coordinated::CoordinatedTxn;
 use request_ids::RequestIds;
 use scatter_gather::ScatterGather;

@@ -8,10 +8,10 @@ use kontiki_commands::command::probe::WriteProbe;
 use kontiki_commands::command::scripts::{self, Eval, Source};
 use kontiki_commands::command::{Parsed, Write};
 use kontiki_commands::{Body, Proposal};
+use kontiki_routing::{Answer, Ask, Failure, Request};
 use kontiki_values::{Reply, hash64};
 
 use crate::connection::data_command::transaction;
-use crate::types::{Answer, Ask, Failure, Request};
 
 /// The flag in the ticket of a probe, whose other bits are those of its write.
 pub(crate) const PROBE_TICKET: u64 = 1 << 60;

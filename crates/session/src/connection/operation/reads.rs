@@ -7,13 +7,12 @@ use std::vec::IntoIter;
 
 use kontiki_commands::command::run::{ReadRun, StaleReadVersions, StaleVersions};
 use kontiki_commands::command::{Parsed, Read, Spread};
+use kontiki_routing::{Answer, Failure, RoutingTable, Target};
 use kontiki_types::{ClusterVersion, GroupId, Slot};
 use kontiki_values::Reply;
 
 use super::validator::{Validator, initial_reply, merge, split_keys};
 use crate::connection::data_command::DataCommand;
-use crate::routing_table::RoutingTable;
-use crate::types::{Answer, Failure, Target};
 
 /// A run of reads in flight.
 #[derive(Debug)]

@@ -7,13 +7,13 @@ use kontiki_commands::command::dump::LargeRestore;
 use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::{Parsed, Write};
 use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_routing::{RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{ClientId, ClusterVersion, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 
 use crate::connection::error;
 use crate::host::{Clock, Host};
 use crate::request_limit::RequestLimit;
-use crate::types::{RETENTION_MILLIS, SessionWrite};
 
 /// The capacity up to which a connection keeps its encoding buffer.
 const BUFFER_BYTES_KEPT: usize = 4 << 10;

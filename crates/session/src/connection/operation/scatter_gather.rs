@@ -16,6 +16,7 @@ use bytes::Bytes;
 use kontiki_commands::command::keyspace::{DbSize, Flush, Keys, RandomKey, ScanRequest};
 use kontiki_commands::command::txn::watch::{ABSENT_VERSION, WatchAbsent};
 use kontiki_commands::command::{Gather, Parsed, Read, ScanPosition, SlotRanges, Spread, Write};
+use kontiki_routing::{Answer, Ask, Failure, Request, RoutingTable, Target};
 use kontiki_types::{GroupId, NodeId, SLOTS, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -24,8 +25,6 @@ use super::validator::split_keys;
 use super::{Context, Operation, Progress};
 use crate::connection::error;
 use crate::connection::reply::size::limit_size;
-use crate::routing_table::RoutingTable;
-use crate::types::{Answer, Ask, Failure, Request, Target};
 
 /// Maximum parts in flight per command.
 pub(crate) const PARTS_MAX: usize = 256;

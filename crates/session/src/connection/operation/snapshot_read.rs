@@ -16,6 +16,7 @@ use bytes::Bytes;
 use kontiki_commands::command::{Parsed, Read, Spread, scripts};
 use kontiki_commands::{TransferredValue, Values};
 use kontiki_kv::OffloadedRead;
+use kontiki_routing::{Answer, Ask, Failure, Request, RoutingTable, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{CollectBTree, LogTime, Slot};
 use kontiki_values::Reply;
@@ -27,8 +28,6 @@ use super::{Context, Operation, Progress};
 use crate::connection::args::{has_key_patterns, is_whole_keyspace};
 use crate::connection::reply::size::limit_size;
 use crate::connection::{error, into_reply};
-use crate::routing_table::RoutingTable;
-use crate::types::{Answer, Ask, Failure, Request, Target};
 
 /// Maximum bytes of values that the gateway processes itself, which stalls the thread's other
 /// clients for under a millisecond. Above it, the coordinator executes the command.

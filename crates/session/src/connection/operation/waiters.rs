@@ -10,12 +10,11 @@ use bytes::Bytes;
 use kontiki_commands::command::dump::Restore;
 use kontiki_commands::command::run::AwaitedKeys;
 use kontiki_commands::command::{Parsed, QueueUse, Write, scripts};
+use kontiki_routing::{Answer, Ask, RoutingTable, Target};
 use kontiki_types::{GroupId, Slot};
 use kontiki_values::Reply;
 
 use crate::connection::data_command::{DataCommand, transaction};
-use crate::routing_table::RoutingTable;
-use crate::types::{Answer, Ask, Target};
 
 /// A check in flight.
 #[derive(Debug)]

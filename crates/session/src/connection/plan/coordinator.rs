@@ -3,9 +3,8 @@
 //! The choice is made once for each request id. Retries go to the owner of the same home slot, which
 //! has the completion record.
 
+use kontiki_routing::RoutingTable;
 use kontiki_types::{GroupId, NodeId, Slot};
-
-use crate::routing_table::RoutingTable;
 
 /// The number of groups from which a write is worth a coordinator that has none of its keys.
 const OUTSIDE_GROUPS_MIN: usize = 3;

@@ -11,6 +11,7 @@ use kontiki_commands::command::functions::libraries_of;
 use kontiki_commands::command::keyspace::SwapDb;
 use kontiki_commands::command::scripts::{self, ExecScripts};
 use kontiki_commands::command::{Parsed, Read, Spread, Write};
+use kontiki_routing::{FIRST_GROUP, RoutingTable, Target};
 use kontiki_types::{ClusterVersion, NodeId, Slot};
 use kontiki_values::Reply;
 
@@ -21,8 +22,6 @@ use crate::connection::operation::coordinated::CoordinatedTxn;
 use crate::connection::operation::scatter_gather::ScatterGather;
 use crate::connection::operation::snapshot_read::SnapshotRead;
 use crate::connection::operation::{Context, Operation, Progress};
-use crate::routing_table::RoutingTable;
-use crate::types::{FIRST_GROUP, Target};
 use coordinator::Involved;
 
 /// An execution strategy.

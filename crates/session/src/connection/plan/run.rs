@@ -5,13 +5,13 @@ use std::collections::vec_deque::Iter;
 use kontiki_commands::command::functions::{accesses_system_key, libraries_of};
 use kontiki_commands::command::scripts::{self, Eval};
 use kontiki_commands::command::{Parsed, run};
+use kontiki_routing::Coordination;
 use kontiki_types::{ClusterVersion, Slot};
 
 use super::Planner;
 use super::coordinator::Involved;
 use crate::connection::args::{has_key_patterns, is_whole_keyspace};
 use crate::connection::data_command::{DataCommand, transaction};
-use crate::types::Coordination;
 
 /// The most bytes of arguments in a run.
 pub(crate) const RUN_BYTES_MAX: usize = 1 << 20;

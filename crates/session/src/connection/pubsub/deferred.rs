@@ -11,6 +11,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::scripts::needs_leader;
 use kontiki_commands::command::{Parsed, Read};
+use kontiki_routing::Message;
 use kontiki_types::{ClusterVersion, Slot};
 use kontiki_values::Reply;
 
@@ -20,7 +21,6 @@ use crate::connection::cluster::ClusterState;
 use crate::connection::peer_calls::{SubscriptionBarrier, with_view};
 use crate::connection::{CommandState, Connection, ExecMessage, QueueItem, Step};
 use crate::host::Host;
-use crate::subscriptions::Message;
 
 /// An action that runs once all earlier commands of the connection are answered.
 #[derive(Debug)]

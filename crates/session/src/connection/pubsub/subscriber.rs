@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use bytes::{Bytes, BytesMut};
 use kontiki_commands::table::Entry;
 use kontiki_resp::{Encoder, Protocol};
+use kontiki_routing::{Message, Topic};
 use kontiki_values::Reply;
 
 use super::quota::NameQuota;
 use crate::connection::error;
 use crate::connection::peer_calls::with_view;
 use crate::host::PubSub;
-use crate::subscriptions::{Message, Push, Topic};
+use crate::subscriptions::Push;
 
 /// A subscription change, and the content of its confirmation.
 #[derive(Debug)]

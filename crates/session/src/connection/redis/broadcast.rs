@@ -5,6 +5,7 @@
 //! `EXEC` makes one call for all its commands, once it has committed.
 
 use bytes::Bytes;
+use kontiki_routing::Request;
 use kontiki_types::NodeId;
 use kontiki_values::Reply;
 
@@ -14,7 +15,6 @@ use crate::connection::multi::LocalCommand;
 use crate::connection::peer_calls::{Broadcast, with_view};
 use crate::connection::{Connection, Step, error};
 use crate::host::{AsHost, Host};
-use crate::types::Request;
 
 impl Connection {
     /// Returns whether the connection waits for other nodes. It resumes at the next

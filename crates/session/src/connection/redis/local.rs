@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::{wait_reply, wrong_arity};
 use kontiki_commands::table;
+use kontiki_routing::Topic;
 use kontiki_values::Reply;
 
 use super::acl::request_users;
@@ -12,7 +13,6 @@ use crate::connection::cluster::check_cluster_support;
 use crate::connection::pubsub::deferred::DeferredAction;
 use crate::connection::{Connection, Step, error};
 use crate::host::Host;
-use crate::subscriptions::Topic;
 
 impl Connection {
     /// Executes a command that needs no request.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::{Parsed, Read};
 use kontiki_commands::table::{self, Flag};
+use kontiki_routing::Failure;
 use kontiki_types::ClusterVersion;
 use kontiki_values::Reply;
 
@@ -14,7 +15,6 @@ use crate::connection::pubsub::subscriber::encode_confirmations;
 use crate::connection::reply::mode::ReplySwitch;
 use crate::connection::{Connection, Step, error};
 use crate::host::Host;
-use crate::types::Failure;
 
 /// The most bytes of local replies that an `EXEC` carries through the log. Every replica decodes
 /// them, which takes seconds for a million small elements, so the connection keeps the rest.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kontiki_commands::command::{glob, wrong_subcommand};
+use kontiki_routing::{Message, Topic};
 use kontiki_values::Reply;
 
 use crate::connection::args::to_lowercase;
@@ -11,7 +12,6 @@ use crate::connection::peer_calls::with_view;
 use crate::connection::pubsub::deferred::DeferredAction;
 use crate::connection::{Connection, Step, error};
 use crate::host::{Host, PubSub};
-use crate::subscriptions::{Message, Topic};
 
 impl Connection {
     pub(crate) fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Step {

@@ -1,11 +1,10 @@
 //! Tests of pub/sub.
 
 use super::redis_parity::{Kontiki, Server, random_below, without_ids};
+use kontiki_routing::{Laggard, Topic};
 use kontiki_types::ClusterVersion;
 
 use super::*;
-use crate::routing_table::Laggard;
-use crate::subscriptions::Topic;
 
 const COMMANDS: [&str; 30] = [
     "SUBSCRIBE a",

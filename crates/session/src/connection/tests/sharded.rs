@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 
 use kontiki_commands::command::SlotRanges;
+use kontiki_routing::{GroupPlacement, Laggard, NodeInfo, Readiness};
 use kontiki_shard::{Command, Controller, Op, SlotSet};
 use kontiki_types::{ClusterVersion, GroupId, Index, NodeId};
 
 use super::*;
-use crate::routing_table::{GroupPlacement, Laggard};
-use crate::types::{NodeInfo, Readiness};
 
 mod coordinator;
 mod legacy_v2;

@@ -1,10 +1,10 @@
 //! Tests of ACL users and authentication.
 
 use kontiki_commands::command::scripts;
+use kontiki_routing::Laggard;
 use kontiki_types::ClusterVersion;
 
 use super::*;
-use crate::routing_table::Laggard;
 
 /// Builds users from `ACL SETUSER` arguments, one string per command.
 fn users(version: u64, rules: &[&str]) -> Users {

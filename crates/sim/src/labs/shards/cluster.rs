@@ -5,7 +5,7 @@ use std::time::Duration;
 use kontiki_commands::command::Parsed;
 use kontiki_replica::GroupConfig;
 use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_session::Target;
+use kontiki_routing::Target;
 use kontiki_shard::balance::{self, BatchLimits, Loads};
 use kontiki_shard::{Answer, Call, Configuration, Op, Query, Reply, SlotSet, Told};
 use kontiki_types::{Epoch, GroupId, NodeId, Slot};

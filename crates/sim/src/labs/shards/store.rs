@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kontiki_commands::command::{Parsed, parse};
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_session::Target;
+use kontiki_routing::Target;
 use kontiki_shard::{Op, Phase, SlotSet};
 use kontiki_types::{GroupId, Slot};
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kontiki_commands::command::keys::Exists;
 use kontiki_commands::command::{Parsed, Write, parse};
 use kontiki_commands::{Proposal, WriteRequest};
-use kontiki_session::{Answer, Ask, ChangeKind, RETENTION_MILLIS, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, ChangeKind, RETENTION_MILLIS, SessionWrite, Target};
 use kontiki_types::{ClientId, Incarnation, Instant, LogTime, NodeId, Seq};
 use kontiki_values::Reply;
 use kontiki_wal::disk::Crash;

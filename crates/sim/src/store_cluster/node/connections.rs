@@ -5,8 +5,9 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use kontiki_driver::{ClientAction, Input};
 use kontiki_resp::{ReplyParse, ReplyParser};
+use kontiki_routing::{Answer, Request};
 use kontiki_session::host::PipelineOrder;
-use kontiki_session::{Answer, Connection, ConnectionLimits, Request};
+use kontiki_session::{Connection, ConnectionLimits};
 use kontiki_types::{ClientId, Instant};
 
 use super::{NodeOutput, Running, Step};

@@ -4,7 +4,8 @@ use kontiki_commands::command::Write;
 use kontiki_commands::legacy_v2::RequestId;
 use kontiki_commands::{Body, Proposal};
 use kontiki_driver::Input;
-use kontiki_session::{Answer, Ask, Caller, ConnectionLimits, NativeTxn, Request, Target};
+use kontiki_routing::{Answer, Ask, Caller, Request, Target};
+use kontiki_session::{ConnectionLimits, NativeTxn};
 
 use super::{NATIVE_TXN, NodeOutput, Running};
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_driver::{Exit, Notice};
 use kontiki_raft::ElectionEvent;
 use kontiki_resp::Reply;
-use kontiki_session::Answer;
+use kontiki_routing::Answer;
 use kontiki_types::{ClusterVersion, GroupId, Instant, LogId, Member, NodeId, Term};
 
 use crate::store_cluster::shadow_log::{Change, ShadowLog};

@@ -8,7 +8,7 @@ use kontiki_apply::scheduler::{Completion, InlineLimits, Scheduler};
 use kontiki_apply::{BackgroundJob, Event, StageError};
 use kontiki_commands::command::Read;
 use kontiki_driver::{Exit, Input, StageRequest};
-use kontiki_session::{Ask, Caller, Target};
+use kontiki_routing::{Ask, Caller, Target};
 
 use super::{FETCHER, NodeOutput, Running, Step};
 use crate::random::Random;

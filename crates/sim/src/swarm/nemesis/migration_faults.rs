@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_session::{Ask, ChangeKind, Target};
+use kontiki_routing::{Ask, ChangeKind, Target};
 use kontiki_shard::{Call, Op, Tag, Then, Why};
 use kontiki_types::{ClientId, GroupId, Incarnation, NodeId, Seq};
 

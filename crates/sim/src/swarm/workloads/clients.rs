@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kontiki_commands::command::{Parsed, parse};
 use kontiki_commands::{Proposal, WriteRequest};
 use kontiki_resp::Reply;
-use kontiki_session::{Answer, Ask, Failure, RETENTION_MILLIS, SessionWrite};
+use kontiki_routing::{Answer, Ask, Failure, RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{ClientId as Session, Incarnation, Instant, LogTime, NodeId, Seq};
 use kontiki_values::Reply as StoreReply;
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use kontiki_commands::command::{Parsed, Write, parse};
-use kontiki_session::{Answer, Ask, Failure, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, Failure, SessionWrite, Target};
 use kontiki_types::{ClientId, Incarnation, Instant, LogTime, Seq};
 
 use super::{LEDGERS, THINK, Transfer, violation};

@@ -66,16 +66,6 @@ pub enum Readiness {
     Stopping,
 }
 
-/// The kind of Redis port that is advertised to a client, which is the kind that it connected to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Port {
-    /// Plaintext.
-    #[default]
-    Plain,
-    /// TLS.
-    Tls,
-}
-
 /// A client's identity across connections.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientKind {

@@ -13,7 +13,8 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, CollectBTree, Epoch, GroupId, NodeId, Slot};
 use kontiki_values::Reply;
 
-use crate::types::{CONTROLLER, FIRST_GROUP, NodeInfo, Target};
+use crate::node_info::NodeInfo;
+use crate::request::{CONTROLLER, FIRST_GROUP, Target};
 
 /// A group's known leader and voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,7 +78,7 @@ pub struct RoutingTable {
     /// The node that blocks the newest cluster version, if any.
     pub laggard: Option<Laggard>,
     /// The cached slot map replies.
-    pub encoded: Encoded,
+    pub encoded: SlotMapCache,
 }
 
 /// A node that blocks the upgrade to the newest cluster version.
@@ -117,9 +118,9 @@ impl Laggard {
 /// The encoded slot map replies, by port, command and protocol. Each is computed once per routing
 /// table.
 #[derive(Debug, Default)]
-pub struct Encoded(pub(crate) [OnceLock<Bytes>; 12]);
+pub struct SlotMapCache(pub [OnceLock<Bytes>; 12]);
 
-impl Clone for Encoded {
+impl Clone for SlotMapCache {
     /// Returns an empty cache, since the cloned routing table may be modified.
     fn clone(&self) -> Self {
         Self::default()
@@ -143,13 +144,14 @@ impl RoutingTable {
     }
 
     /// Returns whether the store has a controller.
+    #[inline]
     pub fn is_sharded(&self) -> bool {
         self.configuration.is_some()
     }
 
     /// Returns whether the store is sharded, and its leaders coordinate cross-group transactions.
     /// Before cluster version 3, gateways do.
-    pub(crate) fn has_coordinators(&self) -> bool {
+    pub fn has_coordinators(&self) -> bool {
         self.is_sharded() && self.cluster_version() >= ClusterVersion::THIRD
     }
 
@@ -160,7 +162,7 @@ impl RoutingTable {
 
     /// Returns the slot whose owner should coordinate a write. Writes that involve the same groups
     /// get the same coordinator, which batches them.
-    pub(crate) fn coordinator_slot(&self, write: &Write) -> Slot {
+    pub fn coordinator_slot(&self, write: &Write) -> Slot {
         let mut lowest = None;
         write.each_key(&mut |key| {
             let slot = Slot::of(key);
@@ -174,7 +176,8 @@ impl RoutingTable {
     }
 
     /// Returns the target of a request on `slot`.
-    pub(crate) fn target(&self, slot: Slot) -> Target {
+    #[inline]
+    pub fn target(&self, slot: Slot) -> Target {
         if self.is_sharded() { Target::Slot(slot) } else { Target::Group(FIRST_GROUP) }
     }
 
@@ -192,6 +195,7 @@ impl RoutingTable {
     }
 
     /// Returns a slot's owner, or `None` if it is unassigned.
+    #[inline]
     pub fn owner(&self, slot: Slot) -> Option<GroupId> {
         self.configuration
             .as_ref()

@@ -51,7 +51,7 @@ impl Failure {
     }
 
     /// Parses a Redis error line into a failure.
-    pub(crate) fn from_line(line: &[u8]) -> Option<Self> {
+    pub fn from_line(line: &[u8]) -> Option<Self> {
         match line.starts_with(b"UNKNOWN ") {
             true => Some(Self::Unknown),
             false => Self::ALL.into_iter().find(|failure| failure.line().as_bytes() == line),

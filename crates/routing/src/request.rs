@@ -6,7 +6,7 @@ use kontiki_commands::{Proposal, WriteRequest};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 
-use super::Failure;
+use crate::failure::Failure;
 
 /// The only group of a single-group store, and the first data group of a sharded one.
 pub const FIRST_GROUP: GroupId = GroupId(1);
@@ -49,31 +49,27 @@ impl Caller {
     const FIRST_DRIVER_TASK: u64 = 0xd << 60;
 
     /// Returns the caller for a request of one of the event loop's tasks.
-    #[doc(hidden)]
     pub fn driver(task: u8, ticket: u64) -> Self {
         Self { connection: Self::FIRST_DRIVER_TASK + u64::from(task), ticket }
     }
 
     /// Returns the event loop's task that has sent the request, if any.
-    #[doc(hidden)]
     #[inline]
     pub fn driver_task(self) -> Option<u8> {
         u8::try_from(self.connection.wrapping_sub(Self::FIRST_DRIVER_TASK)).ok()
     }
 
     /// Returns whether the answer goes to the event loop, instead of to a connection.
-    #[doc(hidden)]
     #[inline]
     pub fn is_in_event_loop(self) -> bool {
         self.is_internal() || self.driver_task().is_some()
     }
 
     /// The flag in the ticket of a hint, whose other bits are those of the write's ticket.
-    pub(crate) const NO_EFFECT_TICKET: u64 = 1 << 61;
+    pub const NO_EFFECT_TICKET: u64 = 1 << 61;
 
     /// Returns the recipient of the hint that this connection's write has had no effect. The hint is
     /// an extra answer, which precedes that of the write.
-    #[doc(hidden)]
     #[must_use]
     pub fn no_effect_hint(self) -> Self {
         Self { ticket: self.ticket | Self::NO_EFFECT_TICKET, ..self }
@@ -88,8 +84,7 @@ impl Caller {
 /// A request from a connection to its node.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// The id under which the answer is passed to
-    /// [`Connection::answer`](crate::Connection::answer).
+    /// The id under which the connection receives the answer.
     pub ticket: u64,
     /// The destination.
     pub to: Target,
@@ -131,14 +126,15 @@ impl SessionWrite {
     ) -> Self {
         let mut encoded = Vec::new();
         write.encode(&mut encoded);
-        Self::from_encoded(encoded, (client, seq, low), slot, now)
+        Self::from_encoded(encoded, client, seq, low, slot, now)
     }
 
     /// Like [`SessionWrite::new`], for the output of [`Write::encode`].
-    #[doc(hidden)]
     pub fn from_encoded(
         encoded: Vec<u8>,
-        (client, seq, low): (ClientId, Seq, Seq),
+        client: ClientId,
+        seq: Seq,
+        low: Seq,
         slot: Slot,
         now: LogTime,
     ) -> Self {

@@ -1,0 +1,24 @@
+//! The vocabulary of request routing, shared by a node's connections and its replicas.
+//!
+//! A connection (`kontiki-session`) emits a [`Request`] for a [`Target`], which it picks from the
+//! [`RoutingTable`]. The core (`kontiki-replica`) delivers the request, and returns an [`Answer`] to
+//! its [`Caller`]. Neither of those crates depends on the other.
+
+mod change;
+mod coordination;
+mod failure;
+mod message;
+mod node_info;
+mod request;
+mod table;
+
+pub use change::{ChangeFailure, ChangeKind};
+pub use coordination::Coordination;
+pub use failure::Failure;
+pub use message::{Message, Topic};
+pub use node_info::{ClientKind, NodeInfo, Readiness};
+pub use request::{
+    Answer, Ask, CONTROLLER, Caller, FIRST_GROUP, PendingRead, RETENTION_MILLIS, Request,
+    SessionWrite, Target,
+};
+pub use table::{GroupPlacement, Laggard, RoutingTable, SlotMapCache, Unserved};
