@@ -1,9 +1,9 @@
 //! The interface between commands and the replicated state.
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_types::{LogTime, Slot};
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, PatchedString, Value};
+use kontiki_values::{BadBytes, PatchedString, Rules, Value};
 
 use crate::{EventClass, Meter, Used};
 
@@ -70,10 +70,10 @@ pub trait Access {
         let _ = (hits, misses);
     }
 
-    /// Returns the group's cluster version. A write whose effect differs between versions branches
-    /// on it, so that old logs replay unchanged and replicas of different releases agree.
-    fn level(&self) -> ClusterVersion {
-        ClusterVersion::NEWEST
+    /// Returns the rules of the group's cluster version. A command whose result has changed branches
+    /// on them, so that old logs replay unchanged.
+    fn rules(&self) -> Rules {
+        Rules::NEWEST
     }
 
     /// Returns the meter that the running command charges.

@@ -20,9 +20,8 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-use kontiki_types::ClusterVersion;
 use kontiki_values::checksum::hash64;
-use kontiki_values::{PatchedString, Reply, Value};
+use kontiki_values::{PatchedString, Reply, Rules, Value};
 
 /// Steps to visit one element of a collection, for a comparison or a lookup.
 pub(crate) const ELEMENT_STEPS: u64 = 256;
@@ -466,8 +465,8 @@ impl<'a> Meter<'a> {
     /// Returns the value to store for a string that was modified in part. From cluster version 4 on,
     /// a large one stays patched, and its work is that of the modified chunks. Any other is
     /// contiguous, and charged by [`Meter::write`].
-    pub fn patch(self, version: ClusterVersion, key: &[u8], string: PatchedString) -> Value {
-        if version < ClusterVersion::FOURTH || string.len() <= PatchedString::SMALL_BYTES_MAX {
+    pub fn patch(self, rules: Rules, key: &[u8], string: PatchedString) -> Value {
+        if !rules.patched_strings() || string.len() <= PatchedString::SMALL_BYTES_MAX {
             return Value::String(string.to_bytes());
         }
         if let Some(usage) = self.transaction() {

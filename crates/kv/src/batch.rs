@@ -15,7 +15,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use kontiki_commands::command::staging::is_staging_key;
-use kontiki_types::{ClusterVersion, Index, LogTime, SLOTS, Slot, split_key};
+use kontiki_types::{Index, LogTime, SLOTS, Slot, split_key};
 
 pub(crate) use self::fields::{Reclaimed, version_after};
 pub(crate) use self::flush::next_marker;
@@ -48,7 +48,7 @@ use kontiki_values::layer::KeyedRow;
 use kontiki_values::layout::{self, Header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, KeyMeta, PatchedString, Store, Value, sizes};
+use kontiki_values::{BadBytes, KeyMeta, PatchedString, Rules, Store, Value, sizes};
 
 /// Flag set in the version of a key that has expired but is not deleted yet. It makes the version
 /// differ from every version that the key had before, whether live or absent.
@@ -64,7 +64,7 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) first_skipped: &'a mut u64,
     pub(crate) ownership: Option<&'a dyn SlotOwnership>,
     pub(crate) delta_log: &'a mut DeltaLog,
-    pub(crate) cluster_version: ClusterVersion,
+    pub(crate) rules: Rules,
     pub(crate) meter: Meter<'a>,
     /// The index of the entry being applied.
     pub(crate) index: Index,
@@ -125,8 +125,7 @@ impl<S: Store> Batch<'_, S> {
         let position = ScanPosition::of(key);
         let row = self.row(position, key).filter(|(header, _)| !header.is_expired(self.now));
         // Entries of earlier versions must be charged as they were then.
-        let extent =
-            if self.cluster_version < ClusterVersion::FOURTH { Extent::Whole } else { extent };
+        let extent = if !self.rules.patched_strings() { Extent::Whole } else { extent };
         let found = row.and_then(|(header, mut row)| {
             self.check(self.merged().decode(&header, &mut row))?;
             extent.read(key, header, &row, self.meter, self.now)
@@ -442,8 +441,8 @@ impl<S: Store> Access for Batch<'_, S> {
         keyspace_version(&self.tables.slots, self.ownership)
     }
 
-    fn level(&self) -> ClusterVersion {
-        self.cluster_version
+    fn rules(&self) -> Rules {
+        self.rules
     }
 
     fn meter(&self) -> Meter<'_> {
@@ -487,7 +486,7 @@ impl<S: Store> Access for Batch<'_, S> {
     fn version(&self, key: &[u8]) -> u64 {
         let position = ScanPosition::of(key);
         let header = self.header(position, key).map(|meta| self.observe(key, meta, self.now));
-        version(self.tables, self.cluster_version, (position.slot(), key), header, self.now)
+        version(self.tables, self.rules, (position.slot(), key), header, self.now)
     }
 
     fn choose(&self, database: Option<u8>) -> Option<u8> {
@@ -537,7 +536,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     }
 
     fn put_patched(&mut self, key: &[u8], value: PatchedString, expires: Option<LogTime>) {
-        let value = self.meter().patch(self.level(), key, value);
+        let value = self.meter().patch(self.rules(), key, value);
         self.put_value(key, value, expires);
     }
 
@@ -571,12 +570,12 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     }
 
     fn relink(&mut self, from: &[u8], to: &[u8]) -> bool {
-        self.cluster_version >= ClusterVersion::FIFTH && self.move_trunk(from, to).is_some()
+        self.rules.relink_pages() && self.move_trunk(from, to).is_some()
     }
 
     fn copy_pages(&mut self, from: &[u8], to: &[u8]) -> bool {
         // Earlier versions rebuild the tree, which gives other pages.
-        self.cluster_version >= ClusterVersion::SIXTH && self.copy_paged(from, to).is_some()
+        self.rules.copy_pages() && self.copy_paged(from, to).is_some()
     }
 
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
@@ -753,7 +752,7 @@ impl Extent {
 /// watch marker, or else that of its slot's last deletion.
 pub(crate) fn version(
     tables: &Tables,
-    cluster_version: ClusterVersion,
+    rules: Rules,
     (slot, key): (Slot, &[u8]),
     header: Option<KeyMeta>,
     now: LogTime,
@@ -763,7 +762,7 @@ pub(crate) fn version(
         Some(header) => return header.version,
         None => tables.slots.get(slot).deleted,
     };
-    if cluster_version < ClusterVersion::FOURTH {
+    if !rules.watch_markers() {
         return unmarked;
     }
     tables.markers.version(slot, key).unwrap_or(unmarked | ABSENT_VERSION)

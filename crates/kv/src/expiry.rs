@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use kontiki_commands::{AccessMut, EventClass};
+use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::Store;
 use kontiki_values::layout::{self, read_expiry_key};
 use kontiki_values::page_key::PageKey;
@@ -55,7 +55,7 @@ impl<S: Store> Batch<'_, S> {
         let now = self.tables.sweep_time().0;
         // Whether a read sees a new tombstone depends on where the reads end, and thus on the dead
         // rows, which differ between replicas. So the next entry sweeps its millisecond.
-        let stops_at_tombstone = self.cluster_version >= ClusterVersion::FOURTH;
+        let stops_at_tombstone = self.rules.sweep_stops_at_tombstone();
         while *self.next_due <= now && remaining > 0 {
             if stops_at_tombstone && has_inserted && *self.next_due == now {
                 break;

@@ -7,11 +7,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_types::Slot;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_values::KeyMeta;
-use kontiki_values::{Row, Store, layout};
+use kontiki_values::{Row, Rules, Store, layout};
 
 use crate::MachineError;
 use crate::state::delta_log::Tables;
@@ -85,7 +84,7 @@ impl GarbageCollector {
         store: &impl Store,
         tables: &mut Tables,
         overlay: &mut Overlay,
-        version: ClusterVersion,
+        rules: Rules,
     ) -> Result<(), MachineError> {
         let (mut remaining, mut bytes) = (limit, 0);
         let mut pacer = ReadPacer::START;
@@ -99,7 +98,7 @@ impl GarbageCollector {
                 None => self.collect_expiries(batch_size, store, tables, overlay)?,
             };
             // In earlier versions, dead rows of the expiry index affect the results of entries.
-            if version >= ClusterVersion::FOURTH {
+            if rules.live_expiries_only() {
                 chunk.iter().try_for_each(|(key, row)| {
                     delete_deadlines(key, row, store, tables, overlay)
                 })?;

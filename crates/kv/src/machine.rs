@@ -46,7 +46,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, Index, LogId, LogTime, Seq, Slot};
 use kontiki_values::layout::{self, read_cluster_version};
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, Reply, Row, Store};
+use kontiki_values::{BadBytes, Reply, Row, Rules, Store};
 use smallvec::SmallVec;
 
 use crate::batch::{Batch, PageGcCursor};
@@ -529,7 +529,7 @@ impl<S: Store> Machine<S> {
             store: &self.store,
             overlay: &self.overlay,
             tables: &self.tables,
-            cluster_version: self.cluster_version,
+            rules: Rules::of(self.cluster_version),
             meter: Meter::UNLIMITED,
             next_due: self.next_due.min(self.first_skipped),
             ownership: self.ownership.as_deref(),
@@ -624,6 +624,10 @@ impl<S: Store> Machine<S> {
     /// Returns the group's cluster version as of the last applied entry.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.cluster_version
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        Rules::of(self.cluster_version)
     }
 
     /// Returns the log time as of the last applied entry.
@@ -752,7 +756,7 @@ impl<S: Store> Machine<S> {
     /// group-wide lock, and must not change the keyspace that the holder is reading.
     fn expires_keys(&self, has_keys: impl FnOnce() -> bool) -> bool {
         self.next_due <= self.tables.log_time.0
-            && (self.cluster_version < ClusterVersion::FOURTH || has_keys())
+            && (!self.rules().keyless_writes_skip_expiry() || has_keys())
     }
 
     fn apply_slots(&mut self, index: Index, payload: &Bytes) -> Result<(), MachineError> {
@@ -817,7 +821,7 @@ impl<S: Store> Machine<S> {
             first_skipped: &mut self.first_skipped,
             ownership: self.ownership.as_deref(),
             delta_log: &mut self.delta_log,
-            cluster_version: self.cluster_version,
+            rules: Rules::of(self.cluster_version),
             meter: Meter::UNLIMITED,
             index: self.current_index,
             now,
@@ -849,7 +853,7 @@ impl<S: Store> Machine<S> {
             &self.store,
             &mut self.tables,
             &mut self.overlay,
-            self.cluster_version,
+            Rules::of(self.cluster_version),
         )
     }
 
@@ -879,7 +883,7 @@ pub(crate) fn stored_cluster_version<S: Store>(
 ) -> Result<Option<ClusterVersion>, MachineError> {
     match store.get(&layout::META)?.map(Row::into_bytes).as_deref() {
         Some(&[_]) if injected(InjectedBug::LevelForgottenAtStart) => {
-            Ok(Some(ClusterVersion::FIRST))
+            Ok(Some(ClusterVersion::default()))
         }
         Some(&[cluster_version]) => Ok(Some(read_cluster_version("state", cluster_version)?)),
         Some(_) => Err(BadBytes::new("malformed cluster version row").into()),

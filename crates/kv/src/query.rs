@@ -8,14 +8,14 @@ use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::sha1::sha1_hex;
 use kontiki_commands::{Access, Lookup, Meter, Record, Used};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_types::{LogTime, Slot};
 use kontiki_values::Value;
 use kontiki_values::collection::expiring_hash::ExpiringHash;
 use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::layer::KeyedRow;
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, KeyMeta, Kind, Row, Store, layout};
+use kontiki_values::{BadBytes, KeyMeta, Kind, Row, Rules, Store, layout};
 
 use crate::batch::{Extent, keyspace_version, version, version_after};
 use crate::expiry::has_live_expiry;
@@ -33,7 +33,7 @@ pub(crate) struct QueryView<'a, S> {
     pub(crate) store: &'a S,
     pub(crate) overlay: &'a Overlay,
     pub(crate) tables: &'a Tables,
-    pub(crate) cluster_version: ClusterVersion,
+    pub(crate) rules: Rules,
     pub(crate) meter: Meter<'a>,
     pub(crate) next_due: u64,
     pub(crate) ownership: Option<&'a dyn SlotOwnership>,
@@ -202,8 +202,8 @@ impl<S: Store> Access for QueryView<'_, S> {
         Some(layout::value(&self.check(self.merged().get(&row_key)).flatten()?.to_bytes()))
     }
 
-    fn level(&self) -> ClusterVersion {
-        self.cluster_version
+    fn rules(&self) -> Rules {
+        self.rules
     }
 
     fn meter(&self) -> Meter<'_> {
@@ -265,7 +265,7 @@ impl<S: Store> Access for QueryView<'_, S> {
             }
             Some(header)
         });
-        version(self.tables, self.cluster_version, (Slot::of(key), key), header, self.expired_by)
+        version(self.tables, self.rules, (Slot::of(key), key), header, self.expired_by)
     }
 
     /// Replaces the count of expired fields in the version by that of the live ones among `fields`.

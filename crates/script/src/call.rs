@@ -10,8 +10,8 @@ use kontiki_commands::command::wait_reply;
 use kontiki_commands::table::{Entry, Flag, help, lookup, parse_resolved};
 use kontiki_commands::{Access as _, Emitted, Speculation};
 use kontiki_types::SplitMix64;
-use kontiki_types::{ClusterVersion, DATABASES, split_key};
-use kontiki_values::Reply;
+use kontiki_types::{DATABASES, split_key};
+use kontiki_values::{Reply, Rules};
 use mlua::{Function, Lua, MultiValue, Result, Value};
 
 use crate::convert::{Protocol, error, to_lua};
@@ -70,7 +70,7 @@ impl CallContext {
         self.watchdog.check()?;
         let mut charge = Charge::new(lua, &self.watchdog);
         let effects = speculation.effect_count();
-        let (reply, was_counted) = match copy_args(args, &mut charge, speculation.level())? {
+        let (reply, was_counted) = match copy_args(args, &mut charge, speculation.rules())? {
             Ok(argv) => (self.execute(&argv, speculation)?, true),
             Err(refusal) => (error(refusal.as_bytes()), false),
         };
@@ -86,7 +86,7 @@ impl CallContext {
                 truncate_message(text),
             ))));
         }
-        let value = to_lua(lua, &self.watchdog, &reply, self.protocol.get(), speculation.level())?;
+        let value = to_lua(lua, &self.watchdog, &reply, self.protocol.get(), speculation.rules())?;
         if let (Reply::Error(_), Value::Table(table)) = (&reply, &value)
             && was_counted
         {
@@ -200,7 +200,7 @@ impl CallContext {
 pub(crate) fn copy_args(
     args: &MultiValue,
     charge: &mut Charge<'_>,
-    version: ClusterVersion,
+    rules: Rules,
 ) -> Result<std::result::Result<Vec<Bytes>, &'static str>> {
     if args.is_empty() {
         return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
@@ -218,9 +218,9 @@ pub(crate) fn copy_args(
                 words.push(number.to_string().into())
             }
             Value::Integer(number) => {
-                words.push(numbers::format_argument(*number as f64, version).into())
+                words.push(numbers::format_argument(*number as f64, rules).into())
             }
-            Value::Number(number) => words.push(numbers::format_argument(*number, version).into()),
+            Value::Number(number) => words.push(numbers::format_argument(*number, rules).into()),
             _ => {}
         }
     }

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::format_double_at;
-use kontiki_types::ClusterVersion;
-use kontiki_values::Reply;
+use kontiki_values::{Reply, Rules};
 use mlua::{Lua, LuaString, Result, Table, Value};
 
 use crate::failure::{reply_error, truncate_message};
@@ -37,7 +36,7 @@ pub(crate) fn to_lua(
     watchdog: &Watchdog,
     reply: &Reply,
     protocol: Protocol,
-    version: ClusterVersion,
+    rules: Rules,
 ) -> Result<Value> {
     watchdog.spend(1)?;
     let string = |bytes: &[u8]| Ok(Value::String(lua.create_string(bytes)?));
@@ -50,7 +49,7 @@ pub(crate) fn to_lua(
     let list = |items: &mut dyn Iterator<Item = &Reply>| {
         let table = lua.create_table()?;
         for (index, item) in items.enumerate() {
-            table.raw_set(index + 1, to_lua(lua, watchdog, item, protocol, version)?)?;
+            table.raw_set(index + 1, to_lua(lua, watchdog, item, protocol, rules)?)?;
         }
         Ok(Value::Table(table))
     };
@@ -80,12 +79,12 @@ pub(crate) fn to_lua(
         }
         Reply::Decimal(digits) => string(digits),
         Reply::Double(number) if is_resp3 => tagged("double", Value::Number(*number)),
-        Reply::Double(number) => string(format_double_at(version, *number).as_ref()),
+        Reply::Double(number) => string(format_double_at(rules, *number).as_ref()),
         Reply::Array(items) => list(&mut items.iter()),
         Reply::Set(items) if is_resp3 => {
             let set = lua.create_table()?;
             for item in items {
-                set.raw_set(to_lua(lua, watchdog, item, protocol, version)?, true)?;
+                set.raw_set(to_lua(lua, watchdog, item, protocol, rules)?, true)?;
             }
             tagged("set", Value::Table(set))
         }
@@ -94,8 +93,8 @@ pub(crate) fn to_lua(
             let map = lua.create_table()?;
             for (key, item) in pairs {
                 map.raw_set(
-                    to_lua(lua, watchdog, key, protocol, version)?,
-                    to_lua(lua, watchdog, item, protocol, version)?,
+                    to_lua(lua, watchdog, key, protocol, rules)?,
+                    to_lua(lua, watchdog, item, protocol, rules)?,
                 )?;
             }
             tagged("map", Value::Table(map))

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use kontiki_commands::sha1_hex;
 use kontiki_commands::table::CommandId;
-use kontiki_types::ClusterVersion;
+use kontiki_values::Rules;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
 use crate::Watchdog;
@@ -99,7 +99,7 @@ fn build_redis_table(lua: &Lua, calls: &Rc<CallContext>) -> Result<Table> {
             ));
         }
         let mut charge = Charge::new(lua, &watchdog);
-        let words = copy_args(&args, &mut charge, ClusterVersion::NEWEST)?.unwrap_or_default();
+        let words = copy_args(&args, &mut charge, Rules::NEWEST)?.unwrap_or_default();
         let Some(entry) = CommandId::of(&words).map(CommandId::entry) else {
             return Err(reply_error("ERR Invalid command passed to redis.acl_check_cmd()"));
         };

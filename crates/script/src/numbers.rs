@@ -1,11 +1,11 @@
 //! C-compatible number formatting and integer conversion.
 
 use kontiki_commands::command::format_double;
-use kontiki_types::ClusterVersion;
+use kontiki_values::Rules;
 
 /// Formats a number that a script passes to a command.
-pub(crate) fn format_argument(number: f64, version: ClusterVersion) -> String {
-    match version >= ClusterVersion::FIFTH && !number.is_nan() {
+pub(crate) fn format_argument(number: f64, rules: Rules) -> String {
+    match rules.shortest_doubles() && !number.is_nan() {
         // Adding zero drops the sign of -0.
         true => format_double(number + 0.0),
         false => format(number, 17),
@@ -83,8 +83,14 @@ mod tests {
 
     #[test]
     fn arguments_get_shorter_at_version_5() {
-        assert_eq!(format_argument(19.99, ClusterVersion::FOURTH), "19.989999999999998");
-        assert_eq!(format_argument(19.99, ClusterVersion::FIFTH), "19.99");
+        assert_eq!(
+            format_argument(19.99, Rules::of(kontiki_types::ClusterVersion::FOURTH)),
+            "19.989999999999998"
+        );
+        assert_eq!(
+            format_argument(19.99, Rules::of(kontiki_types::ClusterVersion::FIFTH)),
+            "19.99"
+        );
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! | storage | [`store`], [`mem_store`], [`layer`], [`layout`], [`page_key`], [`position`], [`sizes`] | The [`Store`] interface to a state engine, the format of each [`Row`], the `SCAN` order, and key sizes for `maxmemory`. |
 //! | log codec | [`codec`], [`reply`] | The encoding of commands and of each [`Reply`], in log entries and completion records. |
 //! | RDB | [`rdb`] | Redis' serialization format, for `DUMP`, `RESTORE` and reading RDB files. |
+//! | versions | [`rules`] | The [`Rules`] by which the entries of each cluster version apply. |
 //! | primitives | [`encoding`], [`checksum`] | Varints, bounds-checked reading and the stable hash function. |
 //!
 //! # Invariants
@@ -41,6 +42,7 @@ pub mod patched_string;
 pub mod position;
 pub mod rdb;
 pub mod reply;
+pub mod rules;
 pub mod sizes;
 pub mod store;
 pub mod value;
@@ -53,5 +55,6 @@ pub use kind::Kind;
 pub use mem_store::{MemStore, MemView};
 pub use patched_string::PatchedString;
 pub use reply::Reply;
+pub use rules::Rules;
 pub use store::{PageRows, Store, StoreError, StoreView, WriteSet};
 pub use value::{Held, Row, Value};

@@ -25,8 +25,9 @@
 //! *buckets* of positions, and clients get a bucket's number, which is below 2^31. Larger cursors
 //! are still positions.
 
-use kontiki_types::{ClusterVersion, SLOTS, Slot};
+use kontiki_types::{SLOTS, Slot};
 
+use crate::Rules;
 use crate::page_key::PageKey;
 
 /// The number of bits in the scan hash.
@@ -107,9 +108,9 @@ impl ScanPosition {
     /// never changes its own result.
     #[doc(hidden)]
     #[must_use]
-    pub fn bucket_start(self, version: ClusterVersion) -> Self {
+    pub fn bucket_start(self, rules: Rules) -> Self {
         match self.cursor() {
-            _ if version < ClusterVersion::SIXTH => self,
+            _ if !rules.short_cursors() => self,
             ..SHORT_CURSOR_END => Self::START,
             cursor => Self::from_cursor(cursor >> BUCKET_BITS << BUCKET_BITS),
         }
@@ -117,18 +118,18 @@ impl ScanPosition {
 
     /// Returns the cursor for a client that is to continue here.
     #[doc(hidden)]
-    pub fn client_cursor(self, version: ClusterVersion) -> u64 {
-        let is_short = version >= ClusterVersion::SIXTH && self == self.bucket_start(version);
+    pub fn client_cursor(self, rules: Rules) -> u64 {
+        let is_short = rules.short_cursors() && self == self.bucket_start(rules);
         self.cursor() >> if is_short { BUCKET_BITS } else { 0 }
     }
 
     /// Returns the position that a client means, if `self` is its cursor read as a position.
     #[doc(hidden)]
     #[must_use]
-    pub fn resolve(self, version: ClusterVersion) -> Self {
+    pub fn resolve(self, rules: Rules) -> Self {
         match self.cursor() {
-            cursor @ ..SHORT_CURSOR_END if version >= ClusterVersion::SIXTH => {
-                Self::from_cursor(cursor << BUCKET_BITS).bucket_start(version)
+            cursor @ ..SHORT_CURSOR_END if rules.short_cursors() => {
+                Self::from_cursor(cursor << BUCKET_BITS).bucket_start(rules)
             }
             _ => self,
         }
@@ -197,7 +198,7 @@ mod tests {
 
     #[test]
     fn short_cursors_round_trip_and_long_ones_keep_their_meaning() {
-        let (old, new) = (ClusterVersion::FIFTH, ClusterVersion::SIXTH);
+        let (old, new) = (Rules::of(kontiki_types::ClusterVersion::FIFTH), Rules::NEWEST);
         let edges = [1, 511, 512, 1 << 22, (1 << 31) - 1, 1 << 31, 1 << 39, (1 << 53) - 1];
         let keys = (0..1000).map(|key| ScanPosition::of(key.to_string().as_bytes()));
         for position in keys.chain(edges.map(ScanPosition::from_cursor)) {

@@ -61,7 +61,7 @@ pub(crate) mod types;
 
 use bytes::Bytes;
 use kontiki_types::{ClientId, Index, LogTime};
-use kontiki_values::{Kind, Reply};
+use kontiki_values::{Kind, Reply, Rules};
 
 use txn::fetch::Fetch;
 use txn::legacy_v2::TxnStep;
@@ -387,6 +387,6 @@ const GROWN_BYTES_MAX: usize = 32 << 20;
 pub const REQUEST_BYTES_MAX: usize = 60 << 20;
 
 /// Returns the length to which a string can grow in place.
-pub(crate) fn grown_bytes_max(version: kontiki_types::ClusterVersion) -> usize {
-    if version < kontiki_types::ClusterVersion::SIXTH { MAX_VALUE_BYTES } else { GROWN_BYTES_MAX }
+pub(crate) fn grown_bytes_max(rules: Rules) -> usize {
+    if rules.long_strings() { GROWN_BYTES_MAX } else { MAX_VALUE_BYTES }
 }

@@ -271,7 +271,8 @@ impl Read {
     #[doc(hidden)]
     #[inline]
     pub fn push_versions(&self, state: &dyn Access, versions: &mut Vec<Reply>) {
-        let fields = self.hash_fields().filter(|_| state.level() >= ClusterVersion::SIXTH);
+        let fields =
+            self.hash_fields().filter(|_| state.rules().version() >= ClusterVersion::SIXTH);
         self.each_key(&mut |key| {
             let version =
                 fields.map_or_else(|| state.version(key), |it| state.fields_version(key, it));

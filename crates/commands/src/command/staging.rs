@@ -102,8 +102,8 @@ fn lease_end(state: &dyn AccessMut) -> Option<LogTime> {
 
 /// Fails unless the group may stage, and a step names staging keys.
 fn validate(state: &dyn AccessMut, copy: &Bytes, record: &Bytes) -> Result<(), Reply> {
-    if state.level() < ClusterVersion::SIXTH {
-        return Err(error::cluster_version(ClusterVersion::SIXTH, state.level()));
+    if !state.rules().staged_loading() {
+        return Err(error::cluster_version(ClusterVersion::SIXTH, state.rules().version()));
     }
     let is_valid = is_staging_key(copy) && is_staging_key(record) && copy != record;
     if is_valid { Ok(()) } else { Err(error::fixed(error::SYNTAX)) }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, CollectBTree, LogTime, Slot};
-use kontiki_values::{BadBytes, Value};
+use kontiki_types::{CollectBTree, LogTime, Slot};
+use kontiki_values::{BadBytes, Rules, Value};
 
 use super::{Change, Decision};
 use crate::budget::logical_bytes;
@@ -61,8 +61,8 @@ impl Access for TxnView<'_> {
         self.local.now()
     }
 
-    fn level(&self) -> ClusterVersion {
-        self.local.level()
+    fn rules(&self) -> Rules {
+        self.local.rules()
     }
 
     fn meter(&self) -> Meter<'_> {

@@ -1,8 +1,8 @@
 //! The state that commands see during a speculative execution: the overlay on top of all groups.
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, LogTime, Slot};
-use kontiki_values::{BadBytes, PatchedString, Value};
+use kontiki_types::{LogTime, Slot};
+use kontiki_values::{BadBytes, PatchedString, Rules, Value};
 
 use super::{Emitted, Speculation, SpeculationFailure};
 use crate::command::ScanPosition;
@@ -46,8 +46,8 @@ impl Access for Speculation<'_> {
         self.clock
     }
 
-    fn level(&self) -> ClusterVersion {
-        self.source.level
+    fn rules(&self) -> Rules {
+        Rules::of(self.source.level)
     }
 
     fn peek(&self, key: &[u8]) -> Option<Value> {
@@ -166,7 +166,7 @@ impl AccessMut for Speculation<'_> {
     }
 
     fn put_patched(&mut self, key: &[u8], value: PatchedString, expires: Option<LogTime>) {
-        let value = self.meter().patch(self.level(), key, value);
+        let value = self.meter().patch(self.rules(), key, value);
         self.put_value(key, value, expires);
     }
 
@@ -189,7 +189,7 @@ impl AccessMut for Speculation<'_> {
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
         let Some(record) = self.get_partial(key, Lookup::UNCOUNTED) else { return };
         let value = match PatchedString::of(&record.value) {
-            Some(string) => self.meter().patch(self.level(), key, string),
+            Some(string) => self.meter().patch(self.rules(), key, string),
             None => record.value,
         };
         self.put_record(key, Record { value, expires, version: record.version });

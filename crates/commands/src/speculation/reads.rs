@@ -100,7 +100,7 @@ impl<'a> Source<'a> {
         let mut import_epoch = 0;
         base.look(&mut |state, _| {
             import_epoch = state.import_epoch();
-            (level, tracks_access) = (state.level(), state.used(b"").is_some())
+            (level, tracks_access) = (state.rules().version(), state.used(b"").is_some())
         });
         let may_span = groups.as_ref().is_some_and(|groups| groups.may_span());
         Self {

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use kontiki_commands::command::SYSTEM_KEYS;
 use kontiki_commands::command::import::IMPORT_KEY;
 use kontiki_commands::{Access, AccessMut, Record};
-use kontiki_types::ClusterVersion;
 use kontiki_types::{PAGE_MARK, SYSTEM_DATABASE, Slot, split_key};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Store, layout};
@@ -93,9 +92,9 @@ impl<S: Store> Batch<'_, S> {
 
     /// Removes the keys of the selected database, beside those of others.
     pub(super) fn flush_database(&mut self, only: Option<&[Slot]>) {
-        match self.cluster_version < ClusterVersion::FIFTH {
-            true => self.delete_keys_individually(only),
-            false => self.flush_lazily(only),
+        match self.rules.lazy_flush() {
+            true => self.flush_lazily(only),
+            false => self.delete_keys_individually(only),
         }
     }
 

@@ -4,7 +4,7 @@
 //! incrementally, like a Redis hash table: each new key in the slot revisits a few older ones. A slot
 //! from before cluster version 6 is indexed the same way.
 
-use kontiki_types::{ClusterVersion, SYSTEM_DATABASE, Slot, split_key};
+use kontiki_types::{SYSTEM_DATABASE, Slot, split_key};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Store, layout};
 
@@ -30,9 +30,7 @@ impl<S: Store> Batch<'_, S> {
     /// Accounts for a key whose row has just been created.
     #[inline]
     pub(super) fn index_created(&mut self, slot: Slot, key: &[u8]) {
-        if self.tables.slots.get(slot).may_index(key)
-            && self.cluster_version >= ClusterVersion::SIXTH
-        {
+        if self.tables.slots.get(slot).may_index(key) && self.rules.name_index() {
             let result = self.extend_index(slot, key);
             self.check(result);
         }

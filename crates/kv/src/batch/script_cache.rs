@@ -6,7 +6,6 @@
 
 use bytes::Bytes;
 use kontiki_commands::sha1_hex;
-use kontiki_types::ClusterVersion;
 use kontiki_values::{Row, Store, layout};
 
 use super::Batch;
@@ -89,11 +88,11 @@ pub(super) fn insert<S: Store>(batch: &mut Batch<'_, S>, text: &Bytes, is_loaded
         return;
     }
     batch.overlay.put(batch.tables.scripts.key(&sha1), script_rows::row(text, is_loaded));
-    if is_loaded && batch.cluster_version >= ClusterVersion::FIFTH {
+    if is_loaded && batch.rules.script_generations() {
         let loaded_bytes = batch.tables.scripts.loaded_bytes + script_rows::charge(text);
         batch.set_script_cache(ScriptCache { loaded_bytes, ..batch.tables.scripts });
     }
-    if batch.cluster_version >= ClusterVersion::FOURTH {
+    if batch.rules.script_lru() {
         touch(batch, &sha1);
     } else if !is_loaded {
         insert_into_ring(batch, sha1);
@@ -144,7 +143,7 @@ fn insert_into_ring<S: Store>(batch: &mut Batch<'_, S>, sha1: Bytes) {
 }
 
 pub(super) fn flush<S: Store>(batch: &mut Batch<'_, S>) {
-    if batch.cluster_version < ClusterVersion::FIFTH {
+    if !batch.rules.script_generations() {
         let result = batch.delete_scripts_before(&layout::scripts().1, u64::MAX);
         batch.check(result);
         return;

@@ -7,16 +7,16 @@ use bytes::Bytes;
 use kontiki_commands::command::generic::keys::Move;
 use kontiki_commands::command::scripting::scripts::ExecScripts;
 use kontiki_commands::command::{Parsed, Write};
-use kontiki_types::ClusterVersion;
+use kontiki_values::Rules;
 
-/// Calls `visit` with each key of `write` that is checked for locks and length at `version`.
+/// Calls `visit` with each key of `write` that is checked for locks and length under `rules`.
 /// Before version 3, that excludes the destination of a `MOVE`.
 pub(crate) fn each_checked_key<'a>(
     write: &'a Write,
-    version: ClusterVersion,
+    rules: Rules,
     visit: &mut dyn FnMut(&'a Bytes),
 ) {
-    if version >= ClusterVersion::THIRD {
+    if rules.checked_move_destination() {
         return write.each_key(visit);
     }
     // Compare addresses, because another command of the write may name the same key.
@@ -46,7 +46,7 @@ fn collect_move_destinations(write: &Write, destinations: &mut BTreeSet<*const B
 #[cfg(test)]
 mod tests {
     use kontiki_commands::command::parse_in;
-    use kontiki_types::key_in;
+    use kontiki_types::{ClusterVersion, key_in};
 
     use super::*;
 
@@ -59,7 +59,7 @@ mod tests {
         let write = Write::Exec { watched: Vec::new(), commands };
         let checked = |version| {
             let mut keys = Vec::new();
-            each_checked_key(&write, version, &mut |key| keys.push(key.to_vec()));
+            each_checked_key(&write, Rules::of(version), &mut |key| keys.push(key.to_vec()));
             keys
         };
         let (source, destination) = (key_in(0, b"k"), key_in(1, b"k"));

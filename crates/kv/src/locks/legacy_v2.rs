@@ -16,8 +16,8 @@ use kontiki_commands::command::generic::keyspace::SwapDb;
 use kontiki_commands::command::{Read, Write};
 use kontiki_commands::legacy_v2::GROUP_LOCK_PREFIX;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, LogTime, Slot};
-use kontiki_values::{Reply, layout};
+use kontiki_types::{LogTime, Slot};
+use kontiki_values::{Reply, Rules, layout};
 
 use crate::legacy_v2::each_checked_key;
 use crate::state::overlay::{Overlay, Rows};
@@ -185,7 +185,7 @@ impl TxnTable {
     pub(crate) fn write_conflict(
         &self,
         write: &Write,
-        version: ClusterVersion,
+        rules: Rules,
         barrier: Option<Slot>,
     ) -> Option<Slot> {
         // `own_txn` is the step's own transaction, whose locks are not conflicts.
@@ -213,7 +213,7 @@ impl TxnTable {
         if write.leaves_garbage() || write.data::<SwapDb>().is_some() {
             return locked.or_else(|| self.unresolved_slot());
         }
-        each_checked_key(write, version, &mut |key| {
+        each_checked_key(write, rules, &mut |key| {
             locked = locked.or_else(|| self.is_locked(key, own_txn).then(|| Slot::of(key)));
         });
         locked

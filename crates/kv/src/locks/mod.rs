@@ -9,8 +9,8 @@ pub(crate) mod prepared;
 use bytes::Bytes;
 use kontiki_commands::command::{Read, Write};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, Index, LogTime, Slot};
-use kontiki_values::{Reply, layout};
+use kontiki_types::{Index, LogTime, Slot};
+use kontiki_values::{Reply, Rules, layout};
 
 use crate::MachineError;
 use crate::state::overlay::{Overlay, Rows};
@@ -72,7 +72,7 @@ impl Locks {
     }
 
     /// Returns the slot of a lock that `write` must wait for, if any.
-    pub(crate) fn write_conflict(&self, write: &Write, version: ClusterVersion) -> Option<Slot> {
+    pub(crate) fn write_conflict(&self, write: &Write, rules: Rules) -> Option<Slot> {
         if write.unlocks_keys() {
             return None;
         }
@@ -82,8 +82,8 @@ impl Locks {
         };
         let barrier = self.barriers.iter().find(|barrier| Some(barrier.txn.id) != acquirer);
         let barrier = barrier.map(|barrier| Slot::of(&barrier.key));
-        let locked = self.prepared.write_conflict(write, version).or(acquirer.and(barrier));
-        locked.or_else(|| self.legacy_v2.write_conflict(write, version, barrier))
+        let locked = self.prepared.write_conflict(write, rules).or(acquirer.and(barrier));
+        locked.or_else(|| self.legacy_v2.write_conflict(write, rules, barrier))
     }
 
     /// Returns the slot of a lock that `read` must wait for. See [`PreparedTable::read_conflict`].

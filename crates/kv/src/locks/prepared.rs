@@ -19,7 +19,8 @@ use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{CommitRecord, InDoubt, Part, Payload, Txn, TxnId};
 use kontiki_commands::command::{Parsed, Read, Write};
-use kontiki_types::{ClusterVersion, Index, LogTime, Slot};
+use kontiki_types::{Index, LogTime, Slot};
+use kontiki_values::Rules;
 use kontiki_values::codec::fields;
 use kontiki_values::layout;
 
@@ -91,7 +92,7 @@ impl PreparedTable {
     }
 
     /// Returns the slot of a prepared transaction's lock that `write` must wait for, if any.
-    pub(super) fn write_conflict(&self, write: &Write, version: ClusterVersion) -> Option<Slot> {
+    pub(super) fn write_conflict(&self, write: &Write, rules: Rules) -> Option<Slot> {
         if self.participations.is_empty() {
             return None;
         }
@@ -102,9 +103,7 @@ impl PreparedTable {
         write.each_key(&mut |key| {
             locked = locked.or_else(|| self.holder(key).map(|_| Slot::of(key)));
         });
-        locked.or_else(|| {
-            self.write_pattern_conflict(write).filter(|_| version >= ClusterVersion::FOURTH)
-        })
+        locked.or_else(|| self.write_pattern_conflict(write).filter(|_| rules.sort_pattern_locks()))
     }
 
     fn write_pattern_conflict(&self, write: &Write) -> Option<Slot> {

@@ -12,8 +12,8 @@
 use bytes::Bytes;
 use kontiki_commands::budget::{Budget, Scope, Usage};
 use kontiki_commands::command::{Parsed, Write};
+use kontiki_types::LogTime;
 use kontiki_types::{ClientId, Index, LogId, Seq};
-use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::encoding::Cursor;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Reply, Store, layout};
@@ -110,7 +110,7 @@ impl<S: Store> Machine<S> {
         let Write::InDatabase { database, write: inner } = write else { return Ok(None) };
         let is_flush =
             matches!(**inner, Write::Data(_) | Write::FlushSlots { .. }) && inner.leaves_garbage();
-        if !is_flush || self.cluster_version >= ClusterVersion::FIFTH {
+        if !is_flush || self.rules().lazy_flush() {
             return Ok(None);
         }
         let mut cursor = ScanPosition::START;

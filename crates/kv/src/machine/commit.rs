@@ -98,10 +98,10 @@ impl<S: Store> Machine<S> {
         let (keys, versions) = (take(&mut effects.keys), take(&mut effects.versions));
         let reads = Reads { keys, versions, scripts: take(&mut effects.scripts), keyspace };
         let writes = || effects.runs.iter().flat_map(|run| &run.commands);
-        let (locks, version) = (&self.locks, self.cluster_version);
+        let (locks, rules) = (&self.locks, self.rules());
         let is_locked = keyspace.is_some() && locks.conflicts(&LockSet::Group)
             || reads.keys.iter().any(|(key, _)| locks.is_locked(key))
-            || writes().any(|write| locks.write_conflict(write, version).is_some());
+            || writes().any(|write| locks.write_conflict(write, rules).is_some());
         if is_locked
             || !self.serves_all(&reads, writes())
             || !self.import_allows(writes(), effects.now)

@@ -10,7 +10,7 @@ use kontiki_commands::command::SYSTEM_KEYS;
 use kontiki_commands::command::staging::is_staging_key;
 use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::{AccessMut, EventClass};
-use kontiki_types::{ClusterVersion, Slot};
+use kontiki_types::Slot;
 use kontiki_values::checksum::hash64;
 use kontiki_values::layout::{self, read_expiry_key};
 use kontiki_values::page_key::PageKey;
@@ -292,7 +292,7 @@ impl<S: Store> Batch<'_, S> {
     /// Deletes a key if it still has this version. A flushed key is reclaimed, and does not count
     /// as evicted.
     fn evict(&mut self, key: &Bytes, version: u64) -> bool {
-        if self.cluster_version >= ClusterVersion::SIXTH && self.reclaim_if_flushed(key) {
+        if self.rules.eviction_reclaims_flushed() && self.reclaim_if_flushed(key) {
             return false;
         }
         let Some(header) = self.header(ScanPosition::of(key), key) else { return false };

@@ -2,7 +2,7 @@
 
 use kontiki_commands::command::Write;
 use kontiki_commands::command::import::{self, IMPORT_TIME, ImportFence, RaiseImportEpoch};
-use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_types::LogTime;
 use kontiki_values::Store;
 
 use super::Machine;
@@ -21,7 +21,7 @@ impl<S: Store> Machine<S> {
 
     /// Returns whether `now` is the timestamp of the importer's transactions.
     pub(super) fn is_import_time(&self, now: LogTime) -> bool {
-        now == IMPORT_TIME && self.cluster_version >= ClusterVersion::FOURTH
+        now == IMPORT_TIME && self.rules().import_time()
     }
 
     /// Returns whether the import epoch allows the effects of an execution at `now`.

@@ -13,7 +13,7 @@ use kontiki_commands::key_rules::{KEY_BYTES_MAX, VERSION_2_ROW_KEY_BYTES_MAX};
 use kontiki_commands::legacy_v2::{TxnView, swapped_databases};
 use kontiki_commands::{Access as _, AccessMut as _, Meter, TransferredValue, Values};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_types::{LogTime, Slot};
 use kontiki_values::{BadBytes, Reply, Store};
 
 use crate::machine::Completed;
@@ -302,7 +302,7 @@ impl<S: Store> Machine<S> {
             .clone()
             .for_each(|write| write.each_key(&mut |key| longest = longest.max(key.len())));
         // Leaders of later versions check every key that a script names.
-        if longest <= KEY_BYTES_MAX || self.cluster_version >= ClusterVersion::THIRD {
+        if longest <= KEY_BYTES_MAX || self.rules().checked_script_keys() {
             return Ok(false);
         }
         let savepoint = self.savepoint(true);

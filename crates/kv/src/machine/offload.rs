@@ -11,7 +11,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_commands::budget::{Budget, Scope, Usage};
 use kontiki_commands::command::scripts::ScriptFlush;
-use kontiki_types::ClusterVersion;
 use kontiki_types::LogTime;
 use kontiki_values::layout;
 
@@ -22,7 +21,7 @@ use crate::{MachineError, QueryAnswer};
 use kontiki_commands::TransferredValue;
 use kontiki_commands::command::{LARGE, Read, ScanPosition, Write};
 use kontiki_commands::{Access, Body, Meter, Proposal, Record};
-use kontiki_values::{BadBytes, Reply, Store, Value};
+use kontiki_values::{BadBytes, Reply, Rules, Store, Value};
 
 /// The size of the values that are loaded before their read is offloaded, and so stay cached.
 const PRELOADED_BYTES_MAX: usize = 2 << 20;
@@ -158,7 +157,7 @@ impl<S: Store> Machine<S> {
             return Ok(Asked::Answer(QueryAnswer::Reply(refusal)));
         }
         let mut values = ReadSnapshot::new(records, view.now(), self.read_budget);
-        values.version = self.cluster_version;
+        values.rules = self.rules();
         let is_long = bytes >= offload_threshold && !read.is_short(&values);
         // The estimate is not charged to the command.
         *values.usage = Usage::new(self.read_budget, Scope::Query);
@@ -208,7 +207,7 @@ impl<S: Store> Machine<S> {
 struct ReadSnapshot {
     records: BTreeMap<Bytes, Option<Record>>,
     now: LogTime,
-    version: ClusterVersion,
+    rules: Rules,
     corruption: RefCell<Option<BadBytes>>,
     usage: Box<Usage>,
 }
@@ -218,7 +217,7 @@ impl ReadSnapshot {
         Self {
             records,
             now,
-            version: ClusterVersion::NEWEST,
+            rules: Rules::NEWEST,
             corruption: RefCell::default(),
             usage: Box::new(Usage::new(budget, Scope::Query)),
         }
@@ -242,8 +241,8 @@ impl Access for ReadSnapshot {
         Some(self.records.get(key)?.as_ref()?.value.clone())
     }
 
-    fn level(&self) -> ClusterVersion {
-        self.version
+    fn rules(&self) -> Rules {
+        self.rules
     }
 
     fn version(&self, key: &[u8]) -> u64 {

@@ -11,7 +11,7 @@ use kontiki_commands::command::txn::encoding::decode_field;
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Part, Payload, Reads, Step, Txn, TxnId};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_types::{LogTime, Slot};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Reply, Store, layout};
 
@@ -218,7 +218,7 @@ impl<S: Store> Machine<S> {
     /// Returns whether a key has expired after `time`, which must precede log time.
     fn has_expiry_since(&self, time: LogTime) -> Result<bool, MachineError> {
         let (rows, tables) = (self.merged(), &self.tables);
-        if self.cluster_version < ClusterVersion::FOURTH {
+        if !self.rules().live_expiries_only() {
             return Ok(
                 first_expiry(&rows, tables.generation, time.0 + 1..=tables.log_time.0)?.is_some()
             );

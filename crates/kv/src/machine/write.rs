@@ -9,10 +9,10 @@ use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::txn::protocol::{Control, Step};
 use kontiki_commands::key_rules::{KEY_BYTES_MAX, RESERVED, STORED_KEY_BYTES_MAX};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, ClusterVersion, Index, LogTime, Seq, Slot, split_key};
+use kontiki_types::{ClientId, Index, LogTime, Seq, Slot, split_key};
 use kontiki_values::checksum::hash64;
 use kontiki_values::page_key::PageKey;
-use kontiki_values::{BadBytes, Reply, Store, layout};
+use kontiki_values::{BadBytes, Reply, Rules, Store, layout};
 use smallvec::{SmallVec, smallvec};
 
 use super::Machine;
@@ -57,7 +57,7 @@ impl<S: Store> Machine<S> {
     }
 
     pub(super) fn lock_conflict(&self, write: &Write) -> Option<Closed> {
-        self.locks.write_conflict(write, self.cluster_version).map(Closed::locked)
+        self.locks.write_conflict(write, self.rules()).map(Closed::locked)
     }
 
     /// Applies a client's write (rules "exactly once" and "connection order").
@@ -76,7 +76,7 @@ impl<S: Store> Machine<S> {
             // only step that has the id of its transaction.
             Write::Txn { step }
                 if matches!(*step, Step::Stage { txn, .. } if txn.id.client == request.client)
-                    && self.cluster_version >= ClusterVersion::SIXTH =>
+                    && self.rules().staged_writes() =>
             {
                 return self.participate(*step).map(Verdict::Done);
             }
@@ -208,14 +208,14 @@ impl<S: Store> Machine<S> {
     }
 
     pub(super) fn has_valid_keys(&self, write: &Write) -> bool {
-        validate_keys(write, self.cluster_version).is_none()
+        validate_keys(write, self.rules()).is_none()
     }
 
     fn execute(&mut self, write: Write, budget: Option<Budget>) -> Result<Reply, MachineError> {
         if let Some(run) = write.data() {
             return self.apply_run(run);
         }
-        if let Some(rejection) = validate_keys(&write, self.cluster_version) {
+        if let Some(rejection) = validate_keys(&write, self.rules()) {
             return Ok(rejection);
         }
         if let Write::Steward { call } = &write {
@@ -300,12 +300,12 @@ pub(super) fn decode_command(index: Index, command: &Bytes) -> Result<Write, Mac
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the error for a logged write with a key that no replica may store.
-fn validate_keys(write: &Write, cluster_version: ClusterVersion) -> Option<Reply> {
+fn validate_keys(write: &Write, rules: Rules) -> Option<Reply> {
     // Earlier versions counted the prefix, and their logs must replay with the same effects.
-    let is_legacy = cluster_version < ClusterVersion::THIRD;
+    let is_legacy = !rules.key_limit_without_prefix();
     let bytes_max = if is_legacy { KEY_BYTES_MAX } else { STORED_KEY_BYTES_MAX };
     let (mut longest, mut is_page_key) = (0, false);
-    crate::legacy_v2::each_checked_key(write, cluster_version, &mut |key| {
+    crate::legacy_v2::each_checked_key(write, rules, &mut |key| {
         longest = longest.max(if is_legacy { key.len() } else { split_key(key).1.len() });
         is_page_key |= PageKey::is_page_key(key);
     });

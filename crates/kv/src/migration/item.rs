@@ -46,7 +46,7 @@ impl Item<'_> {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         if out.is_empty() {
             // A placeholder, which the exporter replaces with the group's cluster version.
-            out.push(ClusterVersion::FIRST.get());
+            out.push(ClusterVersion::default().get());
         }
         match self {
             Self::Row { key, row } => {

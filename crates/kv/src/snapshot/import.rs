@@ -88,7 +88,7 @@ impl<S: Store> Import<S> {
             bytes: Vec::new(),
             frames: 0,
             items: Vec::new(),
-            cluster_version: ClusterVersion::FIRST,
+            cluster_version: ClusterVersion::default(),
             applied: None,
             rows: 0,
             pages: 0,
@@ -140,7 +140,7 @@ impl<S: Store> Import<S> {
         }
         DeltaLog::write_all(&mut self.tables, &mut self.overlay);
         if injected(InjectedBug::LevelNotInSnapshot) {
-            self.cluster_version = ClusterVersion::FIRST;
+            self.cluster_version = ClusterVersion::default();
         }
         self.overlay.put(layout::META, vec![self.cluster_version.get()]);
         self.store.commit_layer(self.overlay.take_dirty()?, applied)?;

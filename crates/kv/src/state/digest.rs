@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kontiki_types::{ClientId, ClusterVersion, LogId, LogTime, Slot};
+use kontiki_values::Rules;
 use kontiki_values::checksum::{hash128, hash128_parts};
 use kontiki_values::encoding::Cursor;
 
@@ -111,7 +112,7 @@ impl StateDigest {
         bytes.extend_from_slice(&log_time.0.to_be_bytes());
         bytes.extend_from_slice(&self.items.to_be_bytes());
         bytes.extend_from_slice(&self.sum.to_be_bytes());
-        if cluster_version > ClusterVersion::FIRST {
+        if Rules::of(cluster_version).version_in_state_hash() {
             bytes.push(cluster_version.get());
         }
         hash128(STATE, &bytes)

@@ -69,7 +69,7 @@ async fn scan_page(view: &View, pattern: Bytes) -> Result<(Vec<Bytes>, u64), Api
         let count = if keys.is_empty() { PAGE_SIZE << scan.min(4) } else { PAGE_SIZE };
         // A group admits a scan by its position, which a short cursor does not show.
         let version = view.node.local.routing_table().cluster_version();
-        let start = ScanPosition::from_cursor(cursor).resolve(version);
+        let start = ScanPosition::from_cursor(cursor).resolve(kontiki_values::Rules::of(version));
         let [from, count] = [start.cursor(), count as u64].map(|it| Bytes::from(it.to_string()));
         let args = ["SCAN".into(), from, "MATCH".into(), pattern.clone(), "COUNT".into(), count];
         let reply = execute(view, &args, start.slot()).await?;

@@ -4,12 +4,12 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 
 use super::blob::Blob;
 use super::pages::{Paged, Pages, TreeItem};
 use super::tree::{Items, Tree};
 use super::{Collection, FormLimits, Typed, count_fitting};
+use crate::Rules;
 use crate::encoding::{Cursor, put_blob, put_varint};
 use crate::{BadBytes, Kind};
 
@@ -96,15 +96,9 @@ impl List {
     }
 
     /// Removes the elements in `range`, which must be in bounds.
-    pub fn remove_range(&mut self, range: Range<usize>) {
-        self.remove_range_at(ClusterVersion::FOURTH, range);
-    }
-
-    /// Like [`List::remove_range`], into the page layout of a cluster version.
-    pub fn remove_range_at(&mut self, version: ClusterVersion, range: Range<usize>) {
+    pub fn remove_range(&mut self, rules: Rules, range: Range<usize>) {
         self.bytes = self.elements.size_without(range.clone(), self.bytes, |element| element.len());
-        match version >= ClusterVersion::FIFTH && self.elements.should_cut(range.len(), self.bytes)
-        {
+        match rules.cut_ranges() && self.elements.should_cut(range.len(), self.bytes) {
             true => self.elements.cut(range),
             false => self.elements.remove_range(range),
         }
@@ -310,7 +304,10 @@ mod tests {
                 }
                 (14, _) => {
                     let range = at..model.len().min(at + 3);
-                    list.remove_range(range.clone());
+                    list.remove_range(
+                        Rules::of(kontiki_types::ClusterVersion::FOURTH),
+                        range.clone(),
+                    );
                     model.drain(range);
                 }
                 _ => assert_eq!(list.pop(End::Right), model.pop()),

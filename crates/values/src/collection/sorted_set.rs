@@ -5,13 +5,13 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 
 use super::blob::Blob;
 use super::members::{LargeMap, MemberValue, SMALL_ENTRIES_MAX, SMALL_LENGTH_MAX, name_hash};
 use super::pages::{Paged, Pages, Stored, TreeItem};
 use super::tree::Tree;
 use super::{Collection, FormLimits, Typed, count_fitting, is_in_small_form};
+use crate::Rules;
 use crate::encoding::{Cursor, put_blob, put_varint};
 use crate::{BadBytes, Kind};
 
@@ -168,28 +168,19 @@ impl SortedSet {
         true
     }
 
-    /// Removes the members with the given ranks, which must be in bounds.
-    pub fn remove_range(&mut self, ranks: Range<usize>) {
-        self.remove_range_at(ClusterVersion::FOURTH, ranks);
-    }
-
     /// Returns how many members a removal of `count` visits: those, or else the few that remain.
-    pub fn visited_by_removal(&self, version: ClusterVersion, count: usize) -> usize {
+    pub fn visited_by_removal(&self, rules: Rules, count: usize) -> usize {
         let rest = self.len() - count;
-        if rest == 0 || version >= ClusterVersion::FIFTH && rest <= count / 8 {
-            rest
-        } else {
-            count
-        }
+        if rest == 0 || rules.cut_ranges() && rest <= count / 8 { rest } else { count }
     }
 
-    /// Like [`SortedSet::remove_range`], into the page layout of a cluster version.
-    pub fn remove_range_at(&mut self, version: ClusterVersion, ranks: Range<usize>) {
+    /// Removes the members with the given ranks, which must be in bounds.
+    pub fn remove_range(&mut self, rules: Rules, ranks: Range<usize>) {
         if ranks == (0..self.len()) {
             *self = Self::default();
             return;
         }
-        if self.visited_by_removal(version, ranks.len()) < ranks.len() {
+        if self.visited_by_removal(rules, ranks.len()) < ranks.len() {
             let rest = self.range(0..ranks.start).chain(self.range(ranks.end..self.len()));
             *self = Self::from_sorted(rest.cloned().collect(), self.is_large());
             return;
@@ -199,11 +190,7 @@ impl SortedSet {
                 scores.remove(&member.name);
             }
         }
-        if version < ClusterVersion::FIFTH {
-            self.order.remove_range(ranks)
-        } else {
-            self.order.cut(ranks)
-        }
+        if !rules.cut_ranges() { self.order.remove_range(ranks) } else { self.order.cut(ranks) }
     }
 
     /// Returns the member with the given rank.
@@ -495,7 +482,10 @@ mod tests {
                 );
                 assert!(span == (first..last) || span.is_empty() && first >= last);
                 if step % 5 == 0 {
-                    set.remove_range(span.clone());
+                    set.remove_range(
+                        Rules::of(kontiki_types::ClusterVersion::FOURTH),
+                        span.clone(),
+                    );
                     sorted.drain(span).for_each(|(name, _)| assert!(model.remove(&name).is_some()));
                     assert_eq!(pairs(&set), sorted);
                     assert!(sorted.iter().all(|(name, score)| set.score(name) == Some(*score)));

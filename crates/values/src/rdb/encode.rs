@@ -1,9 +1,8 @@
 //! Serialization of values in the plain RDB encodings.
 
-use kontiki_types::ClusterVersion;
-
 use super::writer::{put_length, put_string};
 use super::{field_expiry, stream, types};
+use crate::Rules;
 use crate::collection::Typed;
 use crate::collection::expiring_hash::ExpiringHash;
 use crate::collection::field_expiry::FieldExpiry;
@@ -14,7 +13,7 @@ use crate::collection::stream::Stream;
 use crate::{BadBytes, Kind, Value};
 
 /// Encodes the type and body of a value.
-pub(super) fn encode_value(value: &Value, version: ClusterVersion) -> Result<Vec<u8>, BadBytes> {
+pub(super) fn encode_value(value: &Value, rules: Rules) -> Result<Vec<u8>, BadBytes> {
     let mut out = Vec::new();
     match value.kind() {
         Kind::String => {
@@ -53,7 +52,7 @@ pub(super) fn encode_value(value: &Value, version: ClusterVersion) -> Result<Vec
         }
         Kind::Stream => {
             out.push(types::STREAM_2);
-            stream::put(&downcast::<Stream>(value)?, version, &mut out);
+            stream::put(&downcast::<Stream>(value)?, rules, &mut out);
         }
     }
     Ok(out)

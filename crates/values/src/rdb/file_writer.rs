@@ -1,11 +1,10 @@
 //! Incremental encoding of an RDB file.
 
-use kontiki_types::ClusterVersion;
-
 use super::encode::encode_value;
 use super::file::codes;
 use super::writer::{put_length, put_string};
 use super::{VERSION, crc64};
+use crate::Rules;
 use crate::{BadBytes, Value};
 
 /// An RDB file encoder. The caller takes the output in chunks, and writes them in order.
@@ -35,7 +34,7 @@ impl FileWriter {
         value: &Value,
         expires_at: Option<u64>,
     ) -> Result<(), BadBytes> {
-        let encoded = encode_value(value, ClusterVersion::NEWEST)?;
+        let encoded = encode_value(value, Rules::NEWEST)?;
         if self.database.replace(database) != Some(database) {
             self.output.push(codes::DATABASE);
             put_length(&mut self.output, database.into());

@@ -28,8 +28,8 @@ mod unsupported;
 mod writer;
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 
+use crate::Rules;
 use crate::collection::Typed;
 use crate::collection::hash::Hash;
 use crate::collection::list::{End, List};
@@ -119,7 +119,7 @@ pub fn checksum(crc: u64, bytes: &[u8]) -> u64 {
 /// # Errors
 /// Fails if the value is a collection whose stored bytes are corrupt.
 pub fn dump(value: &Value) -> Result<Bytes, BadBytes> {
-    dump_at(value, ClusterVersion::NEWEST)
+    dump_at(value, Rules::NEWEST)
 }
 
 /// Like [`dump`], with the encoding of a cluster version. A payload can be the result of a logged
@@ -127,8 +127,8 @@ pub fn dump(value: &Value) -> Result<Bytes, BadBytes> {
 ///
 /// # Errors
 /// Fails if the value is a collection whose stored bytes are corrupt.
-pub fn dump_at(value: &Value, cluster_version: ClusterVersion) -> Result<Bytes, BadBytes> {
-    let content = encode::encode_value(value, cluster_version)?;
+pub fn dump_at(value: &Value, rules: Rules) -> Result<Bytes, BadBytes> {
+    let content = encode::encode_value(value, rules)?;
     let version = if content[0] == types::HASH_TTL { field_expiry::VERSION } else { VERSION };
     Ok(seal_as(content, version))
 }

@@ -16,12 +16,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 
 use super::compact::{CompactEncoding, encode_backlen};
 use super::writer::{put_length, put_string};
 use super::{Reader, types};
 use crate::BadBytes;
+use crate::Rules;
 use crate::collection::stream::{Entry, Group, Id, Pending, Stream};
 use crate::integer::parse_i64;
 
@@ -208,9 +208,9 @@ fn read_time(reader: &mut Reader) -> Result<u64, BadBytes> {
 }
 
 /// Encodes a stream as [`types::STREAM_2`].
-pub(super) fn put(stream: &Stream, version: ClusterVersion, out: &mut Vec<u8>) {
+pub(super) fn put(stream: &Stream, rules: Rules, out: &mut Vec<u8>) {
     // A trim by id can leave a block without live entries, which Redis 8.8 refuses to load.
-    let is_written = |length: &usize| *length > 0 || version < ClusterVersion::FOURTH;
+    let is_written = |length: &usize| *length > 0 || !rules.dump_skips_empty_blocks();
     let lengths: Vec<usize> = stream.block_lengths().filter(is_written).collect();
     put_length(out, lengths.len() as u64);
     let mut entries = stream.range(Id::ZERO, Id::MAX);

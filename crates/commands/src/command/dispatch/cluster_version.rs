@@ -93,7 +93,8 @@ impl Write {
             (_, Some(BitField { ops, .. })) => ops.iter().map(|op| op.offset).max()?,
             _ => return None,
         };
-        (offset / 8 >= grown_bytes_max(version) as u64).then(|| error::fixed(error::BIT_OFFSET))
+        (offset / 8 >= grown_bytes_max(kontiki_values::Rules::of(version)) as u64)
+            .then(|| error::fixed(error::BIT_OFFSET))
     }
 
     /// Returns the cluster version that a group needs to execute the command. Slot ownership

@@ -220,7 +220,7 @@ fn export_values(state: &dyn Access, keys: &[Bytes]) -> Result<Values, Reply> {
     let export = |key: &Bytes| {
         let Some(record) = state.look_up(key) else { return Ok(None) };
         // Fetching pages on demand is cheaper. Gateways of earlier versions cannot do that.
-        if state.level() >= ClusterVersion::THIRD && record.value.trunk().is_some() {
+        if state.rules().version() >= ClusterVersion::THIRD && record.value.trunk().is_some() {
             return Err(Values::PAGED);
         }
         state.meter().hold(logical_bytes(&record.value))?;

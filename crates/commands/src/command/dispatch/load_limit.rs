@@ -1,7 +1,6 @@
 //! The refusal of commands that would load too much of a huge collection.
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_values::collection::BYTES_MAX;
 use kontiki_values::{Reply, Value};
 
@@ -48,16 +47,16 @@ fn check<C: ?Sized + Command>(
 ) -> Result<(), Reply> {
     // The effects of a transaction have no budget, since the leader has checked them.
     let Some(bytes_max) = state.meter().bytes_max() else { return Ok(()) };
-    let (version, mut result) = (state.level(), Ok(()));
+    let (rules, mut result) = (state.rules(), Ok(()));
     command.each_key(&mut |key| {
-        if version >= ClusterVersion::FIFTH
+        if rules.large_collections()
             && result.is_ok()
             && reads(key)
             && let Some(value @ Value::Held(collection)) = &state.peek(key)
             && collection.bytes() > BYTES_MAX
             && value.string_len().is_none()
         {
-            result = pattern(command, is_write, Some(Operand { key, value, version }))
+            result = pattern(command, is_write, Some(Operand { key, value, rules }))
                 .check(&**collection, bytes_max);
         }
     });

@@ -37,7 +37,7 @@ impl Write {
     pub fn effort_in(&self, state: &dyn Access) -> usize {
         self.estimate(&mut |key, pattern| {
             let Some(value) = &state.peek(key) else { return 0 };
-            pattern(Operand { key, value, version: state.level() }).work(value)
+            pattern(Operand { key, value, rules: state.rules() }).work(value)
         })
     }
 

@@ -6,7 +6,7 @@
 use std::any::Any;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, Slot};
+use kontiki_types::Slot;
 use kontiki_values::collection::list::List;
 use kontiki_values::collection::sorted_set::SortedSet;
 use kontiki_values::collection::stream::Stream;
@@ -139,7 +139,7 @@ static CLASSES: [[Class; 256]; 2] = classes! {
     Flush | ScriptFlush => |_, _| Pattern::NONE,
     Copy => |it, on| source_only(on, &it.from, Pattern::Whole),
     Move | Rename => |it, on| match on {
-        Some(on) if on.version >= ClusterVersion::FIFTH && Slot::of(&it.from) == Slot::of(&it.to) => {
+        Some(on) if on.rules.relink_pages() && Slot::of(&it.from) == Slot::of(&it.to) => {
             Pattern::NONE
         }
         _ => source_only(on, &it.from, Pattern::Whole),
@@ -163,7 +163,7 @@ static CLASSES: [[Class; 256]; 2] = classes! {
     ZRangeStore => |it, on| source_only(on, &it.from, Range(selected(&it.selection, on))),
     ZRemRange => |it, on| {
         Random(count(on, |set: &SortedSet, on| {
-            set.visited_by_removal(on.version, it.range.resolve(set, false, on.version).len())
+            set.visited_by_removal(on.rules, it.range.resolve(set, false, on.rules).len())
         }))
     },
     XAdd => |it, on| Scan(trimmed(it.trim, on)),
@@ -247,7 +247,7 @@ fn selected(selection: &Selection, on: Option<Operand<'_>>) -> u64 {
         u64::MAX
     };
     let in_range = count(on, |set: &SortedSet, on| {
-        selection.range.resolve(set, selection.is_reversed, on.version).len()
+        selection.range.resolve(set, selection.is_reversed, on.rules).len()
     });
     in_range.min(by_rank).min(selection.count)
 }

@@ -445,11 +445,10 @@ impl Read {
     /// See [`ReadCommand::is_short`](crate::command::ReadCommand::is_short).
     pub fn is_short(&self, state: &dyn Access) -> bool {
         let Self::Data(command) = self else { return false };
-        let (version, mut work, mut is_search) =
-            (state.level(), 0usize, command.long_from() < LARGE);
+        let (rules, mut work, mut is_search) = (state.rules(), 0usize, command.long_from() < LARGE);
         command.each_key(&mut |key| {
             let Some(value) = &state.peek(key) else { return };
-            let pattern = pattern(command, false, Some(Operand { key, value, version }));
+            let pattern = pattern(command, false, Some(Operand { key, value, rules }));
             is_search |= matches!(pattern, Pattern::Whole | Pattern::Scan(u64::MAX));
             work = work.saturating_add(pattern.work(value));
         });

@@ -6,9 +6,8 @@
 use std::any::Any;
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_values::collection::{BYTES_MAX, Collection};
-use kontiki_values::{Kind, Reply, Value};
+use kontiki_values::{Kind, Reply, Rules, Value};
 
 use crate::command::framework::traits::{FEW, LARGE};
 
@@ -36,7 +35,7 @@ pub(crate) enum Pattern {
 pub(crate) struct Operand<'a> {
     pub(crate) key: &'a Bytes,
     pub(crate) value: &'a Value,
-    pub(crate) version: ClusterVersion,
+    pub(crate) rules: Rules,
 }
 
 impl<'a> Operand<'a> {

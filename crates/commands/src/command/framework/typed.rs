@@ -4,7 +4,6 @@ use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_values::collection::STORED_BYTES_MAX;
@@ -137,7 +136,7 @@ pub(crate) fn update_in_place<C: Typed, T>(
     let (value, expires) = match state.borrow(key) {
         Some(Record { value: Value::Held(shared), expires, .. })
             // From half the limit, no single command is large enough to exceed it.
-            if (&*shared as &dyn Any).is::<C>() && (shared.bytes() <= C::BYTES_MAX / 2 || shared.bytes() <= STORED_BYTES_MAX / 2 && state.level() >= ClusterVersion::FIFTH) =>
+            if (&*shared as &dyn Any).is::<C>() && (shared.bytes() <= C::BYTES_MAX / 2 || shared.bytes() <= STORED_BYTES_MAX / 2 && state.rules().large_collections()) =>
         {
             let is_shared = Arc::strong_count(&shared) > 1;
             let mut owned = if is_shared { shared.copied() } else { shared };
@@ -167,7 +166,7 @@ pub(crate) fn update_in_place<C: Typed, T>(
 /// Fails if a stored collection has outgrown its size limit.
 pub(crate) fn check_growth<C: Typed>(state: &dyn Access, value: &C) -> Result<(), Reply> {
     match check_size(value) {
-        Err(_) if state.level() >= ClusterVersion::FIFTH => (value.bytes() <= STORED_BYTES_MAX)
+        Err(_) if state.rules().large_collections() => (value.bytes() <= STORED_BYTES_MAX)
             .then_some(())
             .ok_or_else(|| error::fixed(error::COLLECTION_FULL)),
         result => result,

@@ -54,7 +54,7 @@ impl ReadCommand for Dump {
         let expired = record.value.expired_fields(state.now());
         state.meter().scan_elements(&self.key, expired * STORE_PASSES, 0)?;
         let value = record.value.without_expired_fields(state.now());
-        Ok(rdb::dump_at(&value, state.level()).map_or_else(
+        Ok(rdb::dump_at(&value, state.rules()).map_or_else(
             |error| {
                 state.is_damaged(error);
                 Reply::Nil

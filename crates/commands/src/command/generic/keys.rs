@@ -3,7 +3,7 @@
 use std::any::Any;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, LogTime, key_in, split_key};
+use kontiki_types::{LogTime, key_in, split_key};
 use kontiki_values::collection::set::Set;
 use kontiki_values::{FormLimits, Reply, Value, collection, sizes};
 
@@ -200,7 +200,7 @@ command! {
 impl ReadCommand for Exists {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         // Before cluster version 4, this is also the encoding of TOUCH.
-        let touches = state.level() < ClusterVersion::FOURTH;
+        let touches = !state.rules().exists_without_touch();
         Ok(count_live(state, &self.keys, Lookup { touches, ..Lookup::READ }))
     }
 
@@ -413,7 +413,7 @@ fn encoding_of(
 ) -> &'static str {
     let is_small = |set: &Set| set.len() <= 128 && set.iter().all(|member| member.len() <= 64);
     match collection.encoding(limits) {
-        name if state.level() < ClusterVersion::FIFTH => name,
+        name if !state.rules().listpack_encodings() => name,
         "quicklist" if collection.bytes() < 8 << 10 => "listpack",
         "hashtable" if (collection as &dyn Any).downcast_ref().is_some_and(is_small) => "listpack",
         name => name,

@@ -341,8 +341,8 @@ fn scan_reply(
     pattern: Option<&Bytes>,
     is_wanted: impl Fn(&Bytes) -> bool,
 ) -> Result<Reply, Reply> {
-    let (version, count) = (state.level(), count.clamp(1, SCAN_COUNT_MAX) as usize);
-    let from = from.resolve(version);
+    let (rules, count) = (state.rules(), count.clamp(1, SCAN_COUNT_MAX) as usize);
+    let from = from.resolve(rules);
     let (mut keys, mut next) = scan_page(state, from, count);
     // Stop at the first slot that this group does not serve. Its owner continues from the cursor.
     let last = next.map_or(ScanPosition::LAST, |next| next).slot();
@@ -359,7 +359,7 @@ fn scan_reply(
             matches.push(meter.element(Reply::Bulk(key_name(key)))?);
         }
     }
-    let cursor = next.map_or(0, |next| next.client_cursor(version));
+    let cursor = next.map_or(0, |next| next.client_cursor(rules));
     Ok(Reply::Array(vec![Reply::Bulk(cursor.to_string().into()), Reply::Array(matches)]))
 }
 
@@ -370,7 +370,7 @@ fn scan_page(
     from: ScanPosition,
     count: usize,
 ) -> (Vec<Bytes>, Option<ScanPosition>) {
-    let bucket = |key: &Bytes| ScanPosition::of(key).bucket_start(state.level());
+    let bucket = |key: &Bytes| ScanPosition::of(key).bucket_start(state.rules());
     let mut limit = count + 1;
     loop {
         let mut keys = state.scan(from, limit);

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::ffi::CStr;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, Slot, hash_tag, is_reserved, key_in, split_key};
+use kontiki_types::{Slot, hash_tag, is_reserved, key_in, split_key};
 use kontiki_values::codec::fields;
 use kontiki_values::collection::blob::Blob;
 use kontiki_values::collection::expiring_hash::ExpiringHash;
@@ -373,7 +373,7 @@ fn resolve_pattern(
     let name = [prefix, element, suffix].concat();
     // Earlier cluster versions resolved reserved names, and their logs must replay with the same
     // effects.
-    if is_reserved(&name) && (!is_stored || state.level() >= ClusterVersion::THIRD) {
+    if is_reserved(&name) && (!is_stored || state.rules().reserved_names_skipped()) {
         return None;
     }
     let value = state.look_up(&key_in(split_key(key).0, &name))?.value;

@@ -1,6 +1,6 @@
 //! Redis-compatible parsing and formatting of integers and doubles.
 
-use kontiki_types::ClusterVersion;
+use kontiki_values::Rules;
 
 use crate::command::Extended;
 pub(crate) use kontiki_values::integer::{format_i64, parse_i64};
@@ -49,8 +49,8 @@ pub fn format_double(number: f64) -> String {
 }
 
 /// Formats a double for a script or a logged reply, which all releases at `version` must agree on.
-pub fn format_double_at(version: ClusterVersion, number: f64) -> String {
-    if version >= ClusterVersion::FIFTH { format_double(number) } else { format_f64(number) }
+pub fn format_double_at(rules: Rules, number: f64) -> String {
+    if rules.shortest_doubles() { format_double(number) } else { format_f64(number) }
 }
 
 /// Formats a double like C's `%.17g`, as Redis 7.0 does.

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, LogTime};
-use kontiki_values::{BadBytes, Reply};
+use kontiki_types::LogTime;
+use kontiki_values::{BadBytes, Reply, Rules};
 
 use super::values::{TransferredValue, Values};
 use crate::command::framework::error;
@@ -41,8 +41,8 @@ impl Access for View<'_> {
         self.local.now()
     }
 
-    fn level(&self) -> ClusterVersion {
-        self.local.level()
+    fn rules(&self) -> Rules {
+        self.local.rules()
     }
 
     fn meter(&self) -> Meter<'_> {

@@ -1,7 +1,7 @@
 //! `SWAPDB` within one group.
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, SLOTS, Slot, is_reserved, key_in, split_key};
+use kontiki_types::{SLOTS, Slot, is_reserved, key_in, split_key};
 use kontiki_values::Reply;
 use kontiki_values::codec::fields;
 
@@ -76,7 +76,7 @@ impl SwapShare {
         // Earlier versions stored reserved names in other databases. In database 0 they would alias
         // system keys.
         let is_reserved_name =
-            |key: &Bytes| state.level() >= ClusterVersion::THIRD && is_reserved(split_key(key).1);
+            |key: &Bytes| state.rules().reserved_names_skipped() && is_reserved(split_key(key).1);
         let keys_of = |database| {
             with_database(state, database, |state| {
                 let mut keys = Vec::new();

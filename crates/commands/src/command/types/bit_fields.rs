@@ -1,7 +1,6 @@
 //! BITFIELD and BITFIELD_RO: integers of arbitrary width at arbitrary bit offsets.
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{DecodeError, Field, Reader, fields, tagged};
 use kontiki_values::{PatchedString, Reply};
 
@@ -209,7 +208,7 @@ impl WriteCommand for BitField {
         let mut value = before.clone();
         // The parser bounds the offset by the maximum value size.
         value.grow(bits.div_ceil(8) as usize);
-        if state.level() < ClusterVersion::FOURTH {
+        if !state.rules().patched_strings() {
             state.meter().scan(key, value.len() as u64 / 16)?;
         }
         let has_grown = value.len() > before.len();

@@ -1,7 +1,6 @@
 //! Cursor-based iteration over a collection, shared by HSCAN, SSCAN and ZSCAN.
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_values::codec::fields;
 use kontiki_values::{Kind, Reply};
 
@@ -87,7 +86,7 @@ pub(crate) fn scan_reply<N: AsRef<[u8]> + Into<Bytes>, V>(
     push_value: impl Fn(V, &mut Vec<Reply>),
 ) -> Result<Reply, Reply> {
     let (meter, count) = (state.meter(), usize::try_from(walk.count).unwrap_or(usize::MAX));
-    let (elements, next) = match state.level() >= ClusterVersion::SIXTH {
+    let (elements, next) = match state.rules().short_cursors() {
         true => step_with_short_cursor(walk.cursor, count, step),
         false => step(walk.cursor, count),
     };

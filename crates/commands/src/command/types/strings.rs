@@ -45,7 +45,7 @@ impl WriteCommand for Append {
         let Self { key, value } = self;
         let (mut string, expires) = partial_string(state, key, Lookup::UNCOUNTED)?;
         let total = string.len() + value.len();
-        if total > grown_bytes_max(state.level())
+        if total > grown_bytes_max(state.rules())
             && (!string.is_empty() || state.get(key).is_some())
         {
             return Err(error::fixed(error::TOO_LONG));
@@ -638,7 +638,7 @@ impl WriteCommand for SetRange {
             return Ok(length(string.len()));
         }
         let end = usize::try_from(*offset).ok().and_then(|offset| offset.checked_add(value.len()));
-        let Some(end) = end.filter(|&end| end <= grown_bytes_max(state.level())) else {
+        let Some(end) = end.filter(|&end| end <= grown_bytes_max(state.rules())) else {
             return Err(error::fixed(error::TOO_LONG));
         };
         string.write(end - value.len(), value);

@@ -462,7 +462,7 @@ impl Scan {
 
     /// Returns the request for the keys from `from` on, or `None` if no slots remain.
     fn request_from(&self, from: ScanPosition, routing: &RoutingTable) -> Option<(Parsed, Target)> {
-        let from = from.resolve(routing.cluster_version());
+        let from = from.resolve(kontiki_values::Rules::of(routing.cluster_version()));
         let from = match self.node {
             None => from,
             Some(node) => match first_slot_led_by(routing, node, from.slot())? {
@@ -496,7 +496,7 @@ impl Scan {
         };
         if self.found.len() as u64 >= self.request.count || self.steps >= SCAN_STEPS_MAX {
             let next = ScanRequest::of(&read).map(|next| next.from).unwrap_or_default();
-            self.cursor = next.client_cursor(routing.cluster_version());
+            self.cursor = next.client_cursor(kontiki_values::Rules::of(routing.cluster_version()));
             return Ok(None);
         }
         Ok(Some((read, to)))

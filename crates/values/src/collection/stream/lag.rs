@@ -4,13 +4,13 @@
 //! number of removed entries before it is. Trims only remove a prefix. `XDEL` leaves gaps, of which
 //! the stream records only the last.
 
-use kontiki_types::ClusterVersion;
+use crate::Rules;
 
 use super::{Group, Id, Stream};
 
 impl Stream {
-    /// Returns the number of entries not yet delivered to a group, or `None` if it is unknown.
-    pub fn lag(&self, group: &Group) -> Option<i64> {
+    /// Returns the lag that follows from the entries-read counter.
+    fn lag_by_counter(&self, group: &Group) -> Option<i64> {
         let read = match group.read {
             _ if self.added == 0 => Some(0),
             Some(read) if !self.has_gap_from(group.last) => Some(read),
@@ -19,35 +19,29 @@ impl Stream {
         read.map(|read| self.added.cast_signed().wrapping_sub(read))
     }
 
+    /// Returns the number of entries that the group has yet to read, or `None` if it is unknown.
+    pub fn lag(&self, rules: Rules, group: &Group) -> Option<i64> {
+        let is_all_unread =
+            || self.first().is_none_or(|first| group.last.max(self.deleted) < first);
+        match rules.exact_stream_lag() && is_all_unread() {
+            true => Some(self.len() as i64),
+            false => self.lag_by_counter(group),
+        }
+    }
+
     /// Records the delivery of the group's next entry, `id`.
-    pub fn advance(&self, group: &mut Group, id: Id) {
+    pub fn advance(&self, rules: Rules, group: &mut Group, id: Id) {
+        if rules.exact_stream_lag()
+            && (Some(group.last) < self.first() || self.has_gap_from(group.last))
+        {
+            group.read = None;
+        }
         group.read = match group.read {
             Some(read) if !self.has_gap_from(id) => Some(read.wrapping_add(1)),
             read if self.added == 0 => read,
             _ => self.ordinal(id),
         };
         group.last = id;
-    }
-
-    /// Works like [`Stream::lag`]. From cluster version 5, it does not count trimmed entries.
-    pub fn lag_at(&self, version: ClusterVersion, group: &Group) -> Option<i64> {
-        let is_all_unread =
-            || self.first().is_none_or(|first| group.last.max(self.deleted) < first);
-        match version >= ClusterVersion::FIFTH && is_all_unread() {
-            true => Some(self.len() as i64),
-            false => self.lag(group),
-        }
-    }
-
-    /// Works like [`Stream::advance`]. From cluster version 5, it allows for entries that were removed
-    /// before their delivery.
-    pub fn advance_at(&self, version: ClusterVersion, group: &mut Group, id: Id) {
-        if version >= ClusterVersion::FIFTH
-            && (Some(group.last) < self.first() || self.has_gap_from(group.last))
-        {
-            group.read = None;
-        }
-        self.advance(group, id);
     }
 
     /// Returns an entry's one-based ordinal, or `None` if it is unknown.

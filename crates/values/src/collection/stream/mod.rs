@@ -10,7 +10,6 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 
 use self::block::Block;
 pub use self::group::{Consumer, Group, Pending};
@@ -20,6 +19,7 @@ use super::members::take_blob;
 use super::pages::{Paged, Pages, Stored, TreeItem};
 use super::tree::{Items, Tree};
 use super::{Collection, FormLimits, Typed};
+use crate::Rules;
 use crate::encoding::{Cursor, put_blob, put_varint};
 use crate::{BadBytes, Kind};
 
@@ -155,14 +155,6 @@ impl Stream {
         }
     }
 
-    /// Trims the stream, and returns the number of entries removed.
-    ///
-    /// With a `limit`, the trim is approximate: it removes only whole blocks, and at most `limit`
-    /// entries. A limit of 0 means unlimited.
-    pub fn trim(&mut self, keep: Keep, limit: Option<u64>) -> usize {
-        self.trim_at(ClusterVersion::FOURTH, keep, limit)
-    }
-
     /// Returns the number of entries that an exact trim removes.
     pub fn excess(&self, keep: Keep) -> usize {
         match keep {
@@ -173,12 +165,15 @@ impl Stream {
         }
     }
 
-    /// Trims like [`Stream::trim`], into the page layout of a cluster version.
-    pub fn trim_at(&mut self, version: ClusterVersion, keep: Keep, limit: Option<u64>) -> usize {
+    /// Trims the stream, and returns the number of entries removed.
+    ///
+    /// With a `limit`, the trim is approximate: it removes only whole blocks, and at most `limit`
+    /// entries. A limit of 0 means unlimited.
+    pub fn trim(&mut self, rules: Rules, keep: Keep, limit: Option<u64>) -> usize {
         let (blocks, in_blocks) = self.trimmed_blocks(keep, limit);
         // An exact trim also removes part of the next block.
         let total = if limit.is_none() { self.excess(keep) } else { in_blocks };
-        self.remove(version, 0..total, blocks);
+        self.remove(0..total, blocks, rules.cut_ranges());
         if let part @ 1.. = total - in_blocks {
             self.blocks.update(0, |block| {
                 (block.live, block.deleted) = (block.live - part, block.deleted + part);
@@ -208,10 +203,10 @@ impl Stream {
     }
 
     /// Removes a range of entries, and the first `blocks` blocks.
-    fn remove(&mut self, version: ClusterVersion, range: Range<usize>, blocks: usize) {
+    fn remove(&mut self, range: Range<usize>, blocks: usize, may_cut: bool) {
         self.bytes = self.entries.size_without(range.clone(), self.bytes, |entry| entry.body.len());
         // Copying either tree would rewrite the pages of both.
-        if version >= ClusterVersion::FIFTH && self.entries.should_cut(range.len(), self.bytes) {
+        if may_cut && self.entries.should_cut(range.len(), self.bytes) {
             self.blocks.cut(0..blocks);
             self.entries.cut(range);
         } else {
@@ -265,7 +260,7 @@ impl Stream {
         if self.entries.get(at).is_none_or(|entry| entry.id != id) {
             return false;
         }
-        self.remove(ClusterVersion::FIRST, at..at + 1, 0);
+        self.remove(at..at + 1, 0, false);
         let block = self.blocks.partition_point(|block| block.first <= id) - 1;
         let left = self.blocks.update(block, |block| {
             (block.live, block.deleted) = (block.live - 1, block.deleted + 1);

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, CollectBTree};
+use kontiki_types::CollectBTree;
 use kontiki_values::codec::{DecodeError, Field, Reader};
 use kontiki_values::{BadBytes, Reply};
 
@@ -237,11 +237,11 @@ impl Users {
             Ok(Some(record)) => Encoded::take(&mut Reader::new(&record.value)).ok(),
             Ok(None) | Err(_) => Some(Encoded::default()),
         };
-        let origin = if state.level() < ClusterVersion::THIRD {
+        let origin = if !state.rules().acl_version_3() {
             RuleOrigin::Version2
-        } else if state.level() < ClusterVersion::FOURTH {
+        } else if !state.rules().acl_version_4() {
             RuleOrigin::Version3
-        } else if state.level() < ClusterVersion::FIFTH {
+        } else if !state.rules().acl_version_5() {
             RuleOrigin::Version4
         } else {
             RuleOrigin::Client

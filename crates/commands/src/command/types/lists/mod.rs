@@ -5,7 +5,6 @@ pub(crate) mod blocking;
 use std::ops::Range;
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_types::LogTime;
 
 use crate::budget::ELEMENT_STEPS;
@@ -195,7 +194,7 @@ fn pop_elements(
             (range.clone(), meter.collect(list.range(range).rev().map(bulk))?)
         }
     };
-    list.remove_range_at(state.level(), range);
+    list.remove_range(state.rules(), range);
     Ok(elements)
 }
 
@@ -435,7 +434,7 @@ impl WriteCommand for LRem {
         indexes.sort_unstable();
         charge_search(state.meter(), &self.key, compared, &self.element)?;
         if !indexes.is_empty() {
-            if state.level() >= ClusterVersion::FIFTH {
+            if state.rules().large_collections() {
                 Pattern::Random(indexes.len() as u64).check(&list, 0)?;
             }
             list.remove_all(&indexes);
@@ -469,8 +468,8 @@ impl WriteCommand for LTrim {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         if let Some((mut list, expires)) = get_collection::<List>(state, &self.key)? {
             let range = resolve_range(self.start, self.stop, list.len());
-            list.remove_range_at(state.level(), range.end..list.len());
-            list.remove_range_at(state.level(), 0..range.start);
+            list.remove_range(state.rules(), range.end..list.len());
+            list.remove_range(state.rules(), 0..range.start);
             state.tell(EventClass::List, "ltrim", &self.key);
             write_back(state, &self.key, &list, expires);
         }

@@ -45,7 +45,7 @@ fn parse_count(args: &Args<'_>, by: RangeKind) -> Result<Parsed, Reply> {
 impl ReadCommand for ZCount {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        Ok(length(self.range.resolve(&set, false, state.level()).len()))
+        Ok(length(self.range.resolve(&set, false, state.rules()).len()))
     }
 
     fn cost(&self) -> Cost {
@@ -91,10 +91,10 @@ impl WriteCommand for ZRemRange {
         let Some((mut set, expires)) = get_collection::<SortedSet>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let ranks = self.range.resolve(&set, false, state.level());
+        let ranks = self.range.resolve(&set, false, state.rules());
         let removed = ranks.len();
         if removed > 0 {
-            set.remove_range_at(state.level(), ranks);
+            set.remove_range(state.rules(), ranks);
             let event = match self.range {
                 Range::Ranks { .. } => "zremrangebyrank",
                 Range::Scores { .. } => "zremrangebyscore",

@@ -263,7 +263,7 @@ impl ReadCommand for ZScan {
             } else if is_integer {
                 text::format_i64(score as i64)
             } else {
-                text::format_double_at(state.level(), score).into()
+                text::format_double_at(state.rules(), score).into()
             }
         };
         let step = |cursor, count| set.scan(cursor, count);

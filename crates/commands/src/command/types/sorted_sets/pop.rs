@@ -106,7 +106,7 @@ pub(super) fn pop_members(
         popped.reverse();
     }
     if count > 0 {
-        set.remove_range_at(state.level(), ranks);
+        set.remove_range(state.rules(), ranks);
         let event = match end {
             End::Min => "zpopmin",
             End::Max => "zpopmax",

@@ -3,10 +3,9 @@
 use std::ops;
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
-use kontiki_values::Reply;
 use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::sorted_set::{Scored, SortedSet};
+use kontiki_values::{Reply, Rules};
 
 use crate::command::framework::args::parse_integer;
 use crate::command::framework::error;
@@ -107,7 +106,7 @@ impl Range {
         &self,
         set: &SortedSet,
         is_reversed: bool,
-        version: ClusterVersion,
+        rules: Rules,
     ) -> ops::Range<usize> {
         match self {
             Self::Ranks { start, stop } => {
@@ -133,7 +132,7 @@ impl Range {
                     NameLimit::Excluded(max) => *member.name >= **max,
                 };
                 // Entries of older versions must be applied as those releases apply them.
-                match version >= ClusterVersion::THIRD {
+                match rules.lex_range_search() {
                     true => set.span_by_name(is_reversed, below, above),
                     false => set.span(is_reversed, below, above),
                 }

@@ -244,7 +244,7 @@ impl Selection {
 
     /// Returns the ranks of the selected members.
     fn ranks(&self, set: &SortedSet, state: &dyn Access) -> ops::Range<usize> {
-        let ops::Range { start, end } = self.range.resolve(set, self.is_reversed, state.level());
+        let ops::Range { start, end } = self.range.resolve(set, self.is_reversed, state.rules());
         let offset = usize::try_from(self.offset).unwrap_or(usize::MAX).min(end - start);
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(end - start - offset);
         if self.is_reversed {

@@ -1,7 +1,6 @@
 //! Stream writes: XADD, XTRIM, XDEL and XSETID.
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::stream::{Id, Keep, Stream};
 use kontiki_values::{Kind, Reply};
@@ -97,7 +96,7 @@ impl Trim {
         policy: RemovalPolicy,
     ) -> Result<usize, Reply> {
         if policy == RemovalPolicy::KeepReferences {
-            return Ok(stream.trim_at(state.level(), self.keep, self.limit));
+            return Ok(stream.trim(state.rules(), self.keep, self.limit));
         }
         stream.trim_selectively(self.keep, self.limit, |stream, id| {
             policy.release(state.meter(), stream, id)
@@ -251,7 +250,7 @@ impl XAdd {
                 "ERR The ID specified in XADD is equal or smaller than the target stream top item",
             ));
         }
-        if state.level() >= ClusterVersion::FOURTH {
+        if state.rules().xadd_releases_ids() {
             stream.release_ids_from(id);
         }
         stream.append(id, &self.pairs);
@@ -420,7 +419,7 @@ impl WriteCommand for XSetId {
         };
         // Redis 7.0 lacks this check, and an import must repeat whatever its source has accepted.
         let is_import = state.now() != state.clock();
-        let checks_deleted = state.level() >= ClusterVersion::FIFTH && !is_import;
+        let checks_deleted = state.rules().xsetid_checks_deleted() && !is_import;
         let message = if checks_deleted && stream.deleted > self.last {
             "The ID specified in XSETID is smaller than current max_deleted_entry_id"
         } else if stream.last_entry_id() > Some(self.last) {

@@ -1,7 +1,7 @@
 //! Consumer group management: XGROUP and XACK.
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_types::LogTime;
 use kontiki_values::codec::tagged;
 use kontiki_values::collection::stream::{Group as Consumers, Id, Stream};
 use kontiki_values::{Reply, Value};
@@ -231,7 +231,7 @@ impl WriteCommand for XGroup {
 
 /// Returns whether a request that acquires no entry creates and refreshes its consumer.
 pub(super) fn records_polls(state: &dyn Access) -> bool {
-    state.level() >= ClusterVersion::FIFTH
+    state.rules().polls_refresh_consumer()
 }
 
 /// Creates or refreshes a consumer. Below cluster version 5, that also sets its active time.
@@ -264,7 +264,7 @@ pub(super) fn write_back_group(
     let progress = |group: &Consumers| (group.last, group.pending().len());
     let is_refresh = !is_delivery && before.is_some_and(|it| progress(&it) == progress(&group));
     stream.set_group(group);
-    if is_refresh && state.level() >= ClusterVersion::SIXTH {
+    if is_refresh && state.rules().unversioned_refresh() {
         state.put_unversioned(key, Value::of(&stream), expires);
     } else {
         write_back(state, key, &stream, expires);

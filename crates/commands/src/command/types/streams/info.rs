@@ -1,7 +1,6 @@
 //! XINFO: introspection of streams, consumer groups and consumers.
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_values::codec::tagged;
 use kontiki_values::collection::stream::{Consumer, Group as Consumers, Id, Pending, Stream};
 use kontiki_values::{Kind, Reply};
@@ -145,7 +144,7 @@ impl ReadCommand for XInfo {
 /// Returns whether replies have the fields of Redis 7.2. A transaction's reply is replicated state,
 /// so they depend on the cluster version.
 fn reports_active_time(state: &dyn Access) -> bool {
-    state.level() >= ClusterVersion::FOURTH
+    state.rules().consumer_active_time()
 }
 
 type InfoFields = Vec<(&'static str, Reply)>;
@@ -191,7 +190,7 @@ fn group_reply(state: &dyn Access, stream: &Stream, group: &Consumers) -> Reply 
         ("pending", length(group.pending().len())),
         ("last-delivered-id", Reply::Bulk(group.last.text())),
         ("entries-read", number(group.read)),
-        ("lag", number(stream.lag_at(state.level(), group))),
+        ("lag", number(stream.lag(state.rules(), group))),
     ])
 }
 
@@ -226,7 +225,7 @@ fn full_group_reply(state: &dyn Access, stream: &Stream, group: &Consumers, coun
         ("name", Reply::Bulk(group.name.clone())),
         ("last-delivered-id", Reply::Bulk(group.last.text())),
         ("entries-read", number(group.read)),
-        ("lag", number(stream.lag_at(state.level(), group))),
+        ("lag", number(stream.lag(state.rules(), group))),
         ("pel-count", length(group.pending().len())),
         ("pending", Reply::Array(pending)),
         ("consumers", Reply::Array(group.consumers().iter().map(consumer).collect())),

@@ -171,7 +171,7 @@ impl XReadGroup {
         }
         let undelivered = stream.after(group.last).take(limit(self.count));
         let mut deliver = |stored: &stream::Entry| {
-            stream.advance_at(state.level(), group, stored.id);
+            stream.advance(state.rules(), group, stored.id);
             if !self.is_acknowledged {
                 let consumer = self.consumer.clone();
                 group.set(Pending {
