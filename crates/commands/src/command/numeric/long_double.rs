@@ -9,8 +9,7 @@
 //! exponent is the minimum, so each number has a unique representation.
 
 use kontiki_values::codec::{DecodeError, Field, Reader};
-
-use super::bignum::BigUint;
+use num_bigint::BigUint;
 
 /// The minimum exponent, used by subnormals and zero.
 const EXPONENT_MIN: i32 = -16445;
@@ -148,7 +147,7 @@ impl Extended {
             if self.exponent == INFINITE {
                 b"inf".to_vec()
             } else {
-                BigUint::from(self.mantissa).shifted_left(self.exponent as u32).to_decimal()
+                (BigUint::from(self.mantissa) << self.exponent).to_string().into_bytes()
             }
         } else {
             format_fraction(self.mantissa, -i32::from(self.exponent))
@@ -166,7 +165,7 @@ fn format_fraction(mantissa: u64, shift: i32) -> Vec<u8> {
     // The product is below 2^121, so a shift of 122 or more rounds to zero.
     let scaled = u128::from(mantissa) * UNIT;
     let rounded = if shift >= 122 { 0 } else { shift_right_rounding(scaled, shift as u32, false) };
-    let mut text = BigUint::from((rounded / UNIT) as u64).to_decimal();
+    let mut text = ((rounded / UNIT) as u64).to_string().into_bytes();
     let mut fraction = rounded % UNIT;
     if fraction > 0 {
         text.push(b'.');
@@ -236,16 +235,17 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<Extended> {
         return None;
     }
     let scale = magnitude - (digits.len() - leading) as i64;
-    let mut numerator = BigUint::from_decimal(&digits[leading..]);
-    let mut denominator = BigUint::from(1);
+    let mut numerator = BigUint::from_radix_be(&digits[leading..], 10)?;
+    let mut denominator = BigUint::from(1_u8);
     let side = if scale < 0 { &mut denominator } else { &mut numerator };
-    side.multiply_by_power_of_ten(scale.unsigned_abs() as u32);
+    *side *= BigUint::from(10_u8).pow(scale.unsigned_abs() as u32);
     // Scale so that the quotient has 66 or 67 bits: the mantissa plus guard bits for rounding.
     let shift = 66 + denominator.bits() as i32 - numerator.bits() as i32;
     let side = if shift > 0 { &mut numerator } else { &mut denominator };
-    *side = side.shifted_left(shift.unsigned_abs());
-    let (quotient, rest) = numerator.divided_by(&denominator);
-    let number = round(negative, quotient, -shift, rest)?;
+    *side <<= shift.unsigned_abs();
+    let quotient = &numerator / &denominator;
+    let is_inexact = &quotient * denominator != numerator;
+    let number = round(negative, quotient.try_into().ok()?, -shift, is_inexact)?;
     // Underflow to zero is a range error, like overflow.
     (number.mantissa != 0).then_some(number)
 }
