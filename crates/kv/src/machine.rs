@@ -1,6 +1,5 @@
 //! The state machine: applies committed entries and serves queries.
 
-mod checkpoint;
 mod commit;
 mod consistency_check;
 mod contradictions;
@@ -9,9 +8,9 @@ mod counts;
 mod effects;
 mod evict;
 mod import;
-mod legacy_v2;
 mod offload;
 mod participant;
+mod progress;
 mod register;
 mod run;
 mod savepoint;
@@ -22,9 +21,9 @@ mod warm;
 mod write;
 mod write_back;
 
-use checkpoint::EntryProgress;
 use evict::EvictionState;
 pub use offload::{Asked, OffloadedRead};
+use progress::Progress;
 pub use register::Register;
 use warm::Intent;
 pub(crate) use write::Completed;
@@ -76,7 +75,7 @@ pub struct Machine<S> {
     store: S,
     pub(crate) cluster_version: ClusterVersion,
     pub(crate) tables: Tables,
-    delta_log: DeltaLog,
+    pub(crate) delta_log: DeltaLog,
     garbage: GarbageCollector,
     /// The resume position for collecting the pages of a deleted collection.
     page_gc_cursor: PageGcCursor,
@@ -98,7 +97,7 @@ pub struct Machine<S> {
     write_back: WriteBack,
     scratch: Vec<u8>,
     /// The slot ownership component. Without one, the machine serves every slot.
-    ownership: Option<Box<dyn SlotOwnership>>,
+    pub(crate) ownership: Option<Box<dyn SlotOwnership>>,
     /// Creates the ownership component when sharding is enabled.
     factory: Option<Box<dyn OwnershipFactory>>,
     /// The index of the last ownership entry applied since the machine was opened.
@@ -124,11 +123,11 @@ pub struct Machine<S> {
     expired: u64,
     events: Events,
     /// The index of the entry being applied.
-    current_index: Index,
+    pub(crate) current_index: Index,
     /// The total budget spent by the entries of the current batch.
-    effort: u64,
+    pub(crate) effort: u64,
     read_budget: Budget,
-    progress: EntryProgress,
+    pub(crate) progress: Progress,
     is_new: bool,
     has_failed: bool,
 }
@@ -151,7 +150,7 @@ impl<S: Store> Machine<S> {
             None => expiry::next_due_after(&merged, tables.generation, now)?,
         };
         let locks = Locks::open(&rows)?;
-        let progress = EntryProgress::open(&store)?;
+        let progress = Progress::open(&store)?;
         tables.markers = WatchMarkers::open(&rows)?;
         tables.import = ImportEpoch::decode(store.get(&layout::IMPORT_EPOCH)?)?;
         tables.scripts = ScriptCache::decode(store.get(&layout::SCRIPT_CACHE)?)?;
@@ -703,7 +702,7 @@ impl<S: Store> Machine<S> {
             if let Some(payload) = payload {
                 self.apply_entry(id.index, payload, outcomes)?;
             }
-            self.end_entry(*id);
+            self.progress.end_entry(*id, &mut self.overlay);
         }
         Ok(entries.len())
     }

@@ -12,6 +12,7 @@ const NAMES: [&str; 4] = ["legacy_v2", "TxnStep", "TxnView", "group_lock_key"];
 /// The files that may hand over to `legacy_v2`.
 const ENTRY_POINTS: &[&str] = &[
     // Old entries in a log.
+    "commands/src/lib.rs",
     "commands/src/command/mod.rs",
     "commands/src/command/dispatch/long_writes.rs",
     "commands/src/command/scripting/scripts.rs",
@@ -36,7 +37,7 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
     let first_use = |(path, text): (&str, &str)| {
         let file = path.strip_prefix("crates/").filter(|file| !ENTRY_POINTS.contains(file))?;
         let mut modules = file.strip_suffix(".rs")?.split('/');
-        if modules.any(|module| ["legacy_v2", "compat", "tests"].contains(&module)) {
+        if modules.any(|module| ["legacy_v2", "replay", "compat", "tests"].contains(&module)) {
             return None;
         }
         let tokens = Source::scan(text).without_tests().tokens;

@@ -1,32 +1,36 @@
-//! The lock table and the commit records.
+//! The lock table and the commit records of cluster version 2's two-phase commit.
+//!
+//! They stay in force after an upgrade, until recovery has resolved their transactions.
 //!
 //! # Invariants
 //!
 //! - A key is locked by at most one transaction.
 //! - A commit record is kept until no participant holds a lock for its transaction.
 
+mod key_checks;
 #[cfg(test)]
 mod model;
+
+pub(crate) use key_checks::each_checked_key;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use kontiki_commands::command::generic::keyspace::SwapDb;
+use kontiki_commands::command::txn::legacy_v2::GROUP_LOCK_PREFIX;
 use kontiki_commands::command::{Read, Write};
-use kontiki_commands::legacy_v2::GROUP_LOCK_PREFIX;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::{Reply, Rules, layout};
 
-use crate::legacy_v2::each_checked_key;
 use crate::state::overlay::{Overlay, Rows};
 use crate::{MachineError, TxnCounts};
 use kontiki_commands::TxnId;
 use kontiki_commands::command::txn::barrier::Barrier;
 use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
+use kontiki_commands::command::txn::legacy_v2::{Change, Decided, Held, TxnStep, Unresolved};
 use kontiki_commands::command::txn::locks::LockSet;
-use kontiki_commands::legacy_v2::{Change, Decided, Held, TxnStep, Unresolved};
 
 /// A group's lock table and commit records.
 #[derive(Clone, Debug, Default)]

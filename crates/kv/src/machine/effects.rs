@@ -3,14 +3,14 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::Write;
-use kontiki_commands::{Access as _, Run, ScriptEffects, WriteRequest};
+use kontiki_commands::{Run, ScriptEffects, WriteRequest};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, Index, Seq, Slot};
+use kontiki_types::{ClientId, Index, Seq};
 use kontiki_values::Store;
 
 use super::Machine;
 use super::write::Completed;
-use crate::ownership::{Closed, first_closed};
+use crate::ownership::Closed;
 use crate::{MachineError, Outcome, Verdict};
 
 impl<S: Store> Machine<S> {
@@ -27,28 +27,8 @@ impl<S: Store> Machine<S> {
         std::mem::take(&mut self.without_effect)
     }
 
-    /// Validates the read set, and applies either all writes or none. Each write gets an outcome.
-    pub(super) fn apply_effects(
-        &mut self,
-        index: Index,
-        effects: ScriptEffects,
-        outcomes: &mut Vec<Outcome>,
-    ) -> Result<(), MachineError> {
-        if let Some(completed) = self.progress.completed_commands(index) {
-            return self.resume_effects(index, effects, completed, outcomes);
-        }
-        let blocking_slot = |machine: &Self, run: &Run| machine.blocking_slot(run, &effects);
-        let rejections = self.admit_runs(&effects.runs, blocking_slot)?;
-        let is_valid = rejections.iter().all(Option::is_none)
-            && (self.validate_read_set(index, &effects)?
-                || injected(InjectedBug::ScriptOverOldState))
-            && self.import_allows(effects.runs.iter().flat_map(|run| &run.commands), effects.now)
-            && !self.writes_oversized_key(&effects)?;
-        self.finish_runs(index, effects, rejections, is_valid, outcomes)
-    }
-
     /// Executes the writes if the entry `is_valid`, and reports each one's outcome.
-    pub(super) fn finish_runs(
+    pub(crate) fn finish_runs(
         &mut self,
         index: Index,
         effects: ScriptEffects,
@@ -84,33 +64,9 @@ impl<S: Store> Machine<S> {
         Ok(())
     }
 
-    /// Finishes an entry of which `completed` commands were committed with a checkpoint.
-    pub(super) fn resume_effects(
-        &mut self,
-        index: Index,
-        effects: ScriptEffects,
-        completed: u64,
-        outcomes: &mut Vec<Outcome>,
-    ) -> Result<(), MachineError> {
-        let mut before = 0;
-        for run in effects.runs {
-            let Run { client, seq, slot, .. } = run;
-            let first = before;
-            before += run.commands.len() as u64;
-            // A checkpoint follows a command, so the write with the last such command has no record
-            // yet.
-            let reply = match before < completed {
-                true => run.reply,
-                false => self.replay_commands(run, effects.now, first, completed)?,
-            };
-            outcomes.push(Outcome { client, seq, slot, index, verdict: Verdict::Done(reply) });
-        }
-        Ok(())
-    }
-
     /// Returns, for each write, the verdict that prevents it from executing, if any. All are admitted
     /// before any is executed, because the entry is all-or-nothing.
-    pub(super) fn admit_runs(
+    pub(crate) fn admit_runs(
         &mut self,
         runs: &[Run],
         blocking_slot: impl Fn(&Self, &Run) -> Option<Closed>,
@@ -143,49 +99,10 @@ impl<S: Store> Machine<S> {
         Ok(rejection)
     }
 
-    fn blocking_slot(&self, run: &Run, effects: &ScriptEffects) -> Option<Closed> {
-        let ownership = self.ownership.as_deref()?;
-        let mut slots = vec![run.slot];
-        for command in &run.commands {
-            command.each_key(&mut |key| slots.push(Slot::of(key)));
-        }
-        // Check the read set too: the keys of a migrated slot are indistinguishable from absent
-        // keys.
-        slots.extend(effects.keys.iter().map(|(key, _)| Slot::of(key)));
-        first_closed(ownership, slots)
-            .or_else(|| run.commands.iter().find_map(|command| self.lock_conflict(command)))
-            .or_else(|| {
-                let keys = effects.keys.iter().map(|(key, _)| key);
-                self.locks.legacy_v2.first_locked(keys).map(Closed::locked)
-            })
-    }
-
-    /// Returns whether the read set is still valid.
-    fn validate_read_set(
-        &mut self,
-        index: Index,
-        effects: &ScriptEffects,
-    ) -> Result<bool, MachineError> {
-        if effects.directly_after.is_some_and(|before| before.next() != index) {
-            return Ok(false);
-        }
-        let batch = self.batch();
-        let is_valid = effects
-            .keys
-            .iter()
-            .all(|(key, version)| batch.get(key).map(|record| record.version) == *version)
-            && effects.versions.iter().all(|(key, version)| batch.version(key) == *version)
-            && effects
-                .scripts
-                .iter()
-                .all(|(sha1, is_cached)| batch.script(sha1).is_some() == *is_cached);
-        batch.error.take().map_or(Ok(is_valid), Err)
-    }
-
     /// Executes a write's commands at the time of their speculative execution, which reproduces
     /// their effects. `first` commands of the entry precede them, and the entry's first `done`
     /// commands are skipped.
-    fn replay_commands(
+    pub(crate) fn replay_commands(
         &mut self,
         run: Run,
         now: kontiki_types::LogTime,

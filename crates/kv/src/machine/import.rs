@@ -25,7 +25,7 @@ impl<S: Store> Machine<S> {
     }
 
     /// Returns whether the import epoch allows the effects of an execution at `now`.
-    pub(super) fn import_allows<'a>(
+    pub(crate) fn import_allows<'a>(
         &self,
         mut effects: impl Iterator<Item = &'a Write>,
         now: LogTime,

@@ -56,7 +56,7 @@ impl<S: Store> Machine<S> {
         closed.or_else(|| self.lock_conflict(write))
     }
 
-    pub(super) fn lock_conflict(&self, write: &Write) -> Option<Closed> {
+    pub(crate) fn lock_conflict(&self, write: &Write) -> Option<Closed> {
         self.locks.write_conflict(write, self.rules()).map(Closed::locked)
     }
 
@@ -305,7 +305,7 @@ fn validate_keys(write: &Write, rules: Rules) -> Option<Reply> {
     let is_legacy = !rules.key_limit_without_prefix();
     let bytes_max = if is_legacy { KEY_BYTES_MAX } else { STORED_KEY_BYTES_MAX };
     let (mut longest, mut is_page_key) = (0, false);
-    crate::legacy_v2::each_checked_key(write, rules, &mut |key| {
+    crate::locks::legacy_v2::each_checked_key(write, rules, &mut |key| {
         longest = longest.max(if is_legacy { key.len() } else { split_key(key).1.len() });
         is_page_key |= PageKey::is_page_key(key);
     });

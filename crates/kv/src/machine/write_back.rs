@@ -117,7 +117,7 @@ impl<S: Store> Machine<S> {
     }
 
     /// Commits all changes, as the state of the entry `applied`.
-    pub(super) fn commit_at(&mut self, applied: LogId) -> Result<(), MachineError> {
+    pub(crate) fn commit_at(&mut self, applied: LogId) -> Result<(), MachineError> {
         self.page_failure().map_or(Ok(()), Err)?;
         self.delta_log.commit(&mut self.tables, &mut self.overlay);
         if std::mem::take(&mut self.is_new) {

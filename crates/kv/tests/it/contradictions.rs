@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::txn::encoding::encode_field;
+use kontiki_commands::command::txn::legacy_v2::TxnStep;
 use kontiki_commands::command::txn::protocol::{Commit, CommitRecord, Payload, Reads, Step, Txn};
-use kontiki_commands::legacy_v2::TxnStep;
 use kontiki_commands::{Body, Proposal, ScriptEffects, command};
 use kontiki_types::{GroupId, LogTime, Slot};
 use kontiki_values::{Reply, Store, layout};

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::txn::barrier::barrier_key;
+use kontiki_commands::command::txn::legacy_v2::{Decision, RequestId, TxnStep};
 use kontiki_commands::command::{Parsed, Read, Write as Command};
-use kontiki_commands::legacy_v2::{Decision, RequestId, TxnStep};
 use kontiki_commands::{TxnId, Values, WITHDRAWN};
 use kontiki_kv::{Gate, Verdict};
 use kontiki_types::{LogTime, Seq, Slot};

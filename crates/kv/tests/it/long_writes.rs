@@ -1,7 +1,7 @@
 //! Detection of long-running writes.
 
+use kontiki_commands::command::txn::legacy_v2::TxnStep;
 use kontiki_commands::command::{Parsed, Write as Command};
-use kontiki_commands::legacy_v2::TxnStep;
 use kontiki_commands::{Proposal, TxnId};
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 

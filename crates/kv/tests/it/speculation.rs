@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use kontiki_commands::command::scripting::seed::Seed;
 use kontiki_commands::command::scripts::{self, Eval, Source};
+use kontiki_commands::command::txn::legacy_v2::TxnStep;
 use kontiki_commands::command::{self, Parsed, parse};
-use kontiki_commands::legacy_v2::TxnStep;
 use kontiki_commands::{
     Access, Base, Interpreter, KeyRow, Proposal, Speculation, SpeculationFailure, TxnId, speculate,
 };

@@ -1,9 +1,12 @@
-//! The replicated steps, locks and commit records.
+//! The encoding of the steps, locks and commit records of cluster version 2's two-phase commit.
 //!
 //! One group is the coordinator, and its log records the commit decision. The other groups are
 //! participants, which lock their keys against all other reads and writes. The coordinator receives
 //! their values, executes the write, and keeps a commit record with the participants' writes until
 //! they have applied them.
+//!
+//! No gateway starts such a transaction, but old logs contain them, and the current protocol
+//! stores its recovery steps and snapshot barriers in this encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +16,10 @@ use kontiki_values::checksum::hash64;
 use kontiki_values::codec::{fields, tagged};
 use kontiki_values::{BadBytes, Reply};
 
+use crate::command::framework::error;
+use crate::command::generic::keyspace::SwapDb;
 use crate::command::txn::encoding::{decode_reply, encode_reply};
+use crate::command::txn::swap_db::Databases;
 use crate::command::{Parsed, Write};
 use crate::{Record, TransferredValue, TxnId, WriteRequest};
 
@@ -70,7 +76,7 @@ fields!(Decision { id, home, own, held, write, stamp });
 
 impl Decision {
     /// Decodes the records of the participants' keys.
-    pub(crate) fn records(&self) -> Result<BTreeMap<Bytes, Option<Record>>, BadBytes> {
+    pub fn records(&self) -> Result<BTreeMap<Bytes, Option<Record>>, BadBytes> {
         let record = |transferred: &TransferredValue| {
             let &TransferredValue { expires, version, .. } = transferred;
             Ok(Record { value: transferred.value()?, expires, version })
@@ -333,3 +339,41 @@ pub struct Decided {
 }
 
 fields!(Decided { home, keys, record });
+
+/// The prefix of the group-wide lock keys. A number follows, which is the hash tag and determines
+/// the slot.
+pub const GROUP_LOCK_PREFIX: &[u8] = b"\xffdb\xfe\xfd\x10still{";
+
+/// Returns the group-wide lock key with this number, for swapping two databases.
+pub fn group_lock_key(number: u32, [first_db, second_db]: Databases) -> Bytes {
+    [GROUP_LOCK_PREFIX, number.to_string().as_bytes(), b"}", &[first_db, second_db]].concat().into()
+}
+
+/// Returns the databases encoded in a group-wide lock key, or `None` for any other key.
+pub fn swapped_databases(key: &[u8]) -> Option<Databases> {
+    key.strip_prefix(GROUP_LOCK_PREFIX)?.last_chunk().copied()
+}
+
+impl TxnStep {
+    /// Returns whether the step needs the group-wide lock of SWAPDB ([`group_lock_key`]).
+    pub fn needs_group_lock(&self) -> bool {
+        let keys = match self {
+            Self::Hold { keys, .. } | Self::Decide(Decision { own: keys, .. }) => keys,
+            _ => return false,
+        };
+        keys.first().is_some_and(|key| swapped_databases(key).is_some())
+    }
+}
+
+/// Returns whether a SWAPDB failed only because slots were migrating, and can be retried.
+pub fn is_missing_slots_error(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if *text == error::SLOTS_MISSING)
+}
+
+impl SwapDb {
+    /// Returns the reserved key with this number, which serves as a group-wide lock
+    /// ([`group_lock_key`]).
+    pub fn key(&self, number: u32) -> Bytes {
+        group_lock_key(number, [self.one, self.other])
+    }
+}

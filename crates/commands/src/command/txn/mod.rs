@@ -4,7 +4,7 @@ pub mod barrier;
 mod control_encoding;
 pub mod encoding;
 pub mod fetch;
-pub(crate) mod legacy_v2;
+pub mod legacy_v2;
 pub mod locks;
 pub mod protocol;
 pub mod publish;

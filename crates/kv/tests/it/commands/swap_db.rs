@@ -1,10 +1,10 @@
 //! `SWAPDB` across two groups.
 
 use bytes::Bytes;
-use kontiki_commands::command::{Parsed, Read, Write as Command, parse_in};
-use kontiki_commands::legacy_v2::{
+use kontiki_commands::command::txn::legacy_v2::{
     Change, Decision, TxnStep, Unresolved, group_lock_key, is_missing_slots_error,
 };
+use kontiki_commands::command::{Parsed, Read, Write as Command, parse_in};
 use kontiki_commands::{TxnId, Values};
 use kontiki_kv::{Gate, Machine, QueryAnswer, SlotOwnership, SlotRows, Verdict};
 use kontiki_types::{Index, LogTime, Seq, Slot};

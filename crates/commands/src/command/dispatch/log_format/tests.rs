@@ -16,6 +16,7 @@ use crate::command::scripting::scripts::{ExecScripts, KeepScript, text_of};
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::txn::barrier::RenewBarrier;
 use crate::command::txn::fetch::Fetch;
+use crate::command::txn::legacy_v2::{Decision, RequestId, TxnStep};
 use crate::command::txn::locks::LockSet;
 use crate::command::txn::protocol::{Payload, Step, Txn};
 use crate::command::txn::publish::Publish;
@@ -26,7 +27,6 @@ use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::{Assign, SwapSlots};
 use crate::command::types::strings::Set;
 use crate::command::{ScanPosition, parse};
-use crate::legacy_v2::{Decision, RequestId, TxnStep};
 use crate::{TransferredValue, TxnId};
 
 /// Requests that together cover every field of every command type.

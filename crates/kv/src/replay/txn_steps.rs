@@ -1,27 +1,33 @@
-//! The execution of the entries of cluster version 2, such as [`TxnStep`]s.
+//! The two-phase commit of cluster version 2: the execution of its [`TxnStep`]s.
+//!
+//! For `SWAPDB`, the transaction locks a reserved key in each group, whose name encodes the two
+//! databases. That is a group-wide lock. Each group answers the prepare with the slots that it serves
+//! ([`SwapShare`]). The coordinator checks that no slot is missing, and sends each group its slots. A
+//! slot is thus swapped exactly once, even if it migrates to a group that has yet to apply the
+//! decision.
 
 use std::collections::BTreeSet;
 use std::convert::identity;
 
 use bytes::Bytes;
 use kontiki_commands::budget::{Budget, Scope, Usage, logical_bytes, reply_weight};
-use kontiki_commands::command::Write;
 use kontiki_commands::command::generic::keyspace::SwapDb;
 use kontiki_commands::command::scripting::scripts;
+use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
+use kontiki_commands::command::txn::legacy_v2::{
+    Decided, Decision, Held, RequestId, TxnStep, swapped_databases,
+};
 use kontiki_commands::command::txn::swap_db::{self, SwapShare};
-use kontiki_commands::key_rules::{KEY_BYTES_MAX, VERSION_2_ROW_KEY_BYTES_MAX};
-use kontiki_commands::legacy_v2::{TxnView, swapped_databases};
 use kontiki_commands::{Access as _, AccessMut as _, Meter, TransferredValue, Values};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
-use kontiki_values::{BadBytes, Reply, Store};
+use kontiki_values::{BadBytes, Kind, Reply, Store};
 
+use super::txn_view::TxnView;
 use crate::machine::Completed;
 use crate::state::delta_log::free_reply;
 use crate::{Machine, MachineError};
-use kontiki_commands::ScriptEffects;
 use kontiki_commands::command::txn::protocol::{Control, Txn};
-use kontiki_commands::legacy_v2::{Decided, Decision, Held, RequestId, TxnStep};
 
 /// The maximum size of the values that a participant returns for one transaction.
 const TRANSFER_BYTES_MAX: usize = 4 << 20;
@@ -71,7 +77,7 @@ impl<S: Store> Machine<S> {
                 let unread: BTreeSet<&Bytes> = unread.iter().collect();
                 let values = keys.iter().map(|key| {
                     if let Some(databases) = swapped_databases(key) {
-                        return Some(SwapShare::of(&batch, databases).to_value());
+                        return Some(encode_share(&SwapShare::of(&batch, databases)));
                     }
                     let transferred = if unread.contains(key) {
                         TransferredValue::unread
@@ -154,7 +160,7 @@ impl<S: Store> Machine<S> {
                         Some(None) => drop(batch.remove(key)),
                         Some(Some(transferred)) => {
                             if let Some(databases) = swapped_databases(key) {
-                                SwapShare::from_value(transferred)?.swap(&mut batch, databases);
+                                decode_share(transferred)?.swap(&mut batch, databases);
                             } else {
                                 batch.put_value(key, transferred.value()?, transferred.expires);
                             }
@@ -220,7 +226,7 @@ impl<S: Store> Machine<S> {
         if let Some(databases) = own.first().and_then(|key| swapped_databases(key)) {
             let share = SwapShare::of(&batch, databases);
             let others = held.iter().filter_map(|(_, share)| share.as_ref());
-            let others = others.map(SwapShare::from_value).collect::<Result<Vec<_>, _>>()?;
+            let others = others.map(decode_share).collect::<Result<Vec<_>, _>>()?;
             match swap_db::validation_error(others.iter().chain([&share])).or(oversized) {
                 Some(rejection) => reply = rejection,
                 None => share.swap(&mut batch, databases),
@@ -273,6 +279,15 @@ impl<S: Store> Machine<S> {
     }
 }
 
+/// Encodes a group's share of a `SWAPDB` as the value of its lock key.
+fn encode_share(share: &SwapShare) -> TransferredValue {
+    TransferredValue { kind: Kind::String, form: encode_field(share), expires: None, version: 0 }
+}
+
+fn decode_share(value: &TransferredValue) -> Result<SwapShare, BadBytes> {
+    decode_field(&value.form)
+}
+
 fn too_large(bytes: u64) -> Reply {
     let line = format!(
         "ERR the keys of this command are in several groups, and those of one group have {bytes} bytes, \
@@ -286,40 +301,3 @@ const NUMBER_REUSED: &[u8] =
 
 const REQUEST_EXPIRED: &[u8] =
     b"UNKNOWN the write came too late; an earlier copy of it may have been applied";
-
-impl<S: Store> Machine<S> {
-    /// Returns whether the entry writes a row whose key stopped every replica of cluster version 2.
-    /// Those releases let scripts create keys of any length. No replica has applied such an entry,
-    /// so it can be skipped; any other entry with a long key must keep its effects, hence the trial
-    /// run.
-    pub(crate) fn writes_oversized_key(
-        &mut self,
-        effects: &ScriptEffects,
-    ) -> Result<bool, MachineError> {
-        let commands = effects.runs.iter().flat_map(|run| &run.commands);
-        let mut longest = 0;
-        commands
-            .clone()
-            .for_each(|write| write.each_key(&mut |key| longest = longest.max(key.len())));
-        // Leaders of later versions check every key that a script names.
-        if longest <= KEY_BYTES_MAX || self.rules().checked_script_keys() {
-            return Ok(false);
-        }
-        let savepoint = self.savepoint(true);
-        let mut batch = self.batch();
-        batch.now = effects.now;
-        for write in commands {
-            if let Write::Joint { step } = write
-                && let TxnStep::Decide(decision) = &**step
-            {
-                decision.write.execute(&mut TxnView::new(&mut batch, decision)?);
-            } else {
-                write.execute(&mut batch);
-            }
-        }
-        batch.error.take().map_or(Ok(()), Err)?;
-        let is_oversized = self.overlay.longest_key_changed() > VERSION_2_ROW_KEY_BYTES_MAX;
-        self.roll_back(savepoint);
-        Ok(is_oversized)
-    }
-}

@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kontiki_commands::budget::logical_bytes;
+use kontiki_commands::command::txn::legacy_v2::{Change, Decision};
+use kontiki_commands::{Access, AccessMut, EventClass, Meter, Record, TransferredValue};
 use kontiki_types::{CollectBTree, LogTime, Slot};
+use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, Rules, Value};
-
-use super::{Change, Decision};
-use crate::budget::logical_bytes;
-use crate::command::ScanPosition;
-use crate::{Access, AccessMut, EventClass, Meter, Record, TransferredValue};
 
 /// A participant's key.
 #[derive(Debug)]
@@ -20,14 +19,14 @@ struct ParticipantKey {
 }
 
 /// The state that a cross-group transaction reads and modifies.
-pub struct TxnView<'a> {
+pub(super) struct TxnView<'a> {
     local: &'a mut dyn AccessMut,
     participant_keys: BTreeMap<Bytes, ParticipantKey>,
 }
 
 impl<'a> TxnView<'a> {
     /// Creates a view of the local keys and the values that the participants sent.
-    pub fn new(local: &'a mut dyn AccessMut, decision: &Decision) -> Result<Self, BadBytes> {
+    pub(super) fn new(local: &'a mut dyn AccessMut, decision: &Decision) -> Result<Self, BadBytes> {
         let foreign = decision.records()?.into_iter();
         let foreign =
             foreign.map(|(key, record)| (key, ParticipantKey { record, is_changed: false }));
@@ -35,13 +34,13 @@ impl<'a> TxnView<'a> {
     }
 
     /// Returns the bytes of the values written to the participants' keys.
-    pub fn changed_bytes(&self) -> u64 {
+    pub(super) fn changed_bytes(&self) -> u64 {
         let changed = self.participant_keys.values().filter(|foreign| foreign.is_changed);
         changed.flat_map(|foreign| &foreign.record).map(|record| logical_bytes(&record.value)).sum()
     }
 
     /// Returns the writes to the participants' keys.
-    pub fn changes(self) -> Vec<(Bytes, Change)> {
+    pub(super) fn changes(self) -> Vec<(Bytes, Change)> {
         let change = |foreign: &ParticipantKey| {
             foreign.is_changed.then(|| foreign.record.as_ref().map(TransferredValue::of))
         };

@@ -12,14 +12,13 @@
 use bytes::Bytes;
 use kontiki_commands::budget::{Budget, Scope, Usage};
 use kontiki_commands::command::{Parsed, Write};
+use kontiki_commands::{Run, ScriptEffects};
+use kontiki_types::Index;
 use kontiki_types::LogTime;
-use kontiki_types::{ClientId, Index, LogId, Seq};
-use kontiki_values::encoding::Cursor;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{Reply, Store, layout};
+use kontiki_values::{Reply, Store};
 
-use super::Machine;
-use crate::MachineError;
+use crate::{Machine, MachineError, Outcome, Verdict};
 
 /// The overlay size that triggers a checkpoint. No write with a budget reaches it.
 const OVERLAY_BYTES_MAX: u64 = 160 << 20;
@@ -27,35 +26,9 @@ const OVERLAY_BYTES_MAX: u64 = 160 << 20;
 const REPLY_LOST: &str =
     "ERR the transaction took effect, but its reply was lost in a restart of the node";
 
-/// The progress within the current entry.
-#[derive(Debug, Default)]
-pub(super) struct EntryProgress {
-    /// The entry before the current one.
-    pub(super) previous: LogId,
-    /// The low-water mark raised by the current write, if it is not in the delta log yet.
-    pub(super) raised_low: Option<(ClientId, Seq)>,
-    /// The stored checkpoint: an entry's index and its number of completed commands.
-    stored: Option<(Index, u64)>,
-}
-
-impl EntryProgress {
-    pub(super) fn open(store: &impl Store) -> Result<Self, MachineError> {
-        let Some(row) = store.get(&layout::CHECKPOINT)? else { return Ok(Self::default()) };
-        let row = row.into_bytes();
-        let mut cursor = Cursor::new(&row);
-        Ok(Self { stored: Some((Index(cursor.u64()?), cursor.u64()?)), ..Self::default() })
-    }
-
-    /// Returns the number of commands of this entry that are already committed, or `None` if it has
-    /// no checkpoint.
-    pub(super) fn completed_commands(&self, index: Index) -> Option<u64> {
-        self.stored.filter(|(entry, _)| *entry == index).map(|(_, completed)| completed)
-    }
-}
-
 impl<S: Store> Machine<S> {
     /// Executes a transaction that has no budget.
-    pub(super) fn exec_unbudgeted(
+    pub(crate) fn exec_unbudgeted(
         &mut self,
         watched: Vec<(Bytes, u64)>,
         commands: &[Parsed],
@@ -91,8 +64,32 @@ impl<S: Store> Machine<S> {
         })
     }
 
+    /// Finishes an entry of which `completed` commands were committed with a checkpoint.
+    pub(crate) fn resume_effects(
+        &mut self,
+        index: Index,
+        effects: ScriptEffects,
+        completed: u64,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<(), MachineError> {
+        let mut before = 0;
+        for run in effects.runs {
+            let Run { client, seq, slot, .. } = run;
+            let first = before;
+            before += run.commands.len() as u64;
+            // A checkpoint follows a command, so the write with the last such command has no record
+            // yet.
+            let reply = match before < completed {
+                true => run.reply,
+                false => self.replay_commands(run, effects.now, first, completed)?,
+            };
+            outcomes.push(Outcome { client, seq, slot, index, verdict: Verdict::Done(reply) });
+        }
+        Ok(())
+    }
+
     /// Commits the first `completed` commands of the current entry, if their effects are large.
-    pub(super) fn checkpoint_if_large(&mut self, completed: u64) -> Result<(), MachineError> {
+    pub(crate) fn checkpoint_if_large(&mut self, completed: u64) -> Result<(), MachineError> {
         if self.overlay.bytes_put().min(self.overlay.dirty_bytes() as u64) <= OVERLAY_BYTES_MAX {
             return Ok(());
         }
@@ -102,7 +99,7 @@ impl<S: Store> Machine<S> {
     /// Executes a `FLUSHDB` that deletes key by key, and commits it in parts. Returns `None` for any
     /// other write. It must be the first of its entry, which then simply repeats it after a crash.
     #[inline]
-    pub(super) fn flush_in_parts(
+    pub(crate) fn flush_in_parts(
         &mut self,
         write: &Write,
         now: LogTime,
@@ -132,17 +129,7 @@ impl<S: Store> Machine<S> {
         if let Some((client, low)) = self.progress.raised_low.take() {
             self.delta_log.log_low_mark(client, low, self.tables.log_time);
         }
-        let row = [self.current_index.0.to_be_bytes(), completed.to_be_bytes()].concat();
-        self.overlay.put(layout::CHECKPOINT, row);
-        self.progress.stored = Some((self.current_index, completed));
+        self.progress.save_checkpoint(completed, &mut self.overlay);
         self.commit_at(self.progress.previous)
-    }
-
-    /// Deletes the checkpoint of the entry that has just been applied, if it has one.
-    pub(super) fn end_entry(&mut self, entry: LogId) {
-        if self.progress.stored.is_some() {
-            self.overlay.delete(layout::CHECKPOINT);
-        }
-        self.progress = EntryProgress { previous: entry, ..EntryProgress::default() };
     }
 }
