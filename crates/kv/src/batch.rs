@@ -25,8 +25,8 @@ use crate::locks::Locks;
 use crate::lookup_stats::Lookups;
 use crate::ownership::first_unserved;
 use crate::state::delta_log::{DeltaLog, Tables};
-use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::expiry_stats::Expiring;
+use crate::state::expiry_sweep::ExpirySweep;
 use crate::state::export_cache::ExportCache;
 use crate::state::overlay::{Merged, Overlay};
 use crate::state::scan::KeyScanner;
@@ -59,9 +59,7 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) store: &'a S,
     pub(crate) overlay: &'a mut Overlay,
     pub(crate) tables: &'a mut Tables,
-    pub(crate) next_due: &'a mut u64,
-    /// The earliest expiry that `next_due` has passed, although its key remains.
-    pub(crate) first_skipped: &'a mut u64,
+    pub(crate) sweep: &'a mut ExpirySweep,
     pub(crate) ownership: Option<&'a dyn SlotOwnership>,
     pub(crate) delta_log: &'a mut DeltaLog,
     pub(crate) rules: Rules,
@@ -79,14 +77,11 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) watched_keys: &'a mut WatchedKeys,
     /// The selected database. See [`Access::choose`].
     pub(crate) database: Cell<Option<u8>>,
-    /// The counter of keys deleted by expiry.
-    pub(crate) expired_keys: &'a mut u64,
     pub(crate) events: &'a mut Events,
     /// Whether slots were activated or dropped.
     pub(crate) slots_changed: bool,
     /// The resume position for collecting the pages of a deleted collection.
     pub(crate) page_gc_cursor: &'a mut PageGcCursor,
-    pub(crate) expiry_cursor: &'a mut ExpiryCursor,
     /// The header of the row whose collection [`AccessMut::borrow`] has taken out of the overlay.
     pub(crate) borrowed_header: Option<KeyMeta>,
     /// The size of the borrowed key before its modification.
@@ -190,7 +185,7 @@ impl<S: Store> Batch<'_, S> {
             slots: &self.tables.slots,
             now: self.now,
             generation: self.tables.generation,
-            next_due: (*self.next_due).min(*self.first_skipped),
+            next_due: self.sweep.earliest(),
             database: self.database.get().unwrap_or(0),
         }
     }
@@ -397,9 +392,9 @@ impl<S: Store> Batch<'_, S> {
             slots.expiry_totals.add(&row, (slot, incarnation), Expiring::single(expiry.0), is_live);
         }
         if !is_live {
-            *self.first_skipped = expiry.0.min(*self.first_skipped);
+            self.sweep.skip(expiry.0);
         }
-        self.expiry_cursor.note_insert(&row);
+        self.sweep.cursor.note_insert(&row);
         self.overlay.put(row, Bytes::new());
     }
 
@@ -645,7 +640,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         // be indexed again.
         self.tables.generation += 1;
         self.tables.slots.expiry_totals.reset();
-        *self.next_due = u64::MAX;
+        self.sweep.next_due = u64::MAX;
         let result = dirty_keys::reindex_staged_expiries(self);
         self.check(result);
         self.recount_databases();
@@ -676,9 +671,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
 
     fn raise_import_epoch(&mut self, epoch: u64) {
         if self.tables.import.raise(epoch, self.overlay) {
-            // Revisit the rows that the sweep has skipped.
-            *self.next_due = (*self.next_due).min(*self.first_skipped);
-            *self.expiry_cursor = ExpiryCursor::default();
+            self.sweep.rewind();
         }
     }
 

@@ -56,29 +56,29 @@ impl<S: Store> Batch<'_, S> {
         // Whether a read sees a new tombstone depends on where the reads end, and thus on the dead
         // rows, which differ between replicas. So the next entry sweeps its millisecond.
         let stops_at_tombstone = self.rules.sweep_stops_at_tombstone();
-        while *self.next_due <= now && remaining > 0 {
-            if stops_at_tombstone && has_inserted && *self.next_due == now {
+        while self.sweep.next_due <= now && remaining > 0 {
+            if stops_at_tombstone && has_inserted && self.sweep.next_due == now {
                 break;
             }
-            let (from, to) = layout::expiry_range(self.tables.generation, *self.next_due, now);
-            let from = resume_key.take().unwrap_or_else(|| self.expiry_cursor.resume(from));
+            let (from, to) = layout::expiry_range(self.tables.generation, self.sweep.next_due, now);
+            let from = resume_key.take().unwrap_or_else(|| self.sweep.cursor.resume(from));
             let merged = Merged { store: self.store, overlay: self.overlay };
             let batch_size = remaining;
             let rows = merged.range(&from, &to, batch_size)?;
             let is_last = rows.len() < batch_size;
-            self.expiry_cursor.has_new_tombstone = false;
+            self.sweep.cursor.has_new_tombstone = false;
             // The deleted keys whose later rows may have been read already.
             let mut deleted = BTreeSet::new();
             for (row, value) in rows {
                 let due = read_expiry_key(&row)?;
-                *self.next_due = due.expires_at;
+                self.sweep.next_due = due.expires_at;
                 let may_pass_tombstone = has_inserted && due.expires_at == now;
                 if remaining == 0 || may_pass_tombstone && stops_at_tombstone {
                     return Ok(());
                 }
                 let may_pass_row = has_skipped || may_pass_tombstone;
                 let cursor = (!may_pass_row).then(|| row.clone());
-                let previous = std::mem::replace(&mut self.expiry_cursor.deleted, cursor);
+                let previous = std::mem::replace(&mut self.sweep.cursor.deleted, cursor);
                 let live = self.tables.slots.get(due.slot).incarnation;
                 let is_locked = live == due.incarnation
                     && self.locks.prepared.holder(&due.key).is_some()
@@ -93,8 +93,8 @@ impl<S: Store> Batch<'_, S> {
                     // staged. The row is revisited when that changes.
                     resume_key = Some(layout::successor(&row));
                     has_skipped = true;
-                    *self.first_skipped = due.expires_at.min(*self.first_skipped);
-                    self.expiry_cursor.deleted = None;
+                    self.sweep.skip(due.expires_at);
+                    self.sweep.cursor.deleted = None;
                     continue;
                 }
                 // Rows of dead incarnations don't count against the limit, because their number
@@ -104,7 +104,7 @@ impl<S: Store> Batch<'_, S> {
                     let collected = self.collect_pages(&due, pages)?;
                     if collected == pages {
                         // More pages may remain, so the tombstone stays in the index.
-                        self.expiry_cursor.deleted = previous;
+                        self.sweep.cursor.deleted = previous;
                         return Ok(());
                     }
                     remaining -= collected / PAGES_PER_KEY;
@@ -121,7 +121,7 @@ impl<S: Store> Batch<'_, S> {
                         }
                         Reclaimed::Fields(count) if count == remaining => {
                             // More fields may have this deadline, so the row may have stayed.
-                            self.expiry_cursor.deleted = previous;
+                            self.sweep.cursor.deleted = previous;
                             return Ok(());
                         }
                         Reclaimed::Fields(0) => self.overlay.delete(row),
@@ -133,7 +133,7 @@ impl<S: Store> Batch<'_, S> {
                     let home = self.page_location(due.slot, &due.key);
                     self.remove_row(&due.key, Some(LogTime(due.expires_at)), home);
                     self.tell(EventClass::Expired, "expired", &due.key);
-                    *self.expired_keys += 1;
+                    self.sweep.expired_keys += 1;
                     remaining -= 1;
                 } else {
                     self.delete_expiry(
@@ -143,13 +143,13 @@ impl<S: Store> Batch<'_, S> {
                         &due.key,
                     );
                 }
-                has_inserted |= self.expiry_cursor.has_new_tombstone;
+                has_inserted |= self.sweep.cursor.has_new_tombstone;
             }
             if is_last {
                 // Tombstones written in this pass are due immediately.
-                let is_due = self.expiry_cursor.has_new_tombstone;
+                let is_due = self.sweep.cursor.has_new_tombstone;
                 let merged = Merged { store: self.store, overlay: self.overlay };
-                *self.next_due = if is_due {
+                self.sweep.next_due = if is_due {
                     now
                 } else {
                     next_due_after(&merged, self.tables.generation, now)?

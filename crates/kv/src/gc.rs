@@ -46,6 +46,8 @@ pub(crate) struct GarbageCollector {
     cursor: Option<Vec<u8>>,
     /// The number of rows deleted since the machine was opened.
     deleted: u64,
+    /// Whether the driver schedules all collection, so that applying entries does none.
+    pub(crate) is_deferred: bool,
 }
 
 impl GarbageCollector {
@@ -56,6 +58,7 @@ impl GarbageCollector {
             has_old_expiries: tables.generation > 0,
             cursor: None,
             deleted: 0,
+            is_deferred: false,
         }
     }
 
@@ -69,7 +72,7 @@ impl GarbageCollector {
     pub(crate) fn rescan(&mut self, tables: &Tables) {
         let cursor = self.cursor.take();
         let first = self.slots.first().copied();
-        *self = Self { deleted: self.deleted, ..Self::new(tables) };
+        *self = Self { deleted: self.deleted, is_deferred: self.is_deferred, ..Self::new(tables) };
         self.cursor = cursor.filter(|_| self.slots.first().copied() == first);
     }
 

@@ -39,6 +39,7 @@ mod locks;
 mod lookup_stats;
 mod machine;
 mod migration;
+mod outbox;
 mod outcome;
 mod ownership;
 mod query;

@@ -1,8 +1,10 @@
 //! The state machine: applies committed entries and serves queries.
+//!
+//! Only the rows and the [`ReplicatedState`] are a function of the log. Every other field of
+//! [`Machine`] is local to its replica, and must not affect the result of an entry.
 
 mod commit;
 mod consistency_check;
-mod contradictions;
 mod control;
 mod counts;
 mod effects;
@@ -12,6 +14,7 @@ mod offload;
 mod participant;
 mod progress;
 mod register;
+mod replicated;
 mod run;
 mod savepoint;
 mod sizes;
@@ -25,6 +28,7 @@ use evict::EvictionState;
 pub use offload::{Asked, OffloadedRead};
 use progress::Progress;
 pub use register::Register;
+use replicated::ReplicatedState;
 use warm::Intent;
 pub(crate) use write::Completed;
 use write_back::WriteBack;
@@ -38,32 +42,24 @@ use kontiki_commands::command::run::{StaleReadVersions, StaleVersions};
 use kontiki_commands::command::txn::encoding::encode_field;
 use kontiki_commands::command::txn::staged_write::StagedWrite;
 use kontiki_commands::command::{Read, Write, not_sharded_error};
-use kontiki_commands::notifications::Events;
 use kontiki_commands::proposal::consistency_check::ChecksumHistory;
-use kontiki_commands::{Access, Body, EventFlags, KeyEvent, Meter, Proposal, WriteRequest};
+use kontiki_commands::{Access, Body, EventFlags, KeyEvent, Meter, Proposal, TxnId, WriteRequest};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, ClusterVersion, Index, LogId, LogTime, Seq, Slot};
+use kontiki_types::{ClusterVersion, Index, LogId, LogTime, Slot};
 use kontiki_values::layout::{self, read_cluster_version};
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, Reply, Row, Rules, Store};
-use smallvec::SmallVec;
+use kontiki_values::{BadBytes, Reply, Row, Store};
 
 use crate::batch::{Batch, PageGcCursor};
 use crate::expiry::{self, first_expiry};
 use crate::gc::{self, GarbageCollector};
-use crate::locks::Locks;
 use crate::lookup_stats::Lookups;
-use crate::ownership::{Closed, first_closed};
+use crate::outbox::Outbox;
 use crate::query::QueryView;
-use crate::state::databases;
-use crate::state::delta_log::{DeltaLog, Tables};
-use crate::state::expiry_cursor::ExpiryCursor;
+use crate::state::delta_log::DeltaLog;
+use crate::state::expiry_sweep::ExpirySweep;
 use crate::state::export_cache::ExportCache;
-use crate::state::import_epoch::ImportEpoch;
 use crate::state::overlay::{Merged, Overlay, Stored};
-use crate::state::script_rows::ScriptCache;
-use crate::state::watch_markers::WatchMarkers;
-use crate::watched_keys::WatchedKeys;
 use crate::{
     ChangedKeys, Gate, LookupCounts, MachineError, Outcome, OwnershipFactory, QueryAnswer,
     SlotOwnership, SlotRows,
@@ -72,63 +68,46 @@ use crate::{
 /// The replicated state machine of one Raft group, backed by a store.
 #[derive(Debug)]
 pub struct Machine<S> {
+    // The replicated state: its rows, of which the overlay has the newest, and its tables.
     store: S,
-    pub(crate) cluster_version: ClusterVersion,
-    pub(crate) tables: Tables,
+    pub(crate) overlay: Overlay,
+    pub(crate) state: ReplicatedState,
+    pub(crate) progress: Progress,
+
+    // Persistence and cleanup, whose timing differs between replicas.
     pub(crate) delta_log: DeltaLog,
+    write_back: WriteBack,
     garbage: GarbageCollector,
     /// The resume position for collecting the pages of a deleted collection.
     page_gc_cursor: PageGcCursor,
-    expiry_cursor: ExpiryCursor,
-    /// See [`Machine::effective_scripts`].
-    effective_scripts: Vec<Index>,
-    /// See [`Machine::take_writes_without_effect`].
-    without_effect: Vec<(ClientId, Seq)>,
-    /// The payload that [`Machine::takes_long`] has decoded last, kept for its commit.
-    decoded_effects: RefCell<Option<(Bytes, kontiki_commands::ScriptEffects)>>,
-    /// A lower bound on the earliest expiry in the expiry index, or `u64::MAX` if it is empty.
-    next_due: u64,
-    /// The earliest expiry that `next_due` has passed because its key was locked, frozen or staged.
-    /// A restarted replica has not passed it, and both must count keys alike.
-    first_skipped: u64,
-    pub(crate) overlay: Overlay,
-    /// The last applied entry, which the store may not have yet.
-    applied: LogId,
-    write_back: WriteBack,
-    scratch: Vec<u8>,
-    /// The slot ownership component. Without one, the machine serves every slot.
-    pub(crate) ownership: Option<Box<dyn SlotOwnership>>,
-    /// Creates the ownership component when sharding is enabled.
-    factory: Option<Box<dyn OwnershipFactory>>,
-    /// The index of the last ownership entry applied since the machine was opened.
-    ownership_index: Index,
-    /// A cache of the frozen slots, which is valid until the next ownership entry.
-    frozen_slots: OnceCell<Vec<Slot>>,
+    sweep: ExpirySweep,
+    eviction: EvictionState,
+
+    // Caches, which no result depends on.
     /// Cached checksums and dirty keys of migrating slots.
     export_cache: ExportCache,
-    pub(crate) locks: Locks,
-    /// See [`Machine::take_contradictions`].
-    contradictions: Vec<String>,
-    eviction: EvictionState,
-    defers_gc: bool,
+    /// The frozen slots, which are valid until the next ownership entry.
+    frozen_slots: OnceCell<Vec<Slot>>,
+    /// The payload that [`Machine::takes_long`] has decoded last, kept for its commit.
+    decoded_effects: RefCell<Option<(Bytes, kontiki_commands::ScriptEffects)>>,
+    scratch: Vec<u8>,
+
+    // What this replica reports to its driver.
+    outbox: Outbox,
     /// This replica's results of recent consistency checks.
     consistency_checks: ChecksumHistory,
+    /// The index of the last ownership entry applied since the machine was opened.
+    ownership_index: Index,
     /// Keyspace hits and misses of queries. `applied_lookups` counts those of entries.
     query_lookups: Lookups,
     applied_lookups: Lookups,
     /// The last result of [`Access::unique_micros`].
     last_micros: Cell<u64>,
-    watched_keys: WatchedKeys,
-    /// The number of keys deleted by expiry.
-    expired: u64,
-    events: Events,
-    /// The index of the entry being applied.
-    pub(crate) current_index: Index,
-    /// The total budget spent by the entries of the current batch.
-    pub(crate) effort: u64,
+
+    // The driver's settings.
+    /// Creates the ownership component when sharding is enabled.
+    factory: Option<Box<dyn OwnershipFactory>>,
     read_budget: Budget,
-    pub(crate) progress: Progress,
-    is_new: bool,
     has_failed: bool,
 }
 
@@ -140,67 +119,42 @@ impl<S: Store> Machine<S> {
     /// import, or [`MachineError::Store`].
     pub fn open(store: S) -> Result<Self, MachineError> {
         let cluster_version = stored_cluster_version(&store)?;
-        let rows = Stored(&store);
-        let (delta_log, mut tables) = DeltaLog::open(&rows)?;
-        let garbage = GarbageCollector::new(&tables);
+        let (delta_log, tables) = DeltaLog::open(&Stored(&store))?;
+        let mut state = ReplicatedState::open(&store, cluster_version.unwrap_or_default(), tables)?;
         let mut overlay = Overlay::new(store.row_hasher());
-        let (merged, now) = (Merged { store: &store, overlay: &overlay }, tables.log_time.0);
-        let next_due = match first_expiry(&merged, tables.generation, 0..=now)? {
+        let (merged, tables) = (Merged { store: &store, overlay: &overlay }, &mut state.tables);
+        let next_due = match first_expiry(&merged, tables.generation, 0..=tables.log_time.0)? {
             Some(overdue) => overdue,
-            None => expiry::next_due_after(&merged, tables.generation, now)?,
+            None => expiry::next_due_after(&merged, tables.generation, tables.log_time.0)?,
         };
-        let locks = Locks::open(&rows)?;
-        let progress = Progress::open(&store)?;
-        tables.markers = WatchMarkers::open(&rows)?;
-        tables.import = ImportEpoch::decode(store.get(&layout::IMPORT_EPOCH)?)?;
-        tables.scripts = ScriptCache::decode(store.get(&layout::SCRIPT_CACHE)?)?;
-        tables.slots.has_databases = databases::has_counters(&rows)?;
-        let totals = databases::count(&rows, &tables.slots, None)?;
-        tables.slots.database_totals.set(totals);
-        databases::load_markers(&mut tables.slots, |key| store.get(key))?;
         if next_due == u64::MAX {
             tables.slots.expiry_totals.reset();
         }
 
         overlay.report_usage(&store, 0);
         Ok(Self {
-            applied: store.applied(),
+            progress: Progress::open(&store)?,
+            garbage: GarbageCollector::new(&state.tables),
             store,
-            cluster_version: cluster_version.unwrap_or_default(),
-            tables,
-            delta_log,
-            garbage,
-            page_gc_cursor: None,
-            expiry_cursor: ExpiryCursor::default(),
-            effective_scripts: Vec::new(),
-            without_effect: Vec::new(),
-            decoded_effects: RefCell::default(),
-            next_due,
-            first_skipped: u64::MAX,
             overlay,
-            write_back: WriteBack::default(),
-            scratch: Vec::new(),
-            ownership: None,
-            factory: None,
-            ownership_index: Index(0),
-            frozen_slots: OnceCell::new(),
-            export_cache: ExportCache::default(),
-            locks,
-            contradictions: Vec::new(),
+            state,
+            delta_log,
+            write_back: WriteBack::new(cluster_version.is_none()),
+            page_gc_cursor: None,
+            sweep: ExpirySweep::new(next_due),
             eviction: EvictionState::default(),
-            defers_gc: false,
+            export_cache: ExportCache::default(),
+            frozen_slots: OnceCell::new(),
+            decoded_effects: RefCell::default(),
+            scratch: Vec::new(),
+            outbox: Outbox::default(),
             consistency_checks: ChecksumHistory::default(),
+            ownership_index: Index(0),
             query_lookups: Lookups::default(),
             applied_lookups: Lookups::default(),
             last_micros: Cell::new(0),
-            watched_keys: WatchedKeys::default(),
-            expired: 0,
-            events: Events::default(),
-            current_index: Index(0),
-            effort: 0,
+            factory: None,
             read_budget: Budget::STANDARD,
-            progress,
-            is_new: cluster_version.is_none(),
             has_failed: false,
         })
     }
@@ -216,7 +170,7 @@ impl<S: Store> Machine<S> {
         mut self,
         restore: impl FnOnce(Option<Bytes>) -> Result<Box<dyn SlotOwnership>, BadBytes>,
     ) -> Result<Self, MachineError> {
-        self.ownership =
+        self.state.ownership =
             Some(restore(self.merged().get(&layout::OWNERSHIP)?.map(Row::into_bytes))?);
         Ok(self)
     }
@@ -232,7 +186,7 @@ impl<S: Store> Machine<S> {
         factory: Box<dyn OwnershipFactory>,
     ) -> Result<Self, MachineError> {
         let state = self.merged().get(&layout::OWNERSHIP)?.map(Row::into_bytes);
-        self.ownership = state.map(|state| factory.restore(&state)).transpose()?;
+        self.state.ownership = state.map(|state| factory.restore(&state)).transpose()?;
         self.factory = Some(factory);
         Ok(self)
     }
@@ -249,7 +203,7 @@ impl<S: Store> Machine<S> {
         ownership: &dyn SlotOwnership,
     ) -> Result<S, MachineError> {
         let mut machine = Self::open(store)?;
-        if !machine.is_new || machine.applied() != LogId::ZERO {
+        if !machine.write_back.is_new || machine.applied() != LogId::ZERO {
             return Err(BadBytes::new("cannot bootstrap a group in a non-empty store").into());
         }
         machine.overlay.put(layout::OWNERSHIP, ownership.to_bytes());
@@ -259,7 +213,7 @@ impl<S: Store> Machine<S> {
 
     /// Returns the slot ownership component, if any.
     pub fn ownership(&self) -> Option<&dyn SlotOwnership> {
-        self.ownership.as_deref()
+        self.state.ownership.as_deref()
     }
 
     /// Returns the index of the last ownership entry applied since the machine was opened, or 0.
@@ -292,8 +246,8 @@ impl<S: Store> Machine<S> {
         entries: &[(LogId, Option<Bytes>)],
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
-        self.effective_scripts.clear();
-        self.without_effect.clear();
+        self.outbox.effective_scripts.clear();
+        self.outbox.without_effect.clear();
         let (outcome_count, mut applied_count) = (outcomes.len(), 0);
         while applied_count < entries.len() {
             let applied = self.apply_batch(&entries[applied_count..], outcomes);
@@ -312,8 +266,8 @@ impl<S: Store> Machine<S> {
         entries: &[(LogId, Option<Bytes>)],
         outcomes: &mut Vec<Outcome>,
     ) -> Result<usize, MachineError> {
-        self.effective_scripts.clear();
-        self.without_effect.clear();
+        self.outbox.effective_scripts.clear();
+        self.outbox.without_effect.clear();
         self.apply_batch(entries, outcomes)
     }
 
@@ -329,9 +283,9 @@ impl<S: Store> Machine<S> {
         let gc_limit = gc::PER_COMMIT + gc::PER_ENTRY * entries.len();
         self.poison_on_error(|machine| {
             if let Some(key_usage) = &mut machine.eviction.key_usage {
-                key_usage.reserve(machine.tables.slots.keys());
+                key_usage.reserve(machine.state.tables.slots.keys());
             }
-            if !machine.defers_gc {
+            if !machine.garbage.is_deferred {
                 machine.collect_garbage(gc_limit)?;
                 machine.count_expiry_rows(counts::PER_COMMIT)?;
                 machine.count_sizes(counts::PER_COMMIT)?;
@@ -350,7 +304,7 @@ impl<S: Store> Machine<S> {
     /// Sets whether [`Machine::apply`] leaves garbage collection to [`Machine::run_gc_step`], for
     /// drivers that schedule it in the background.
     pub fn defer_gc(&mut self, defers: bool) {
-        self.defers_gc = defers;
+        self.garbage.is_deferred = defers;
     }
 
     /// Runs one step of garbage collection, and returns whether dead rows remain. Each apply
@@ -364,7 +318,7 @@ impl<S: Store> Machine<S> {
         }
         self.poison_on_error(|machine| {
             machine.collect_garbage(GC_STEP_ROWS)?;
-            machine.end_batch(machine.applied)?;
+            machine.end_batch(machine.state.applied)?;
             Ok(!machine.garbage.is_empty())
         })
     }
@@ -389,16 +343,17 @@ impl<S: Store> Machine<S> {
             if self.is_for_register(query) {
                 return Ok(QueryAnswer::Reply(Reply::Bulk(self.register()?)));
             }
-            let ownership = self.ownership.as_ref();
-            let answer = ownership.map(|ownership| ownership.query(query, self.tables.log_time));
+            let ownership = self.state.ownership.as_ref();
+            let answer =
+                ownership.map(|ownership| ownership.query(query, self.state.tables.log_time));
             return Ok(QueryAnswer::Reply(answer.map_or_else(not_sharded_error, Reply::Bulk)));
         }
         if let Read::Unsettled {} = read {
-            return Ok(QueryAnswer::Reply(self.locks.barrier_status()));
+            return Ok(QueryAnswer::Reply(self.state.locks.barrier_status()));
         }
         if let Read::InDoubt {} = read {
             return Ok(QueryAnswer::Reply(Reply::Bulk(encode_field(
-                &self.locks.prepared.in_doubt(),
+                &self.state.locks.prepared.in_doubt(),
             ))));
         }
         if let Read::Fetch { now, .. } = read {
@@ -423,7 +378,7 @@ impl<S: Store> Machine<S> {
 
     fn execute_read(&self, read: &Read, clock: LogTime) -> Result<QueryAnswer, MachineError> {
         if let Read::Ready { attempts, watches: true } = read {
-            self.watched_keys.update(attempts);
+            self.outbox.watched_keys.update(attempts);
         }
         self.warm(|visit| read.each_key(visit), Intent::Read);
         let usage = Usage::new(self.read_budget, Scope::Query);
@@ -454,7 +409,7 @@ impl<S: Store> Machine<S> {
     /// Appends the log times between which a part of a cross-group read is valid. Gateways before
     /// cluster version 4 would reject them.
     fn append_window(&self, answer: &mut Vec<Reply>, valid_until: u64) {
-        if self.cluster_version >= ClusterVersion::FOURTH {
+        if self.state.cluster_version >= ClusterVersion::FOURTH {
             answer.extend(
                 [self.log_time().0, valid_until].map(|at| Reply::Integer(at.cast_signed())),
             );
@@ -475,21 +430,11 @@ impl<S: Store> Machine<S> {
             view.expiry(key).is_some_and(|at| at <= view.now())
         };
         let locked = || {
-            let slot = self.locks.read_conflict(read, since, is_expired)?;
+            let slot = self.state.locks.read_conflict(read, since, is_expired)?;
             Some(QueryAnswer::Closed { slot, gate: Gate::Frozen })
         };
         let loading = || read.import_refusal(self.import_epoch()).map(QueryAnswer::Reply);
-        self.reject_if_closed(read).or_else(locked).or_else(loading).map_or(Ok(read), Err)
-    }
-
-    /// Returns the rejection for a read that touches an unserved slot.
-    fn reject_if_closed(&self, read: &Read) -> Option<QueryAnswer> {
-        let ownership = self.ownership.as_ref()?;
-        let mut slots = SmallVec::<[Slot; 8]>::new();
-        read.each_key(&mut |key| slots.push(Slot::of(key)));
-        slots.extend(read.start_slot());
-        let closed = first_closed(&**ownership, slots);
-        closed.map(|Closed { slot, gate }| QueryAnswer::Closed { slot, gate })
+        self.state.reject_if_closed(read).or_else(locked).or_else(loading).map_or(Ok(read), Err)
     }
 
     /// Calls `look` with a read-only view of the state and its applied index.
@@ -497,7 +442,7 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn inspect(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> Result<(), MachineError> {
-        self.inspect_at(self.tables.log_time, look)
+        self.inspect_at(self.state.tables.log_time, look)
     }
 
     /// Like [`Machine::inspect`], but keys that expire by `now` are absent too. At the
@@ -511,9 +456,10 @@ impl<S: Store> Machine<S> {
         look: &mut dyn FnMut(&dyn Access, Index),
     ) -> Result<(), MachineError> {
         self.check_usable()?;
-        let time = if self.is_import_time(now) { now } else { self.tables.log_time.max(now) };
+        let time =
+            if self.state.is_import_time(now) { now } else { self.state.tables.log_time.max(now) };
         let view = QueryView { expired_by: time, ..self.view(time) };
-        look(&view, self.applied.index);
+        look(&view, self.state.applied.index);
         view.error.take().or_else(|| self.page_failure()).map_or(Ok(()), Err)
     }
 
@@ -527,13 +473,13 @@ impl<S: Store> Machine<S> {
         QueryView {
             store: &self.store,
             overlay: &self.overlay,
-            tables: &self.tables,
-            rules: Rules::of(self.cluster_version),
+            tables: &self.state.tables,
+            rules: self.state.rules(),
             meter: Meter::UNLIMITED,
-            next_due: self.next_due.min(self.first_skipped),
-            ownership: self.ownership.as_deref(),
+            next_due: self.sweep.earliest(),
+            ownership: self.state.ownership.as_deref(),
             clock,
-            expired_by: self.tables.log_time,
+            expired_by: self.state.tables.log_time,
             needs_tick: Cell::new(false),
             valid_until: Cell::new(u64::MAX),
             lookups: &self.query_lookups,
@@ -552,35 +498,45 @@ impl<S: Store> Machine<S> {
 
     /// Takes the keys watched by [`Read::Ready`] that have since changed. Each is reported once.
     pub fn changed(&mut self) -> Vec<Bytes> {
-        self.watched_keys.take()
+        self.outbox.watched_keys.take()
     }
 
     /// Returns the number of keys deleted by expiry since the machine was opened.
     pub fn expired(&self) -> u64 {
-        self.expired
+        self.sweep.expired_keys
     }
 
     /// Enables or disables tracking of all modified keys, for client-side caching.
     pub fn track_changed_keys(&mut self, enabled: bool) {
-        if enabled != self.watched_keys.modified.is_some() {
-            self.watched_keys.modified = enabled.then(ChangedKeys::default);
+        if enabled != self.outbox.watched_keys.modified.is_some() {
+            self.outbox.watched_keys.modified = enabled.then(ChangedKeys::default);
         }
     }
 
     /// Takes the keys modified since the last call.
     pub fn take_changed_keys(&mut self) -> ChangedKeys {
-        self.watched_keys.modified.as_mut().map(std::mem::take).unwrap_or_default()
+        self.outbox.watched_keys.modified.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Enables the keyspace notifications selected by `flags`, for entries from log time `since`
     /// on. Replicas need not agree on this setting.
     pub fn set_events(&mut self, flags: EventFlags, since: LogTime) {
-        (self.events.flags, self.events.since) = (flags, since);
+        (self.outbox.events.flags, self.outbox.events.since) = (flags, since);
     }
 
     /// Takes the keyspace notifications emitted since the last call, in order.
     pub fn take_events(&mut self) -> Vec<KeyEvent> {
-        std::mem::take(&mut self.events.queue)
+        std::mem::take(&mut self.outbox.events.queue)
+    }
+
+    /// Takes the descriptions of the first 64 contradictions found since the last call.
+    pub fn take_contradictions(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.outbox.contradictions)
+    }
+
+    /// Reports a contradiction that the current entry has revealed in a transaction.
+    pub(crate) fn report_contradiction(&mut self, id: TxnId, what: &str) {
+        self.outbox.report_contradiction(self.progress.index(), id, what);
     }
 
     /// Prefetches the rows that `read` will need (see [`Store::prefetch`]).
@@ -609,7 +565,7 @@ impl<S: Store> Machine<S> {
 
     fn prefetch_row(&self, key: &[u8]) {
         let position = ScanPosition::of(key);
-        let incarnation = self.tables.slots.get(position.slot()).incarnation;
+        let incarnation = self.state.tables.slots.get(position.slot()).incarnation;
         if self.overlay.cached(incarnation, key).is_none() {
             self.store.prefetch(&layout::data(position, incarnation, key));
         }
@@ -617,21 +573,17 @@ impl<S: Store> Machine<S> {
 
     /// Returns the log id of the last applied entry.
     pub fn applied(&self) -> LogId {
-        self.applied
+        self.state.applied
     }
 
     /// Returns the group's cluster version as of the last applied entry.
     pub fn cluster_version(&self) -> ClusterVersion {
-        self.cluster_version
-    }
-
-    pub(crate) fn rules(&self) -> Rules {
-        Rules::of(self.cluster_version)
+        self.state.cluster_version
     }
 
     /// Returns the log time as of the last applied entry.
     pub fn log_time(&self) -> LogTime {
-        self.tables.log_time
+        self.state.tables.log_time
     }
 
     /// Returns the underlying store, which lacks the changes that await [`Machine::commit`].
@@ -642,14 +594,6 @@ impl<S: Store> Machine<S> {
     /// Consumes the machine and returns its store.
     pub fn into_store(self) -> S {
         self.store
-    }
-
-    pub(crate) fn tables(&self) -> &Tables {
-        &self.tables
-    }
-
-    pub(crate) fn tables_mut(&mut self) -> &mut Tables {
-        &mut self.tables
     }
 
     /// Returns the rows as of the entry being applied, including uncommitted changes.
@@ -688,11 +632,12 @@ impl<S: Store> Machine<S> {
         entries: &[(LogId, Option<Bytes>)],
         outcomes: &mut Vec<Outcome>,
     ) -> Result<usize, MachineError> {
-        (self.progress.previous, self.effort) = (self.applied, 0);
+        self.progress.begin_batch(self.state.applied);
         for (count, (id, payload)) in entries.iter().enumerate() {
             // End the batch early once it is large, so that a pipeline cannot accumulate many
             // budgets.
-            if count > 0 && self.overlay.batch_bytes().max(self.effort) > BATCH_EFFORT_MAX {
+            if count > 0 && self.overlay.batch_bytes().max(self.progress.effort) > BATCH_EFFORT_MAX
+            {
                 return Ok(count);
             }
             let applied = self.progress.previous.index;
@@ -715,8 +660,7 @@ impl<S: Store> Machine<S> {
     ) -> Result<(), MachineError> {
         let Proposal { stamp: timestamp, body } =
             Proposal::decode(payload).map_err(|source| MachineError::Entry { index, source })?;
-        self.tables.log_time = self.tables.log_time.max(timestamp);
-        self.current_index = index;
+        self.state.advance_time(timestamp);
         // An entry that resumes from a checkpoint has already expired its share of keys.
         // Deleting keys before a transaction's entry would change the keyspace that it has read.
         if matches!(body, Body::Write(_) | Body::Rehearsed(_))
@@ -734,7 +678,7 @@ impl<S: Store> Machine<S> {
             Body::Rehearsed(effects) => self.apply_effects(index, *effects, outcomes),
             Body::Commit(commit) => self.apply_commit(index, *commit, outcomes),
             Body::Level(cluster_version) => {
-                self.cluster_version = self.cluster_version.max(cluster_version);
+                self.state.upgrade(cluster_version);
                 self.put_cluster_version();
                 Ok(())
             }
@@ -754,12 +698,12 @@ impl<S: Store> Machine<S> {
     /// Returns whether an entry deletes its share of the expired keys. One without keys passes a
     /// group-wide lock, and must not change the keyspace that the holder is reading.
     fn expires_keys(&self, has_keys: impl FnOnce() -> bool) -> bool {
-        self.next_due <= self.tables.log_time.0
-            && (!self.rules().keyless_writes_skip_expiry() || has_keys())
+        self.sweep.next_due <= self.state.tables.log_time.0
+            && (!self.state.rules().keyless_writes_skip_expiry() || has_keys())
     }
 
     fn apply_slots(&mut self, index: Index, payload: &Bytes) -> Result<(), MachineError> {
-        let Some(ownership) = self.ownership.take() else {
+        let Some(ownership) = self.state.ownership.take() else {
             let source = BadBytes::new("slot ownership entry in an unsharded group");
             return Err(MachineError::Entry { index, source });
         };
@@ -770,7 +714,7 @@ impl<S: Store> Machine<S> {
 
     fn call_ownership(&mut self, index: Index, call: &Bytes) -> Result<Reply, MachineError> {
         let create = || self.factory.as_ref().and_then(|factory| factory.begin(call));
-        let Some(ownership) = self.ownership.take().or_else(create) else {
+        let Some(ownership) = self.state.ownership.take().or_else(create) else {
             return Ok(not_sharded_error());
         };
         let reply = self.update_ownership(index, ownership, |ownership, time, rows| {
@@ -788,13 +732,13 @@ impl<S: Store> Machine<S> {
         update: impl FnOnce(&mut dyn SlotOwnership, LogTime, &mut dyn SlotRows) -> Result<T, BadBytes>,
     ) -> Result<T, MachineError> {
         self.overlay.write_all_pages()?;
-        let time = self.tables.log_time;
+        let time = self.state.tables.log_time;
         let was_frozen = ownership.frozen().is_some();
         let mut batch = self.batch();
         let result = update(&mut *ownership, time, &mut batch);
         let (error, slots_changed) = (batch.error.take(), batch.slots_changed);
         self.overlay.put(layout::OWNERSHIP, ownership.to_bytes());
-        self.ownership = Some(ownership);
+        self.state.ownership = Some(ownership);
         self.ownership_index = index;
         self.frozen_slots.take();
         let result = result.map_err(|source| MachineError::Entry { index, source })?;
@@ -802,40 +746,37 @@ impl<S: Store> Machine<S> {
         if slots_changed {
             // Imported collections load their pages lazily only from the store.
             self.write_back.is_forced = true;
-            self.garbage.rescan(&self.tables);
+            self.garbage.rescan(&self.state.tables);
         }
         if slots_changed || was_frozen {
-            self.revisit_skipped_expiries();
+            self.sweep.revisit_skipped();
         }
         Ok(result)
     }
 
     pub(crate) fn batch(&mut self) -> Batch<'_, S> {
-        let now = self.tables.log_time;
+        let (now, rules) = (self.state.tables.log_time, self.state.rules());
         Batch {
             store: &self.store,
             overlay: &mut self.overlay,
-            tables: &mut self.tables,
-            next_due: &mut self.next_due,
-            first_skipped: &mut self.first_skipped,
-            ownership: self.ownership.as_deref(),
+            tables: &mut self.state.tables,
+            sweep: &mut self.sweep,
+            ownership: self.state.ownership.as_deref(),
             delta_log: &mut self.delta_log,
-            rules: Rules::of(self.cluster_version),
+            rules,
             meter: Meter::UNLIMITED,
-            index: self.current_index,
+            index: self.progress.index(),
             now,
             export_cache: &mut self.export_cache,
-            locks: &self.locks,
+            locks: &self.state.locks,
             lookups: &self.applied_lookups,
             key_usage: self.eviction.key_usage.as_ref(),
             accessed: Cell::new(None),
-            watched_keys: &mut self.watched_keys,
+            watched_keys: &mut self.outbox.watched_keys,
             database: Cell::new(None),
-            expired_keys: &mut self.expired,
-            events: &mut self.events,
+            events: &mut self.outbox.events,
             slots_changed: false,
             page_gc_cursor: &mut self.page_gc_cursor,
-            expiry_cursor: &mut self.expiry_cursor,
             borrowed_header: None,
             borrowed_size: None,
             flush_cursor: None,
@@ -847,17 +788,12 @@ impl<S: Store> Machine<S> {
         if self.garbage.is_empty() {
             return Ok(());
         }
-        self.garbage.collect(
-            limit,
-            &self.store,
-            &mut self.tables,
-            &mut self.overlay,
-            Rules::of(self.cluster_version),
-        )
+        let rules = self.state.rules();
+        self.garbage.collect(limit, &self.store, &mut self.state.tables, &mut self.overlay, rules)
     }
 
     fn put_cluster_version(&mut self) {
-        self.overlay.put(layout::META, vec![self.cluster_version.get()]);
+        self.overlay.put(layout::META, vec![self.state.cluster_version.get()]);
     }
 }
 

@@ -39,9 +39,9 @@ impl<S: Store> Batch<'_, S> {
         for row in rows {
             let row_key =
                 layout::expiry_key(self.tables.generation, row.due.0, slot, incarnation, key);
-            self.expiry_cursor.note_insert(&row_key);
+            self.sweep.cursor.note_insert(&row_key);
             self.overlay.put(row_key, row.value());
-            *self.next_due = row.due.0.min(*self.next_due);
+            self.sweep.schedule(row.due.0);
         }
     }
 
@@ -75,7 +75,7 @@ impl<S: Store> Batch<'_, S> {
             self.remove_expiry(old_expiry, slot, incarnation, key);
             if let Some(expires) = expires {
                 self.put_expiry(expires, slot, incarnation, key);
-                *self.next_due = expires.0.min(*self.next_due);
+                self.sweep.schedule(expires.0);
             }
         }
         let added = new().filter(|row| old().all(|other| other != *row));
@@ -120,7 +120,7 @@ impl<S: Store> Batch<'_, S> {
         if meta.is_expired(now) {
             self.remove_key(key, &meta);
             self.tell_expired(key, &meta);
-            *self.expired_keys += u64::from(!meta.ends_with_last_field());
+            self.sweep.expired_keys += u64::from(!meta.ends_with_last_field());
             return Reclaimed::Key;
         }
         let Some(mut hash) = self.stored_hash(key) else { return Reclaimed::Fields(0) };

@@ -185,8 +185,8 @@ impl<S: Store> Batch<'_, S> {
         self.put_page(tombstone, Some(layout::data_row(header, &[]).into()), true);
         let incarnation = self.tables.slots.get(slot).incarnation;
         self.put_expiry(due, slot, incarnation, &tombstone.to_bytes());
-        self.expiry_cursor.has_new_tombstone = true;
-        *self.next_due = due.0.min(*self.next_due);
+        self.sweep.cursor.has_new_tombstone = true;
+        self.sweep.schedule(due.0);
     }
 
     /// Deletes up to `limit` pages of a dead generation, and returns their number. Fewer than

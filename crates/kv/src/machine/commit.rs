@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::txn::locks::LockSet;
-use kontiki_commands::command::txn::protocol::{Commit, Reads, Txn};
+use kontiki_commands::command::txn::protocol::{Commit, Reads};
 use kontiki_commands::{Run, ScriptEffects};
 use kontiki_types::Index;
 use kontiki_types::injection::{InjectedBug, injected};
@@ -25,7 +25,7 @@ impl<S: Store> Machine<S> {
         let txn = record.txn;
         let payload = self.load_payload(txn.id, &effects)?;
         let Some(decoded) = payload.map(|bytes| self.decode_effects(&bytes)) else {
-            if !self.may_be_aborted(txn) {
+            if !self.state.may_be_aborted(txn) {
                 self.report_contradiction(txn.id, "commit with missing chunks");
             }
             return Ok(());
@@ -40,27 +40,28 @@ impl<S: Store> Machine<S> {
         if let Some(completed) = self.progress.completed_commands(index) {
             self.resume_effects(index, effects, completed, outcomes)?;
         } else {
-            if self.locks.prepared.is_committed(txn.id) {
+            if self.state.locks.prepared.is_committed(txn.id) {
                 self.report_contradiction(txn.id, "second commit");
             }
-            let own_slot =
-                |machine: &Self, run: &Run| first_closed(machine.ownership.as_deref()?, [run.slot]);
+            let own_slot = |machine: &Self, run: &Run| {
+                first_closed(machine.state.ownership.as_deref()?, [run.slot])
+            };
             let rejections = self.admit_runs(&effects.runs, own_slot)?;
             let is_distributed = !record.participants.is_empty();
             let is_valid = rejections.iter().all(Option::is_none)
-                && !(is_distributed && self.is_fenced(txn))
-                && self.is_before(valid_until)
+                && !(is_distributed && self.state.is_fenced(txn))
+                && self.state.is_before(valid_until)
                 && self.may_commit(&mut effects, keyspace)?;
             if is_valid && is_distributed && !injected(InjectedBug::DecisionUnkept) {
-                self.locks.changes += 1;
-                self.locks.counts.decided += 1;
-                self.locks.prepared.commit(record, &mut self.overlay);
+                self.state.locks.changes += 1;
+                self.state.locks.counts.decided += 1;
+                self.state.locks.prepared.commit(record, &mut self.overlay);
             }
-            self.watched_keys.txn = Some(txn.id);
+            self.outbox.watched_keys.txn = Some(txn.id);
             self.finish_runs(index, effects, rejections, is_valid, outcomes)?;
-            self.watched_keys.txn = None;
+            self.outbox.watched_keys.txn = None;
         }
-        self.locks.prepared.release(txn.id, &mut self.overlay);
+        self.state.locks.prepared.release(txn.id, &mut self.overlay);
         if self.expires_keys(|| has_keys) {
             self.batch().expire(expiry::PER_WRITE)?;
         }
@@ -73,21 +74,6 @@ impl<S: Store> Machine<S> {
         cached.map_or_else(|| ScriptEffects::decode(payload), |(_, effects)| Ok(effects))
     }
 
-    /// Returns whether recovery may have aborted the transaction, and deleted its chunks. The abort
-    /// record migrates with the home slot.
-    fn may_be_aborted(&mut self, txn: Txn) -> bool {
-        let ownership = self.ownership.as_deref();
-        ownership.is_some_and(|ownership| first_closed(ownership, [txn.home]).is_some())
-            || self.is_fenced(txn)
-    }
-
-    /// Returns whether a participant may have been told that the transaction is aborted.
-    fn is_fenced(&mut self, Txn { id, home, deadline }: Txn) -> bool {
-        let now = self.tables.log_time;
-        let session = self.tables.clients.get_or_create(id.client);
-        now > deadline || session.record(id.seq, home, now).is_some()
-    }
-
     /// Returns whether the coordinator's keys are served, unlocked and unchanged.
     fn may_commit(
         &mut self,
@@ -98,15 +84,15 @@ impl<S: Store> Machine<S> {
         let (keys, versions) = (take(&mut effects.keys), take(&mut effects.versions));
         let reads = Reads { keys, versions, scripts: take(&mut effects.scripts), keyspace };
         let writes = || effects.runs.iter().flat_map(|run| &run.commands);
-        let (locks, rules) = (&self.locks, self.rules());
+        let (locks, rules) = (&self.state.locks, self.state.rules());
         let is_locked = keyspace.is_some() && locks.conflicts(&LockSet::Group)
             || reads.keys.iter().any(|(key, _)| locks.is_locked(key))
             || writes().any(|write| locks.write_conflict(write, rules).is_some());
         if is_locked
-            || !self.serves_all(&reads, writes())
-            || !self.import_allows(writes(), effects.now)
+            || !self.state.serves_all(&reads, writes())
+            || !self.state.import_allows(writes(), effects.now)
         {
-            self.locks.counts.conflicts += u64::from(is_locked);
+            self.state.locks.counts.conflicts += u64::from(is_locked);
             return Ok(false);
         }
         Ok(self.validate(&reads, effects.now)? || injected(InjectedBug::ScriptOverOldState))

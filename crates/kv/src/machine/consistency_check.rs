@@ -40,7 +40,7 @@ impl<S: Store> Machine<S> {
                 leaders: leader_checksum,
             });
         }
-        let (rows, tables) = (self.merged(), &self.tables);
+        let (rows, tables) = (self.merged(), &self.state.tables);
         let mut digest = StateDigest::default();
         if check.from == 0 {
             digest.add_tables(tables);

@@ -17,27 +17,27 @@ impl<S: Store> Machine<S> {
     /// Returns the number of changes to the lock table and commit records since the machine was
     /// opened.
     pub fn txn_changes(&self) -> u64 {
-        self.locks.total_changes()
+        self.state.locks.total_changes()
     }
 
     /// Returns the statistics of cross-group transactions since the machine was opened.
     pub fn txn_counts(&self) -> TxnCounts {
-        self.locks.total_counts()
+        self.state.locks.total_counts()
     }
 
     /// Executes a control entry. The caller has checked ownership and locks.
     pub(crate) fn apply_control(&mut self, control: Control) -> Result<Reply, MachineError> {
-        let (now, overlay) = (self.tables.log_time, &mut self.overlay);
+        let (now, overlay) = (self.state.tables.log_time, &mut self.overlay);
         match control {
             Control::Query(txn) => return self.abort_txn(txn),
-            Control::Forget { id, .. } => self.locks.forget(id, overlay),
+            Control::Forget { id, .. } => self.state.locks.forget(id, overlay),
             Control::AcquireBarrier(txn, key) => {
-                self.locks.acquire_barrier(Barrier { txn, key, since: now }, overlay);
+                self.state.locks.acquire_barrier(Barrier { txn, key, since: now }, overlay);
                 return Ok(Values(vec![None]).reply());
             }
-            Control::ReleaseBarrier(id, _) => self.locks.release_barrier(id, now, overlay),
+            Control::ReleaseBarrier(id, _) => self.state.locks.release_barrier(id, now, overlay),
             Control::RenewBarrier(id) => {
-                let is_held = self.locks.renew_barrier(id, now, overlay);
+                let is_held = self.state.locks.renew_barrier(id, now, overlay);
                 return Ok(if is_held { Reply::Ok } else { Reply::Nil });
             }
             other => unreachable!("no rule applies {other:?}"),
@@ -48,10 +48,10 @@ impl<S: Store> Machine<S> {
     /// Aborts a transaction unless it has committed. The abort record is a completion record under
     /// the transaction id, which fences a late commit.
     fn abort_txn(&mut self, Txn { id, home: slot, deadline }: Txn) -> Result<Reply, MachineError> {
-        let (now, TxnId { client, seq }) = (self.tables.log_time, id);
-        let session = self.tables.clients.get_or_create(client);
+        let (now, TxnId { client, seq }) = (self.state.tables.log_time, id);
+        let session = self.state.tables.clients.get_or_create(client);
         let may_commit = seq >= session.low(now) && now <= deadline;
-        let is_committed = self.locks.is_committed(id);
+        let is_committed = self.state.locks.is_committed(id);
         let has_commit_record = Reply::Integer(is_committed.into());
         match session.record(seq, slot, now).map(|record| (record.digest, record.reply.clone())) {
             Some((ABORT_DIGEST, _)) if is_committed => {

@@ -27,7 +27,7 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Never fails.
     pub fn key_counts(&self) -> Result<KeyCounts, MachineError> {
-        let slots = &self.tables().slots;
+        let slots = &self.state.tables.slots;
         let (keys, expiring) = (slots.keys(), slots.expiry_totals.live());
         let others = *slots.database_totals.get();
         let counts = KeyCounts { keys, expiring, others, size: self.size().unwrap_or_default() };
@@ -50,7 +50,7 @@ impl<S: Store> Machine<S> {
 
     /// Returns whether the initial scan of expiries and key sizes is complete.
     pub fn is_counted(&self) -> bool {
-        let slots = &self.tables().slots;
+        let slots = &self.state.tables.slots;
         let sizes = slots.sizes.as_ref().and_then(RowTotals::cursor);
         slots.expiry_totals.cursor().or(sizes).is_none()
     }
@@ -58,11 +58,11 @@ impl<S: Store> Machine<S> {
     /// Counts up to `limit` rows of the expiry index, and returns whether rows remain. The overlay
     /// must be empty.
     pub(super) fn count_expiry_rows(&mut self, limit: usize) -> Result<bool, MachineError> {
-        let Some(cursor) = self.tables().slots.expiry_totals.cursor() else { return Ok(false) };
-        let (start, end) = layout::expiry_range(self.tables().generation, 0, u64::MAX);
+        let Some(cursor) = self.state.tables.slots.expiry_totals.cursor() else { return Ok(false) };
+        let (start, end) = layout::expiry_range(self.state.tables.generation, 0, u64::MAX);
         let from = if cursor.is_empty() { start } else { layout::successor(cursor) };
         let read = self.merged().bounded_range((&from, &end), limit, LOOKAHEAD_TOMBSTONES)?;
-        let slots = &mut self.tables_mut().slots;
+        let slots = &mut self.state.tables.slots;
         for (row, value) in &read.rows {
             let due = read_expiry_key(row)?;
             if PageKey::is_page_key(&due.key) || is_field_row(value) {

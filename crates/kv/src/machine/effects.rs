@@ -18,13 +18,13 @@ impl<S: Store> Machine<S> {
     /// An entry that was answered from completion records is not among them, although its verdicts
     /// are [`Verdict::Done`].
     pub fn effective_scripts(&self) -> &[Index] {
-        &self.effective_scripts
+        &self.outbox.effective_scripts
     }
 
     /// Takes the ids of the writes that have changed nothing in the last [`Machine::apply`].
     #[doc(hidden)]
     pub fn take_writes_without_effect(&mut self) -> Vec<(ClientId, Seq)> {
-        std::mem::take(&mut self.without_effect)
+        std::mem::take(&mut self.outbox.without_effect)
     }
 
     /// Executes the writes if the entry `is_valid`, and reports each one's outcome.
@@ -37,7 +37,7 @@ impl<S: Store> Machine<S> {
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
         if is_valid {
-            self.effective_scripts.push(index);
+            self.outbox.effective_scripts.push(index);
         }
         let mut before = 0;
         for (run, rejection) in effects.runs.into_iter().zip(rejections) {
@@ -47,7 +47,9 @@ impl<S: Store> Machine<S> {
             let verdict = match rejection {
                 Some(rejection) => rejection,
                 None if is_valid => {
-                    self.without_effect.extend(run.commands.is_empty().then_some((client, seq)));
+                    self.outbox
+                        .without_effect
+                        .extend(run.commands.is_empty().then_some((client, seq)));
                     Verdict::Done(self.replay_commands(run, effects.now, first, 0)?)
                 }
                 None => {
@@ -94,7 +96,7 @@ impl<S: Store> Machine<S> {
         let follows = after.is_some_and(|after| before.contains(&(client, after)));
         let (rejection, low_advanced) = self.admit(client, &request, run.digest, follows)?;
         if low_advanced {
-            self.delta_log.log_low_mark(client, low, self.tables.log_time);
+            self.delta_log.log_low_mark(client, low, self.state.tables.log_time);
         }
         Ok(rejection)
     }
@@ -109,7 +111,7 @@ impl<S: Store> Machine<S> {
         first: u64,
         done: u64,
     ) -> Result<kontiki_values::Reply, MachineError> {
-        self.watched_keys.writer = Some(run.client);
+        self.outbox.watched_keys.writer = Some(run.client);
         for (number, command) in
             (first + 1..).zip(&run.commands).filter(|(number, _)| *number > done)
         {
@@ -128,16 +130,16 @@ impl<S: Store> Machine<S> {
             }
             self.checkpoint_if_large(number)?;
         }
-        self.watched_keys.writer = None;
+        self.outbox.watched_keys.writer = None;
         if run.commands.iter().any(kontiki_commands::command::Write::leaves_garbage) {
-            self.garbage.rescan(&self.tables);
+            self.garbage.rescan(&self.state.tables);
         }
         let Run { client, seq, slot, deadline, digest, reply, .. } = run;
         if injected(InjectedBug::ScriptWithoutRecord) {
             return Ok(reply);
         }
         let done = Completed { seq, slot, deadline, digest, reply: &reply };
-        self.complete(client, None, done, self.tables.log_time);
+        self.complete(client, None, done, self.state.tables.log_time);
         Ok(reply)
     }
 }

@@ -18,12 +18,12 @@ use kontiki_values::position::ScanPosition;
 use kontiki_values::{Row, Store, sizes};
 
 use super::Machine;
+use crate::MachineError;
 use crate::batch::Batch;
 use crate::eviction::{Limit, Order, Policy};
 use crate::state::field_index::is_field_row;
 use crate::state::overlay::Rows;
 use crate::state::scan::{LiveRow, LiveRows};
-use crate::{Gate, MachineError};
 
 /// The approximate maximum number of keys that one entry evicts.
 const VICTIMS_MAX: usize = 1024;
@@ -72,11 +72,11 @@ impl<S: Store> Machine<S> {
         }
         self.eviction.limit = limit;
         self.eviction.quota = None;
-        self.tables.slots.track_sizes(limit.bytes > 0);
+        self.state.tables.slots.track_sizes(limit.bytes > 0);
         match (limit.policy.counts_uses(), &mut self.eviction.key_usage) {
             (Some(is_lfu), Some(uses)) => uses.is_lfu = is_lfu,
             (is_lfu, uses) => {
-                *uses = is_lfu.map(|is_lfu| AccessTable::new(is_lfu, self.tables.log_time))
+                *uses = is_lfu.map(|is_lfu| AccessTable::new(is_lfu, self.state.tables.log_time))
             }
         }
     }
@@ -105,7 +105,7 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn victims(&mut self) -> Result<Vec<(Bytes, u64)>, MachineError> {
-        let mut excess = if self.tables.import.is_following() { 0 } else { self.excess() };
+        let mut excess = if self.state.tables.import.is_following() { 0 } else { self.excess() };
         let mut victims = BTreeMap::new();
         let Policy::Evict { order, only_expiring } = self.eviction.limit.policy else {
             return Ok(Vec::new());
@@ -159,7 +159,7 @@ impl<S: Store> Machine<S> {
         only_expiring: bool,
         sample: &mut Sample,
     ) -> Result<(), MachineError> {
-        let slots = &self.tables.slots;
+        let slots = &self.state.tables.slots;
         let choice = hash64(self.applied().index.0, &attempt.to_be_bytes());
         // Pick a slot with a probability proportional to its key count.
         let Some(mut nth) = choice.checked_rem(slots.keys()) else { return Ok(()) };
@@ -181,7 +181,7 @@ impl<S: Store> Machine<S> {
                 remaining = remaining.saturating_sub(chunk.len().max(1));
                 for LiveRow { slot, key, row, .. } in chunk {
                     let version = row.header()?.version;
-                    if slots.flushed().hides(&key, version) || !self.is_open(slot) {
+                    if slots.flushed().hides(&key, version) || !self.state.is_open(slot) {
                         sample.departing.push((key, version));
                     } else {
                         sample.candidates.extend(self.candidate(
@@ -204,14 +204,14 @@ impl<S: Store> Machine<S> {
         excess: u64,
         candidates: &mut Vec<Candidate>,
     ) -> Result<(), MachineError> {
-        let now = self.tables.log_time.0;
-        let (mut from, to) = layout::expiry_range(self.tables.generation, now + 1, u64::MAX);
+        let now = self.state.tables.log_time.0;
+        let (mut from, to) = layout::expiry_range(self.state.tables.generation, now + 1, u64::MAX);
         let mut size = 0;
         while size < excess && candidates.len() < VICTIMS_MAX {
             let rows = self.merged().range(&from, &to, SAMPLES)?;
             for (row, _) in rows.iter().filter(|(_, value)| !is_field_row(value)) {
                 let due = read_expiry_key(row)?;
-                let is_live = self.tables.slots.get(due.slot).incarnation == due.incarnation;
+                let is_live = self.state.tables.slots.get(due.slot).incarnation == due.incarnation;
                 let position = ScanPosition::of(&due.key);
                 let row_key = layout::data(position, due.incarnation, &due.key);
                 if size < excess
@@ -241,18 +241,21 @@ impl<S: Store> Machine<S> {
         let header = row.meta()?;
         let position = ScanPosition::of(&key);
         if only_expiring && header.expires.is_none()
-            || header.is_expired(self.tables.log_time)
+            || header.is_expired(self.state.tables.log_time)
             || PageKey::is_page_key(&key)
-            || self.tables.slots.flushed().hides(&key, header.version)
+            || self.state.tables.slots.flushed().hides(&key, header.version)
             || SYSTEM_KEYS.iter().any(|system_key| **system_key == key)
             || is_staging_key(&key)
-            || !self.locks.may_evict(&key, position.slot())
-            || !self.is_open(position.slot())
+            || !self.state.locks.may_evict(&key, position.slot())
+            || !self.state.is_open(position.slot())
         {
             return Ok(None);
         }
-        let usage =
-            self.eviction.key_usage.as_ref().map(|uses| uses.stats(position, self.tables.log_time));
+        let usage = self
+            .eviction
+            .key_usage
+            .as_ref()
+            .map(|uses| uses.stats(position, self.state.tables.log_time));
         let rank = match order {
             Order::Idle => usage.map_or(0, |usage| u64::MAX - usage.idle),
             Order::Rare => usage.map_or(0, |usage| u64::from(usage.frequency)),
@@ -263,18 +266,14 @@ impl<S: Store> Machine<S> {
         Ok(Some(Candidate { rank, size, key, version: header.version }))
     }
 
-    fn is_open(&self, slot: Slot) -> bool {
-        self.ownership.as_ref().is_none_or(|ownership| ownership.gate(slot) == Gate::Open)
-    }
-
     /// Applies an eviction entry. Skips victims whose slot is not served or has locked keys, and all
     /// during a live import.
     pub(super) fn evict(&mut self, victims: &[(Bytes, u64)]) -> Result<(), MachineError> {
         let open = |key: &[u8]| {
             let slot = Slot::of(key);
-            self.is_open(slot)
-                && !self.tables.import.is_following()
-                && self.locks.may_evict(key, slot)
+            self.state.is_open(slot)
+                && !self.state.tables.import.is_following()
+                && self.state.locks.may_evict(key, slot)
         };
         let eligible: Vec<_> = victims.iter().filter(|(key, _)| open(key)).collect();
         let mut batch = self.batch();

@@ -85,7 +85,7 @@ impl<S: Store> Machine<S> {
     /// Returns whether an entry will be slow to apply, because it processes large values or many
     /// keys.
     pub fn takes_long(&self, payload: &Bytes) -> bool {
-        if self.locks.may_unlock_slowly() || Proposal::is_large(payload) {
+        if self.state.locks.may_unlock_slowly() || Proposal::is_large(payload) {
             return true;
         }
         if Proposal::is_commit(payload)
@@ -108,7 +108,7 @@ impl<S: Store> Machine<S> {
     }
 
     fn are_long<'a>(&self, writes: impl Iterator<Item = &'a Write>) -> bool {
-        let view = self.view(self.tables.log_time);
+        let view = self.view(self.state.tables.log_time);
         // A flush visits every slot, or every script.
         let efforts = writes.map(|write| {
             if write.leaves_garbage() || write.data::<ScriptFlush>().is_some() {
@@ -157,7 +157,7 @@ impl<S: Store> Machine<S> {
             return Ok(Asked::Answer(QueryAnswer::Reply(refusal)));
         }
         let mut values = ReadSnapshot::new(records, view.now(), self.read_budget);
-        values.rules = self.rules();
+        values.rules = self.state.rules();
         let is_long = bytes >= offload_threshold && !read.is_short(&values);
         // The estimate is not charged to the command.
         *values.usage = Usage::new(self.read_budget, Scope::Query);
@@ -189,8 +189,11 @@ impl<S: Store> Machine<S> {
             if bytes > PRELOADED_BYTES_MAX && pages.is_none() {
                 pages = ViewPages::of(&self.store.view()?);
             }
-            let row_key =
-                layout::data(ScanPosition::of(key), self.tables.slots.incarnation_of(key), key);
+            let row_key = layout::data(
+                ScanPosition::of(key),
+                self.state.tables.slots.incarnation_of(key),
+                key,
+            );
             match pages.clone().zip(self.merged().keyed(&row_key)?.meta()?.location) {
                 Some((pages, home)) => {
                     *value = self.overlay.snapshot(value, StoredPages::new(pages, &row_key, home)?)

@@ -10,8 +10,8 @@ use kontiki_commands::command::Write;
 use kontiki_commands::command::txn::encoding::decode_field;
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Part, Payload, Reads, Step, Txn, TxnId};
+use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{LogTime, Slot};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Reply, Store, layout};
 
@@ -19,28 +19,33 @@ use super::Machine;
 use crate::MachineError;
 use crate::expiry::{first_expiry, has_live_expiry};
 use crate::locks::prepared::Prepared;
-use crate::ownership::first_closed;
 
 impl<S: Store> Machine<S> {
     /// Returns the transaction that has made all the changes which [`Machine::take_changed_keys`]
     /// returns next, if a single one has.
     pub fn changing_txn(&self) -> Option<TxnId> {
-        self.watched_keys.sole_txn
+        self.outbox.watched_keys.sole_txn
     }
 
     /// Executes a step. Replies OK, or nil for a vote to abort.
     pub(super) fn participate(&mut self, step: Step) -> Result<Reply, MachineError> {
         match step {
             Step::Stage { txn, number, chunk, .. } => {
-                if self.locks.prepared.get(txn.id).is_some_and(|held| number >= held.part.staged) {
+                if self
+                    .state
+                    .locks
+                    .prepared
+                    .get(txn.id)
+                    .is_some_and(|held| number >= held.part.staged)
+                {
                     self.report_contradiction(txn.id, "new chunk for a prepared transaction");
                 }
-                self.locks.changes += 1;
-                self.locks.prepared.stage(txn, number, chunk, &mut self.overlay);
+                self.state.locks.changes += 1;
+                self.state.locks.prepared.stage(txn, number, chunk, &mut self.overlay);
             }
             Step::Prepare { txn, locks, part, .. } => {
                 if !self.prepare(txn, locks, part)? {
-                    self.locks.counts.conflicts += 1;
+                    self.state.locks.counts.conflicts += 1;
                     return Ok(Reply::Nil);
                 }
             }
@@ -52,6 +57,7 @@ impl<S: Store> Machine<S> {
     /// Validates a part and takes its locks. Returns whether the group can commit it.
     fn prepare(&mut self, txn: Txn, locks: LockSet, part: Payload) -> Result<bool, MachineError> {
         if self
+            .state
             .locks
             .prepared
             .get(txn.id)
@@ -59,7 +65,7 @@ impl<S: Store> Machine<S> {
         {
             self.report_contradiction(txn.id, "second, different prepare");
         }
-        if !self.locks.may_prepare(&locks) {
+        if !self.state.locks.may_prepare(&locks) {
             return Ok(false);
         }
         // An abort may have overtaken the prepare, and deleted its chunks.
@@ -68,15 +74,15 @@ impl<S: Store> Machine<S> {
             self.report_contradiction(txn.id, "prepare with an undecodable part");
             return Ok(false);
         };
-        let is_valid = self.serves_all(&reads, writes.iter().map(|(_, write)| write))
-            && self.import_allows(writes.iter().map(|(_, write)| write), now)
-            && self.is_before(valid_until)
+        let is_valid = self.state.serves_all(&reads, writes.iter().map(|(_, write)| write))
+            && self.state.import_allows(writes.iter().map(|(_, write)| write), now)
+            && self.state.is_before(valid_until)
             && (self.validate(&reads, now)? || injected(InjectedBug::PrepareUnvalidated));
         if is_valid {
-            self.locks.changes += 1;
-            let (index, since) = (self.current_index, self.tables.log_time);
+            self.state.locks.changes += 1;
+            let (index, since) = (self.progress.index(), self.state.tables.log_time);
             let is_small = part.staged == 0;
-            let table = &mut self.locks.prepared;
+            let table = &mut self.state.locks.prepared;
             table.prepare(txn, Prepared { index, since, locks, part }, &mut self.overlay);
             if is_small {
                 table.decoded.insert(txn.id, Arc::new(Part { now, valid_until, reads, writes }));
@@ -87,28 +93,29 @@ impl<S: Store> Machine<S> {
 
     /// Applies or drops a transaction's prepared writes, and releases its locks.
     fn resolve(&mut self, id: TxnId, is_committed: bool) -> Result<(), MachineError> {
-        if !is_committed && self.locks.prepared.is_committed(id) {
+        if !is_committed && self.state.locks.prepared.is_committed(id) {
             self.report_contradiction(id, "abort of a committed transaction");
         }
-        if let Some(prepared) = self.locks.prepared.get(id) {
-            let held_ms = self.tables.log_time.0.saturating_sub(prepared.since.0);
-            self.locks.counts.longest_ms = self.locks.counts.longest_ms.max(held_ms);
+        if let Some(prepared) = self.state.locks.prepared.get(id) {
+            let held_ms = self.state.tables.log_time.0.saturating_sub(prepared.since.0);
+            self.state.locks.counts.longest_ms = self.state.locks.counts.longest_ms.max(held_ms);
             if (is_committed || injected(InjectedBug::AbortApplies))
                 && let Some(part) = self.load_part(id, &prepared.part)?
             {
-                self.watched_keys.txn = Some(id);
+                self.outbox.watched_keys.txn = Some(id);
                 self.replay_part(&part)?;
-                self.watched_keys.txn = None;
+                self.outbox.watched_keys.txn = None;
             } else if is_committed {
                 self.report_contradiction(id, "committed part is missing or undecodable");
             }
-        } else if is_committed && self.locks.prepared.chunks(id) > 0 {
+        } else if is_committed && self.state.locks.prepared.chunks(id) > 0 {
             // A repeated decision would find no chunks either.
             self.report_contradiction(id, "commit without this participant's vote");
         }
-        self.locks.changes += u64::from(self.locks.prepared.release(id, &mut self.overlay));
-        if self.locks.prepared.has_skipped_expiry.take() {
-            self.revisit_skipped_expiries();
+        self.state.locks.changes +=
+            u64::from(self.state.locks.prepared.release(id, &mut self.overlay));
+        if self.state.locks.prepared.has_skipped_expiry.take() {
+            self.sweep.revisit_skipped();
         }
         Ok(())
     }
@@ -117,7 +124,7 @@ impl<S: Store> Machine<S> {
     fn replay_part(&mut self, part: &Part) -> Result<(), MachineError> {
         let bytes_before = self.overlay.bytes_put();
         for (position, (client, write)) in part.writes.iter().enumerate() {
-            self.watched_keys.writer = Some(*client);
+            self.outbox.watched_keys.writer = Some(*client);
             if position == 0 && self.flush_in_parts(write, part.now)?.is_some() {
                 continue;
             }
@@ -128,17 +135,16 @@ impl<S: Store> Machine<S> {
             write.execute(&mut batch);
             batch.error.take().map_or(Ok(()), Err)?;
         }
-        self.watched_keys.writer = None;
-        self.effort =
-            self.effort.saturating_add(self.overlay.bytes_put().saturating_sub(bytes_before));
+        self.outbox.watched_keys.writer = None;
+        self.progress.spend(self.overlay.bytes_put().saturating_sub(bytes_before));
         if part.writes.iter().any(|(_, write)| write.leaves_garbage()) {
-            self.garbage.rescan(&self.tables);
+            self.garbage.rescan(&self.state.tables);
         }
         Ok(())
     }
 
     fn load_part(&self, id: TxnId, payload: &Payload) -> Result<Option<Arc<Part>>, MachineError> {
-        if let Some(part) = self.locks.prepared.decoded.get(&id) {
+        if let Some(part) = self.state.locks.prepared.decoded.get(&id) {
             return Ok(Some(Arc::clone(part)));
         }
         Ok(self
@@ -164,7 +170,7 @@ impl<S: Store> Machine<S> {
             if number == 0 {
                 // Chunks are equally long. Growing the buffer would briefly hold it twice.
                 // The entry's count is not trusted with an allocation.
-                let chunks = self.locks.prepared.chunks(id).min(*staged);
+                let chunks = self.state.locks.prepared.chunks(id).min(*staged);
                 bytes.reserve(chunk.len() * chunks as usize + tail.len());
             }
             bytes.extend_from_slice(&chunk);
@@ -173,29 +179,12 @@ impl<S: Store> Machine<S> {
         Ok(Some(bytes.into()))
     }
 
-    /// Returns whether the group serves every key that is read or written. The keys of a migrated
-    /// slot are indistinguishable from absent keys.
-    pub(super) fn serves_all<'a>(
-        &self,
-        reads: &Reads,
-        writes: impl Iterator<Item = &'a Write>,
-    ) -> bool {
-        let Some(ownership) = self.ownership.as_deref() else { return true };
-        let mut slots: Vec<Slot> = reads.keys.iter().map(|(key, _)| Slot::of(key)).collect();
-        writes.for_each(|write| write.each_key(&mut |key| slots.push(Slot::of(key))));
-        first_closed(ownership, slots).is_none()
-    }
-
-    /// Returns whether log time has not reached a transaction's [`Part::valid_until`].
-    pub(super) fn is_before(&self, valid_until: Option<LogTime>) -> bool {
-        valid_until.is_none_or(|until| self.tables.log_time < until)
-    }
-
     /// Returns whether a read set from the time `now` is still valid. It must hold at that time,
     /// because the writes are executed then, and at log time, because other clients may have seen a
     /// key expire since. The importer's need not: it may revive keys.
     pub(super) fn validate(&mut self, reads: &Reads, now: LogTime) -> Result<bool, MachineError> {
-        let log_time = if self.is_import_time(now) { now } else { self.tables.log_time };
+        let log_time =
+            if self.state.is_import_time(now) { now } else { self.state.tables.log_time };
         if reads.keyspace.is_some() && now < log_time && self.has_expiry_since(now)? {
             return Ok(false);
         }
@@ -217,8 +206,8 @@ impl<S: Store> Machine<S> {
 
     /// Returns whether a key has expired after `time`, which must precede log time.
     fn has_expiry_since(&self, time: LogTime) -> Result<bool, MachineError> {
-        let (rows, tables) = (self.merged(), &self.tables);
-        if !self.rules().live_expiries_only() {
+        let (rows, tables) = (self.merged(), &self.state.tables);
+        if !self.state.rules().live_expiries_only() {
             return Ok(
                 first_expiry(&rows, tables.generation, time.0 + 1..=tables.log_time.0)?.is_some()
             );
@@ -230,7 +219,7 @@ impl<S: Store> Machine<S> {
     pub(super) fn writes_of_step(&self, step: &Step) -> Option<Vec<Write>> {
         let (id, payload) = match step {
             Step::Prepare { part, .. } if part.staged > 0 => return None,
-            Step::Resolve { id, is_committed: true } => match self.locks.prepared.get(*id) {
+            Step::Resolve { id, is_committed: true } => match self.state.locks.prepared.get(*id) {
                 Some(held) => (*id, &held.part),
                 None => return Some(Vec::new()),
             },

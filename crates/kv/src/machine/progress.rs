@@ -12,6 +12,8 @@ use crate::state::overlay::Overlay;
 pub(crate) struct Progress {
     /// The entry before the current one.
     pub(crate) previous: LogId,
+    /// The total budget spent by the entries of the batch.
+    pub(crate) effort: u64,
     /// The low-water mark raised by the current write, if it is not in the delta log yet.
     pub(crate) raised_low: Option<(ClientId, Seq)>,
     /// The stored checkpoint of an old entry that is applied in parts: its index, and its number of
@@ -27,6 +29,23 @@ impl Progress {
         Ok(Self { checkpoint: Some((Index(cursor.u64()?), cursor.u64()?)), ..Self::default() })
     }
 
+    /// Starts a batch that follows the entry `applied`.
+    pub(super) fn begin_batch(&mut self, applied: LogId) {
+        (self.previous, self.effort) = (applied, 0);
+    }
+
+    /// Returns the index of the entry being applied.
+    #[inline]
+    pub(crate) fn index(&self) -> Index {
+        self.previous.index.next()
+    }
+
+    /// Adds to the budget that the batch has spent.
+    #[inline]
+    pub(crate) fn spend(&mut self, effort: u64) {
+        self.effort = self.effort.saturating_add(effort);
+    }
+
     /// Returns the number of commands of this entry that are already committed, or `None` if it has
     /// no checkpoint.
     pub(crate) fn completed_commands(&self, index: Index) -> Option<u64> {
@@ -35,7 +54,7 @@ impl Progress {
 
     /// Records that the first `completed` commands of the current entry are in the overlay.
     pub(crate) fn save_checkpoint(&mut self, completed: u64, overlay: &mut Overlay) {
-        let index = self.previous.index.next();
+        let index = self.index();
         overlay.put(layout::CHECKPOINT, [index.0.to_be_bytes(), completed.to_be_bytes()].concat());
         self.checkpoint = Some((index, completed));
     }

@@ -45,7 +45,7 @@ fn digest(value: &[u8]) -> [u8; 8] {
 
 impl<S: Store> Machine<S> {
     pub(super) fn is_for_register(&self, call: &[u8]) -> bool {
-        self.rules().register() && Register::is_addressed_by(call)
+        self.state.rules().register() && Register::is_addressed_by(call)
     }
 
     pub(super) fn register(&self) -> Result<Bytes, MachineError> {

@@ -6,13 +6,13 @@ use kontiki_commands::Access as _;
 use kontiki_commands::budget::{Budget, Scope, Usage};
 use kontiki_commands::command::run::{Prefix, ReadRun, WriteRun};
 use kontiki_commands::command::{Parsed, Read, Write};
-use kontiki_types::{Index, LogTime, Slot};
+use kontiki_types::{Index, LogTime};
 use kontiki_values::{Reply, Store};
 
 use super::Machine;
 use super::warm::Intent;
 use crate::query::QueryView;
-use crate::{Gate, MachineError, QueryAnswer, expiry};
+use crate::{MachineError, QueryAnswer, expiry};
 
 impl<S: Store> Machine<S> {
     /// Applies a prefix of a run, and returns its replies.
@@ -20,42 +20,31 @@ impl<S: Store> Machine<S> {
         let mut prefix = Prefix::new(run.commands.0.len());
         for (position, command) in run.commands.0.iter().enumerate() {
             self.warm_run(&run.commands.0, position, Intent::Write);
-            if prefix.is_full() || !self.is_accessible(command) {
+            if prefix.is_full() || !self.state.is_accessible(command) {
                 break;
             }
             // Where the apply batch began differs between replicas, so count from zero.
-            let earlier = std::mem::take(&mut self.effort);
+            let earlier = std::mem::take(&mut self.progress.effort);
             let reply = match command {
                 Parsed::Read(read) => self.read_in_run(read)?,
                 Parsed::Write(write) => self.write_in_run(write)?,
             };
-            let effort = self.effort;
-            self.effort = earlier.saturating_add(effort);
+            let effort = self.progress.effort;
+            self.progress.effort = earlier.saturating_add(effort);
             let Some(reply) = reply else { break };
             prefix.push(reply, effort);
         }
         // Expiry must keep up with the commands, not with the entries.
-        self.watched_keys.writer = None;
+        self.outbox.watched_keys.writer = None;
         self.batch().expire(expiry::PER_WRITE.max(run.commands.0.len()))?;
         Ok(prefix.into_reply())
-    }
-
-    /// Returns whether a command's keys are served and unlocked.
-    fn is_accessible(&self, command: &Parsed) -> bool {
-        let Some(ownership) = self.ownership.as_deref() else { return true };
-        let mut is_accessible = true;
-        command.each_key(&mut |key| {
-            is_accessible &=
-                ownership.gate(Slot::of(key)) == Gate::Open && !self.locks.is_locked(key);
-        });
-        is_accessible
     }
 
     fn write_in_run(&mut self, write: &Write) -> Result<Option<Reply>, MachineError> {
         if write.covers_keyspace() || !self.has_valid_keys(write) {
             return Ok(None);
         }
-        if self.tables.import.is_following()
+        if self.state.tables.import.is_following()
             && let Some(refusal) = write.import_refusal(self.import_epoch())
         {
             return Ok(Some(refusal));
@@ -74,7 +63,7 @@ impl<S: Store> Machine<S> {
         batch.meter = usage.meter();
         let reply = read.execute(&batch);
         batch.error.take().map_or(Ok(()), Err)?;
-        self.effort = self.effort.saturating_add(usage.effort());
+        self.progress.spend(usage.effort());
         if usage.meter().is_aborted() {
             self.applied_lookups.undo(lookups);
             return Ok(None);
@@ -106,7 +95,7 @@ impl<S: Store> Machine<S> {
                 Err(locked)
                     if prefix.is_empty()
                         && read.slot().is_some()
-                        && self.reject_if_closed(read).is_none() =>
+                        && self.state.reject_if_closed(read).is_none() =>
                 {
                     return Ok(locked);
                 }

@@ -46,7 +46,7 @@ impl<S: Store> Machine<S> {
         batch.meter = usage.meter();
         let result = execute(&mut batch);
         batch.error.take().map_or(Ok(()), Err)?;
-        self.effort = self.effort.saturating_add(usage.effort());
+        self.progress.spend(usage.effort());
         match (usage.rollback_error(), savepoint) {
             (Some(rejection), Some(savepoint)) => {
                 self.roll_back(savepoint);
@@ -54,7 +54,7 @@ impl<S: Store> Machine<S> {
             }
             _ => {
                 self.overlay.release();
-                self.tables.slots.release();
+                self.state.tables.slots.release();
                 Ok(Ok(result))
             }
         }
@@ -64,26 +64,26 @@ impl<S: Store> Machine<S> {
     /// several commands has to keep a copy of the collection.
     pub(crate) fn savepoint(&mut self, has_several_commands: bool) -> Savepoint {
         self.overlay.begin(has_several_commands);
-        self.tables.slots.begin();
+        self.state.tables.slots.begin();
         Savepoint {
-            generation: self.tables.generation,
-            next_due: self.next_due,
-            scripts: self.tables.scripts,
-            events: self.events.queue.len(),
-            markers: self.tables.markers.savepoint(),
+            generation: self.state.tables.generation,
+            next_due: self.sweep.next_due,
+            scripts: self.state.tables.scripts,
+            events: self.outbox.events.queue.len(),
+            markers: self.state.tables.markers.savepoint(),
         }
     }
 
     pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         self.overlay.roll_back();
-        self.tables.slots.roll_back();
-        self.tables.markers.roll_back(savepoint.markers);
-        self.tables.generation = savepoint.generation;
-        self.next_due = savepoint.next_due;
-        self.tables.scripts = savepoint.scripts;
-        self.events.queue.truncate(savepoint.events);
+        self.state.tables.slots.roll_back();
+        self.state.tables.markers.roll_back(savepoint.markers);
+        self.state.tables.generation = savepoint.generation;
+        self.sweep.next_due = savepoint.next_due;
+        self.state.tables.scripts = savepoint.scripts;
+        self.outbox.events.queue.truncate(savepoint.events);
         // These caches are rebuilt from the store on demand.
         self.export_cache = ExportCache::default();
-        self.expiry_cursor = ExpiryCursor::default();
+        self.sweep.cursor = ExpiryCursor::default();
     }
 }

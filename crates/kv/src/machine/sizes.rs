@@ -24,7 +24,7 @@ impl<S: Store> Machine<S> {
     /// flushed keys and frozen slots. Returns `None` if there is no limit, or until the initial scan
     /// after opening is complete.
     pub fn size(&self) -> Option<u64> {
-        Some(self.without_departing(self.tables.slots.sizes.as_ref()?.live()?))
+        Some(self.without_departing(self.state.tables.slots.sizes.as_ref()?.live()?))
     }
 
     /// Returns the size to report for the enforcement of the limit, or `None` if earlier reports
@@ -35,7 +35,7 @@ impl<S: Store> Machine<S> {
     #[doc(hidden)]
     #[inline]
     pub fn size_to_report(&self) -> Option<u64> {
-        let slots = &self.tables.slots;
+        let slots = &self.state.tables.slots;
         let sizes = slots.sizes.as_ref()?;
         (sizes.live().is_some() || slots.has_flushed || !self.frozen_slots().is_empty())
             .then(|| self.without_departing(sizes.scanned()))
@@ -43,19 +43,19 @@ impl<S: Store> Machine<S> {
 
     /// Subtracts the flushed keys and the frozen slots from the size of the stored keys.
     fn without_departing(&self, stored: u64) -> u64 {
-        let slots = &self.tables.slots;
+        let slots = &self.state.tables.slots;
         let frozen: u64 = self.frozen_slots().iter().map(|slot| slots.visible_bytes(*slot)).sum();
         stored.saturating_sub(slots.flushed().bytes() + frozen)
     }
 
     /// Returns the frozen slots that have keys.
     fn frozen_slots(&self) -> &[Slot] {
-        let Some(ownership) = self.ownership.as_deref() else { return &[] };
+        let Some(ownership) = self.state.ownership.as_deref() else { return &[] };
         self.frozen_slots.get_or_init(|| {
             if ownership.frozen().is_none() {
                 return Vec::new();
             }
-            let with_keys = self.tables.slots.used().filter(|(_, state)| state.keys > 0);
+            let with_keys = self.state.tables.slots.used().filter(|(_, state)| state.keys > 0);
             let with_keys = with_keys.map(|(slot, _)| slot);
             with_keys.filter(|slot| ownership.gate(*slot) == Gate::Frozen).collect()
         })
@@ -67,7 +67,7 @@ impl<S: Store> Machine<S> {
         const BYTES: usize = 1 << 20;
         let (mut remaining, mut bytes, mut pacer) = (limit, 0, ReadPacer::START);
         while remaining > 0 && bytes < BYTES {
-            let Some(sizes) = &self.tables.slots.sizes else { return Ok(false) };
+            let Some(sizes) = &self.state.tables.slots.sizes else { return Ok(false) };
             let Some(cursor) = sizes.cursor() else { return Ok(false) };
             let (start, end) = layout::all_data();
             let from = if cursor.is_empty() { start } else { layout::successor(cursor) };
@@ -78,7 +78,7 @@ impl<S: Store> Machine<S> {
             bytes += rows.iter().map(|(_, row)| row.weight()).sum::<usize>();
             self.add_row_sizes(&rows, batch_size)?;
         }
-        Ok(self.tables.slots.sizes.as_ref().is_some_and(|sizes| sizes.cursor().is_some()))
+        Ok(self.state.tables.slots.sizes.as_ref().is_some_and(|sizes| sizes.cursor().is_some()))
     }
 
     /// Adds the result of a range read with limit `limit` to the size totals.
@@ -97,7 +97,7 @@ impl<S: Store> Machine<S> {
                 continue;
             }
             let (size, database) = (sizes::key_size(&key, row)?, split_key(&key).0);
-            let slots = &mut self.tables.slots;
+            let slots = &mut self.state.tables.slots;
             let is_live = slots.get(slot).incarnation == incarnation;
             if is_live && slots.flushed().hides(&key, row.header()?.version) {
                 slots.count_flushed_bytes((slot, database), size);
@@ -106,7 +106,7 @@ impl<S: Store> Machine<S> {
                 sizes.count((slot, incarnation, database), size, is_live);
             }
         }
-        if let Some(sizes) = &mut self.tables.slots.sizes {
+        if let Some(sizes) = &mut self.state.tables.slots.sizes {
             sizes.set_cursor(last.filter(|_| rows.len() == limit));
         }
         Ok(())

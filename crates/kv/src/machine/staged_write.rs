@@ -32,7 +32,8 @@ impl<S: Store> Machine<S> {
             // Recovery has collected the chunks. The gateway retries.
             None => Verdict::Stale,
         };
-        self.locks.changes += u64::from(self.locks.prepared.release(*id, &mut self.overlay));
+        self.state.locks.changes +=
+            u64::from(self.state.locks.prepared.release(*id, &mut self.overlay));
         Ok(verdict)
     }
 }

@@ -10,7 +10,6 @@ use super::Machine;
 use crate::batch::next_marker;
 use crate::expiry::{LOOKAHEAD_TOMBSTONES, PER_TICK};
 use crate::outcome::MachineError;
-use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::field_index::is_field_row;
 
 impl<S: Store> Machine<S> {
@@ -22,8 +21,8 @@ impl<S: Store> Machine<S> {
     }
 
     fn has_flushed_data(&self) -> bool {
-        self.tables.scripts.has_garbage
-            || next_marker(&self.tables.slots, self.ownership.as_deref()).is_some()
+        self.state.tables.scripts.has_garbage
+            || next_marker(&self.state.tables.slots, self.state.ownership.as_deref()).is_some()
     }
 
     /// Returns a lower bound on the earliest expiry, or `None` if no key expires.
@@ -32,10 +31,10 @@ impl<S: Store> Machine<S> {
     /// more keys have expired or been flushed than one tick deletes.
     pub fn next_due(&self) -> Option<LogTime> {
         if self.has_flushed_data() {
-            return Some(self.tables.log_time);
+            return Some(self.state.tables.log_time);
         }
-        let is_following = self.tables.import.is_following();
-        let due = if is_following { self.next_due_in_import() } else { self.next_due };
+        let is_following = self.state.tables.import.is_following();
+        let due = if is_following { self.next_due_in_import() } else { self.sweep.next_due };
         Some(LogTime(due)).filter(|due| due.0 != u64::MAX)
     }
 
@@ -47,18 +46,19 @@ impl<S: Store> Machine<S> {
         if self.has_flushed_data() {
             return true;
         }
-        let now = self.tables.log_time.max(timestamp).0;
-        if self.next_due > now {
+        let now = self.state.tables.log_time.max(timestamp).0;
+        if self.sweep.next_due > now {
             return false;
         }
-        let (from, to) = layout::expiry_range(self.tables.generation, self.next_due, now);
+        let (from, to) =
+            layout::expiry_range(self.state.tables.generation, self.sweep.next_due, now);
         // A store error is reported when the entry is applied.
         let due = self.merged().bounded_range(
-            (&self.expiry_cursor.resume(from), &to),
+            (&self.sweep.cursor.resume(from), &to),
             MASS_EXPIRY_KEYS,
             LOOKAHEAD_TOMBSTONES,
         );
-        let view = self.view(self.tables.log_time);
+        let view = self.view(self.state.tables.log_time);
         let fields = |(row, _): &(Bytes, _)| {
             let hash = view.get(&layout::read_expiry_key(row).ok()?.key)?;
             Some(hash.value.expired_fields(LogTime(now)))
@@ -69,11 +69,5 @@ impl<S: Store> Machine<S> {
                 || due.rows.len() == MASS_EXPIRY_KEYS
                 || hashes.filter_map(fields).sum::<usize>() >= MASS_EXPIRY_KEYS
         })
-    }
-
-    /// Makes the sweep return to the keys that were locked, frozen or staged.
-    pub(super) fn revisit_skipped_expiries(&mut self) {
-        self.next_due = self.next_due.min(std::mem::replace(&mut self.first_skipped, u64::MAX));
-        self.expiry_cursor = ExpiryCursor::default();
     }
 }

@@ -58,7 +58,7 @@ impl<S: Store> Machine<S> {
         slots.iter_mut().zip(keys).for_each(|(slot, key)| *slot = Slot::of(key));
         let mut incarnations = [0; WARMED_KEYS_MAX];
         for (incarnation, slot) in incarnations.iter_mut().zip(&slots[..keys.len()]) {
-            *incarnation = self.tables.slots.get(*slot).incarnation;
+            *incarnation = self.state.tables.slots.get(*slot).incarnation;
         }
         self.overlay.warm(keys, &incarnations, intent == Intent::Write);
     }

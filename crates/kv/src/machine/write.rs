@@ -5,7 +5,6 @@ use kontiki_commands::WriteRequest;
 use kontiki_commands::budget::{Budget, reply_weight};
 use kontiki_commands::command::Write;
 use kontiki_commands::command::import::{IMPORT_TIME, ImportFence};
-use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::txn::protocol::{Control, Step};
 use kontiki_commands::key_rules::{KEY_BYTES_MAX, RESERVED, STORED_KEY_BYTES_MAX};
 use kontiki_types::injection::{InjectedBug, injected};
@@ -13,15 +12,14 @@ use kontiki_types::{ClientId, Index, LogTime, Seq, Slot, split_key};
 use kontiki_values::checksum::hash64;
 use kontiki_values::page_key::PageKey;
 use kontiki_values::{BadBytes, Reply, Rules, Store, layout};
-use smallvec::{SmallVec, smallvec};
 
 use super::Machine;
 use super::warm::Intent;
-use crate::ownership::{Closed, first_closed};
+use crate::ownership::Closed;
 use crate::sessions::{RETRY_WINDOW_MAX_MS, Record, RecordedReply};
 use crate::state::delta_log::free_reply;
 use crate::state::overlay::Merged;
-use crate::{Gate, MachineError, Verdict};
+use crate::{MachineError, Verdict};
 
 /// An executed write, from which its completion record is built.
 pub(crate) struct Completed<'a> {
@@ -33,33 +31,6 @@ pub(crate) struct Completed<'a> {
 }
 
 impl<S: Store> Machine<S> {
-    /// Returns the slot that blocks `request`, if any: one that is frozen, not owned, or has a
-    /// conflicting lock.
-    fn blocking_slot_of_write(&self, slot: Slot, write: &Write) -> Option<Closed> {
-        let ownership = self.ownership.as_ref()?;
-        if matches!(write, Write::Steward { .. }) {
-            return None;
-        }
-        // A run ends before a key that it cannot access, and a retry needs only its record.
-        if write.data::<WriteRun>().is_some() {
-            return first_closed(&**ownership, [slot]);
-        }
-        let mut slots: SmallVec<[Slot; 8]> = smallvec![slot];
-        write.each_key(&mut |key| slots.push(Slot::of(key)));
-        let closed = first_closed(&**ownership, slots);
-        if closed.is_none() && write.is_flush() {
-            // A flush starts a new generation of the expiry index for all slots, including frozen
-            // ones.
-            let frozen = ownership.frozen().map(|slot| Closed { slot, gate: Gate::Frozen });
-            return frozen.or_else(|| self.lock_conflict(write));
-        }
-        closed.or_else(|| self.lock_conflict(write))
-    }
-
-    pub(crate) fn lock_conflict(&self, write: &Write) -> Option<Closed> {
-        self.locks.write_conflict(write, self.rules()).map(Closed::locked)
-    }
-
     /// Applies a client's write (rules "exactly once" and "connection order").
     pub(super) fn write(
         &mut self,
@@ -76,7 +47,7 @@ impl<S: Store> Machine<S> {
             // only step that has the id of its transaction.
             Write::Txn { step }
                 if matches!(*step, Step::Stage { txn, .. } if txn.id.client == request.client)
-                    && self.rules().staged_writes() =>
+                    && self.state.rules().staged_writes() =>
             {
                 return self.participate(*step).map(Verdict::Done);
             }
@@ -84,11 +55,13 @@ impl<S: Store> Machine<S> {
         };
         // Check ownership before deduplication: the completion record may have migrated with its
         // slot.
-        if let Some(Closed { slot, gate }) = self.blocking_slot_of_write(request.slot, &write) {
-            self.locks.counts.conflicts += u64::from(self.lock_conflict(&write).is_some());
+        if let Some(Closed { slot, gate }) = self.state.blocking_slot_of_write(request.slot, &write)
+        {
+            self.state.locks.counts.conflicts +=
+                u64::from(self.state.lock_conflict(&write).is_some());
             return Ok(Verdict::Closed { slot, gate });
         }
-        let mut now = self.tables.log_time;
+        let mut now = self.state.tables.log_time;
         let WriteRequest { client: mut id, seq, slot, deadline, .. } = request;
         if injected(InjectedBug::RecordsBySeqAlone) {
             id = ClientId { connection: 0, ..id };
@@ -98,7 +71,7 @@ impl<S: Store> Machine<S> {
         if let Some(verdict) = rejection {
             // A retried pipeline recalls all its replies, which must not pile up in one batch.
             if let Verdict::Done(reply) = &verdict {
-                self.effort = self.effort.saturating_add(reply_weight(reply));
+                self.progress.spend(reply_weight(reply));
             }
             if raised_low {
                 self.delta_log.log_low_mark(id, request.low, now);
@@ -115,21 +88,22 @@ impl<S: Store> Machine<S> {
             raised_low = None;
         }
         self.progress.raised_low = raised_low.map(|low| (id, low));
-        self.watched_keys.writer = Some(id);
-        let changes = |machine: &Self| (machine.overlay.batch_bytes(), machine.events.queue.len());
+        self.outbox.watched_keys.writer = Some(id);
+        let changes =
+            |machine: &Self| (machine.overlay.batch_bytes(), machine.outbox.events.queue.len());
         let before = changes(self);
         let reply = self.execute(write, budget);
         if changes(self) == before {
-            self.without_effect.push((id, seq));
+            self.outbox.without_effect.push((id, seq));
         }
-        self.watched_keys.writer = None;
+        self.outbox.watched_keys.writer = None;
         let reply = reply?;
         if injected(InjectedBug::PopWithoutRecord)
             && matches!(reply, Reply::Bulk(_) | Reply::Array(_))
         {
             return Ok(Verdict::Done(reply));
         }
-        now = self.tables.log_time;
+        now = self.state.tables.log_time;
         self.complete(
             id,
             raised_low,
@@ -150,10 +124,10 @@ impl<S: Store> Machine<S> {
         digest: u64,
         follows: bool,
     ) -> Result<(Option<Verdict>, bool), MachineError> {
-        let now = self.tables.log_time;
+        let now = self.state.tables.log_time;
         let &WriteRequest { seq, slot, deadline, low, after, .. } = request;
         let overlay = &mut self.overlay;
-        let client = self.tables.clients.get_or_create(id);
+        let client = self.state.tables.clients.get_or_create(id);
         let low_advanced = client.raise_low(low, now, |record| free_reply(id, record, overlay));
         let low = client.low(now);
 
@@ -201,27 +175,27 @@ impl<S: Store> Machine<S> {
         let record = Record { seq, deadline, digest, reply: recorded, slot };
         self.delta_log.log_record(id, raised_low, &record, now);
         let has_row = record.has_reply_row();
-        let replaced = self.tables.clients.get_or_create(id).complete(record);
+        let replaced = self.state.tables.clients.get_or_create(id).complete(record);
         if let Some(dead) = replaced.filter(|_| !has_row) {
             free_reply(id, &dead, &mut self.overlay);
         }
     }
 
     pub(super) fn has_valid_keys(&self, write: &Write) -> bool {
-        validate_keys(write, self.rules()).is_none()
+        validate_keys(write, self.state.rules()).is_none()
     }
 
     fn execute(&mut self, write: Write, budget: Option<Budget>) -> Result<Reply, MachineError> {
         if let Some(run) = write.data() {
             return self.apply_run(run);
         }
-        if let Some(rejection) = validate_keys(&write, self.rules()) {
+        if let Some(rejection) = validate_keys(&write, self.state.rules()) {
             return Ok(rejection);
         }
         if let Write::Steward { call } = &write {
             return match self.is_for_register(call) {
                 true => self.swap_register(call),
-                false => self.call_ownership(self.current_index, call),
+                false => self.call_ownership(self.progress.index(), call),
             };
         }
         if let Write::Txn { step } = write {
@@ -231,17 +205,19 @@ impl<S: Store> Machine<S> {
             return self.apply_control(control);
         }
         if let Write::Joint { step } = write {
-            return self.apply_legacy_v2_step(*step, self.tables.log_time, budget);
+            return self.apply_legacy_v2_step(*step, self.state.tables.log_time, budget);
         }
         let is_import = ImportFence::of(&write).is_some();
-        if (is_import || self.tables.import.is_following())
+        if (is_import || self.state.tables.import.is_following())
             && let Some(refusal) = write.import_refusal(self.import_epoch())
         {
             return Ok(refusal);
         }
         self.warm(|visit| write.each_key(visit), Intent::Write);
         let creates_garbage = write.leaves_garbage();
-        if creates_garbage && let Some(reply) = self.flush_in_parts(&write, self.tables.log_time)? {
+        if creates_garbage
+            && let Some(reply) = self.flush_in_parts(&write, self.state.tables.log_time)?
+        {
             return Ok(reply);
         }
         let reply = match (write, budget) {
@@ -259,7 +235,7 @@ impl<S: Store> Machine<S> {
             }
         };
         if creates_garbage {
-            self.garbage.rescan(&self.tables);
+            self.garbage.rescan(&self.state.tables);
         }
         Ok(reply)
     }

@@ -32,6 +32,14 @@ pub(super) struct WriteBack {
     pub(super) is_forced: bool,
     /// The bytes written since the last call of [`Machine::commit_if_quiet`].
     recent_bytes: u64,
+    /// Whether the store is empty, so that the first commit must write the cluster version.
+    pub(super) is_new: bool,
+}
+
+impl WriteBack {
+    pub(super) fn new(is_new: bool) -> Self {
+        Self { is_new, ..Self::default() }
+    }
 }
 
 impl<S: Store> Machine<S> {
@@ -61,7 +69,7 @@ impl<S: Store> Machine<S> {
     pub fn commit(&mut self) -> Result<(), MachineError> {
         match self.is_committed() {
             true => Ok(()),
-            false => self.poison_on_error(|machine| machine.commit_at(machine.applied)),
+            false => self.poison_on_error(|machine| machine.commit_at(machine.state.applied)),
         }
     }
 
@@ -105,9 +113,9 @@ impl<S: Store> Machine<S> {
     /// Ends a batch, after which the state is that of the entry `applied`.
     pub(super) fn end_batch(&mut self, applied: LogId) -> Result<(), MachineError> {
         self.page_failure().map_or(Ok(()), Err)?;
-        (self.applied, self.write_back.has_changes) = (applied, true);
-        self.tables.markers.commit();
-        self.delta_log.end_batch(&mut self.tables, &mut self.overlay);
+        (self.state.applied, self.write_back.has_changes) = (applied, true);
+        self.state.tables.markers.commit();
+        self.delta_log.end_batch(&mut self.state.tables, &mut self.overlay);
         self.write_back.recent_bytes += self.overlay.bytes_put();
         self.overlay.end_batch()?;
         let may_defer = self.write_back.is_enabled
@@ -119,16 +127,16 @@ impl<S: Store> Machine<S> {
     /// Commits all changes, as the state of the entry `applied`.
     pub(crate) fn commit_at(&mut self, applied: LogId) -> Result<(), MachineError> {
         self.page_failure().map_or(Ok(()), Err)?;
-        self.delta_log.commit(&mut self.tables, &mut self.overlay);
-        if std::mem::take(&mut self.is_new) {
+        self.delta_log.commit(&mut self.state.tables, &mut self.overlay);
+        if std::mem::take(&mut self.write_back.is_new) {
             self.put_cluster_version();
         }
-        self.tables.markers.commit();
+        self.state.tables.markers.commit();
         self.overlay.unload_collections(&self.store)?;
         let layer = self.overlay.take_dirty()?;
         self.report_usage();
         self.store.commit_layer(layer, applied)?;
-        self.applied = applied;
+        self.state.applied = applied;
         (self.write_back.has_changes, self.write_back.is_forced) = (false, false);
         Ok(())
     }

@@ -30,7 +30,7 @@ impl<S: Store> Machine<S> {
             let (slot, incarnation, key) = layout::read_data_key(key)?;
             let is_away =
                 self.ownership().is_some_and(|ownership| ownership.gate(slot) == Gate::Away);
-            let is_dead = incarnation != self.tables().slots.get(slot).incarnation;
+            let is_dead = incarnation != self.state.tables.slots.get(slot).incarnation;
             if is_away || is_dead {
                 dead += 1;
             } else if name_index::is_entry(&key) {

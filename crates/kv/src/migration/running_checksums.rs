@@ -42,7 +42,7 @@ impl<S: Store> Machine<S> {
         let mut incomplete = Vec::new();
         for &slot in slots {
             let cached = export_cache.0.entry(slot).or_insert_with(|| CachedSlot::new(applied));
-            let incarnation = self.tables().slots.get(slot).incarnation;
+            let incarnation = self.state.tables.slots.get(slot).incarnation;
             while let Some(key) = cached.pending.pop_first() {
                 let row_key = layout::data(ScanPosition::of(&key), incarnation, &key);
                 if let Some(row) = self.merged().get(&row_key)? {
@@ -95,7 +95,7 @@ impl<S: Store> Machine<S> {
         else {
             return Ok(None);
         };
-        let incarnation = self.tables().slots.get(slot).incarnation;
+        let incarnation = self.state.tables.slots.get(slot).incarnation;
         let mut checksums = SlotSums { keys: cached.keys, rows: cached.rows, records: 0 };
         for key in &cached.pending {
             let row_key = layout::data(ScanPosition::of(key), incarnation, key);

@@ -25,7 +25,7 @@ impl<S: Store> Machine<S> {
         bytes_max: usize,
         mut visit: impl FnMut(&LiveRow) -> Result<(), MachineError>,
     ) -> Result<Option<Bytes>, MachineError> {
-        let slot_table = &self.tables().slots;
+        let slot_table = &self.state.tables.slots;
         let (mut last, mut rows, mut bytes) = (None, 0, 0_usize);
         for run in slots.chunk_by(|slot, next| slot.get() + 1 == next.get()) {
             let (Some(&first), Some(&end)) = (run.first(), run.last()) else { continue };

@@ -48,7 +48,7 @@ impl<S: Store> Machine<S> {
         if sizes.complete_at == Some(self.applied().index) {
             return Ok(None);
         }
-        let table = &self.tables().slots;
+        let table = &self.state.tables.slots;
         sizes.samples.retain(|slot, _| table.get(*slot).keys > 0);
         let slots = || {
             (0..SLOTS)

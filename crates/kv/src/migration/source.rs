@@ -120,7 +120,7 @@ impl<S: Store> Machine<S> {
                 Item::Cleared { slot: *slot }.encode(&mut out);
                 continue;
             };
-            let incarnation = self.tables().slots.get(*slot).incarnation;
+            let incarnation = self.state.tables.slots.get(*slot).incarnation;
             let row = self.merged().get(&layout::data(ScanPosition::of(key), incarnation, key))?;
             match &row {
                 Some(row) => Item::Row { key, row: &row.to_bytes() }.encode(&mut out),
@@ -151,7 +151,7 @@ impl<S: Store> Machine<S> {
                 Item::ImportEpoch(self.import_epoch()).encode(&mut out);
             }
             for slot in slots {
-                let state = self.tables().slots.get(*slot);
+                let state = self.state.tables.slots.get(*slot);
                 let (version, deleted) = (state.version, state.deleted);
                 Item::Slot { slot: *slot, version, deleted }.encode(&mut out);
                 let (primary, rebuild) = (state.primary, state.rebuild);
@@ -175,7 +175,7 @@ impl<S: Store> Machine<S> {
             }
             let (slot, incarnation) = layout::read_pinned_slot(key)?;
             let is_exported = slots.binary_search(&slot).is_ok()
-                && self.tables().slots.get(slot).incarnation == incarnation;
+                && self.state.tables.slots.get(slot).incarnation == incarnation;
             if is_exported { put_pinned(key, row, out) } else { Ok(()) }
         })
     }
@@ -235,14 +235,14 @@ impl<S: Store> Machine<S> {
                 }
                 None => uncounted.push(*slot),
             }
-            add_counters(&mut checksums, *slot, self.tables().slots.get(*slot));
+            add_counters(&mut checksums, *slot, self.state.tables.slots.get(*slot));
         }
         self.scan_slots(&uncounted, None, usize::MAX, |LiveRow { key, row, .. }| {
             checksums.keys += u64::from(!PageKey::is_page_key(key));
             checksums.rows = checksums.rows.wrapping_add(row_checksum(key, &row.to_bytes()));
             Ok(())
         })?;
-        let incarnation_of = |slot| Some(self.tables().slots.get(slot).incarnation);
+        let incarnation_of = |slot| Some(self.state.tables.slots.get(slot).incarnation);
         add_pinned(&mut checksums, &self.merged(), slots, incarnation_of)?;
         Ok(checksums)
     }

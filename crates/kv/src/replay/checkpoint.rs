@@ -33,7 +33,7 @@ impl<S: Store> Machine<S> {
         watched: Vec<(Bytes, u64)>,
         commands: &[Parsed],
     ) -> Result<Reply, MachineError> {
-        let resumed = self.progress.completed_commands(self.current_index);
+        let resumed = self.progress.completed_commands(self.progress.index());
         if resumed.is_none() {
             // Validate the watched keys with an empty transaction. A resumed entry has already
             // passed this check.
@@ -57,7 +57,7 @@ impl<S: Store> Machine<S> {
             batch.error.take().map_or(Ok(()), Err)?;
             self.checkpoint_if_large(completed)?;
         }
-        self.effort = self.effort.saturating_add(usage.effort());
+        self.progress.spend(usage.effort());
         Ok(match resumed {
             Some(_) => Reply::Error(Bytes::from_static(REPLY_LOST.as_bytes())),
             None => usage.meter().finish(mark, Reply::Array(replies)),
@@ -107,7 +107,7 @@ impl<S: Store> Machine<S> {
         let Write::InDatabase { database, write: inner } = write else { return Ok(None) };
         let is_flush =
             matches!(**inner, Write::Data(_) | Write::FlushSlots { .. }) && inner.leaves_garbage();
-        if !is_flush || self.rules().lazy_flush() {
+        if !is_flush || self.state.rules().lazy_flush() {
             return Ok(None);
         }
         let mut cursor = ScanPosition::START;
@@ -127,7 +127,7 @@ impl<S: Store> Machine<S> {
 
     fn checkpoint(&mut self, completed: u64) -> Result<(), MachineError> {
         if let Some((client, low)) = self.progress.raised_low.take() {
-            self.delta_log.log_low_mark(client, low, self.tables.log_time);
+            self.delta_log.log_low_mark(client, low, self.state.tables.log_time);
         }
         self.progress.save_checkpoint(completed, &mut self.overlay);
         self.commit_at(self.progress.previous)

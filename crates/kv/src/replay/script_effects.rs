@@ -28,13 +28,15 @@ impl<S: Store> Machine<S> {
         let is_valid = rejections.iter().all(Option::is_none)
             && (self.validate_read_set(index, &effects)?
                 || injected(InjectedBug::ScriptOverOldState))
-            && self.import_allows(effects.runs.iter().flat_map(|run| &run.commands), effects.now)
+            && self
+                .state
+                .import_allows(effects.runs.iter().flat_map(|run| &run.commands), effects.now)
             && !self.writes_oversized_key(&effects)?;
         self.finish_runs(index, effects, rejections, is_valid, outcomes)
     }
 
     fn blocking_slot(&self, run: &Run, effects: &ScriptEffects) -> Option<Closed> {
-        let ownership = self.ownership.as_deref()?;
+        let ownership = self.state.ownership.as_deref()?;
         let mut slots = vec![run.slot];
         for command in &run.commands {
             command.each_key(&mut |key| slots.push(Slot::of(key)));
@@ -43,10 +45,10 @@ impl<S: Store> Machine<S> {
         // keys.
         slots.extend(effects.keys.iter().map(|(key, _)| Slot::of(key)));
         first_closed(ownership, slots)
-            .or_else(|| run.commands.iter().find_map(|command| self.lock_conflict(command)))
+            .or_else(|| run.commands.iter().find_map(|command| self.state.lock_conflict(command)))
             .or_else(|| {
                 let keys = effects.keys.iter().map(|(key, _)| key);
-                self.locks.legacy_v2.first_locked(keys).map(Closed::locked)
+                self.state.locks.legacy_v2.first_locked(keys).map(Closed::locked)
             })
     }
 
@@ -83,7 +85,7 @@ impl<S: Store> Machine<S> {
             .clone()
             .for_each(|write| write.each_key(&mut |key| longest = longest.max(key.len())));
         // Leaders of later versions check every key that a script names.
-        if longest <= KEY_BYTES_MAX || self.rules().checked_script_keys() {
+        if longest <= KEY_BYTES_MAX || self.state.rules().checked_script_keys() {
             return Ok(false);
         }
         let savepoint = self.savepoint(true);

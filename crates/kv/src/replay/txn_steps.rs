@@ -41,8 +41,9 @@ impl<S: Store> Machine<S> {
         time: LogTime,
         budget: Option<Budget>,
     ) -> Result<Reply, MachineError> {
-        let now = self.tables.log_time;
-        if matches!(step, TxnStep::Decide(_)) && self.locks.legacy_v2.is_committed(step.id()) {
+        let now = self.state.tables.log_time;
+        if matches!(step, TxnStep::Decide(_)) && self.state.locks.legacy_v2.is_committed(step.id())
+        {
             self.report_contradiction(step.id(), "second commit");
         }
         match step {
@@ -93,7 +94,7 @@ impl<S: Store> Machine<S> {
                     return Ok(too_large(bytes as u64));
                 }
                 let held = Held { home: coordinator, deadline, since: now, keys };
-                self.locks.legacy_v2.lock(id, held, &mut self.overlay);
+                self.state.locks.legacy_v2.lock(id, held, &mut self.overlay);
                 Ok(values.reply())
             }
             TxnStep::Rehearse(_) => Ok(scripts::not_speculated_error().unwrap_or_else(identity)),
@@ -110,7 +111,7 @@ impl<S: Store> Machine<S> {
                 {
                     let keys = decision.held.into_iter().map(|(key, _)| (key, None)).collect();
                     let decided = Decided { home: decision.home, keys, record: None };
-                    self.locks.legacy_v2.commit(decision.id, decided, &mut self.overlay);
+                    self.state.locks.legacy_v2.commit(decision.id, decided, &mut self.overlay);
                     return Ok(reply);
                 }
                 // The commit point: execute the command over the local keys and the participants'
@@ -141,7 +142,7 @@ impl<S: Store> Machine<S> {
                 if let Some((request_id, reply)) = record.take_if(|_| is_local) {
                     self.store_completion_record(&request_id, &reply);
                 }
-                self.locks.legacy_v2.commit(
+                self.state.locks.legacy_v2.commit(
                     id,
                     Decided { home: coordinator, keys, record },
                     &mut self.overlay,
@@ -151,7 +152,7 @@ impl<S: Store> Machine<S> {
             TxnStep::Release { id, keys, record } => {
                 // Unlock. Only keys still locked by this transaction are written, so a duplicate
                 // has no effect.
-                let released = self.locks.legacy_v2.unlock(id, &keys, now, &mut self.overlay);
+                let released = self.state.locks.legacy_v2.unlock(id, &keys, now, &mut self.overlay);
                 let record = record.filter(|_| !released.is_empty());
                 let mut batch = self.batch();
                 for (key, change) in released {
@@ -236,7 +237,7 @@ impl<S: Store> Machine<S> {
         let is_committed = reply == Reply::Ok;
         let keys =
             held.into_iter().map(|(key, share)| (key, is_committed.then_some(share))).collect();
-        self.locks.legacy_v2.commit(
+        self.state.locks.legacy_v2.commit(
             id,
             Decided { home: coordinator, keys, record: None },
             &mut self.overlay,
@@ -248,11 +249,11 @@ impl<S: Store> Machine<S> {
     /// run or its outcome is unknown, or `None` if it is new.
     fn recorded_reply(&mut self, request_id: &RequestId) -> Result<Option<Reply>, MachineError> {
         let &RequestId { client, seq, deadline, slot, digest, .. } = request_id;
-        let now = self.tables.log_time;
+        let now = self.state.tables.log_time;
         if injected(InjectedBug::StampUncompared) {
             return Ok(None);
         }
-        let session = self.tables.clients.get_or_create(client);
+        let session = self.state.tables.clients.get_or_create(client);
         if let Some(record) = session.record(seq, slot, now) {
             if record.digest != digest {
                 return Ok(Some(Reply::Error(Bytes::from_static(NUMBER_REUSED))));
@@ -266,8 +267,8 @@ impl<S: Store> Machine<S> {
 
     fn store_completion_record(&mut self, request_id: &RequestId, reply: &Reply) {
         let &RequestId { client, seq, low, deadline, slot, digest } = request_id;
-        let (now, overlay) = (self.tables.log_time, &mut self.overlay);
-        let session = self.tables.clients.get_or_create(client);
+        let (now, overlay) = (self.state.tables.log_time, &mut self.overlay);
+        let session = self.state.tables.clients.get_or_create(client);
         let low_advanced =
             session.raise_low(low, now, |record| free_reply(client, record, overlay));
         self.complete(

@@ -45,7 +45,7 @@ impl<S: Store> Machine<S> {
     }
 
     fn digest_state(&self, mut digest: StateDigest) -> Result<StateDigest, MachineError> {
-        let tables = self.tables();
+        let tables = &self.state.tables;
         digest.add_tables(tables);
         if let Some(state) = self.merged().get(&layout::OWNERSHIP)? {
             digest.add_ownership(&state.into_bytes());

@@ -6,6 +6,7 @@ pub(crate) mod delta_log;
 pub(crate) mod digest;
 pub(crate) mod expiry_cursor;
 pub(crate) mod expiry_stats;
+pub(crate) mod expiry_sweep;
 pub(crate) mod export_cache;
 pub(crate) mod field_index;
 pub(crate) mod flush_markers;
