@@ -28,6 +28,7 @@ use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::expiry_stats::Expiring;
 use crate::state::expiry_sweep::ExpirySweep;
 use crate::state::export_cache::ExportCache;
+use crate::state::flush_markers::COUNTER_BITS;
 use crate::state::overlay::{Merged, Overlay};
 use crate::state::scan::KeyScanner;
 use crate::state::slots::Slots;
@@ -272,6 +273,10 @@ impl<S: Store> Batch<'_, S> {
         }
         let old_size = self.borrowed_size.take().unwrap_or_else(|| self.size(position, key));
         let version = self.tables.slots.record_write(slot, old.is_none());
+        debug_assert!(
+            old.is_none_or(|old| old.version % (1 << COUNTER_BITS) < version),
+            "the counter of slot {slot} is behind a key's version, so version {version} may repeat"
+        );
         let incarnation = self.tables.slots.get(slot).incarnation;
         if old.is_none() {
             self.update_key_counts((slot, incarnation), key, 1, 0);

@@ -71,6 +71,7 @@ impl<S: Store> Batch<'_, S> {
             let mut deleted = BTreeSet::new();
             for (row, value) in rows {
                 let due = read_expiry_key(&row)?;
+                debug_assert!(due.expires_at <= now, "the sweep at {now} has reached a live key");
                 self.sweep.next_due = due.expires_at;
                 let may_pass_tombstone = has_inserted && due.expires_at == now;
                 if remaining == 0 || may_pass_tombstone && stops_at_tombstone {

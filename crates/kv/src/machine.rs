@@ -10,6 +10,7 @@ mod counts;
 mod effects;
 mod evict;
 mod import;
+mod invariants;
 mod offload;
 mod participant;
 mod progress;
@@ -645,7 +646,11 @@ impl<S: Store> Machine<S> {
                 return Err(MachineError::Order { applied, found: id.index });
             }
             if let Some(payload) = payload {
+                let before = cfg!(debug_assertions).then(|| self.monotonic());
                 self.apply_entry(id.index, payload, outcomes)?;
+                if let Some(before) = before {
+                    self.check_invariants(*id, before);
+                }
             }
             self.progress.end_entry(*id, &mut self.overlay);
         }

@@ -63,6 +63,13 @@ impl TxnTable {
         Ok(txns)
     }
 
+    pub(super) fn check_invariants(&self) {
+        debug_assert!(
+            self.by_key.values().all(|id| self.locks.contains_key(id)),
+            "a key is locked by a transaction that has no lock record"
+        );
+    }
+
     /// Returns whether there are neither locks nor commit records.
     pub(crate) fn is_empty(&self) -> bool {
         self.locks.is_empty() && self.commit_records.is_empty()

@@ -58,6 +58,16 @@ impl Locks {
         Ok(Self { prepared, barriers, legacy_v2, ..Self::default() })
     }
 
+    /// Checks that the locks agree with their transactions, at log time `now`.
+    pub(crate) fn check_invariants(&self, now: LogTime) {
+        self.prepared.check_invariants(now);
+        self.legacy_v2.check_invariants();
+        debug_assert!(
+            self.barriers.iter().all(|barrier| barrier.since <= now),
+            "a snapshot barrier's lease starts after log time {now:?}"
+        );
+    }
+
     pub(crate) fn is_locked(&self, key: &Bytes) -> bool {
         self.prepared.holder(key).is_some() || self.legacy_v2.first_locked([key]).is_some()
     }

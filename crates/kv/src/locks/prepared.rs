@@ -77,6 +77,18 @@ impl PreparedTable {
         Ok(table)
     }
 
+    pub(super) fn check_invariants(&self, now: LogTime) {
+        for (id, Participation { chunks, prepared, .. }) in &self.participations {
+            let Some(Prepared { since, part, .. }) = prepared else { continue };
+            debug_assert!(part.staged <= *chunks, "{id:?} is prepared, but lacks staged chunks");
+            debug_assert!(*since <= now, "{id:?} was prepared after log time {now:?}");
+        }
+        debug_assert!(
+            self.decoded.keys().all(|id| self.get(*id).is_some()),
+            "a cached part has outlived its prepared transaction"
+        );
+    }
+
     /// Returns the prepared transactions.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Prepared> {
         self.participations.values().filter_map(|participation| participation.prepared.as_ref())
@@ -197,6 +209,7 @@ impl PreparedTable {
     }
 
     pub(crate) fn prepare(&mut self, txn: Txn, prepared: Prepared, overlay: &mut Overlay) {
+        debug_assert!(!self.conflicts(&prepared.locks), "{:?} takes a lock that is held", txn.id);
         let chunks = self.chunks(txn.id);
         self.put(Participation { txn, chunks, prepared: Some(prepared) }, overlay);
     }

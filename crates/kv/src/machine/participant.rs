@@ -102,6 +102,10 @@ impl<S: Store> Machine<S> {
             if (is_committed || injected(InjectedBug::AbortApplies))
                 && let Some(part) = self.load_part(id, &prepared.part)?
             {
+                debug_assert!(
+                    self.state.serves_all(&part.reads, part.writes.iter().map(|(_, write)| write)),
+                    "a slot has migrated although {id:?} had locked its keys"
+                );
                 self.outbox.watched_keys.txn = Some(id);
                 self.replay_part(&part)?;
                 self.outbox.watched_keys.txn = None;

@@ -61,7 +61,9 @@ impl Progress {
 
     /// Advances past the entry that has just been applied, and deletes its checkpoint, if any.
     pub(super) fn end_entry(&mut self, entry: LogId, overlay: &mut Overlay) {
-        if self.checkpoint.take().is_some() {
+        debug_assert_eq!(entry.index, self.index(), "an entry was applied out of order");
+        if let Some((index, _)) = self.checkpoint.take() {
+            debug_assert_eq!(index, entry.index, "the checkpoint belongs to another entry");
             overlay.delete(layout::CHECKPOINT);
         }
         (self.previous, self.raised_low) = (entry, None);

@@ -24,6 +24,8 @@ pub(crate) struct Savepoint {
     events: usize,
     markers: usize,
     scripts: ScriptCache,
+    /// The number of keys, which the undo log must restore.
+    keys: u64,
 }
 
 impl<S: Store> Machine<S> {
@@ -71,12 +73,18 @@ impl<S: Store> Machine<S> {
             scripts: self.state.tables.scripts,
             events: self.outbox.events.queue.len(),
             markers: self.state.tables.markers.savepoint(),
+            keys: self.state.tables.slots.keys(),
         }
     }
 
     pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         self.overlay.roll_back();
         self.state.tables.slots.roll_back();
+        debug_assert_eq!(
+            self.state.tables.slots.keys(),
+            savepoint.keys,
+            "a rollback has changed the key count"
+        );
         self.state.tables.markers.roll_back(savepoint.markers);
         self.state.tables.generation = savepoint.generation;
         self.sweep.next_due = savepoint.next_due;

@@ -79,6 +79,7 @@ impl<S: Store> Machine<S> {
             return Ok(verdict);
         }
 
+        debug_assert!(now <= deadline, "a write executes whose completion record would be dead");
         let mut raised_low = raised_low.then_some(request.low);
         if let (Write::Steward { .. }, Some(low)) = (&write, raised_low) {
             // The ownership component may advance log time, and merge marks and records of the same

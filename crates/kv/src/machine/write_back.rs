@@ -113,6 +113,11 @@ impl<S: Store> Machine<S> {
     /// Ends a batch, after which the state is that of the entry `applied`.
     pub(super) fn end_batch(&mut self, applied: LogId) -> Result<(), MachineError> {
         self.page_failure().map_or(Ok(()), Err)?;
+        debug_assert!(
+            self.state.applied.index <= applied.index,
+            "a batch ends at {applied:?}, before the applied entry {:?}",
+            self.state.applied
+        );
         (self.state.applied, self.write_back.has_changes) = (applied, true);
         self.state.tables.markers.commit();
         self.delta_log.end_batch(&mut self.state.tables, &mut self.overlay);
@@ -127,6 +132,15 @@ impl<S: Store> Machine<S> {
     /// Commits all changes, as the state of the entry `applied`.
     pub(crate) fn commit_at(&mut self, applied: LogId) -> Result<(), MachineError> {
         self.page_failure().map_or(Ok(()), Err)?;
+        debug_assert!(
+            self.store.applied().index <= applied.index,
+            "a commit at {applied:?} would take the store back from {:?}",
+            self.store.applied()
+        );
+        debug_assert!(
+            !self.state.tables.slots.has_savepoint(),
+            "a commit would store a write that may still be rolled back"
+        );
         self.delta_log.commit(&mut self.state.tables, &mut self.overlay);
         if std::mem::take(&mut self.write_back.is_new) {
             self.put_cluster_version();

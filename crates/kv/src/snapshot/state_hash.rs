@@ -20,6 +20,7 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn state_hash(&self) -> Result<u128, MachineError> {
+        self.state.tables.slots.check_invariants();
         let digest = self.digest_state(StateDigest::default())?;
         Ok(digest.finish(self.cluster_version(), self.applied(), self.log_time()))
     }

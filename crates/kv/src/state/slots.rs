@@ -251,10 +251,28 @@ impl Slots {
 
     /// Sets a savepoint.
     pub(crate) fn begin(&mut self) {
+        debug_assert!(!self.has_savepoint, "savepoints cannot be nested");
         self.has_savepoint = true;
         self.expiry_totals.begin();
         self.database_totals.begin();
         self.sizes.iter_mut().for_each(RowTotals::begin);
+    }
+
+    pub(crate) fn has_savepoint(&self) -> bool {
+        self.has_savepoint
+    }
+
+    /// Checks the counters of all slots. Takes time proportional to their number.
+    pub(crate) fn check_invariants(&self) {
+        debug_assert_eq!(
+            self.used().map(|(_, state)| state.keys).fold(0, u64::saturating_add),
+            self.keys,
+            "the total key count is not the sum of the slots' counts"
+        );
+        debug_assert!(
+            self.used().all(|(_, state)| state.deleted <= state.version),
+            "a slot's last deletion is ahead of its version counter"
+        );
     }
 
     /// Drops the savepoint, and keeps the changes.
@@ -269,6 +287,7 @@ impl Slots {
 
     /// Undoes the changes since the savepoint, and drops it.
     pub(crate) fn roll_back(&mut self) {
+        debug_assert!(self.has_savepoint, "a rollback without a savepoint has no undo log");
         self.has_savepoint = false;
         while let Some((slot, state)) = self.undo.pop() {
             self.restore(slot, state);
