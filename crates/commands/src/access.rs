@@ -134,7 +134,6 @@ pub trait Access {
     fn version(&self, key: &[u8]) -> u64;
 
     /// Returns a version of `key` that ignores the expiry of other hash fields than these.
-    #[doc(hidden)]
     fn fields_version(&self, key: &[u8], fields: &[Bytes]) -> u64 {
         let _ = fields;
         self.version(key)
@@ -242,7 +241,6 @@ pub trait AccessMut: Access {
 
     /// Replaces the value of a live key, but keeps its version and invalidates no cached copy. The
     /// values may differ only in access times. Requires cluster version 6.
-    #[doc(hidden)]
     fn put_unversioned(&mut self, key: &[u8], value: Value, expires: Option<LogTime>) {
         self.put_value(key, value, expires);
     }
@@ -268,7 +266,6 @@ pub trait AccessMut: Access {
     }
 
     /// Copies a paged collection without decoding its pages, and returns whether that was possible.
-    #[doc(hidden)]
     fn copy_pages(&mut self, from: &[u8], to: &[u8]) -> bool {
         let _ = (from, to);
         false
@@ -291,7 +288,7 @@ pub trait AccessMut: Access {
     fn delete(&mut self, key: &[u8]) -> bool {
         let was_live = self.remove(key);
         if was_live {
-            self.tell(EventClass::Generic, "del", key);
+            self.notify(EventClass::Generic, "del", key);
         }
         was_live
     }
@@ -304,7 +301,7 @@ pub trait AccessMut: Access {
     ///
     /// Notifications are delivered in emission order, and are dropped if the command fails. The
     /// state emits `new` and `expired` itself, and [`AccessMut::delete`] emits `del`.
-    fn tell(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
+    fn notify(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
         let _ = (class, name, key);
     }
 
@@ -314,12 +311,12 @@ pub trait AccessMut: Access {
     }
 
     /// Returns the number of notifications emitted so far.
-    fn told(&self) -> usize {
+    fn notification_count(&self) -> usize {
         0
     }
 
     /// Discards all but the first `count` notifications.
-    fn take_back(&mut self, count: usize) {
+    fn truncate_notifications(&mut self, count: usize) {
         let _ = count;
     }
 

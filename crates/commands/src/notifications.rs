@@ -1,6 +1,6 @@
 //! Keyspace notifications (`notify-keyspace-events`).
 //!
-//! A command emits a notification with [`AccessMut::tell`](crate::AccessMut::tell), using Redis'
+//! A command emits a notification with [`AccessMut::notify`](crate::AccessMut::notify), using Redis'
 //! class and event name. Notifications are not part of the replicated state: each replica generates
 //! those that its node has enabled.
 

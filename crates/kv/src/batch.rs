@@ -204,17 +204,17 @@ impl<S: Store> Batch<'_, S> {
         let position = ScanPosition::of(key);
         let old = self.borrowed_header.take().or_else(|| self.header(position, key));
         let expires = expires.map(|at| at.max(LogTime(1)));
-        let old_home = old.and_then(|old| old.location);
+        let old_location = old.and_then(|old| old.location);
         self.write(
             position,
             key,
             (expires, value.field_expiry()),
             old,
             |batch, row_key, version| {
-                let (value, location) = match (value, old_home) {
+                let (value, location) = match (value, old_location) {
                     (value @ (Value::String(_) | Value::Form(..)), None) => (value, None),
                     (value, _) => {
-                        batch.put_pages((position.slot(), row_key), value, old_home, version)
+                        batch.put_pages((position.slot(), row_key), value, old_location, version)
                     }
                 };
                 let version = stored_version.unwrap_or(version);
@@ -245,7 +245,7 @@ impl<S: Store> Batch<'_, S> {
             Some(header) if !header.is_expired(self.now) => {}
             old => {
                 if let Some(old) = &old {
-                    self.tell_expired(key, old);
+                    self.notify_expired(key, old);
                 } else {
                     self.reclaim_if_flushed(key);
                     self.overlay.key_lists.get_mut().record_creation(
@@ -254,7 +254,7 @@ impl<S: Store> Batch<'_, S> {
                         key,
                     );
                 }
-                self.tell(EventClass::New, "new", key);
+                self.notify(EventClass::New, "new", key);
             }
         }
         // A marker dates from log time, which may be ahead of a replayed write's time.
@@ -339,12 +339,12 @@ impl<S: Store> Batch<'_, S> {
         &mut self,
         key: &[u8],
         expiry: Option<LogTime>,
-        home: Option<PageLocation>,
+        location: Option<PageLocation>,
     ) {
         let position = ScanPosition::of(key);
         self.watched_keys.record_change(key);
         self.tables.slots.record_delete(position.slot());
-        self.delete_row(position, key, expiry, home);
+        self.delete_row(position, key, expiry, location);
     }
 
     /// Like [`Batch::remove_row`], but changes nothing that a client can observe.
@@ -353,14 +353,14 @@ impl<S: Store> Batch<'_, S> {
         position: ScanPosition,
         key: &[u8],
         expiry: Option<LogTime>,
-        home: Option<PageLocation>,
+        location: Option<PageLocation>,
     ) {
         let slot = position.slot();
         let incarnation = self.tables.slots.get(slot).incarnation;
         let row_key = layout::data(position, incarnation, key);
         let size = self.size(position, key);
         self.update_size_totals(&row_key, (slot, incarnation), size, Ok(0));
-        self.tombstone_pages((slot, &row_key), home, None);
+        self.tombstone_pages((slot, &row_key), location, None);
         dirty_keys::mark_dirty(self, slot, key);
         self.tables.slots.record_reclaim(slot);
         self.overlay.key_lists.get_mut().record_deletion(position, key);
@@ -570,7 +570,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     }
 
     fn relink(&mut self, from: &[u8], to: &[u8]) -> bool {
-        self.rules.relink_pages() && self.move_trunk(from, to).is_some()
+        self.rules.relink_pages() && self.move_root_row(from, to).is_some()
     }
 
     fn copy_pages(&mut self, from: &[u8], to: &[u8]) -> bool {
@@ -610,7 +610,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         true
     }
 
-    fn tell(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
+    fn notify(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
         self.events.emit(self.tables.log_time, class, name, key);
     }
 
@@ -620,11 +620,11 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         self.events.queue.push(Publication { index: self.index, is_old, message }.into_event());
     }
 
-    fn told(&self) -> usize {
+    fn notification_count(&self) -> usize {
         self.events.queue.len()
     }
 
-    fn take_back(&mut self, count: usize) {
+    fn truncate_notifications(&mut self, count: usize) {
         self.events.queue.truncate(count);
     }
 

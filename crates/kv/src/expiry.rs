@@ -131,9 +131,9 @@ impl<S: Store> Batch<'_, S> {
                 } else if is_field_row(&value) {
                     self.overlay.delete(row);
                 } else if live == due.incarnation {
-                    let home = self.page_location(due.slot, &due.key);
-                    self.remove_row(&due.key, Some(LogTime(due.expires_at)), home);
-                    self.tell(EventClass::Expired, "expired", &due.key);
+                    let location = self.page_location(due.slot, &due.key);
+                    self.remove_row(&due.key, Some(LogTime(due.expires_at)), location);
+                    self.notify(EventClass::Expired, "expired", &due.key);
                     self.sweep.expired_keys += 1;
                     remaining -= 1;
                 } else {

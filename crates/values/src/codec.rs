@@ -88,7 +88,6 @@ impl Reply {
     }
 
     /// Like [`Reply::encode`], but returns the content of a bulk string instead of appending it.
-    #[doc(hidden)]
     pub fn encode_head(&self, out: &mut Vec<u8>) -> Option<&Bytes> {
         let Self::Bulk(bytes) = self else {
             self.encode(out);

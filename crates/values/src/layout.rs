@@ -611,7 +611,7 @@ pub fn read_header(row: &[u8]) -> Result<Header, BadBytes> {
     Ok(Header { kind, expires, version, location })
 }
 
-/// Returns the value of a data row, or the trunk of a paged collection. The header must have been
+/// Returns the value of a data row, or the root row of a paged collection. The header must have been
 /// validated.
 pub fn value(row: &Bytes) -> Bytes {
     row.slice(value_offset(row)..)

@@ -217,7 +217,7 @@ impl Collection for SharedString {
 
     fn each_tree(&mut self, _: &mut dyn FnMut(&mut dyn Paged)) {}
 
-    fn put_trunk(&self, _: &mut Vec<u8>) {}
+    fn put_root_row(&self, _: &mut Vec<u8>) {}
 
     fn put_part(&self, _: usize, _: usize, out: &mut Vec<u8>) -> Option<usize> {
         self.put(out);

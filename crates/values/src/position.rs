@@ -106,7 +106,6 @@ impl ScanPosition {
     ///
     /// Positions that look like short cursors are all in the first bucket. [`Self::resolve`] thus
     /// never changes its own result.
-    #[doc(hidden)]
     #[must_use]
     pub fn bucket_start(self, rules: Rules) -> Self {
         match self.cursor() {
@@ -117,14 +116,12 @@ impl ScanPosition {
     }
 
     /// Returns the cursor for a client that is to continue here.
-    #[doc(hidden)]
     pub fn client_cursor(self, rules: Rules) -> u64 {
         let is_short = rules.short_cursors() && self == self.bucket_start(rules);
         self.cursor() >> if is_short { BUCKET_BITS } else { 0 }
     }
 
     /// Returns the position that a client means, if `self` is its cursor read as a position.
-    #[doc(hidden)]
     #[must_use]
     pub fn resolve(self, rules: Rules) -> Self {
         match self.cursor() {

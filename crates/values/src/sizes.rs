@@ -23,7 +23,7 @@ pub fn key_size(key: &[u8], row: &Row) -> Result<u64, BadBytes> {
         Row::Bytes(row) if !has_pages => row.len(),
         Row::Held(held) if has_pages => held.bytes(),
         Row::Held(held) if header.kind == Kind::String => layout::HEADER + held.bytes(),
-        // The trunk stores the size, so no page is read.
+        // The root row stores the size, so no page is read.
         Row::Bytes(_) => {
             let source = Source::Lazy(Arc::new(NoPages));
             let pages = |location| Ok::<_, BadBytes>(Pages::new(Slot::of(key), location, source));

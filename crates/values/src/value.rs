@@ -136,21 +136,21 @@ impl Value {
         Self::Held(copy)
     }
 
-    /// Returns the location of a stored collection's pages and its trunk, or `None` if the value is
+    /// Returns the location of a stored collection's pages and its root row, or `None` if the value is
     /// not paged.
-    pub fn trunk(&self) -> Option<(PageLocation, Bytes)> {
+    pub fn root_row(&self) -> Option<(PageLocation, Bytes)> {
         let Self::Held(collection) = self else { return None };
         let mut location = None;
         self.each_tree(&mut |tree| location = location.or(tree.location()));
         let (_, location) = location?;
-        let mut trunk = Vec::with_capacity(TRUNK_BYTES);
-        collection.put_trunk(&mut trunk);
-        Some((location, trunk.into()))
+        let mut root_row = Vec::with_capacity(ROOT_ROW_BYTES);
+        collection.put_root_row(&mut root_row);
+        Some((location, root_row.into()))
     }
 
-    /// Opens a collection from its [trunk](Value::trunk) and pages.
-    pub fn open(kind: Kind, trunk: &[u8], pages: Pages) -> Result<Self, BadBytes> {
-        open(kind, trunk, pages).map(Self::Held)
+    /// Opens a collection from its [root row](Value::root row) and pages.
+    pub fn open(kind: Kind, root_row: &[u8], pages: Pages) -> Result<Self, BadBytes> {
+        open(kind, root_row, pages).map(Self::Held)
     }
 
     /// Visits the trees of a shallow copy, which shares its nodes with this value.
@@ -369,8 +369,8 @@ impl Row {
         match self {
             Self::Bytes(row) => row.clone(),
             Self::Held(held) if held.header.location.is_some() => {
-                let mut row = layout::encode_header(held.header, TRUNK_BYTES);
-                held.collection.put_trunk(&mut row);
+                let mut row = layout::encode_header(held.header, ROOT_ROW_BYTES);
+                held.collection.put_root_row(&mut row);
                 row.into()
             }
             Self::Held(held) => {
@@ -399,7 +399,7 @@ impl Row {
     pub fn weight(&self) -> usize {
         match self {
             Self::Bytes(row) => row.len(),
-            Self::Held(held) if held.header.location.is_some() => TRUNK_BYTES,
+            Self::Held(held) if held.header.location.is_some() => ROOT_ROW_BYTES,
             Self::Held(held) => held.collection.weight(),
             Self::Page(node) => node.weight(),
         }
@@ -430,7 +430,7 @@ impl Row {
 }
 
 /// The approximate size of a paged collection's row.
-const TRUNK_BYTES: usize = 128;
+const ROOT_ROW_BYTES: usize = 128;
 
 /// The callback of [`Value::into_pages`], which receives each changed page with its collection-wide
 /// number.

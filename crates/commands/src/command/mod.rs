@@ -47,13 +47,11 @@ pub mod generic;
 pub mod glob;
 pub mod import;
 pub(crate) mod numeric;
-#[doc(hidden)]
 pub mod probe;
 pub mod run;
 pub mod scripting;
 pub(crate) mod server;
 pub(crate) mod slot_ranges;
-#[doc(hidden)]
 pub mod staging;
 pub mod table;
 pub mod txn;
@@ -383,7 +381,6 @@ const GROWN_BYTES_MAX: usize = 32 << 20;
 
 /// The largest request from cluster version 6, unless `entry-bytes-max` is higher. A pop counts
 /// its reply twice, which must stay within the [budget](crate::budget::Budget::STANDARD).
-#[doc(hidden)]
 pub const REQUEST_BYTES_MAX: usize = 60 << 20;
 
 /// Returns the length to which a string can grow in place.

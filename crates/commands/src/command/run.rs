@@ -54,7 +54,6 @@ command! {
 
 command! {
     /// Like [`StaleVersions`], but with the [versions that validate](Read::push_versions) these reads.
-    #[doc(hidden)]
     read 249 since SIXTH: StaleReadVersions [] { reads: Vec<Parsed> }
 }
 
@@ -254,21 +253,18 @@ impl ReadCommand for StaleReadVersions {
 impl Read {
     /// Returns whether the read is the first round of a validated run, which any replica answers
     /// however stale it is.
-    #[doc(hidden)]
     #[inline]
     pub fn allows_stale(&self) -> bool {
         self.data::<StaleVersions>().is_some() || self.data::<StaleReadVersions>().is_some()
     }
 
     /// Returns the hash fields that the read depends on, if it depends on nothing else.
-    #[doc(hidden)]
     #[inline]
     pub fn hash_fields(&self) -> Option<&[Bytes]> {
         if let Self::Data(command) = self { command.hash_fields() } else { None }
     }
 
     /// Appends a version for each key, which changes whenever the read's reply may.
-    #[doc(hidden)]
     #[inline]
     pub fn push_versions(&self, state: &dyn Access, versions: &mut Vec<Reply>) {
         let fields =

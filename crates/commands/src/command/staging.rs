@@ -230,8 +230,8 @@ impl StagePart {
             put_as_new(state, key, record);
         }
         match kind {
-            Kind::String => state.tell(EventClass::String, "set", key),
-            _ => state.tell(EventClass::Generic, "restore", key),
+            Kind::String => state.notify(EventClass::String, "set", key),
+            _ => state.notify(EventClass::Generic, "restore", key),
         }
         Ok(())
     }

@@ -250,7 +250,6 @@ impl Proposal {
     }
 
     /// Returns whether an encoded proposal is a [`StagedWrite`].
-    #[doc(hidden)]
     #[inline]
     pub fn is_staged_write(encoded: &[u8]) -> bool {
         encoded.get(1) == Some(&WRITE)
@@ -259,7 +258,6 @@ impl Proposal {
 
     /// Returns whether an encoded proposal is a client's write or a migration step, whose command
     /// has more than `bytes`.
-    #[doc(hidden)]
     #[inline]
     pub fn has_command_above(encoded: &[u8], bytes: usize) -> bool {
         encoded.len().saturating_sub(COMMAND) > bytes
@@ -356,7 +354,6 @@ impl Proposal {
 
     /// Returns whether an encoded proposal is a [`Write::Transaction`]. Unlike other clients' writes,
     /// it may carry the steps of a staged load, which need cluster version 6.
-    #[doc(hidden)]
     pub fn is_native_transaction(encoded: &[u8]) -> bool {
         encoded.get(1) == Some(&WRITE)
             && encoded.get(COMMAND..).is_some_and(Write::is_native_transaction)

@@ -204,7 +204,7 @@ impl AccessMut for Speculation<'_> {
         is_live
     }
 
-    fn tell(&mut self, _: EventClass, name: &'static str, key: &[u8]) {
+    fn notify(&mut self, _: EventClass, name: &'static str, key: &[u8]) {
         if self.may_span {
             self.trace.events.push((name, Bytes::copy_from_slice(key)));
         }
@@ -214,11 +214,11 @@ impl AccessMut for Speculation<'_> {
         self.publish(Emitted { is_for_shard, channel: channel.clone(), payload: payload.clone() });
     }
 
-    fn told(&self) -> usize {
+    fn notification_count(&self) -> usize {
         self.trace.events.len()
     }
 
-    fn take_back(&mut self, count: usize) {
+    fn truncate_notifications(&mut self, count: usize) {
         self.trace.events.truncate(count);
     }
 

@@ -25,7 +25,6 @@ pub trait Base {
     }
 
     /// Returns whether the state cannot change during the execution.
-    #[doc(hidden)]
     fn is_pinned(&self) -> bool {
         false
     }

@@ -57,7 +57,6 @@ use crate::command::{LARGE, Parsed, Write};
 use crate::{Access, Body, Proposal, Record, Run, ScriptEffects, WriteRequest};
 pub use base::{Base, Groups};
 use effects::{CommandTrace, PendingAssign};
-#[doc(hidden)]
 pub use expected_keys::encode_expected_keys;
 use keyspace::Keyspace;
 use overlay::{Overlay, ReadSet};

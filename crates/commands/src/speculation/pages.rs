@@ -1,7 +1,7 @@
 //! On-demand loading of a large collection's pages during a speculative execution.
 //!
 //! Entries are applied concurrently and may replace pages, so every fetch names the version that
-//! the trunk was read at. If the key has changed, the command is cancelled by unwinding, as salsa
+//! the root row was read at. If the key has changed, the command is cancelled by unwinding, as salsa
 //! cancels a query. Page loads happen deep inside infallible collection methods, and a command that
 //! continued without its page would compute on a tree that violates its invariants. A page
 //! that exceeds the execution's memory limit cancels its command in the same way.
@@ -26,7 +26,7 @@ const SINGLE_FETCHES: u32 = 16;
 /// The base-2 logarithm of the most pages per fetch.
 const READAHEAD_BITS_MAX: u32 = 9;
 
-/// The approximate memory of an open collection and its loader, without trunk and pages.
+/// The approximate memory of an open collection and its loader, without root row and pages.
 const COLLECTION_BYTES: u64 = 512;
 
 /// The loader of one collection's pages.
@@ -76,11 +76,11 @@ impl FetchedPages {
     }
 
     /// Charges the collection that was opened with this loader, and estimates its decoded pages.
-    pub(super) fn charge_trunk(&self, trunk: &[u8], value: &Value) {
+    pub(super) fn charge_root_row(&self, root_row: &[u8], value: &Value) {
         let Value::Held(collection) = value else { return };
         let (bytes, weight) = (collection.bytes() as u64, collection.weight() as u64);
         let mut readahead = self.readahead();
-        readahead.charge.add(COLLECTION_BYTES + trunk.len() as u64);
+        readahead.charge.add(COLLECTION_BYTES + root_row.len() as u64);
         // The weight allows for half-empty nodes, but those decoded from pages have no spare room.
         readahead.overhead_percent = 50 * weight.saturating_sub(bytes) / bytes.max(1);
     }

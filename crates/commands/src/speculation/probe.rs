@@ -78,7 +78,6 @@ impl WriteProbe {
 impl Plan {
     /// Returns the reply of the batch's only write, and the reads that validate it in each group.
     /// Returns `None` if the write must be logged. `own` is the group that has executed it.
-    #[doc(hidden)]
     pub fn without_effects(
         &self,
         own: GroupId,

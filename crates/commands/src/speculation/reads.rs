@@ -184,7 +184,9 @@ impl<'a> Source<'a> {
                     let Some((key, state)) = keys.pop_first().zip(state) else { continue };
                     match &state.value {
                         Some(Detached::Whole(value)) => self.add_to_cache(value),
-                        Some(Detached::Paged(_, _, trunk)) => self.add_cached_bytes(trunk.len()),
+                        Some(Detached::Paged(_, _, root_row)) => {
+                            self.add_cached_bytes(root_row.len())
+                        }
                         None => true,
                     };
                     self.prefetched.borrow_mut().insert(key, (time, state));
@@ -409,19 +411,19 @@ impl Speculation<'_> {
         let KeyState { version, expires, value } = state;
         let value = match value? {
             Detached::Whole(value) => value,
-            Detached::Paged(kind, location, trunk) => {
+            Detached::Paged(kind, location, root_row) => {
                 let loader = Arc::new(FetchedPages {
                     groups: Arc::clone(self.source.groups.as_ref()?),
                     group,
                     key: key.clone(),
-                    version: pages_version(kind, location, &trunk, version),
+                    version: pages_version(kind, location, &root_row, version),
                     readahead: Mutex::new(Readahead::new(&self.source.working_set)),
                 });
                 let pages =
                     Pages::new(Slot::of(key), location, pages::Source::Lazy(loader.clone()));
                 let value =
-                    Value::open(kind, &trunk, pages).ok().or_else(|| self.fail_as_stale())?;
-                loader.charge_trunk(&trunk, &value);
+                    Value::open(kind, &root_row, pages).ok().or_else(|| self.fail_as_stale())?;
+                loader.charge_root_row(&root_row, &value);
                 self.charges.paged_keys.borrow_mut().insert(key.clone());
                 value
             }

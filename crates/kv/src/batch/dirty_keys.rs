@@ -10,7 +10,7 @@ use super::Batch;
 use crate::MachineError;
 use crate::state::field_index::FieldRow;
 use crate::state::overlay::{Merged, for_each_row};
-use crate::state::slots::SlotState;
+use crate::state::slots::SlotMeta;
 
 /// Marks a key as dirty, if its slot is tracked. Must be called before the row changes.
 pub(super) fn mark_dirty<S: Store>(batch: &mut Batch<'_, S>, slot: Slot, key: &[u8]) {
@@ -51,7 +51,7 @@ pub(super) fn reindex_staged_expiries<S: Store>(
     let mut expiries = Vec::new();
     let (from, to) = layout::all_staged();
     for_each_row(&merged, from, &to, |_, row| {
-        let (slot, state) = SlotState::decode(&mut Cursor::new(row))?;
+        let (slot, state) = SlotMeta::decode(&mut Cursor::new(row))?;
         let (from, to) = layout::data_of(slot, state.incarnation);
         for_each_row(&merged, from, &to, |key, row| {
             let KeyMeta { expires, fields, .. } = KeyMeta::read(row)?;

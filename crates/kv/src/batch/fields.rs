@@ -119,7 +119,7 @@ impl<S: Store> Batch<'_, S> {
         let Some(meta) = self.header(position, key) else { return Reclaimed::Fields(0) };
         if meta.is_expired(now) {
             self.remove_key(key, &meta);
-            self.tell_expired(key, &meta);
+            self.notify_expired(key, &meta);
             self.sweep.expired_keys += u64::from(!meta.ends_with_last_field());
             return Reclaimed::Key;
         }
@@ -129,17 +129,17 @@ impl<S: Store> Batch<'_, S> {
         self.accessed.set(Some(position));
         let version = Some(version_after(meta.version, count));
         self.put_version(key, Value::of(&hash), meta.expires, version);
-        self.tell(EventClass::Hash, "hexpired", key);
+        self.notify(EventClass::Hash, "hexpired", key);
         Reclaimed::Fields(count)
     }
 
     /// Emits the notifications for a key that has expired, by itself or with its last field.
-    pub(super) fn tell_expired(&mut self, key: &[u8], meta: &KeyMeta) {
+    pub(super) fn notify_expired(&mut self, key: &[u8], meta: &KeyMeta) {
         if meta.ends_with_last_field() {
-            self.tell(EventClass::Hash, "hexpired", key);
-            self.tell(EventClass::Generic, "del", key);
+            self.notify(EventClass::Hash, "hexpired", key);
+            self.notify(EventClass::Generic, "del", key);
         } else {
-            self.tell(EventClass::Expired, "expired", key);
+            self.notify(EventClass::Expired, "expired", key);
         }
     }
 

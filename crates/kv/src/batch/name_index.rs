@@ -13,7 +13,7 @@ use crate::MachineError;
 use crate::state::database_keys::DatabaseKeys;
 use crate::state::name_index;
 use crate::state::scan::{LiveRow, LiveRows};
-use crate::state::slots::SlotState;
+use crate::state::slots::SlotMeta;
 
 /// The number of entries between two comparisons of a slot's databases, each of which reads their
 /// counters.
@@ -48,7 +48,7 @@ impl<S: Store> Batch<'_, S> {
 
     #[inline(never)]
     fn extend_index(&mut self, slot: Slot, key: &[u8]) -> Result<(), MachineError> {
-        let SlotState { keys, primary, indexed, .. } = *self.tables.slots.get(slot);
+        let SlotMeta { keys, primary, indexed, .. } = *self.tables.slots.get(slot);
         let (database, _) = split_key(key);
         if keys == 1 {
             self.tables.slots.set_index(slot, database, None);
@@ -69,7 +69,7 @@ impl<S: Store> Batch<'_, S> {
     /// Makes `database`, whose newest key has no entry yet, the slot's primary one if it is large
     /// enough. Starts a rebuild if entries are then missing or superfluous.
     fn elect_primary(&mut self, slot: Slot, database: u8) -> Result<(), MachineError> {
-        let SlotState { keys, primary, indexed, rebuild, .. } = *self.tables.slots.get(slot);
+        let SlotMeta { keys, primary, indexed, rebuild, .. } = *self.tables.slots.get(slot);
         let counts = self.keys_by_database(slot)?;
         let [own, rival] = [database, primary].map(|it| counts[usize::from(it)]);
         let start = Some(ScanPosition::start_of(slot));

@@ -33,29 +33,30 @@ pub(crate) type PageGcCursor = Option<((PageKey, u64), Vec<u8>)>;
 
 impl<S: Store> Batch<'_, S> {
     /// Writes the dirty pages of `value`, which replaces the value under `row_key` whose pages are
-    /// `old_home`. Returns the value to store, and the location of its pages.
+    /// `old_location`. Returns the value to store, and the location of its pages.
     pub(super) fn put_pages(
         &mut self,
         (slot, row_key): (Slot, &[u8]),
         value: Value,
-        old_home: Option<PageLocation>,
+        old_location: Option<PageLocation>,
         version: u64,
     ) -> (Value, Option<PageLocation>) {
         let mut changes = Vec::new();
         // A migrating slot must track every dirty page, so its writes are not deferred.
         let may_defer = !self.is_tracked(slot);
-        let paged = value.into_pages((slot, old_home), version, may_defer, &mut |page, change| {
-            changes.push((page, change));
-        });
+        let paged =
+            value.into_pages((slot, old_location), version, may_defer, &mut |page, change| {
+                changes.push((page, change));
+            });
         for (page, change) in changes {
-            let generation = paged.location.map_or(0, |home| home.generation);
+            let generation = paged.location.map_or(0, |location| location.generation);
             self.put_page(
                 PageKey { slot, generation, page },
                 change.node.map(Row::Page),
                 change.is_new,
             );
         }
-        self.tombstone_pages((slot, row_key), old_home, paged.location);
+        self.tombstone_pages((slot, row_key), old_location, paged.location);
         if paged.is_deferred {
             self.overlay.defer_pages(row_key);
         }
@@ -82,19 +83,19 @@ impl<S: Store> Batch<'_, S> {
     }
 
     /// Renames a live, paged collection within its slot, to which its pages belong.
-    pub(super) fn move_trunk(&mut self, from: &[u8], to: &[u8]) -> Option<()> {
+    pub(super) fn move_root_row(&mut self, from: &[u8], to: &[u8]) -> Option<()> {
         let (source, target) = (ScanPosition::of(from), ScanPosition::of(to));
         if source.slot() != target.slot() {
             return None;
         }
         let (meta, row) = self.row(source, from).filter(|(meta, _)| meta.location.is_some())?;
-        let trunk = layout::value(&row.to_row()?.into_bytes());
+        let root_row = layout::value(&row.to_row()?.into_bytes());
         let written = self.overlay.write_pages(row.key());
         self.check(written)?;
         self.delete_field_rows_of(from, &meta);
         let dead_pages = meta.location.filter(|_| injected(InjectedBug::DeathForRename));
         self.remove_row(from, meta.expires, dead_pages);
-        self.put_trunk((target, to), (meta, &trunk), |_, _| meta.location);
+        self.put_root_row((target, to), (meta, &root_row), |_, _| meta.location);
         Some(())
     }
 
@@ -104,10 +105,10 @@ impl<S: Store> Batch<'_, S> {
         let (source, target) = (ScanPosition::of(from), ScanPosition::of(to));
         let (meta, row) = self.row(source, from).filter(|_| from != to)?;
         let generation = meta.location?.generation;
-        let trunk = layout::value(&row.to_row()?.into_bytes());
+        let root_row = layout::value(&row.to_row()?.into_bytes());
         let written = self.overlay.write_pages(row.key());
         self.check(written)?;
-        self.put_trunk((target, to), (meta, &trunk), |batch, version| {
+        self.put_root_row((target, to), (meta, &root_row), |batch, version| {
             let copied =
                 batch.copy_generation((source.slot(), generation), (target.slot(), version));
             batch.check(copied);
@@ -144,22 +145,22 @@ impl<S: Store> Batch<'_, S> {
         }
     }
 
-    /// Gives a key the trunk of another. `locate` returns its pages, given its new version.
-    fn put_trunk(
+    /// Gives a key the root row of another. `locate` returns its pages, given its new version.
+    fn put_root_row(
         &mut self,
         (position, key): (ScanPosition, &[u8]),
-        (meta, trunk): (KeyMeta, &[u8]),
+        (meta, root_row): (KeyMeta, &[u8]),
         locate: impl FnOnce(&mut Self, u64) -> Option<PageLocation>,
     ) {
         let old = self.header(position, key);
         if old.is_some_and(|old| !old.is_expired(self.now)) {
-            self.tell(EventClass::New, "new", key);
+            self.notify(EventClass::New, "new", key);
         }
         self.write(position, key, (meta.expires, meta.fields), old, |batch, row_key, version| {
             let old_location = old.and_then(|old| old.location);
             batch.tombstone_pages((position.slot(), row_key), old_location, None);
             let header = Header { version, location: locate(batch, version), ..meta.header() };
-            KeyedRow::new(row_key, Some(layout::data_row(header, trunk).into()))
+            KeyedRow::new(row_key, Some(layout::data_row(header, root_row).into()))
         });
     }
 
@@ -172,7 +173,7 @@ impl<S: Store> Batch<'_, S> {
         new: Option<PageLocation>,
     ) {
         let is_replaced =
-            |home: &PageLocation| new.is_none_or(|new| new.generation != home.generation);
+            |location: &PageLocation| new.is_none_or(|new| new.generation != location.generation);
         let Some(PageLocation { generation, .. }) = old.filter(is_replaced) else { return };
         if injected(InjectedBug::PagesStay) {
             return;

@@ -22,7 +22,6 @@ impl<S: Store> Machine<S> {
     }
 
     /// Takes the ids of the writes that have changed nothing in the last [`Machine::apply`].
-    #[doc(hidden)]
     pub fn take_writes_without_effect(&mut self) -> Vec<(ClientId, Seq)> {
         std::mem::take(&mut self.outbox.without_effect)
     }

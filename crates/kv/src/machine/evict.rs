@@ -299,7 +299,7 @@ impl<S: Store> Batch<'_, S> {
             return false;
         }
         self.remove_key(key, &header);
-        self.tell(EventClass::Evicted, "evicted", key);
+        self.notify(EventClass::Evicted, "evicted", key);
         true
     }
 }

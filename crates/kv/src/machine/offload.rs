@@ -195,8 +195,9 @@ impl<S: Store> Machine<S> {
                 key,
             );
             match pages.clone().zip(self.merged().keyed(&row_key)?.meta()?.location) {
-                Some((pages, home)) => {
-                    *value = self.overlay.snapshot(value, StoredPages::new(pages, &row_key, home)?)
+                Some((pages, location)) => {
+                    *value =
+                        self.overlay.snapshot(value, StoredPages::new(pages, &row_key, location)?)
                 }
                 None => value.read_all(),
             }

@@ -32,7 +32,6 @@ impl<S: Store> Machine<S> {
     ///
     /// During the initial scan they do, unless a flush or a migration has made them too high. The
     /// result is then a lower bound.
-    #[doc(hidden)]
     #[inline]
     pub fn size_to_report(&self) -> Option<u64> {
         let slots = &self.state.tables.slots;

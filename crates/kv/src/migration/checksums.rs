@@ -5,7 +5,7 @@ use kontiki_values::checksum::{hash128, hash128_parts};
 use kontiki_values::layout;
 
 use crate::state::overlay::{Rows, for_each_row};
-use crate::state::slots::SlotState;
+use crate::state::slots::SlotMeta;
 use crate::{MachineError, SlotSums};
 
 /// Hash seeds that separate the kinds of items. Data rows use 16.
@@ -13,8 +13,8 @@ const SLOT: u64 = 17;
 const RECORD: u64 = 18;
 
 /// Adds a slot's counters to the checksums.
-pub(super) fn add_counters(checksums: &mut SlotSums, slot: Slot, state: &SlotState) {
-    let counters = SlotState { incarnation: 0, has_garbage: false, ..*state };
+pub(super) fn add_counters(checksums: &mut SlotSums, slot: Slot, state: &SlotMeta) {
+    let counters = SlotMeta { incarnation: 0, has_garbage: false, ..*state };
     let mut bytes = Vec::new();
     counters.encode(slot, &mut bytes);
     checksums.rows = checksums.rows.wrapping_add(hash128(SLOT, &bytes));

@@ -39,8 +39,8 @@ impl<S: Store> Machine<S> {
                 dead += u64::from(rows.get(&row_key)?.is_none());
             } else if let Some(page) = PageKey::read(&key) {
                 *pages.entry((slot, page.generation)).or_default() += 1;
-            } else if let Some(home) = layout::read_header(row)?.location {
-                live_generations.insert((slot, home.generation));
+            } else if let Some(location) = layout::read_header(row)?.location {
+                live_generations.insert((slot, location.generation));
                 let slot_incarnation = (slot, incarnation);
                 dead += u64::from(
                     materialize(&rows, slot_incarnation, &row.clone().into(), None).is_err(),

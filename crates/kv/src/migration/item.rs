@@ -6,7 +6,7 @@ use kontiki_values::encoding::{BadBytes, Cursor, put_blob, put_varint};
 use kontiki_values::layout::{read_cluster_version, read_header, read_slot};
 
 use crate::sessions::Record;
-use crate::state::slots::SlotState;
+use crate::state::slots::SlotMeta;
 use crate::state::watch_markers::Marker;
 
 const ROW: u8 = b'R';
@@ -124,7 +124,7 @@ pub(super) fn for_each_item<'a>(
             }
             NAME_INDEX => Item::NameIndex {
                 slot: read_slot(&mut cursor)?,
-                primary: SlotState::read_primary(&mut cursor)?,
+                primary: SlotMeta::read_primary(&mut cursor)?,
                 rebuild: cursor.varint()?,
             },
             LOW => {

@@ -21,13 +21,13 @@ use crate::state::export_cache::row_checksum;
 use crate::state::field_index::FieldRow;
 use crate::state::flush_markers::FlushMarker;
 use crate::state::overlay::{Merged, for_each_row};
-use crate::state::slots::SlotState;
+use crate::state::slots::SlotMeta;
 use crate::{MachineError, SlotRows, SlotSums};
 
 /// A staged slot.
 #[derive(Clone, Copy)]
 struct Staged {
-    state: SlotState,
+    state: SlotMeta,
     /// The checksum of the slot's data rows. It is maintained incrementally, because a full scan at
     /// the end of the import would stall the group.
     checksum: u128,
@@ -46,7 +46,7 @@ fn load_staged<S: Store>(
 
 fn read_staged(row: &Bytes) -> Result<(Slot, Staged), BadBytes> {
     let mut cursor = Cursor::new(row);
-    let (slot, state) = SlotState::decode(&mut cursor)?;
+    let (slot, state) = SlotMeta::decode(&mut cursor)?;
     let checksum = u128::from_be_bytes(*cursor.array()?);
     Ok((slot, Staged { state, checksum }))
 }
@@ -191,11 +191,11 @@ impl<S: Store> Batch<'_, S> {
                 keys.iter().try_for_each(|key| self.unstage(&mut staged, key))?;
             }
             Item::Slot { version, deleted, .. } => {
-                staged.state = SlotState { version, deleted, ..staged.state };
+                staged.state = SlotMeta { version, deleted, ..staged.state };
                 self.tables.markers.remove_slot(slot, self.overlay);
             }
             Item::NameIndex { primary, rebuild, .. } => {
-                staged.state = SlotState { primary, rebuild, ..staged.state };
+                staged.state = SlotMeta { primary, rebuild, ..staged.state };
             }
             Item::ImportEpoch(epoch) => self.raise_import_epoch(epoch),
             // Markers need no staging, since nothing reads them until the slot is served.
@@ -270,7 +270,7 @@ impl<S: Store> Batch<'_, S> {
             // Rows of earlier incarnations become garbage.
             let before = self.tables.slots.get(slot);
             let has_garbage = before.has_garbage || before.rows() > 0;
-            self.tables.slots.install(slot, SlotState { has_garbage, ..state });
+            self.tables.slots.install(slot, SlotMeta { has_garbage, ..state });
             self.overlay.delete(layout::staged(slot));
         }
         let merged = Merged { store: self.store, overlay: self.overlay };
@@ -288,7 +288,7 @@ impl<S: Store> Batch<'_, S> {
             self.overlay.delete(layout::staged(slot));
             // Advance past the staged incarnation, which turns its rows into garbage.
             let state =
-                SlotState { incarnation: incarnation + 1, has_garbage: true, flushed: 0, ..live };
+                SlotMeta { incarnation: incarnation + 1, has_garbage: true, flushed: 0, ..live };
             self.tables.slots.install(slot, state);
         }
         Ok(())
@@ -337,7 +337,7 @@ impl<S: Store> SlotRows for Batch<'_, S> {
     fn open(&mut self, slots: &[Slot], incarnation: u32) {
         for slot in slots {
             let state =
-                SlotState { incarnation: stored_incarnation(incarnation), ..SlotState::default() };
+                SlotMeta { incarnation: stored_incarnation(incarnation), ..SlotMeta::default() };
             put_staged(self, *slot, Staged { state, checksum: 0 });
             // Markers from an earlier stay or import have missed the writes since.
             self.tables.markers.remove_slot(*slot, self.overlay);

@@ -146,20 +146,20 @@ impl AccessMut for TxnView<'_> {
         self.get(key).is_some() && self.put_participant_key(key, None)
     }
 
-    fn tell(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
-        self.local.tell(class, name, key);
+    fn notify(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
+        self.local.notify(class, name, key);
     }
 
     fn emit_message(&mut self, is_for_shard: bool, channel: &Bytes, payload: &Bytes) {
         self.local.emit_message(is_for_shard, channel, payload);
     }
 
-    fn told(&self) -> usize {
-        self.local.told()
+    fn notification_count(&self) -> usize {
+        self.local.notification_count()
     }
 
-    fn take_back(&mut self, count: usize) {
-        self.local.take_back(count);
+    fn truncate_notifications(&mut self, count: usize) {
+        self.local.truncate_notifications(count);
     }
 
     fn clear(&mut self) {

@@ -20,7 +20,7 @@ use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::digest::StateDigest;
 use crate::state::overlay::Viewed;
 use crate::state::scan::{LiveRow, LiveRows};
-use crate::state::slots::SlotState;
+use crate::state::slots::SlotMeta;
 use crate::{Machine, MachineError};
 
 /// An iterator over the bytes of a snapshot, in chunks of at most 1 MiB.
@@ -65,7 +65,6 @@ impl<S: Store> Machine<S> {
 }
 
 /// Another handle to a store's view.
-#[doc(hidden)]
 pub struct SharedView(Arc<dyn StoreView + Sync>);
 
 impl StoreView for SharedView {
@@ -98,7 +97,6 @@ impl<V: StoreView> Export<V> {
     }
 
     /// Returns an export of the same bytes from their start, if the view can be shared.
-    #[doc(hidden)]
     pub fn restarted(&self) -> Option<Export<SharedView>> {
         Some(Export::new(SharedView(self.view.share()?), self.cluster_version, self.applied))
     }
@@ -219,7 +217,7 @@ impl<V: StoreView> Export<V> {
             self.digest.add_auxiliary(key, &row);
             put_pair(&mut self.items, AUXILIARY, key, &row);
             if key[..] < staged[..] {
-                let (slot, state) = SlotState::decode(&mut Cursor::new(&row))?;
+                let (slot, state) = SlotMeta::decode(&mut Cursor::new(&row))?;
                 ranges.push(layout::data_of(slot, state.incarnation));
             }
         }

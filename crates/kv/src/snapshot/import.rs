@@ -22,7 +22,7 @@ use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::digest::StateDigest;
 use crate::state::field_index::FieldRow;
 use crate::state::overlay::Overlay;
-use crate::state::slots::SlotState;
+use crate::state::slots::SlotMeta;
 
 /// The bytes of rows per store commit.
 const COMMIT_BYTES: usize = 1 << 20;
@@ -180,7 +180,7 @@ impl<S: Store> Import<S> {
                 self.put(key, Bytes::copy_from_slice(row))?;
             }
             (SLOT, Some(_)) => {
-                let (slot, state) = SlotState::decode(&mut cursor)?;
+                let (slot, state) = SlotMeta::decode(&mut cursor)?;
                 self.digest.add_slot(slot, &state, &mut self.scratch);
                 self.tables.slots.restore(slot, state);
             }

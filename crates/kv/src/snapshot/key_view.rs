@@ -21,7 +21,7 @@ use crate::state::overlay::Viewed;
 use crate::state::page_loader::{StoredPages, ViewPages};
 use crate::state::pages::materialize;
 use crate::state::scan::{LiveRow, LiveRows};
-use crate::state::slots::{SlotState, Slots};
+use crate::state::slots::{SlotMeta, Slots};
 
 /// The maximum number of keys examined per page, including those without the prefix. A page must
 /// take well under a second even on a slow disk, because the reader times out on an unresponsive
@@ -98,7 +98,7 @@ impl<V: StoreView> KeyView<V> {
         let used = self.slots.used().map(|(slot, _)| slot);
         let others: Vec<Slot> = used.filter(|slot| !served(*slot)).collect();
         // Their rows may still exist. Hide them behind an incarnation that no row has.
-        let hidden = SlotState { incarnation: u64::MAX, ..SlotState::default() };
+        let hidden = SlotMeta { incarnation: u64::MAX, ..SlotMeta::default() };
         others.into_iter().for_each(|slot| self.slots.install(slot, hidden));
         self
     }
@@ -291,7 +291,7 @@ impl<V: StoreView> KeyView<V> {
         let loader = pages
             .clone()
             .zip(row.header()?.location)
-            .map(|(pages, home)| StoredPages::new(pages, &row_key, home));
+            .map(|(pages, location)| StoredPages::new(pages, &row_key, location));
         let collection = match (cached, loader.transpose()?.map(StoredPages::shared)) {
             (Some((_, collection)), Some(loader)) => collection.unloaded(&loader),
             (Some((_, collection)), None) => collection,

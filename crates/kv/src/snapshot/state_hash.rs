@@ -7,7 +7,7 @@ use kontiki_values::{Store, layout};
 use crate::state::digest::{Items, StateDigest, format_item};
 use crate::state::overlay::for_each_row;
 use crate::state::scan::{LiveRow, LiveRows};
-use crate::state::slots::SlotState;
+use crate::state::slots::SlotMeta;
 use crate::{Machine, MachineError};
 
 impl<S: Store> Machine<S> {
@@ -60,7 +60,7 @@ impl<S: Store> Machine<S> {
         })?;
         let (from, to) = layout::all_staged();
         for_each_row(&stored, from, &to, |_, row| {
-            let (slot, state) = SlotState::decode(&mut Cursor::new(row))?;
+            let (slot, state) = SlotMeta::decode(&mut Cursor::new(row))?;
             let (from, to) = layout::data_of(slot, state.incarnation);
             for_each_row(&stored, from, &to, |key, row| {
                 digest.add_staged(key, row);

@@ -30,7 +30,7 @@ use crate::sessions::{CLIENT_PAGES, Client, Clients, Record};
 use crate::state::import_epoch::{ImportEpoch, TOMBSTONE_TIME};
 use crate::state::overlay::{Overlay, Rows, for_each_row};
 use crate::state::script_rows::ScriptCache;
-use crate::state::slots::{SLOT_PAGES, SLOTS_PER_PAGE, SlotState, Slots};
+use crate::state::slots::{SLOT_PAGES, SLOTS_PER_PAGE, SlotMeta, Slots};
 use crate::state::watch_markers::WatchMarkers;
 
 /// The size of the delta log below which no pages are rewritten. Replaying it takes a fraction of a
@@ -357,7 +357,7 @@ fn encode_page(page: usize, number: u64, tables: &mut Tables, row: &mut Vec<u8>)
             let first = page as u16 * SLOTS_PER_PAGE;
             let page = (first..first + SLOTS_PER_PAGE).filter_map(Slot::new);
             for (slot, state) in page.map(|slot| (slot, tables.slots.get(slot))) {
-                if *state != SlotState::default() {
+                if *state != SlotMeta::default() {
                     state.encode(slot, row);
                 }
             }
@@ -397,7 +397,7 @@ fn read_page(row: &[u8], page: usize, tables: &mut Tables) -> Result<u64, BadByt
     let number = cursor.u64()?;
     while !cursor.is_empty() {
         if page < usize::from(SLOT_PAGES) {
-            let (slot, state) = SlotState::decode(&mut cursor)?;
+            let (slot, state) = SlotMeta::decode(&mut cursor)?;
             tables.slots.restore(slot, state);
         } else {
             let (id, client) = Client::decode(&mut cursor)?;
@@ -462,7 +462,7 @@ fn replay_delta(
             NUMBER => _ = cursor.varint()?,
             TIME => tables.log_time = LogTime(cursor.u64()?),
             SLOT => {
-                let (slot, state) = SlotState::decode(&mut cursor)?;
+                let (slot, state) = SlotMeta::decode(&mut cursor)?;
                 if applies_to(slot_page(slot)) {
                     tables.slots.restore(slot, state);
                 }

@@ -10,7 +10,7 @@ use kontiki_values::encoding::Cursor;
 
 use crate::sessions::Client;
 use crate::state::delta_log::Tables;
-use crate::state::slots::SlotState;
+use crate::state::slots::SlotMeta;
 
 /// Hash seeds that separate the kinds of items.
 const SLOT: u64 = 1;
@@ -45,7 +45,7 @@ impl StateDigest {
         self.retained.unwrap_or_default()
     }
 
-    pub(crate) fn add_slot(&mut self, slot: Slot, state: &SlotState, scratch: &mut Vec<u8>) {
+    pub(crate) fn add_slot(&mut self, slot: Slot, state: &SlotMeta, scratch: &mut Vec<u8>) {
         scratch.clear();
         state.logical().encode(slot, scratch);
         self.add(SLOT, &[&scratch[..]]);
@@ -134,7 +134,7 @@ impl StateDigest {
 pub(crate) fn format_item(kind: u64, item: &[u8]) -> String {
     let mut cursor = Cursor::new(item);
     match kind {
-        SLOT => match SlotState::decode(&mut cursor) {
+        SLOT => match SlotMeta::decode(&mut cursor) {
             Ok((slot, state)) => format!("slot {slot}: {state:?}"),
             Err(error) => format!("a slot: {error}"),
         },

@@ -49,7 +49,7 @@ impl StoredPages {
     pub(crate) fn new(
         rows: Arc<dyn PageRows>,
         row_key: &[u8],
-        home: PageLocation,
+        location: PageLocation,
     ) -> Result<Self, BadBytes> {
         let row_key = Bytes::copy_from_slice(row_key);
         let (slot, incarnation, _) = layout::read_data_key(&row_key)?;
@@ -58,7 +58,7 @@ impl StoredPages {
             row_key,
             slot,
             incarnation,
-            generation: home.generation,
+            generation: location.generation,
             uncommitted: BTreeMap::new(),
             loads: None,
         })

@@ -38,8 +38,8 @@ impl<S: Store> Merged<'_, S> {
         let (row_key, Some(row)) = keyed.to_pair() else { return Ok(()) };
         let (slot, incarnation, _) = read_data_key(&row_key)?;
         let loader = match self.store.page_rows().zip(row.header()?.location) {
-            Some((rows, home)) => {
-                Some(self.overlay.loader(StoredPages::new(rows, &row_key, home)?))
+            Some((rows, location)) => {
+                Some(self.overlay.loader(StoredPages::new(rows, &row_key, location)?))
             }
             None => None,
         };
@@ -63,27 +63,27 @@ pub(crate) fn materialize(
     row: &Row,
     loader: Option<Arc<dyn PageLoader>>,
 ) -> Result<Option<Row>, MachineError> {
-    row.decode(|home| {
+    row.decode(|location| {
         let source = match loader {
             Some(loader) => Source::Lazy(loader),
-            None => Source::Preloaded(read_pages(rows, (slot, incarnation), home)?),
+            None => Source::Preloaded(read_pages(rows, (slot, incarnation), location)?),
         };
-        Ok(Pages::new(slot, home, source))
+        Ok(Pages::new(slot, location, source))
     })
 }
 
 fn read_pages(
     rows: &impl Rows,
     (slot, incarnation): (Slot, u64),
-    home: PageLocation,
+    location: PageLocation,
 ) -> Result<BTreeMap<u64, Bytes>, MachineError> {
     let mut pages = BTreeMap::new();
-    let (mut from, to) = layout::pages_of(slot, incarnation, home.generation);
+    let (mut from, to) = layout::pages_of(slot, incarnation, location.generation);
     loop {
         let chunk = rows.range(&from, &to, PAGES_PER_READ)?;
         for (row_key, row) in &chunk {
             let (_, _, key) = read_data_key(row_key)?;
-            let page = PageKey::read(&key).filter(|page| page.generation == home.generation);
+            let page = PageKey::read(&key).filter(|page| page.generation == location.generation);
             if let Some(page) = page {
                 pages.insert(page.page, layout::value(&row.to_bytes()));
             }

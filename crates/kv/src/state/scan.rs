@@ -355,7 +355,7 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::state::slots::SlotState;
+    use crate::state::slots::SlotMeta;
     use kontiki_values::{MemStore, Store, StoreError};
 
     /// Slots emptied by a migration.
@@ -392,8 +392,7 @@ mod tests {
             let is_dead = EMPTY.contains(&slot.get()) || slot.get().is_multiple_of(7);
             let incarnation = u64::from(is_dead);
             let keys = if is_dead { 0 } else { slots.get(slot).keys + 1 };
-            slots
-                .restore(slot, SlotState { incarnation, version: 1, keys, ..SlotState::default() });
+            slots.restore(slot, SlotMeta { incarnation, version: 1, keys, ..SlotMeta::default() });
             let row_key = Bytes::copy_from_slice(&layout::data(position, 0, key.as_bytes()));
             if !is_dead {
                 expected.push((row_key.clone(), Bytes::from(key)));

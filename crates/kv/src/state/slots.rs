@@ -29,7 +29,7 @@ const HAS_INDEX: u8 = 16;
 
 /// The metadata of one slot. All zero if the slot was never written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SlotState {
+pub(crate) struct SlotMeta {
     /// The live incarnation (rule "slot incarnations"). Rows of other incarnations are invisible.
     /// The high half is the controller's log index that opened the import, and the low half counts
     /// the flushes since then.
@@ -56,7 +56,7 @@ pub(crate) struct SlotState {
     pub(crate) has_garbage: bool,
 }
 
-impl SlotState {
+impl SlotMeta {
     /// Returns the state without its replica-local fields.
     pub(crate) fn logical(self) -> Self {
         Self { has_garbage: false, ..self }
@@ -179,14 +179,14 @@ const SLOTS_PER_CHUNK: usize = 64;
 
 #[derive(Clone, Debug)]
 struct Chunk {
-    states: [SlotState; SLOTS_PER_CHUNK],
+    states: [SlotMeta; SLOTS_PER_CHUNK],
     /// A bitmap of the slots that are in [`Slots::changed`].
     changed: u64,
 }
 
 /// A chunk of slots that were never written.
 const UNWRITTEN: Chunk = Chunk {
-    states: [SlotState {
+    states: [SlotMeta {
         incarnation: 0,
         version: 0,
         deleted: 0,
@@ -225,7 +225,7 @@ pub(crate) struct Slots {
     flushed: FlushMarkers,
     has_savepoint: bool,
     /// The states replaced since the savepoint, oldest first.
-    undo: Vec<(Slot, SlotState)>,
+    undo: Vec<(Slot, SlotMeta)>,
     marker_undo: Vec<(MarkerId, Option<FlushMarker>)>,
 }
 
@@ -383,26 +383,26 @@ impl Slots {
     }
 
     #[inline]
-    pub(crate) fn get(&self, slot: Slot) -> &SlotState {
+    pub(crate) fn get(&self, slot: Slot) -> &SlotMeta {
         let (chunk, offset) = locate(slot);
         let chunk = self.chunks.get(chunk).and_then(Option::as_deref);
         &chunk.unwrap_or(&UNWRITTEN).states[offset]
     }
 
     /// Returns all slots that were ever written, in order.
-    pub(crate) fn used(&self) -> impl Iterator<Item = (Slot, &SlotState)> {
+    pub(crate) fn used(&self) -> impl Iterator<Item = (Slot, &SlotMeta)> {
         self.used_from(Slot::default())
     }
 
     /// Returns all slots from `first` on that were ever written, in order.
-    pub(crate) fn used_from(&self, first: Slot) -> impl Iterator<Item = (Slot, &SlotState)> {
+    pub(crate) fn used_from(&self, first: Slot) -> impl Iterator<Item = (Slot, &SlotMeta)> {
         let (chunk, _) = locate(first);
         let chunks = self.chunks.iter().enumerate().skip(chunk);
         let states = chunks.flat_map(|(chunk, states)| {
             let states = states.iter().flat_map(|chunk| &chunk.states);
             states.enumerate().map(move |(offset, state)| (chunk * SLOTS_PER_CHUNK + offset, state))
         });
-        let used = states.filter(|(_, state)| **state != SlotState::default());
+        let used = states.filter(|(_, state)| **state != SlotMeta::default());
         let named = used.filter_map(|(slot, state)| Some((Slot::new(slot as u16)?, state)));
         named.skip_while(move |(slot, _)| *slot < first)
     }
@@ -452,14 +452,14 @@ impl Slots {
     }
 
     /// Restores a slot's state without marking it as modified.
-    pub(crate) fn restore(&mut self, slot: Slot, state: SlotState) {
+    pub(crate) fn restore(&mut self, slot: Slot, state: SlotMeta) {
         let (chunk, offset) = self.locate_mut(slot);
         let before = core::mem::replace(&mut chunk.states[offset], state);
         self.keys = self.keys.saturating_sub(before.keys).saturating_add(state.keys);
     }
 
     /// Replaces a slot's state when an import is activated or dropped.
-    pub(crate) fn install(&mut self, slot: Slot, state: SlotState) {
+    pub(crate) fn install(&mut self, slot: Slot, state: SlotMeta) {
         self.drop_markers(slot);
         let before = self.modify(slot);
         let old = core::mem::replace(before, state);
@@ -554,7 +554,7 @@ impl Slots {
         changed
     }
 
-    fn modify(&mut self, slot: Slot) -> &mut SlotState {
+    fn modify(&mut self, slot: Slot) -> &mut SlotMeta {
         let (chunk, offset) = locate(slot);
         let chunk = self.chunks[chunk].get_or_insert_with(|| Box::new(UNWRITTEN));
         if chunk.changed & 1 << offset == 0 {
@@ -586,16 +586,16 @@ mod tests {
     #[test]
     fn slot_state_round_trips() {
         let slot = Slot::of(b"k");
-        let plain = SlotState { version: 300, deleted: 299, keys: 1, ..SlotState::default() };
-        let moved = SlotState { incarnation: 7 << 32 | 1, has_garbage: true, ..plain };
-        let paged = SlotState { pages: 500, ..moved };
-        let indexed = SlotState { primary: 3, indexed: 200, rebuild: 1 << 39, ..paged };
-        for state in [SlotState::default(), plain, moved, paged, indexed] {
+        let plain = SlotMeta { version: 300, deleted: 299, keys: 1, ..SlotMeta::default() };
+        let moved = SlotMeta { incarnation: 7 << 32 | 1, has_garbage: true, ..plain };
+        let paged = SlotMeta { pages: 500, ..moved };
+        let indexed = SlotMeta { primary: 3, indexed: 200, rebuild: 1 << 39, ..paged };
+        for state in [SlotMeta::default(), plain, moved, paged, indexed] {
             let mut bytes = Vec::new();
             state.encode(slot, &mut bytes);
-            assert_eq!(SlotState::decode(&mut Cursor::new(&bytes)).unwrap(), (slot, state));
+            assert_eq!(SlotMeta::decode(&mut Cursor::new(&bytes)).unwrap(), (slot, state));
             for end in 0..bytes.len() {
-                assert!(SlotState::decode(&mut Cursor::new(&bytes[..end])).is_err());
+                assert!(SlotMeta::decode(&mut Cursor::new(&bytes[..end])).is_err());
             }
         }
     }

@@ -216,9 +216,9 @@ fn one_deadline_is_reclaimed_in_bounded_steps() {
         let mut count = 0;
         let inspected = group.machine.inspect(&mut |state, _| {
             let record = state.get(b"k").unwrap();
-            let (location, trunk) = record.value.trunk().unwrap();
+            let (location, root_row) = record.value.root_row().unwrap();
             if version == 0 {
-                version = pages_version(Kind::Hash, location, &trunk, record.version);
+                version = pages_version(Kind::Hash, location, &root_row, record.version);
             }
             let fetch = Fetch::Pages { key: "k".into(), version, first: 1, count: 500 };
             let Fetched::Pages(pages) = fetch.execute(state) else { panic!("no pages") };

@@ -135,7 +135,7 @@ fn switch_copies_no_pages() {
     let generation = |group: &Group, key: &[u8]| {
         let mut record = None;
         group.machine.inspect_at(LogTime(0), &mut |state, _| record = state.get(key)).unwrap();
-        record.unwrap().value.trunk().unwrap().0.generation
+        record.unwrap().value.root_row().unwrap().0.generation
     };
     let staged = generation(&group, &last.copy);
     send(&mut group, StagePart { expires: Some(LogTime(5000)), ..last.clone() });

@@ -153,8 +153,8 @@ fn refreshing_a_consumer_invalidates_fetched_pages() {
         let mut has_pages = false;
         let inspected = group.machine.inspect(&mut |state, _| {
             let record = state.get(b"k").unwrap();
-            let (location, trunk) = record.value.trunk().unwrap();
-            let current = pages_version(Kind::Stream, location, &trunk, record.version);
+            let (location, root_row) = record.value.root_row().unwrap();
+            let current = pages_version(Kind::Stream, location, &root_row, record.version);
             let version = *version.get_or_insert(current);
             let fetch = Fetch::Pages { key: "k".into(), version, first: 1, count: 500 };
             has_pages = matches!(fetch.execute(state), Fetched::Pages(pages) if !pages.is_empty());

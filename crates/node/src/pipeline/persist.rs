@@ -214,7 +214,7 @@ fn compact_loop<P: Persist>(
                 pauses.insert(group, until);
                 delayed.insert(group, (until, persister, effort));
             }
-            Ok(Compacted::Held) => {
+            Ok(Compacted::Pinned) => {
                 delayed.insert(group, (start + PINNED_RETRY, persister, effort));
             }
             Ok(Compacted::Nothing) => match pause {

@@ -125,7 +125,6 @@ fn mark_removed(state: Option<Arc<Mutex<MemoryState>>>) {
 
 impl MemoryEngine {
     /// Returns the encoded size of all committed rows, which visits each of them.
-    #[doc(hidden)]
     pub fn stored_bytes(&self) -> u64 {
         let bytes = |state| {
             lock(state)

@@ -126,7 +126,6 @@ pub trait GroupStore: Store<View: Sync + 'static> + Send + 'static {
     fn persister(&self) -> Self::Persister;
 
     /// Returns whether a single lookup may have to load megabytes from disk.
-    #[doc(hidden)]
     fn has_huge_rows(&self) -> bool {
         false
     }
@@ -219,7 +218,7 @@ pub enum Compacted {
     Reclaimed,
     /// Open views are pinning reclaimable space. There is no notification when they close, so retry
     /// later.
-    Held,
+    Pinned,
     /// No compaction is due until the next flush.
     Nothing,
 }

@@ -36,7 +36,6 @@ impl Blob {
     }
 
     /// Converts the element without sharing its buffer, which would take another allocation.
-    #[doc(hidden)]
     pub fn into_bytes(self) -> Bytes {
         match self {
             Self::Inline(..) => Bytes::from(&self),

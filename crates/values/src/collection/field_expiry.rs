@@ -1,6 +1,6 @@
 //! The summary of a hash's field deadlines.
 //!
-//! It is the prefix of the hash's encoding and of its trunk, so the state machine can index and hide
+//! It is the prefix of the hash's encoding and of its root row, so the state machine can index and hide
 //! a key without decoding its value. A hash that has no deadlines has no prefix.
 
 use kontiki_types::LogTime;
@@ -9,7 +9,7 @@ use super::pages::PageLocation;
 use crate::Kind;
 
 /// The start of the prefix. It is neither a flag of the plain encoding, nor a minimal varint as at
-/// the start of a plain trunk.
+/// the start of a plain root row.
 const MARKER: [u8; 2] = [0x80, 0];
 
 /// The times at which a hash starts and finishes expiring.
@@ -34,7 +34,7 @@ impl FieldExpiry {
     /// The length of the prefix.
     pub(super) const BYTES: usize = MARKER.len() + 16;
 
-    /// Decodes the prefix of a value or trunk, if it has one.
+    /// Decodes the prefix of a value or root row, if it has one.
     #[inline]
     pub fn read(kind: Kind, encoded: &[u8]) -> Option<Self> {
         let rest = (kind == Kind::Hash).then_some(encoded)?.strip_prefix(&MARKER)?;
@@ -68,12 +68,12 @@ impl FieldExpiry {
     }
 }
 
-/// Returns a number that changes whenever the pages of the collection with this trunk do. That is
+/// Returns a number that changes whenever the pages of the collection with this root row do. That is
 /// the key's version, but for two writes that preserve it: reclaiming fields and refreshing a consumer.
-pub fn pages_version(kind: Kind, location: PageLocation, trunk: &[u8], key_version: u64) -> u64 {
+pub fn pages_version(kind: Kind, location: PageLocation, root_row: &[u8], key_version: u64) -> u64 {
     if kind == Kind::Stream {
         // Only a refresh takes the edition past the version, so older nodes compute the same.
         return key_version.max(location.edition);
     }
-    FieldExpiry::read(kind, trunk).map_or(key_version, |_| location.edition)
+    FieldExpiry::read(kind, root_row).map_or(key_version, |_| location.edition)
 }

@@ -56,8 +56,8 @@ impl Collection for Hash {
         self.0.each_tree(visit);
     }
 
-    fn put_trunk(&self, out: &mut Vec<u8>) {
-        self.0.put_trunk(out);
+    fn put_root_row(&self, out: &mut Vec<u8>) {
+        self.0.put_root_row(out);
     }
 
     fn put_part(&self, from: usize, bytes_max: usize, out: &mut Vec<u8>) -> Option<usize> {
@@ -85,7 +85,7 @@ impl Typed for Hash {
         self.0.add_part(&part.0);
     }
 
-    fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
-        Members::open(trunk, pages).map(Self)
+    fn open(root_row: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
+        Members::open(root_row, pages).map(Self)
     }
 }

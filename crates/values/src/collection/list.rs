@@ -59,7 +59,6 @@ impl List {
     }
 
     /// Like [`List::iter`], but retains few of the pages that it loads.
-    #[doc(hidden)]
     pub fn cloned(&self) -> impl Iterator<Item = Blob> {
         self.elements.cloned(0..self.len())
     }
@@ -207,7 +206,7 @@ impl Collection for List {
     }
 
     /// Encodes the total length of the elements, then the root.
-    fn put_trunk(&self, out: &mut Vec<u8>) {
+    fn put_root_row(&self, out: &mut Vec<u8>) {
         put_varint(out, self.bytes as u64);
         self.elements.put_root(out);
     }
@@ -250,8 +249,8 @@ impl Typed for List {
         }
     }
 
-    fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
-        Ok(Self { bytes: trunk.varint()? as usize, elements: pages.tree(trunk)? })
+    fn open(root_row: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
+        Ok(Self { bytes: root_row.varint()? as usize, elements: pages.tree(root_row)? })
     }
 }
 

@@ -307,10 +307,10 @@ impl<V: MemberValue> Members<V> {
         if let Self::Large(tree_map) = self { tree_map.tree.location } else { None }
     }
 
-    /// See [`Collection::put_trunk`](super::Collection::put_trunk).
-    pub(crate) fn put_trunk(&self, out: &mut Vec<u8>) {
+    /// See [`Collection::put_root_row`](super::Collection::put_root_row).
+    pub(crate) fn put_root_row(&self, out: &mut Vec<u8>) {
         if let Self::Large(tree_map) = self {
-            tree_map.put_trunk(out);
+            tree_map.put_root_row(out);
         }
     }
 
@@ -340,8 +340,8 @@ impl<V: MemberValue> Members<V> {
         }
     }
 
-    pub(crate) fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
-        LargeMap::open(trunk, pages).map(Self::Large)
+    pub(crate) fn open(root_row: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
+        LargeMap::open(root_row, pages).map(Self::Large)
     }
 }
 
@@ -402,14 +402,14 @@ impl<V: MemberValue> LargeMap<V> {
     }
 
     /// Encodes the total length of the names and values, then the root.
-    pub(super) fn put_trunk(&self, out: &mut Vec<u8>) {
+    pub(super) fn put_root_row(&self, out: &mut Vec<u8>) {
         put_varint(out, self.bytes as u64);
         self.tree.put_root(out);
     }
 
-    pub(super) fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
-        let bytes = trunk.varint()? as usize;
-        Ok(Self { tree: pages.tree(trunk)?, bytes })
+    pub(super) fn open(root_row: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
+        let bytes = root_row.varint()? as usize;
+        Ok(Self { tree: pages.tree(root_row)?, bytes })
     }
 
     /// Returns the index of `name`, or its insertion point as an error.

@@ -118,7 +118,7 @@ pub trait Collection: Any + Debug + Send + Sync {
     }
 
     /// Returns the approximate memory of the part that is never paged.
-    fn trunk_bytes(&self) -> usize {
+    fn root_row_bytes(&self) -> usize {
         0
     }
 
@@ -135,9 +135,9 @@ pub trait Collection: Any + Debug + Send + Sync {
     /// Calls `each` with every tree that can be paged, always in the same order.
     fn each_tree(&mut self, each: &mut dyn FnMut(&mut dyn Paged));
 
-    /// Appends the trunk, the collection header that is stored outside the pages. Only valid for a
+    /// Appends the root row, the collection header that is stored outside the pages. Only valid for a
     /// paged collection.
-    fn put_trunk(&self, out: &mut Vec<u8>);
+    fn put_root_row(&self, out: &mut Vec<u8>);
 
     /// Encodes about `bytes_max` bytes of elements starting at index `from`, and at least one, as a
     /// collection in the format of [`Collection::put`]. Returns the index of the next part, if any.
@@ -172,8 +172,8 @@ pub trait Typed: Collection + Clone + Default {
     /// Appends a part from [`Collection::put_part`] that starts at index `from`. Idempotent.
     fn add_part(&mut self, from: usize, part: &Self);
 
-    /// Opens a paged collection from its pages and a trunk written by [`Collection::put_trunk`].
-    fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes>;
+    /// Opens a paged collection from its pages and a root row written by [`Collection::put_root_row`].
+    fn open(root_row: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes>;
 }
 
 /// Decodes a collection of the given type.
@@ -188,13 +188,13 @@ pub fn read(kind: Kind, encoded: &Bytes) -> Result<Arc<dyn Collection>, BadBytes
     })
 }
 
-/// Opens a paged collection of the given type from its trunk and pages.
+/// Opens a paged collection of the given type from its root row and pages.
 pub(crate) fn open(
     kind: Kind,
-    trunk: &[u8],
+    root_row: &[u8],
     mut pages: Pages,
 ) -> Result<Arc<dyn Collection>, BadBytes> {
-    let (cursor, source) = (&mut Cursor::new(trunk), &mut pages);
+    let (cursor, source) = (&mut Cursor::new(root_row), &mut pages);
     let collection: Arc<dyn Collection> = match kind {
         Kind::Hash => Arc::new(expiring_hash::ExpiringHash::open(cursor, source)?),
         Kind::List => Arc::new(list::List::open(cursor, source)?),

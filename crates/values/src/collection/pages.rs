@@ -1,7 +1,7 @@
 //! Paging of large collections: each tree node is stored as a separate row, called a *page*.
 //!
 //! A change rewrites only the nodes on its path, regardless of the collection's size, and no row
-//! that is migrated, sent or compared is larger than a node. The key's row holds the *trunk*, a
+//! that is migrated, sent or compared is larger than a node. The key's row holds the *root row*, a
 //! header that references the roots. All pages of a collection share a *generation* that
 //! is unique within the slot, so the pages of a deleted collection can be garbage collected later.
 //!

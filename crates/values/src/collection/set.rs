@@ -205,9 +205,9 @@ impl Collection for Set {
         }
     }
 
-    fn put_trunk(&self, out: &mut Vec<u8>) {
+    fn put_root_row(&self, out: &mut Vec<u8>) {
         if let Self::Names(names) = self {
-            names.put_trunk(out);
+            names.put_root_row(out);
         }
     }
 
@@ -255,8 +255,8 @@ impl Typed for Set {
         }
     }
 
-    fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
-        Members::open(trunk, pages).map(Self::Names)
+    fn open(root_row: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
+        Members::open(root_row, pages).map(Self::Names)
     }
 }
 

@@ -55,7 +55,6 @@ pub fn sort_members(mut members: Vec<Scored>) -> Vec<Scored> {
 
 /// Splits members of a large set into `count` parts that each cover a range of its index by name.
 /// Returns their encodings and numbers of members.
-#[doc(hidden)]
 pub fn split_by_index(mut members: Vec<Scored>, count: usize) -> Vec<(Bytes, usize)> {
     members.sort_by_cached_key(|member| name_hash(&member.name));
     let encode = |part: &[Scored]| {
@@ -204,7 +203,6 @@ impl SortedSet {
     }
 
     /// Like [`SortedSet::range`], but retains few of the pages that it loads.
-    #[doc(hidden)]
     pub fn cloned(&self, ranks: Range<usize>) -> impl Iterator<Item = Scored> {
         self.order.cloned(ranks)
     }
@@ -350,11 +348,11 @@ impl Collection for SortedSet {
         }
     }
 
-    /// Encodes the root of the `order` tree, then the trunk of the score index.
-    fn put_trunk(&self, out: &mut Vec<u8>) {
+    /// Encodes the root of the `order` tree, then the root row of the score index.
+    fn put_root_row(&self, out: &mut Vec<u8>) {
         self.order.put_root(out);
         if let Some(scores) = &self.scores {
-            scores.put_trunk(out);
+            scores.put_root_row(out);
         }
     }
 
@@ -403,8 +401,8 @@ impl Typed for SortedSet {
         part.order.iter().for_each(|member| self.insert(&(&member.name).into(), member.score));
     }
 
-    fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
-        Ok(Self { order: pages.tree(trunk)?, scores: Some(LargeMap::open(trunk, pages)?) })
+    fn open(root_row: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
+        Ok(Self { order: pages.tree(root_row)?, scores: Some(LargeMap::open(root_row, pages)?) })
     }
 }
 

@@ -81,7 +81,6 @@ impl KeyedRow {
     }
 
     /// Loads the row into the CPU's caches, or only its key if it is not packed.
-    #[doc(hidden)]
     #[inline]
     pub fn warm(&self) {
         let bytes: &[u8] = match &self.0 {

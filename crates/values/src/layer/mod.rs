@@ -113,7 +113,6 @@ impl Layer {
     }
 
     /// Loads the index entries and positions of the keys with these hashes into the CPU's caches.
-    #[doc(hidden)]
     pub fn warm(&self, hashes: &[u64]) {
         for &hash in hashes {
             if let Some(&(_, at)) = self.index.find(hash, |&(other, _)| other == hash) {

@@ -42,12 +42,12 @@ impl Write {
         match self {
             Self::Data(command) if command.is_no_touch() => self.dispatch_without_touch(state),
             Self::Data(command) => {
-                let event_count = state.told();
+                let event_count = state.notification_count();
                 load_limit::check_write(command, state)
                     .and_then(|()| command.execute(state))
                     .unwrap_or_else(|error| {
                         // A failed command emits no keyspace notifications.
-                        state.take_back(event_count);
+                        state.truncate_notifications(event_count);
                         error
                     })
             }
@@ -220,7 +220,7 @@ fn export_values(state: &dyn Access, keys: &[Bytes]) -> Result<Values, Reply> {
     let export = |key: &Bytes| {
         let Some(record) = state.look_up(key) else { return Ok(None) };
         // Fetching pages on demand is cheaper. Gateways of earlier versions cannot do that.
-        if state.rules().version() >= ClusterVersion::THIRD && record.value.trunk().is_some() {
+        if state.rules().version() >= ClusterVersion::THIRD && record.value.root_row().is_some() {
             return Err(Values::PAGED);
         }
         state.meter().hold(logical_bytes(&record.value))?;
@@ -234,7 +234,7 @@ fn put_if_version(state: &mut dyn AccessMut, key: &[u8], value: &Bytes, version:
     let matches = current == version;
     if matches {
         state.put(key, value.clone(), None);
-        state.tell(EventClass::String, "set", key);
+        state.notify(EventClass::String, "set", key);
     }
     let version = if matches { state.version(key) } else { current };
     Reply::Array(vec![Reply::Integer(i64::from(matches)), version_reply(version)])

@@ -87,7 +87,6 @@ pub trait ReadCommand: Command {
     }
 
     /// Returns the fields of the hash under its only key, if the reply depends on no others.
-    #[doc(hidden)]
     fn hash_fields(&self) -> Option<&[Bytes]> {
         None
     }

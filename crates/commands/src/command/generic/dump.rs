@@ -272,7 +272,7 @@ impl WriteCommand for Restore {
             None => None,
         };
         put_as_new(state, key, Record { value, expires, version: 0 });
-        state.tell(EventClass::Generic, "restore", key);
+        state.notify(EventClass::Generic, "restore", key);
         Ok(Reply::Ok)
     }
 }

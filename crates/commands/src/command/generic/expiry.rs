@@ -120,7 +120,7 @@ pub(crate) fn apply_deadline(state: &mut dyn AccessMut, key: &[u8], deadline: De
         }
         ResolvedExpiry::Until(at) => {
             state.set_expiry(key, Some(at));
-            state.tell(EventClass::Generic, "expire", key);
+            state.notify(EventClass::Generic, "expire", key);
         }
     }
 }
@@ -188,7 +188,7 @@ impl WriteCommand for Persist {
             .is_some_and(|record| record.expires.is_some());
         if had_expiry {
             state.set_expiry(&self.key, None);
-            state.tell(EventClass::Generic, "persist", &self.key);
+            state.notify(EventClass::Generic, "persist", &self.key);
         }
         Ok(Reply::Integer(i64::from(had_expiry)))
     }

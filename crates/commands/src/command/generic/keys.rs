@@ -52,7 +52,7 @@ impl WriteCommand for Copy {
         if !state.copy_pages(from, to) {
             put_as_new(state, to, record);
         }
-        state.tell(EventClass::Generic, "copy_to", to);
+        state.notify(EventClass::Generic, "copy_to", to);
         Ok(Reply::Integer(1))
     }
 
@@ -64,7 +64,7 @@ impl WriteCommand for Copy {
 /// Stores `record` at `key`. As in Redis, this emits a `new` notification even if the key existed.
 pub(crate) fn put_as_new(state: &mut dyn AccessMut, key: &[u8], record: Record) {
     if state.get(key).is_some() {
-        state.tell(EventClass::New, "new", key);
+        state.notify(EventClass::New, "new", key);
     }
     state.put_value(key, record.value, record.expires);
 }
@@ -123,8 +123,8 @@ impl WriteCommand for Move {
             state.remove(from);
             state.put_value(to, record.value, record.expires);
         }
-        state.tell(EventClass::Generic, "move_from", from);
-        state.tell(EventClass::Generic, "move_to", to);
+        state.notify(EventClass::Generic, "move_from", from);
+        state.notify(EventClass::Generic, "move_to", to);
         Ok(Reply::Integer(1))
     }
 }
@@ -314,8 +314,8 @@ impl WriteCommand for Rename {
                     put_as_new(state, to, record);
                 }
             }
-            state.tell(EventClass::Generic, "rename_from", from);
-            state.tell(EventClass::Generic, "rename_to", to);
+            state.notify(EventClass::Generic, "rename_from", from);
+            state.notify(EventClass::Generic, "rename_to", to);
         }
         Ok(if *if_absent { Reply::Integer(1) } else { Reply::Ok })
     }

@@ -180,7 +180,7 @@ impl WriteCommand for SortStore {
         }
         store(state, &self.to, &list)?;
         if list.len() > 0 {
-            state.tell(EventClass::List, "sortstore", &self.to);
+            state.notify(EventClass::List, "sortstore", &self.to);
         }
         Ok(length(list.len()))
     }

@@ -27,7 +27,7 @@ pub enum Fetch {
     Pages {
         /// The collection's key.
         key: Bytes,
-        /// The [version of its pages](pages_version) when its trunk was read.
+        /// The [version of its pages](pages_version) when its root row was read.
         version: u64,
         /// The first page number.
         first: u64,
@@ -110,16 +110,16 @@ fields!(KeyState { version, expires, value });
 pub enum Detached {
     /// A value that is entirely in memory.
     Whole(Value),
-    /// The trunk of a collection whose pages are fetched on demand.
+    /// The root row of a collection whose pages are fetched on demand.
     Paged(Kind, PageLocation, Bytes),
 }
 
 impl Field for Detached {
     fn put(&self, out: &mut Vec<u8>) {
         let (kind, location, bytes) = match self {
-            Self::Paged(kind, location, trunk) => (*kind, Some(*location), trunk.clone()),
-            Self::Whole(value) => match value.trunk() {
-                Some((location, trunk)) => (value.kind(), Some(location), trunk),
+            Self::Paged(kind, location, root_row) => (*kind, Some(*location), root_row.clone()),
+            Self::Whole(value) => match value.root_row() {
+                Some((location, root_row)) => (value.kind(), Some(location), root_row),
                 None => (value.kind(), None, value.to_bytes()),
             },
         };
@@ -128,7 +128,7 @@ impl Field for Detached {
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(match Field::take(reader)? {
-            (kind, (Some(location), trunk)) => Self::Paged(kind, location, trunk),
+            (kind, (Some(location), root_row)) => Self::Paged(kind, location, root_row),
             (Kind::String, (None, bytes)) => Self::Whole(Value::String(bytes)),
             (kind, (None, form)) => Self::Whole(Value::Form(kind, form)),
         })
@@ -136,11 +136,11 @@ impl Field for Detached {
 }
 
 impl KeyState {
-    /// Returns the size of the value, or of its trunk.
+    /// Returns the size of the value, or of its root row.
     pub(crate) fn value_bytes(&self) -> usize {
         match &self.value {
             Some(Detached::Whole(value)) => value.weight(),
-            Some(Detached::Paged(_, _, trunk)) => trunk.len(),
+            Some(Detached::Paged(_, _, root_row)) => root_row.len(),
             None => 0,
         }
     }
@@ -156,9 +156,9 @@ impl KeyState {
         let Some(record) = state.get_partial(key, Lookup::UNCOUNTED) else {
             return Self { version: 0, expires: None, value: None };
         };
-        let trunk = if record.value.is_loaded() { None } else { record.value.trunk() };
-        let value = match trunk {
-            Some((location, trunk)) => Detached::Paged(record.value.kind(), location, trunk),
+        let root_row = if record.value.is_loaded() { None } else { record.value.root_row() };
+        let value = match root_row {
+            Some((location, root_row)) => Detached::Paged(record.value.kind(), location, root_row),
             None => Detached::Whole(record.value),
         };
         Self { version: record.version, expires: record.expires, value: Some(value) }
@@ -174,10 +174,10 @@ impl Fetch {
             Self::Pages { key, version, first, count } => {
                 let current = state.get(key).map(|record| {
                     let kind = record.value.kind();
-                    let trunk =
-                        matches!(kind, Kind::Hash | Kind::Stream).then(|| record.value.trunk());
-                    trunk.flatten().map_or(record.version, |(location, trunk)| {
-                        pages_version(kind, location, &trunk, record.version)
+                    let root_row =
+                        matches!(kind, Kind::Hash | Kind::Stream).then(|| record.value.root_row());
+                    root_row.flatten().map_or(record.version, |(location, root_row)| {
+                        pages_version(kind, location, &root_row, record.version)
                     })
                 });
                 let is_unchanged = current == Some(*version);

@@ -11,7 +11,6 @@ pub mod publish;
 pub(crate) mod record_access;
 pub mod resolved;
 pub(crate) mod shipped_values;
-#[doc(hidden)]
 pub mod staged_write;
 pub mod swap_db;
 pub(crate) mod values;

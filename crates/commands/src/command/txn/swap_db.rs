@@ -90,7 +90,8 @@ impl SwapShare {
             })
         };
         let all = [(keys_of(first_db), second_db), (keys_of(second_db), first_db)];
-        let (mut moved, event_count): (Vec<(Bytes, Record)>, _) = (Vec::new(), state.told());
+        let (mut moved, event_count): (Vec<(Bytes, Record)>, _) =
+            (Vec::new(), state.notification_count());
         // Delete all keys before reinserting any, since a name may exist in both databases.
         for (keys, to) in all {
             for key in keys {
@@ -103,7 +104,7 @@ impl SwapShare {
             state.put_value(&key, record.value, record.expires);
         }
         // SWAPDB emits no keyspace notifications.
-        state.take_back(event_count);
+        state.truncate_notifications(event_count);
     }
 }
 

@@ -54,7 +54,7 @@ impl WriteCommand for Assign {
         }
         for name in &self.events {
             if let Some((class, name)) = EVENTS.iter().find(|(_, known)| known.as_bytes() == name) {
-                state.tell(*class, name, &self.key);
+                state.notify(*class, name, &self.key);
             }
         }
         Ok(Reply::Ok)

@@ -223,7 +223,7 @@ impl WriteCommand for BitField {
             state.put_patched(key, value, expires);
         }
         if emits_event {
-            state.tell(EventClass::String, "setbit", key);
+            state.notify(EventClass::String, "setbit", key);
         }
         Ok(Reply::Array(replies))
     }

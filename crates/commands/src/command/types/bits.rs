@@ -93,7 +93,7 @@ impl WriteCommand for SetBit {
         if old != *bit || offset / 8 >= string.len() as u64 {
             set_bit(&mut string, *offset, *bit);
             state.put_patched(key, string, expires);
-            state.tell(EventClass::String, "setbit", key);
+            state.notify(EventClass::String, "setbit", key);
         }
         Ok(Reply::Integer(i64::from(old)))
     }
@@ -362,7 +362,7 @@ impl WriteCommand for BitOp {
             combine(*operation, &mut result, &value_and_expiry(state, key)?.0);
         }
         state.put(to, result.into(), None);
-        state.tell(EventClass::String, "set", to);
+        state.notify(EventClass::String, "set", to);
         Ok(length(longest))
     }
 

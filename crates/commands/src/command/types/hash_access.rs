@@ -39,7 +39,7 @@ pub(super) fn update_hash<T>(
         result
     })?;
     if has_reclaimed {
-        state.tell(EventClass::Hash, "hexpired", key);
+        state.notify(EventClass::Hash, "hexpired", key);
     }
     Ok(output)
 }
@@ -53,11 +53,11 @@ pub(super) fn write_back_hash(
 ) {
     let now = state.now();
     if hash.len(now) == 0 && hash.expired(now) > 0 {
-        state.tell(EventClass::Hash, "hexpired", key);
-        state.tell(EventClass::Hash, event, key);
+        state.notify(EventClass::Hash, "hexpired", key);
+        state.notify(EventClass::Hash, event, key);
         state.delete(key);
     } else {
-        state.tell(EventClass::Hash, event, key);
+        state.notify(EventClass::Hash, event, key);
         write_back(state, key, hash, expires);
     }
 }

@@ -305,7 +305,7 @@ impl WriteCommand for HSet {
             };
             Ok((self.pairs.iter().filter(is_new).count(), true))
         })?;
-        state.tell(EventClass::Hash, "hset", &self.key);
+        state.notify(EventClass::Hash, "hset", &self.key);
         Ok(if self.is_silent { Reply::Ok } else { length(added) })
     }
 }
@@ -335,7 +335,7 @@ impl WriteCommand for HSetNx {
             Ok((is_new, is_new))
         })?;
         if is_new {
-            state.tell(EventClass::Hash, "hset", &self.key);
+            state.notify(EventClass::Hash, "hset", &self.key);
         }
         Ok(Reply::Integer(i64::from(is_new)))
     }
@@ -369,7 +369,7 @@ impl WriteCommand for HIncrBy {
             hash.insert(&self.field, text::format_i64(sum), now);
             Ok((sum, true))
         })?;
-        state.tell(EventClass::Hash, "hincrby", &self.key);
+        state.notify(EventClass::Hash, "hincrby", &self.key);
         Ok(Reply::Integer(sum))
     }
 }
@@ -406,7 +406,7 @@ impl WriteCommand for HIncrByFloat {
             Ok((text, true))
         })?;
         state.meter().work(Extended::steps(&text))?;
-        state.tell(EventClass::Hash, "hincrbyfloat", &self.key);
+        state.notify(EventClass::Hash, "hincrbyfloat", &self.key);
         Ok(Reply::Bulk(text))
     }
 }

@@ -52,7 +52,7 @@ impl WriteCommand for PfAdd {
         if has_changed {
             sketch.invalidate_cache();
             state.put(&self.key, sketch.to_bytes(), record.and_then(|record| record.expires));
-            state.tell(EventClass::String, "pfadd", &self.key);
+            state.notify(EventClass::String, "pfadd", &self.key);
         }
         Ok(Reply::Integer(i64::from(has_changed)))
     }
@@ -136,7 +136,7 @@ impl WriteCommand for PfMerge {
         }
         sketch.merge(&values);
         state.put(&self.to, sketch.to_bytes(), record.and_then(|record| record.expires));
-        state.tell(EventClass::String, "pfadd", &self.to);
+        state.notify(EventClass::String, "pfadd", &self.to);
         Ok(Reply::Ok)
     }
 }

@@ -71,7 +71,7 @@ impl WriteCommand for IncrBy {
             return Err(error::fixed(error::OVERFLOW));
         };
         state.put(&self.key, text::format_i64(sum), expires);
-        state.tell(EventClass::String, "incrby", &self.key);
+        state.notify(EventClass::String, "incrby", &self.key);
         Ok(Reply::Integer(sum))
     }
 }
@@ -104,7 +104,7 @@ impl WriteCommand for IncrByFloat {
         let text = Bytes::from(sum.format());
         state.meter().work(Extended::steps(&text))?;
         state.put(&self.key, text.clone(), expires);
-        state.tell(EventClass::String, "incrbyfloat", &self.key);
+        state.notify(EventClass::String, "incrbyfloat", &self.key);
         Ok(Reply::Bulk(text))
     }
 }

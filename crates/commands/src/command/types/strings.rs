@@ -52,7 +52,7 @@ impl WriteCommand for Append {
         }
         string.write(string.len(), value);
         state.put_patched(key, string, expires);
-        state.tell(EventClass::String, "append", key);
+        state.notify(EventClass::String, "append", key);
         Ok(length(total))
     }
 }
@@ -131,7 +131,7 @@ impl WriteCommand for GetEx {
             Expiry::Clear => {
                 if record.expires.is_some() {
                     state.set_expiry(key, None);
-                    state.tell(EventClass::Generic, "persist", key);
+                    state.notify(EventClass::Generic, "persist", key);
                 }
             }
             Expiry::Until(deadline) => apply_deadline(state, key, *deadline),
@@ -368,7 +368,7 @@ fn parse_pairs(args: &Args<'_>, command: &str) -> Result<Vec<(Bytes, Bytes)>, Re
 fn put_all(state: &mut dyn AccessMut, pairs: &[(Bytes, Bytes)]) {
     for (key, value) in pairs {
         state.put(key, value.clone(), None);
-        state.tell(EventClass::String, "set", key);
+        state.notify(EventClass::String, "set", key);
     }
 }
 
@@ -455,20 +455,20 @@ impl WriteCommand for Set {
                         // The expiry is in the past. Emit the events of a key that is set and
                         // expires at once.
                         if !state.remove(key) {
-                            state.tell(EventClass::New, "new", key);
+                            state.notify(EventClass::New, "new", key);
                         }
-                        state.tell(EventClass::String, "set", key);
-                        state.tell(EventClass::Generic, "expire", key);
-                        state.tell(EventClass::Expired, "expired", key);
+                        state.notify(EventClass::String, "set", key);
+                        state.notify(EventClass::Generic, "expire", key);
+                        state.notify(EventClass::Expired, "expired", key);
                         return Ok(reply);
                     }
                     ResolvedExpiry::Until(at) => Some(at),
                 },
             };
             state.put(key, value.clone(), new_expires);
-            state.tell(EventClass::String, "set", key);
+            state.notify(EventClass::String, "set", key);
             if matches!(expiry, Expiry::Until(_)) {
-                state.tell(EventClass::Generic, "expire", key);
+                state.notify(EventClass::Generic, "expire", key);
             }
         }
         Ok(reply)
@@ -605,7 +605,7 @@ impl WriteCommand for SetNx {
         let absent = state.get(&self.key).is_none();
         if absent {
             state.put(&self.key, self.value.clone(), None);
-            state.tell(EventClass::String, "set", &self.key);
+            state.notify(EventClass::String, "set", &self.key);
         }
         Ok(Reply::Integer(i64::from(absent)))
     }
@@ -644,7 +644,7 @@ impl WriteCommand for SetRange {
         string.write(end - value.len(), value);
         let total = string.len();
         state.put_patched(key, string, expires);
-        state.tell(EventClass::String, "setrange", key);
+        state.notify(EventClass::String, "setrange", key);
         Ok(length(total))
     }
 }

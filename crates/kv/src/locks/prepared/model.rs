@@ -68,7 +68,7 @@ struct Attempt {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct State {
+struct ModelState {
     owners: [u8; 2],
     values: [u8; 2],
     attempts: [Attempt; REQUESTS.len()],
@@ -94,7 +94,7 @@ fn reads(attempt: usize) -> bool {
     REQUESTS[attempt] == 1
 }
 
-impl State {
+impl ModelState {
     fn is_locked(&self, key: usize) -> bool {
         let holds = |(number, attempt): (usize, &Attempt)| {
             attempt.is_prepared && keys(number).1 == key && attempt.participant == self.owners[key]
@@ -109,8 +109,8 @@ impl Model {
     }
 
     /// Returns the number of states, or the first that violates the invariant.
-    fn explore(&self) -> Result<usize, State> {
-        let first = State {
+    fn explore(&self) -> Result<usize, ModelState> {
+        let first = ModelState {
             owners: [0, 1],
             values: [0, 0],
             attempts: Default::default(),
@@ -129,7 +129,7 @@ impl Model {
         Ok(seen.len())
     }
 
-    fn is_consistent(&self, state: &State) -> bool {
+    fn is_consistent(&self, state: &ModelState) -> bool {
         let committed =
             state.is_committed.iter().filter(|is_committed| **is_committed).count() as u8;
         let local = if state.has_written_locally { LOCAL_INCREMENT } else { 0 };
@@ -138,8 +138,8 @@ impl Model {
         (0..2).all(|key| !is_readable(key) || state.values[key] == expected[key])
     }
 
-    fn successors(&self, state: State, visit: &mut dyn FnMut(State)) {
-        let mut step = |change: &dyn Fn(&mut State)| {
+    fn successors(&self, state: ModelState, visit: &mut dyn FnMut(ModelState)) {
+        let mut step = |change: &dyn Fn(&mut ModelState)| {
             let mut next = state;
             change(&mut next);
             if next != state {
@@ -170,14 +170,14 @@ impl Model {
         }
     }
 
-    fn write_locally(&self, state: &mut State) {
+    fn write_locally(&self, state: &mut ModelState) {
         if !state.has_written_locally && (!state.is_locked(0) || !self.has(Rule::PlainWritesWait)) {
             state.has_written_locally = true;
             state.values[0] += LOCAL_INCREMENT;
         }
     }
 
-    fn migrate(&self, state: &mut State, key: usize, to: u8) {
+    fn migrate(&self, state: &mut ModelState, key: usize, to: u8) {
         let mut attempts = state.attempts.iter().enumerate();
         let is_home = attempts.any(|(number, it)| it.has_commit_record && keys(number).0 == key);
         let is_pinned = state.is_locked(key) && self.has(Rule::LocksPinSlots)
@@ -188,7 +188,7 @@ impl Model {
     }
 
     /// Takes the coordinator's next step.
-    fn coordinate(&self, state: &mut State, number: usize) {
+    fn coordinate(&self, state: &mut ModelState, number: usize) {
         let ((home, other), attempt) = (keys(number), state.attempts[number]);
         state.attempts[number] = match attempt.phase {
             Phase::New => Attempt {
@@ -206,7 +206,7 @@ impl Model {
         };
     }
 
-    fn commit(&self, state: &mut State, number: usize) -> Attempt {
+    fn commit(&self, state: &mut ModelState, number: usize) -> Attempt {
         let ((home, _), mut attempt) = (keys(number), state.attempts[number]);
         let is_valid = state.owners[home] == attempt.coordinator
             && (!attempt.has_abort_record || !self.has(Rule::AbortFencesCommit))
@@ -222,7 +222,7 @@ impl Model {
     }
 
     /// Applies a copy of the prepare, which may be late.
-    fn prepare(&self, state: &mut State, number: usize) {
+    fn prepare(&self, state: &mut ModelState, number: usize) {
         let ((_, key), attempt) = (keys(number), state.attempts[number]);
         let is_repeated = attempt.vote.is_some() && self.has(Rule::PrepareIsDeduplicated);
         if attempt.phase == Phase::New || is_repeated {
@@ -238,7 +238,7 @@ impl Model {
     }
 
     /// Asks the owner of the home slot for the decision.
-    fn query(&self, state: &mut State, number: usize) {
+    fn query(&self, state: &mut ModelState, number: usize) {
         let owner = state.owners[keys(number).0];
         let attempt = &mut state.attempts[number];
         if attempt.is_prepared {
@@ -249,7 +249,7 @@ impl Model {
         }
     }
 
-    fn forget(&self, state: &mut State, number: usize) {
+    fn forget(&self, state: &mut ModelState, number: usize) {
         let attempt = &mut state.attempts[number];
         attempt.has_commit_record &=
             !attempt.is_acknowledged && self.has(Rule::ForgetAwaitsResolve);
@@ -257,7 +257,7 @@ impl Model {
 }
 
 /// Applies a copy of a decision.
-fn resolve(state: &mut State, number: usize, is_committed: bool) {
+fn resolve(state: &mut ModelState, number: usize, is_committed: bool) {
     let ((_, key), attempt) = (keys(number), &mut state.attempts[number]);
     if !attempt.decisions[usize::from(is_committed)] {
         return;

@@ -160,8 +160,9 @@ impl KeyTable {
         let bytes = row.key().len() + row.weight();
         let unpacked = row.unpacked().map_or(0, |it| {
             UNPACKED_OVERHEAD
-                + it.paged()
-                    .map_or(0, |it| it.resident_bytes() + it.trunk_bytes().min(self.bytes_max / 4))
+                + it.paged().map_or(0, |it| {
+                    it.resident_bytes() + it.root_row_bytes().min(self.bytes_max / 4)
+                })
         });
         // The allocator rounds sizes up by an eighth on average.
         u32::try_from(ROW_OVERHEAD + bytes + bytes / 8 + unpacked).unwrap_or(u32::MAX) & !REFERENCED

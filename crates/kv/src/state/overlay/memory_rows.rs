@@ -167,8 +167,10 @@ impl MemoryRows {
             return Ok(None);
         }
         let header = row.meta()?.header();
-        let Some((home, rows)) = header.location.zip(store.page_rows()) else { return Ok(None) };
-        let loader = StoredPages::new(rows, row.key(), home)?.charged_to(&self.loads).shared();
+        let Some((location, rows)) = header.location.zip(store.page_rows()) else {
+            return Ok(None);
+        };
+        let loader = StoredPages::new(rows, row.key(), location)?.charged_to(&self.loads).shared();
         Ok(Some(KeyedRow::of(row.key(), header, &row.value(header.kind).unloaded(&loader))))
     }
 
@@ -250,14 +252,14 @@ impl MemoryRows {
     fn write_pages_beyond(&mut self, row_key: &[u8], pages_max: usize) -> Result<usize, BadBytes> {
         let found = self.dirty.find(self.dirty.hasher().of_row(row_key), row_key);
         let Some(found) = found.filter(|row| row.is_decoded()) else { return Ok(0) };
-        let (Some(mut row), Some(home)) = (found.to_row(), found.meta()?.location) else {
+        let (Some(mut row), Some(location)) = (found.to_row(), found.meta()?.location) else {
             return Ok(0);
         };
         let (slot, incarnation, _) = layout::read_data_key(&found.to_key())?;
         let mut has_written = false;
         let pages = row.write_pages_beyond(pages_max, &mut |page, change| {
             let key =
-                layout::page(PageKey { slot, generation: home.generation, page }, incarnation);
+                layout::page(PageKey { slot, generation: location.generation, page }, incarnation);
             self.set(KeyedRow::new(&key, change.node.map(Row::Page)));
             has_written = true;
         });

@@ -41,7 +41,7 @@ fn notifications_match_redis() {
     let examples: String = examples.into_values().collect();
     assert!(
         examples.is_empty(),
-        "notifications differ from Redis; see AccessMut::tell\n{examples}"
+        "notifications differ from Redis; see AccessMut::notify\n{examples}"
     );
 }
 

@@ -15,7 +15,7 @@ const LARGE_ROW_BYTES: usize = 1 << 20;
 pub(crate) fn drop_row(row: KeyedRow) {
     let is_large = |row: &Row| {
         matches!(row, Row::Held(_))
-            && row.paged().map_or(row.weight(), |it| it.resident_bytes() + it.trunk_bytes())
+            && row.paged().map_or(row.weight(), |it| it.resident_bytes() + it.root_row_bytes())
                 >= LARGE_ROW_BYTES
     };
     if let Some(row) = row.into_unshared().filter(is_large) {

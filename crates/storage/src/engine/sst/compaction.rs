@@ -113,7 +113,7 @@ impl Tree {
         drop(before);
         obsolete.truncate(&self.trees.pause);
         let is_pinned = tree.version_free_list_len() > 0;
-        Ok(if outcome == Compacted::Nothing && is_pinned { Compacted::Held } else { outcome })
+        Ok(if outcome == Compacted::Nothing && is_pinned { Compacted::Pinned } else { outcome })
     }
 
     /// Runs the purge or merge that is due, as a step of [`Tree::compact`].
@@ -138,7 +138,7 @@ impl Tree {
             return Ok(Compacted::Nothing);
         }
         let outcome = self.merge(&tables.tree, effort);
-        if !matches!(outcome, Ok(Compacted::Nothing | Compacted::Held)) {
+        if !matches!(outcome, Ok(Compacted::Nothing | Compacted::Pinned)) {
             let has_failed = matches!(&outcome, Err(lsm_tree::Error::Io(error)) if is_full(error));
             tables.has_merge_failed.store(has_failed, Ordering::Relaxed);
         }
@@ -206,7 +206,7 @@ impl Tree {
         if oldest < self.visible() {
             // A compaction must keep everything that an open view can see, so it would reclaim
             // little.
-            return Ok(Compacted::Held);
+            return Ok(Compacted::Pinned);
         }
         if has_dead_rows {
             // A threshold of 0 puts every level but the last over its limit.

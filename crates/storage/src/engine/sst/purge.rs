@@ -65,7 +65,7 @@ impl Tree {
             }
             if self.oldest_view() < self.visible() {
                 // The view would keep the old tables on disk, beside the new ones.
-                return Ok(Compacted::Held);
+                return Ok(Compacted::Pinned);
             }
             let room = table_writer::room(free);
             let replacements = self.rewrite_queued(&tables.tree, &reader, &mut queue, room)?;

@@ -70,7 +70,7 @@ fn check_lookups(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
         // The newest table has no row index yet.
         check(|key| unwrap_value(store.get(key)), model);
         check(|key| prefetch_and_get(store, key), model);
-        while store.persister().compact(Effort::Reads).unwrap() != Compacted::Held {}
+        while store.persister().compact(Effort::Reads).unwrap() != Compacted::Pinned {}
         check(|key| unwrap_value(store.get(key)), model);
     }
     for ((view, model), (store, _)) in views.into_iter().zip(&groups) {

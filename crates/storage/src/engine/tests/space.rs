@@ -54,7 +54,7 @@ fn compact_fully(store: &FjallStore) -> (Compacted, usize) {
         match store.persister().compact(Effort::Space).unwrap() {
             Compacted::Merged => {}
             Compacted::Reclaimed => reclaims += 1,
-            last @ (Compacted::Held | Compacted::Nothing) => return (last, reclaims),
+            last @ (Compacted::Pinned | Compacted::Nothing) => return (last, reclaims),
         }
     }
     panic!("compaction does not terminate");
@@ -123,7 +123,7 @@ fn open_view_pins_space() {
     let before = dir_size(dir.path());
     let view = store.view().unwrap();
     delete_all_but_one(&mut store);
-    assert_eq!(compact_fully(&store), (Compacted::Held, 0));
+    assert_eq!(compact_fully(&store), (Compacted::Pinned, 0));
     assert_eq!(view_rows(&view).len() as u64, ROWS);
     assert_survivors(&store);
     drop(view);

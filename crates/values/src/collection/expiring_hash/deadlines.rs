@@ -114,8 +114,8 @@ impl Deadlines {
         visit(&mut self.by_time);
     }
 
-    pub(super) fn put_trunk(&self, out: &mut Vec<u8>) {
-        self.by_name.put_trunk(out);
+    pub(super) fn put_root_row(&self, out: &mut Vec<u8>) {
+        self.by_name.put_root_row(out);
         self.by_time.put_root(out);
         put_varint(out, self.bounds.last.0);
     }
@@ -123,11 +123,15 @@ impl Deadlines {
     /// Opens a paged index whose earliest deadline is `first`.
     pub(super) fn open(
         first: LogTime,
-        trunk: &mut Cursor<'_>,
+        root_row: &mut Cursor<'_>,
         pages: &mut Pages,
     ) -> Result<Self, BadBytes> {
-        let (by_name, by_time) = (LargeMap::open(trunk, pages)?, pages.tree(trunk)?);
-        Ok(Self { by_name, by_time, bounds: FieldExpiry { first, last: LogTime(trunk.varint()?) } })
+        let (by_name, by_time) = (LargeMap::open(root_row, pages)?, pages.tree(root_row)?);
+        Ok(Self {
+            by_name,
+            by_time,
+            bounds: FieldExpiry { first, last: LogTime(root_row.varint()?) },
+        })
     }
 }
 

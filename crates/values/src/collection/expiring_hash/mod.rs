@@ -231,11 +231,11 @@ impl Collection for ExpiringHash {
         }
     }
 
-    fn put_trunk(&self, out: &mut Vec<u8>) {
-        let Some(index) = &self.deadlines else { return self.fields.put_trunk(out) };
+    fn put_root_row(&self, out: &mut Vec<u8>) {
+        let Some(index) = &self.deadlines else { return self.fields.put_root_row(out) };
         self.field_expiry().put(out);
-        self.fields.put_trunk(out);
-        index.put_trunk(out);
+        self.fields.put_root_row(out);
+        index.put_root_row(out);
     }
 
     /// If any field has a deadline, every part has the summary. That tells the receiver that the
@@ -292,13 +292,13 @@ impl Typed for ExpiringHash {
         }
     }
 
-    fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
-        let Some(summary) = FieldExpiry::read(Self::KIND, trunk.clone().rest()) else {
-            return Hash::open(trunk, pages).map(Self::from);
+    fn open(root_row: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
+        let Some(summary) = FieldExpiry::read(Self::KIND, root_row.clone().rest()) else {
+            return Hash::open(root_row, pages).map(Self::from);
         };
-        trunk.take(FieldExpiry::BYTES)?;
-        let fields = Members::open(trunk, pages)?;
-        let index = Deadlines::open(summary.first, trunk, pages)?;
+        root_row.take(FieldExpiry::BYTES)?;
+        let fields = Members::open(root_row, pages)?;
+        let index = Deadlines::open(summary.first, root_row, pages)?;
         Ok(Self { fields, deadlines: Some(Box::new(index)) })
     }
 }

@@ -370,7 +370,7 @@ impl Collection for Stream {
     }
 
     fn weight(&self) -> usize {
-        self.bytes + OVERHEAD * self.entries.len() + self.trunk_bytes()
+        self.bytes + OVERHEAD * self.entries.len() + self.root_row_bytes()
     }
 
     fn resident_bytes(&self) -> usize {
@@ -381,7 +381,7 @@ impl Collection for Stream {
         self.len()
     }
 
-    fn trunk_bytes(&self) -> usize {
+    fn root_row_bytes(&self) -> usize {
         self.groups.iter().map(Group::weight).sum()
     }
 
@@ -414,7 +414,7 @@ impl Collection for Stream {
 
     /// Encodes the total length of the entries, the roots of the entries and blocks, the stream's
     /// metadata and its groups.
-    fn put_trunk(&self, out: &mut Vec<u8>) {
+    fn put_root_row(&self, out: &mut Vec<u8>) {
         put_varint(out, self.bytes as u64);
         self.entries.put_root(out);
         self.blocks.put_root(out);
@@ -502,12 +502,12 @@ impl Typed for Stream {
         }
     }
 
-    fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
-        let bytes = trunk.varint()? as usize;
-        let (entries, blocks) = (pages.tree(trunk)?, pages.tree(trunk)?);
-        let (last, deleted) = (Id::take(trunk)?, Id::take(trunk)?);
-        let added = trunk.varint()?;
-        let encoded = Bytes::copy_from_slice(trunk.rest());
+    fn open(root_row: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
+        let bytes = root_row.varint()? as usize;
+        let (entries, blocks) = (pages.tree(root_row)?, pages.tree(root_row)?);
+        let (last, deleted) = (Id::take(root_row)?, Id::take(root_row)?);
+        let added = root_row.varint()?;
+        let encoded = Bytes::copy_from_slice(root_row.rest());
         let mut cursor = Cursor::new(&encoded);
         let groups = take_groups(&mut cursor, &encoded)?;
         if !cursor.is_empty() {

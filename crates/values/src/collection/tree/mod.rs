@@ -40,7 +40,6 @@ pub struct PageLocation {
 
 impl PageLocation {
     /// Returns the location of the pages that a key first gets at `version`.
-    #[doc(hidden)]
     pub fn first(version: u64) -> Self {
         Self { generation: version, edition: version }
     }

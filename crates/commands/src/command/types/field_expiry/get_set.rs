@@ -154,9 +154,9 @@ impl WriteCommand for HSetEx {
         if !is_set {
             return Ok(Reply::Integer(0));
         }
-        state.tell(EventClass::Hash, "hset", key);
+        state.notify(EventClass::Hash, "hset", key);
         match change {
-            FieldChange::ExpireAt(_) => state.tell(EventClass::Hash, "hexpire", key),
+            FieldChange::ExpireAt(_) => state.notify(EventClass::Hash, "hexpire", key),
             FieldChange::Delete => {
                 HDel { key: key.clone(), fields: fields().cloned().collect() }.execute(state)?;
             }

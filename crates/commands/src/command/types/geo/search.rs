@@ -587,7 +587,7 @@ impl WriteCommand for GeoSearchStore {
         typed::store(state, &self.to, &set)?;
         if set.len() > 0 {
             let event = if self.is_search { "geosearchstore" } else { "georadiusstore" };
-            state.tell(EventClass::SortedSet, event, &self.to);
+            state.notify(EventClass::SortedSet, event, &self.to);
         }
         Ok(length(set.len()))
     }

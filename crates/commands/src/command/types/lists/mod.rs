@@ -88,7 +88,7 @@ impl WriteCommand for Push {
             Ok(((list.len(), grows), grows))
         })?;
         if has_grown {
-            state.tell(EventClass::List, push_event(self.end), &self.key);
+            state.notify(EventClass::List, push_event(self.end), &self.key);
         }
         Ok(length(len))
     }
@@ -168,7 +168,7 @@ impl WriteCommand for Pop {
             Some(count) => Reply::Array(pop_elements(state, &mut list, self.end, count)?),
             None => list.pop(self.end).map_or(Reply::Nil, Reply::Bulk),
         };
-        state.tell(EventClass::List, pop_event(self.end), &self.key);
+        state.notify(EventClass::List, pop_event(self.end), &self.key);
         write_back(state, &self.key, &list, expires);
         Ok(reply)
     }
@@ -335,7 +335,7 @@ impl WriteCommand for LSet {
             .ok_or_else(|| error::fixed(error::INDEX_RANGE))?;
         list.replace(at, &self.element);
         write_back(state, &self.key, &list, expires);
-        state.tell(EventClass::List, "lset", &self.key);
+        state.notify(EventClass::List, "lset", &self.key);
         Ok(Reply::Ok)
     }
 }
@@ -387,7 +387,7 @@ impl WriteCommand for LInsert {
         };
         list.insert(at + usize::from(self.is_behind), &self.element);
         write_back(state, &self.key, &list, expires);
-        state.tell(EventClass::List, "linsert", &self.key);
+        state.notify(EventClass::List, "linsert", &self.key);
         Ok(length(list.len()))
     }
 }
@@ -438,7 +438,7 @@ impl WriteCommand for LRem {
                 Pattern::Random(indexes.len() as u64).check(&list, 0)?;
             }
             list.remove_all(&indexes);
-            state.tell(EventClass::List, "lrem", &self.key);
+            state.notify(EventClass::List, "lrem", &self.key);
             write_back(state, &self.key, &list, expires);
         }
         Ok(length(indexes.len()))
@@ -470,7 +470,7 @@ impl WriteCommand for LTrim {
             let range = resolve_range(self.start, self.stop, list.len());
             list.remove_range(state.rules(), range.end..list.len());
             list.remove_range(state.rules(), 0..range.start);
-            state.tell(EventClass::List, "ltrim", &self.key);
+            state.notify(EventClass::List, "ltrim", &self.key);
             write_back(state, &self.key, &list, expires);
         }
         Ok(Reply::Ok)
@@ -644,8 +644,8 @@ impl WriteCommand for LMove {
             to.push(self.push, &element);
             write_back(state, &self.to, &to, to_expires);
         }
-        state.tell(EventClass::List, push_event(self.push), &self.to);
-        state.tell(EventClass::List, pop_event(self.pop), &self.from);
+        state.notify(EventClass::List, push_event(self.push), &self.to);
+        state.notify(EventClass::List, pop_event(self.pop), &self.from);
         write_back(state, &self.from, &from, from_expires);
         Ok(Reply::Bulk(element))
     }
@@ -729,7 +729,7 @@ impl WriteCommand for PopFirst {
                 Some(count) => Reply::Array(pop_elements(state, &mut list, self.end, count)?),
                 None => list.pop(self.end).map_or(Reply::Nil, Reply::Bulk),
             };
-            state.tell(EventClass::List, pop_event(self.end), key);
+            state.notify(EventClass::List, pop_event(self.end), key);
             write_back(state, key, &list, expires);
             return Ok(Reply::Array(vec![Reply::Bulk(key_name(key)), taken]));
         }

@@ -143,7 +143,7 @@ impl WriteCommand for SCombineStore {
         };
         typed::store(state, &self.to, &set)?;
         if set.len() > 0 {
-            state.tell(EventClass::Set, event, &self.to);
+            state.notify(EventClass::Set, event, &self.to);
         }
         Ok(length(set.len()))
     }

@@ -53,7 +53,7 @@ impl WriteCommand for SAdd {
             Ok((added, added > 0))
         })?;
         if added > 0 {
-            state.tell(EventClass::Set, "sadd", &self.key);
+            state.notify(EventClass::Set, "sadd", &self.key);
         }
         Ok(length(added))
     }
@@ -79,7 +79,7 @@ impl WriteCommand for SRem {
         };
         let removed = self.members.iter().filter(|member| set.remove(member)).count();
         if removed > 0 {
-            state.tell(EventClass::Set, "srem", &self.key);
+            state.notify(EventClass::Set, "srem", &self.key);
             write_back(state, &self.key, &set, expires);
         }
         Ok(length(removed))
@@ -117,11 +117,11 @@ impl WriteCommand for SMove {
         }
         let is_new = target.insert(member);
         check_growth(state, &target)?;
-        state.tell(EventClass::Set, "srem", from);
+        state.notify(EventClass::Set, "srem", from);
         write_back(state, from, &source, expires);
         if is_new {
             write_back(state, to, &target, target_expires);
-            state.tell(EventClass::Set, "sadd", to);
+            state.notify(EventClass::Set, "sadd", to);
         }
         Ok(Reply::Integer(1))
     }
@@ -260,7 +260,7 @@ impl WriteCommand for SPop {
         let indexes = sample_metered(state.meter(), &self.key, &self.draw, set.len())?;
         let sample: Vec<Bytes> = indexes.into_iter().filter_map(|at| set.at(at)).collect();
         if !sample.is_empty() {
-            state.tell(EventClass::Set, "spop", &self.key);
+            state.notify(EventClass::Set, "spop", &self.key);
         }
         if sample.len() == set.len() {
             state.delete(&self.key);

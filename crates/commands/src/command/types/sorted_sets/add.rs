@@ -138,7 +138,7 @@ impl WriteCommand for ZAdd {
         })?;
         if changed > 0 {
             let is_increment = self.answer == ZAddAnswer::Score;
-            state.tell(
+            state.notify(
                 EventClass::SortedSet,
                 if is_increment { "zincr" } else { "zadd" },
                 &self.key,

@@ -191,7 +191,7 @@ impl WriteCommand for ZCombineStore {
         };
         store_result(state, &self.to, &set)?;
         if set.len() > 0 {
-            state.tell(EventClass::SortedSet, event, &self.to);
+            state.notify(EventClass::SortedSet, event, &self.to);
         }
         Ok(length(set.len()))
     }

@@ -100,7 +100,7 @@ impl WriteCommand for ZRemRange {
                 Range::Scores { .. } => "zremrangebyscore",
                 Range::Names { .. } => "zremrangebylex",
             };
-            state.tell(EventClass::SortedSet, event, &self.key);
+            state.notify(EventClass::SortedSet, event, &self.key);
             write_back(state, &self.key, &set, expires);
         }
         Ok(length(removed))

@@ -184,7 +184,7 @@ impl WriteCommand for ZRem {
         };
         let removed = self.members.iter().filter(|member| set.remove(member)).count();
         if removed > 0 {
-            state.tell(EventClass::SortedSet, "zrem", &self.key);
+            state.notify(EventClass::SortedSet, "zrem", &self.key);
             write_back(state, &self.key, &set, expires);
         }
         Ok(length(removed))

@@ -111,7 +111,7 @@ pub(super) fn pop_members(
             End::Min => "zpopmin",
             End::Max => "zpopmax",
         };
-        state.tell(EventClass::SortedSet, event, key);
+        state.notify(EventClass::SortedSet, event, key);
         write_back(state, key, &set, expires);
     }
     Ok(Some(popped))

@@ -157,7 +157,7 @@ impl WriteCommand for ZRangeStore {
         state.meter().scan_elements(&self.from, STORE_PASSES * count, 0)?;
         store(state, &self.to, &SortedSet::from_members(set.cloned(ranks).collect()))?;
         if count > 0 {
-            state.tell(EventClass::SortedSet, "zrangestore", &self.to);
+            state.notify(EventClass::SortedSet, "zrangestore", &self.to);
         }
         Ok(length(count))
     }

@@ -256,9 +256,9 @@ impl XAdd {
         stream.append(id, &self.pairs);
         let trimmed = self.trim.map_or(Ok(0), |trim| trim.apply(state, &mut stream, policy))?;
         write_back(state, &self.key, &stream, expires);
-        state.tell(EventClass::Stream, "xadd", &self.key);
+        state.notify(EventClass::Stream, "xadd", &self.key);
         if trimmed > 0 {
-            state.tell(EventClass::Stream, "xtrim", &self.key);
+            state.notify(EventClass::Stream, "xtrim", &self.key);
         }
         Ok(Reply::Bulk(id.text()))
     }
@@ -318,7 +318,7 @@ impl WriteCommand for XTrimWithPolicy {
         let removed = self.trim.apply(state, &mut stream, self.policy)?;
         if removed > 0 {
             write_back(state, &self.key, &stream, expires);
-            state.tell(EventClass::Stream, "xtrim", &self.key);
+            state.notify(EventClass::Stream, "xtrim", &self.key);
         }
         Ok(length(removed))
     }
@@ -358,7 +358,7 @@ impl WriteCommand for XDel {
         let removed = self.ids.iter().filter(|id| stream.delete(**id)).count();
         if removed > 0 {
             write_back(state, &self.key, &stream, expires);
-            state.tell(EventClass::Stream, "xdel", &self.key);
+            state.notify(EventClass::Stream, "xdel", &self.key);
         }
         Ok(length(removed))
     }
@@ -431,7 +431,7 @@ impl WriteCommand for XSetId {
             stream.added = self.added.unwrap_or(stream.added);
             stream.deleted = self.deleted.unwrap_or(stream.deleted);
             write_back(state, &self.key, &stream, expires);
-            state.tell(EventClass::Stream, "xsetid", &self.key);
+            state.notify(EventClass::Stream, "xsetid", &self.key);
             return Ok(Reply::Ok);
         };
         Err(error::concat(&[b"ERR ", message.as_bytes()]))

@@ -124,7 +124,7 @@ impl WriteCommand for XDelEx {
             write_back(state, &self.key, &stream, expires);
         }
         if stream.len() < entries {
-            state.tell(EventClass::Stream, "xdel", &self.key);
+            state.notify(EventClass::Stream, "xdel", &self.key);
         }
         Ok(Reply::Array(replies))
     }

@@ -224,7 +224,7 @@ impl WriteCommand for XGroup {
             }
         };
         write_back(state, &self.key, &stream, expires);
-        event.into_iter().for_each(|name| state.tell(EventClass::Stream, name, &self.key));
+        event.into_iter().for_each(|name| state.notify(EventClass::Stream, name, &self.key));
         Ok(reply)
     }
 }
@@ -259,7 +259,7 @@ pub(super) fn write_back_group(
 ) {
     let before = stream.group(&group.name).filter(|before| before.consumer(consumer).is_some());
     if before.is_none() && group.consumer(consumer).is_some() {
-        state.tell(EventClass::Stream, NEW_CONSUMER, key);
+        state.notify(EventClass::Stream, NEW_CONSUMER, key);
     }
     let progress = |group: &Consumers| (group.last, group.pending().len());
     let is_refresh = !is_delivery && before.is_some_and(|it| progress(&it) == progress(&group));
