@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kontiki_wal::random_u64;
+use kontiki_platform::random_u64;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
 

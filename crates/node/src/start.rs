@@ -207,7 +207,7 @@ impl Node {
         let sentinel = listeners.sentinel.as_ref().and_then(|listener| listener.local_addr().ok());
         let sentinel = sentinel.map(|it| advertised_address(&settings, &addresses, None, it));
         let profile = own_profile(&directory, &management, sentinel);
-        let seed = kontiki_wal::random_u64().map_err(StartError::Listener)?;
+        let seed = kontiki_platform::random_u64().map_err(StartError::Listener)?;
         let raft = settings.raft.config(Member::new(me.id, me.incarnation, INITIAL_REPLICA));
 
         let budgets = Budgets::new(settings.memory_bytes);
@@ -361,7 +361,7 @@ impl Node {
             (Arc::clone(&node.clients.pubsub), (clock::now(), clock::wall_time()));
         let mut driver = Driver::new(driver_settings, replicas, clients, time)
             .map_err(|(group, source)| StartError::Replica { group, source })?;
-        let token = kontiki_wal::random_u64().map_err(StartError::Listener)?;
+        let token = kontiki_platform::random_u64().map_err(StartError::Listener)?;
         let mut locked = directory.lock().unwrap_or_else(PoisonError::into_inner);
         driver.enable_membership((&RealDisk, &mut locked), token)?;
         drop(locked);
@@ -707,7 +707,7 @@ pub fn format_cluster_at(
     replicas: usize,
     groups: usize,
 ) -> Result<(), StartError> {
-    let random = || kontiki_wal::random_u64().map_err(StartError::Listener);
+    let random = || kontiki_platform::random_u64().map_err(StartError::Listener);
     let cluster = random()?;
     let mut members = Vec::new();
     for (node, dir) in nodes {

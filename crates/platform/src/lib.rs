@@ -11,7 +11,6 @@ pub mod clock;
 pub mod file;
 pub mod free_ports;
 pub mod memory;
-#[doc(hidden)]
 pub mod names;
 pub mod process;
 pub mod socket;
@@ -21,7 +20,10 @@ mod linux;
 #[cfg(target_os = "macos")]
 mod macos;
 mod posix;
+mod random;
 mod usage;
+
+pub use random::random_u64;
 
 #[cfg(target_os = "linux")]
 use linux as os;

@@ -273,7 +273,7 @@ impl Report {
         if !dir.exists() {
             return Ok(());
         }
-        let unique = kontiki_wal::random_u64()?;
+        let unique = kontiki_platform::random_u64()?;
         let scratch = std::env::temp_dir().join(format!("kontiki-verify-{unique:016x}"));
         RealDisk.create_dir(&scratch)?;
         let states = engine::verify_states(&dir, &scratch);

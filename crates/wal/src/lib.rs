@@ -28,10 +28,5 @@ pub mod reserve;
 mod small_file;
 pub mod snapshot;
 
-/// Returns a random number from the operating system.
-///
-/// # Errors
-/// Fails if the operating system's random source is unavailable.
-pub fn random_u64() -> std::io::Result<u64> {
-    getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))
-}
+// A service on this crate needs a seed for its Raft core, as in the `counter` example.
+pub use kontiki_platform::random_u64;

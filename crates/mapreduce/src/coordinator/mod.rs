@@ -15,9 +15,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kontiki_net::{Limits, serve_routes};
+use kontiki_platform::random_u64;
 use kontiki_schedule::{Config, NoJournal, Record, RecoverError, Scheduler};
 use kontiki_wal::disk::{Disk, RealDisk};
-use kontiki_wal::random_u64;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

@@ -6,8 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{env, fs, io};
 
 use kontiki_platform::names::FileName;
+use kontiki_platform::random_u64;
 use kontiki_schedule::driver::{Cleanup, Ending, OutputState};
-use kontiki_wal::random_u64;
 
 use super::takeover::{in_output, inspect, is_claimed, recover, remove_files};
 use crate::error::FenceLost;

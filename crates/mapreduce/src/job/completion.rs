@@ -87,7 +87,7 @@ pub(super) fn await_parts(dir: &Path, names: impl Iterator<Item = String>) -> io
 /// Fails if it exists, and cannot be removed.
 pub fn remove_work_dir(work: &Path) -> io::Result<()> {
     let mut renamed_path = work.to_path_buf();
-    renamed_path.set_extension(format!("{:016x}", kontiki_wal::random_u64()?));
+    renamed_path.set_extension(format!("{:016x}", kontiki_platform::random_u64()?));
     match fs::rename(work, &renamed_path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         renamed => renamed?,

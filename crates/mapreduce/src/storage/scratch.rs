@@ -11,7 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use kontiki_platform::names::FileName;
-use kontiki_wal::random_u64;
+use kontiki_platform::random_u64;
 
 /// The dot keeps the directory out of a job's input.
 const PREFIX: &str = ".kontiki-mr-";

@@ -19,9 +19,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use kontiki_platform::random_u64;
 use kontiki_schedule::{AttemptId, AttemptRef, Counters, JobId, TaskId, WorkerEpoch, WorkerId};
 use kontiki_wal::disk::{Disk, RealDisk, RealLock, replace_file};
-use kontiki_wal::random_u64;
 
 use crate::runtime::spawn_blocking;
 

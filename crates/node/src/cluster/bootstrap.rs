@@ -357,7 +357,7 @@ fn unwritable(dir: &Path) -> impl FnOnce(std::io::Error) -> StartError {
 }
 
 fn random() -> Result<u64, StartError> {
-    kontiki_wal::random_u64().map_err(StartError::Listener)
+    kontiki_platform::random_u64().map_err(StartError::Listener)
 }
 
 fn save_peers(dir: &Path, nodes: &[proto::NodeInfo], me: NodeId) -> Result<(), StartError> {

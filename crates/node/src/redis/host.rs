@@ -47,7 +47,7 @@ impl Entropy for Shared {
     }
 
     fn secure_random(&self) -> Option<u64> {
-        kontiki_wal::random_u64().ok()
+        kontiki_platform::random_u64().ok()
     }
 }
 

@@ -121,7 +121,9 @@ impl LogConfig {
             reserve_bytes: 32 << 20,
             free_bytes_min: 64 << 20,
             incarnation,
-            random: Arc::new(|| crate::random_u64().unwrap_or_else(|_| std::process::abort())),
+            random: Arc::new(|| {
+                kontiki_platform::random_u64().unwrap_or_else(|_| std::process::abort())
+            }),
         }
     }
 

@@ -8,12 +8,12 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use kontiki_platform::random_u64;
 use kontiki_raft::{Base, Entry, EntryData};
 use kontiki_schedule::{Journal, Record};
 use kontiki_types::{GroupId, Incarnation, Index, LogId, Term};
 use kontiki_wal::disk::{Disk, RealDisk, replace_file};
 use kontiki_wal::log::{Log, LogConfig, Update};
-use kontiki_wal::random_u64;
 
 use super::JournalError;
 

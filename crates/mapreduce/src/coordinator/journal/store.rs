@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_client::{Client, Compare, Op, OpResult, Version};
+use kontiki_platform::random_u64;
 use kontiki_schedule::{Journal, Record};
 use kontiki_types::Instant;
-use kontiki_wal::random_u64;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 

@@ -78,7 +78,7 @@ impl Upload {
     pub(super) fn new(file: &Path, path: &Path) -> io::Result<Self> {
         let dir = path.parent().unwrap_or(Path::new("/"));
         create_dir_synced(dir)?;
-        let number = kontiki_wal::random_u64()?;
+        let number = kontiki_platform::random_u64()?;
         let name = [UPLOAD_PREFIX, format!("{number:016x}").as_bytes()].concat();
         let temporary = dir.join(std::ffi::OsStr::from_bytes(&name));
         // From here on, `Drop` removes the temporary file on any error.

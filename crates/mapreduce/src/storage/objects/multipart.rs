@@ -29,7 +29,7 @@ pub(crate) struct PendingMultipart {
 
 impl PendingMultipart {
     pub(super) fn start(store: &Store, path: &Path) -> io::Result<Self> {
-        let id = AttributeValue::from(format!("{:016x}", kontiki_wal::random_u64()?));
+        let id = AttributeValue::from(format!("{:016x}", kontiki_platform::random_u64()?));
         let attributes = Attributes::from_iter([(UPLOAD_ID, id.clone())]);
         let upload = block_on(store.put_multipart_opts(path, attributes.into()))?;
         Ok(Self { upload: Some(upload), store: Arc::clone(store), path: path.clone(), id })

@@ -18,7 +18,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kontiki_client::{Client, GroupView, Opened};
-use kontiki_wal::random_u64;
+use kontiki_platform::random_u64;
 
 use super::fence::Fence;
 use super::lines::RowFormat;

@@ -1,0 +1,11 @@
+//! The operating system's random source.
+
+use std::io;
+
+/// Returns a random number from the operating system.
+///
+/// # Errors
+/// Fails if the operating system's random source is unavailable.
+pub fn random_u64() -> io::Result<u64> {
+    getrandom::u64().map_err(|error| io::Error::other(error.to_string()))
+}
