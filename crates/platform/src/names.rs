@@ -2,8 +2,9 @@
 //! control character.
 
 use std::ffi::OsStr;
-use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
+
+use crate::escape::Escaper;
 
 /// The printable forms of a name.
 pub trait FileName: AsRef<OsStr> {
@@ -35,20 +36,7 @@ pub fn shell_quote(word: &str) -> String {
 }
 
 fn escape(name: &OsStr, is_special: fn(char) -> bool) -> String {
-    let push_hex = |text: &mut String, bytes: &[u8]| {
-        bytes.iter().for_each(|byte| write!(text, "\\x{byte:02x}").expect("a string grows"));
-    };
-    let mut text = String::new();
-    for chunk in name.as_bytes().utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match is_special(character) {
-                true => push_hex(&mut text, character.encode_utf8(&mut [0; 4]).as_bytes()),
-                false => text.push(character),
-            }
-        }
-        push_hex(&mut text, chunk.invalid());
-    }
-    text
+    Escaper { short: &[], is_special }.escape(name.as_bytes())
 }
 
 #[cfg(test)]

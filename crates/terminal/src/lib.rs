@@ -5,10 +5,8 @@
 pub mod calendar;
 mod connector;
 mod errors;
-mod escape;
 pub mod progress;
 mod wrong_port;
 
 pub use connector::Connector;
 pub use errors::{UnknownOutcome, check_outputs, client_error, error_chain};
-pub use escape::write_escaped;

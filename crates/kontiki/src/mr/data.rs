@@ -9,8 +9,8 @@ use kontiki_mapreduce::client::Client;
 use kontiki_mapreduce::shuffle::{Fetch, LocalFetch, RunReader, parse_bucket_name};
 use kontiki_mapreduce::text::generate::{records, text, text_of_lines};
 use kontiki_mapreduce::worker::MapOutputs;
+use kontiki_platform::escape::Escaper;
 use kontiki_platform::names::FileName;
-use kontiki_terminal::write_escaped;
 
 use super::cluster::{runtime, select_job};
 use super::{DumpArgs, GenArgs, Kind};
@@ -93,14 +93,13 @@ fn print_partition(fetch: &dyn Fetch, map: u32, reduce: u32) -> Result<()> {
     if bucket.runs.is_empty() {
         eprintln!("map {map} has emitted nothing for reduce {reduce}");
     }
+    let escaper = Escaper { short: &[], is_special: |it| it.is_control() || it == '\\' };
     let mut out = BufWriter::new(stdout().lock());
     for run in &bucket.runs {
         let mut reader = RunReader::new(fetch, &bucket.file, reduce, *run, 1 << 20);
         while reader.advance()? {
-            let result = write_escaped(&mut out, reader.key())
-                .and_then(|()| out.write_all(b"\t"))
-                .and_then(|()| write_escaped(&mut out, reader.value()))
-                .and_then(|()| out.write_all(b"\n"));
+            let [key, value] = [reader.key(), reader.value()].map(|bytes| escaper.escape(bytes));
+            let result = writeln!(out, "{key}\t{value}");
             if let Err(error) = &result
                 && error.kind() == io::ErrorKind::BrokenPipe
             {

@@ -1,26 +1,13 @@
 //! A reversible text form of binary strings.
 
-use std::fmt::Write;
+use kontiki_platform::escape::Escaper;
+
+const ESCAPER: Escaper = Escaper { short: &[(b'\\', b'\\')], is_special: |it| !is_visible(it) };
 
 /// Returns `bytes` as text. A backslash is doubled. Invalid UTF-8 and characters that are invisible
 /// or reorder text become `\xNN`.
 pub(crate) fn escape(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    let push_hex = |text: &mut String, bytes: &[u8]| {
-        // Writing to a string cannot fail.
-        let _ = bytes.iter().try_for_each(|byte| write!(text, "\\x{byte:02x}"));
-    };
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                '\\' => text.push_str("\\\\"),
-                _ if is_visible(character) => text.push(character),
-                _ => push_hex(&mut text, character.encode_utf8(&mut [0; 4]).as_bytes()),
-            }
-        }
-        push_hex(&mut text, chunk.invalid());
-    }
-    text
+    ESCAPER.escape(bytes)
 }
 
 fn is_visible(character: char) -> bool {
@@ -33,21 +20,7 @@ fn is_visible(character: char) -> bool {
 
 /// Reverses [`escape`]. Any other backslash stays, so that a glob pattern can use it.
 pub(crate) fn unescape(text: &str) -> Vec<u8> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
-    while let Some(&first) = rest.first() {
-        let (byte, length) = match rest {
-            [b'\\', b'\\', ..] => (first, 2),
-            [b'\\', b'x', high, low, ..] => match (digit(high), digit(low)) {
-                (Some(high), Some(low)) => ((16 * high + low) as u8, 4),
-                _ => (first, 1),
-            },
-            _ => (first, 1),
-        };
-        bytes.push(byte);
-        rest = &rest[length..];
-    }
-    bytes
+    ESCAPER.unescape(text)
 }
 
 #[cfg(test)]

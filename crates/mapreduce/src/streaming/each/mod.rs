@@ -24,6 +24,8 @@ mod threads;
 mod versions;
 mod wave;
 
+use kontiki_platform::escape::Escaper;
+
 pub use code::{code_checksum, collect_written_files};
 pub use differences::{Differences, ItemSample};
 pub use manifest::{
@@ -34,33 +36,16 @@ pub use template::Template;
 pub(crate) use wave::Wave;
 pub use wave::{EachJob, FAILED_COUNTER};
 
-/// Escapes bytes as one line of UTF-8.
+/// The stored form of items, words and paths: one line of UTF-8.
+const LINE: Escaper =
+    Escaper { short: &[(b'\\', b'\\'), (b'\n', b'n'), (b'\r', b'r')], is_special: |_| false };
+
 fn escape(bytes: &[u8]) -> String {
-    let mut line = String::new();
-    for chunk in bytes.utf8_chunks() {
-        line += &chunk.valid().replace('\\', "\\\\").replace('\n', "\\n").replace('\r', "\\r");
-        line.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
-    }
-    line
+    LINE.escape(bytes)
 }
 
-/// Reverses [`escape`].
-fn unescape(mut line: &str) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    while let Some((text, rest)) = line.split_once('\\') {
-        bytes.extend_from_slice(text.as_bytes());
-        let hex = rest.get(1..3).and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        let (byte, length) = match (rest.as_bytes().first(), hex) {
-            (Some(b'n'), _) => (b'\n', 1),
-            (Some(b'r'), _) => (b'\r', 1),
-            (Some(b'x'), Some(byte)) => (byte, 3),
-            _ => (b'\\', 1),
-        };
-        bytes.push(byte);
-        line = rest.get(length..).unwrap_or_default();
-    }
-    bytes.extend_from_slice(line.as_bytes());
-    bytes
+fn unescape(line: &str) -> Vec<u8> {
+    LINE.unescape(line)
 }
 
 #[cfg(test)]
@@ -68,6 +53,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn stored_form_is_stable() {
+        assert_eq!(escape(b"a\\\n\r\t\xc3\xa9\xff"), "a\\\\\\n\\r\t\u{e9}\\xff");
+    }
 
     proptest! {
         #[test]
