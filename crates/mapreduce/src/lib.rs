@@ -5,7 +5,7 @@
 //! - [`apps`], [`streaming`], [`table`]: built-in jobs, Hadoop Streaming and table queries.
 //! - [`job`]: job descriptions, and the registry of a program's custom jobs.
 //! - [`input`], [`output`]: input splits and line readers; output destinations.
-//! - [`storage`]: input and output in object stores and Kontiki stores.
+//! - [`storage`]: scratch directories; input and output in Kontiki stores.
 //! - [`task`]: execution of one map or reduce attempt within a memory budget.
 //! - [`shuffle`]: checksummed map output files, read locally or remotely.
 //! - [`local`]: the runner that executes a job on threads of one process.

@@ -8,6 +8,7 @@
 //! `F_FULLFSYNC`, which unlike `fsync` also flushes the drive's cache.
 
 pub mod clock;
+pub mod directories;
 pub mod escape;
 pub mod file;
 pub mod free_ports;

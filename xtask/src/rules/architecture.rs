@@ -33,7 +33,7 @@ const fn tool(dir: &'static str) -> CrateInfo {
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const CRATES: [CrateInfo; 33] = [
+pub const CRATES: [CrateInfo; 34] = [
     core("types", 0),
     driver("platform", 0),
     core("raft", 1),
@@ -41,6 +41,7 @@ pub const CRATES: [CrateInfo; 33] = [
     core("shard", 1),
     core("schedule", 1),
     core("resp", 1),
+    driver("objects", 1),
     core("commands", 2),
     driver("wal", 2),
     driver("net", 2),

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
-use kontiki_mapreduce::storage::objects::{ObjectUrl, ObjectWriter, is_url};
+use kontiki_objects::{ObjectUrl, ObjectWriter, is_url};
 use kontiki_platform::names::FileName;
 use kontiki_terminal::progress::print_stderr;
 use tokio::task::block_in_place;

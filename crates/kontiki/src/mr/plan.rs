@@ -6,8 +6,8 @@ use anyhow::Result;
 use kontiki_mapreduce::driver::ownership::{ClaimOptions, OwnedOutput};
 use kontiki_mapreduce::input::InputFile;
 use kontiki_mapreduce::job::description::Description;
-use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::store::ViewKeepAlive;
+use kontiki_objects::is_url;
 use kontiki_platform::names::FileName;
 
 use super::RunArgs;

@@ -19,7 +19,6 @@ use kontiki_mapreduce::job::registry::Jobs;
 use kontiki_mapreduce::job::spec::{Application, REDUCES};
 use kontiki_mapreduce::local::Progress;
 use kontiki_mapreduce::output::upstream;
-use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::scratch::ScratchDir;
 use kontiki_mapreduce::storage::store::{self, is_store};
 use kontiki_mapreduce::streaming::{
@@ -27,6 +26,7 @@ use kontiki_mapreduce::streaming::{
 };
 use kontiki_mapreduce::table::{RowFormat, align_to_rows};
 use kontiki_mapreduce::task::{MEMORY_BYTES_MIN, Program};
+use kontiki_objects::is_url;
 use kontiki_platform::names::FileName;
 use kontiki_schedule::driver::Ending;
 

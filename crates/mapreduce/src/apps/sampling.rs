@@ -5,9 +5,10 @@
 
 use std::io;
 
+use kontiki_objects::parallel::try_map;
+
 use crate::error::TaskError;
 use crate::input::{BatchReader, Codec, InputFile, InputFiles, InputSource, detect_codec, plan};
-use crate::runtime::parallel::try_map;
 use crate::storage::store::sample_lines;
 
 /// The maximum number of lines in a sample.
@@ -161,7 +162,7 @@ mod tests {
     use std::io::Write;
 
     use super::*;
-    use crate::storage::objects::ObjectUrl;
+    use kontiki_objects::ObjectUrl;
 
     #[test]
     fn ranges_of_an_ordered_log_are_even() {

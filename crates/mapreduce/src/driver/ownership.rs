@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{env, fs, io};
 
+use kontiki_platform::directories::create_dir_synced;
 use kontiki_platform::names::FileName;
 use kontiki_platform::random_u64;
 use kontiki_schedule::driver::{Cleanup, Ending, OutputState};
@@ -20,7 +21,6 @@ use crate::output::fence::DirectoryFence;
 use crate::output::lock::{self, OutputLock};
 use crate::output::names::{DESCRIPTOR_FILE, KEPT_WORK_DIR, is_part};
 use crate::rpc::access::Security;
-use crate::storage::directories::create_dir_synced;
 use crate::storage::scratch::ScratchDir;
 
 /// The subdirectory with a local run's temporary files, in its fence or its scratch directory.

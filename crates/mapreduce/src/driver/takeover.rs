@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use kontiki_objects::is_remote;
+use kontiki_objects::runtime::{block_on, storage_runtime};
 use kontiki_platform::names::FileName;
 use kontiki_schedule::JobId;
 use kontiki_schedule::driver::{Call, Driver, Ending, Takeover};
@@ -22,8 +24,6 @@ use crate::output::inventory::Inventory;
 use crate::output::lock::{self, OutputLock};
 use crate::output::names::{DESCRIPTOR_FILE, KEPT_WORK_DIR, Names, STAGED_FILE, SUCCESS_FILE};
 use crate::rpc::access::Security;
-use crate::runtime::{block_on, storage_runtime};
-use crate::storage::objects::is_remote;
 use crate::streaming::each::ITEMS_FILE;
 use crate::table::{BAD_ROWS_FILE, SCHEMA_FILE};
 

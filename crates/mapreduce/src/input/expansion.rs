@@ -5,11 +5,12 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use kontiki_objects::parallel::try_map;
+use kontiki_objects::{ObjectUrl, is_url};
+
 use super::markers::{OutputDirs, components, is_hidden, is_own_marker, is_skipped_records};
 use super::{glob, path_of};
 use crate::input_plan::{InputError, InputFile};
-use crate::runtime::parallel::try_map;
-use crate::storage::objects::{ObjectUrl, is_url};
 use crate::storage::store::{self, is_store};
 
 /// The files of some inputs, and what was left out. Directories end with a slash, or are empty.

@@ -22,6 +22,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use kontiki_objects::parallel::try_map;
+use kontiki_objects::{CHUNK_BYTES, is_remote, is_url, replaced};
 use kontiki_platform::names::FileName;
 use kontiki_types::CollectBTree;
 use serde::{Deserialize, Serialize};
@@ -29,8 +31,6 @@ use serde::{Deserialize, Serialize};
 use super::source::{InputSource, RangeReader, Version};
 use super::{path_of, versions};
 use crate::input_plan::{MapTask, Part};
-use crate::runtime::parallel::try_map;
-use crate::storage::objects::{CHUNK_BYTES, is_remote, is_url, replaced};
 
 /// The number of pieces in a sample, spread evenly over the file.
 const PIECES: u64 = 8;

@@ -2,14 +2,15 @@
 
 use std::io;
 
+use kontiki_objects::is_url;
+use kontiki_objects::parallel::try_map;
+
 use super::encoding::{LINE_ENDING_SAMPLE_BYTES, has_cr_line_endings};
 use super::expansion::find_files;
 use super::format::{HEAD_BYTES, detect_format};
 use super::source::InputSource;
 use super::split::SPLIT_BYTES;
 use crate::input_plan::{Codec, InputError, InputFile};
-use crate::runtime::parallel::try_map;
-use crate::storage::objects::is_url;
 
 fn display_name(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()

@@ -6,8 +6,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
+use kontiki_objects::{CHUNK_BYTES, ObjectReader, ObjectUrl, is_url};
+
 use super::{path_of, versions};
-use crate::storage::objects::{CHUNK_BYTES, ObjectReader, ObjectUrl, is_url};
 
 /// An open input file or object, which supports positional reads.
 pub(crate) enum InputSource {

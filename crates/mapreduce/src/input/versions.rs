@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use crate::storage::objects::replaced;
+use kontiki_objects::replaced;
 
 /// The checksum of each object's ETag, by URL.
 type Record = Mutex<BTreeMap<Vec<u8>, u32>>;

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
+use kontiki_objects::is_url;
 use serde::{Deserialize, Serialize};
 
 use crate::error::FenceLost;
@@ -18,7 +19,6 @@ use crate::output::destination::{Destination, resolve_file_url};
 use crate::output::fence::DirectoryFence;
 use crate::output::inventory::Inventory;
 use crate::output::names::{DESCRIPTOR_FILE, Names, SUCCESS_FILE};
-use crate::storage::objects::is_url;
 use crate::storage::store::{Fence, RowFormat};
 use crate::streaming::each::{EachJob, Item};
 use crate::table::{BAD_ROWS_FILE, SCHEMA_FILE};

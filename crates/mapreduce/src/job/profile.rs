@@ -4,12 +4,12 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use kontiki_objects::is_url;
 use kontiki_schedule::JobLimits;
 use serde::{Deserialize, Serialize};
 
 use crate::input::MapTask;
 use crate::job::spec::Application;
-use crate::storage::objects::is_url;
 use crate::storage::store::is_store;
 
 /// The number of input files that a profile names.

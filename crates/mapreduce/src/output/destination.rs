@@ -9,10 +9,11 @@ use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use kontiki_objects::{ObjectUrl, Upload, is_url};
+use kontiki_platform::directories::sync_directory;
+
 use crate::output::inventory::Inventory;
 use crate::output::names::{DESCRIPTOR_FILE, Names, STAGED_FILE, SUCCESS_FILE};
-use crate::storage::directories::{rename_output, sync_directory};
-use crate::storage::objects::{ObjectUrl, Upload, is_url};
 use crate::storage::store::{Fence, KeysOutput, PreparedKeys, RowFormat, is_store};
 
 /// The destination of a job's output.
@@ -168,7 +169,7 @@ impl Destination {
                 let mut file = fs::File::create(&staged)?;
                 file.write_all(&content)?;
                 file.sync_all()?;
-                rename_output(&staged, dir, name)?;
+                fs::rename(&staged, dir.join(name))?;
                 sync_directory(dir)
             }
             Self::Objects(prefix) => prefix.child(name).write(content),
@@ -241,7 +242,7 @@ impl Prepared {
     pub(crate) fn commit_unsynced(self) -> io::Result<()> {
         match self {
             Self::Keys(keys) => keys.write_alone(),
-            Self::File { file, dir, name } => rename_output(&file, &dir, &name).map(drop),
+            Self::File { file, dir, name } => fs::rename(file, dir.join(name)),
             Self::Upload(upload) => upload.finish(),
         }
     }
@@ -251,7 +252,7 @@ impl Prepared {
     pub(crate) fn commit(self) -> io::Result<Option<Self>> {
         match self {
             Self::File { file, dir, name } => {
-                rename_output(&file, &dir, &name)?;
+                fs::rename(file, dir.join(name))?;
                 sync_directory(&dir).map(|()| None)
             }
             Self::Upload(upload) => upload.finish().map(|()| None),

@@ -13,9 +13,10 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use kontiki_platform::directories::sync_directory;
+
 use super::names::is_token;
 use crate::error::FenceLost;
-use crate::storage::directories::sync_directory;
 
 const PREFIX: &str = "_work.";
 const REVOKED_SUFFIX: &str = "-ended";

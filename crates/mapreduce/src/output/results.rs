@@ -5,9 +5,10 @@ use std::io::{self, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
+use kontiki_objects::{CHUNK_BYTES, ObjectUrl, is_url};
+
 use crate::input::InputSource;
 use crate::output::names::Names;
-use crate::storage::objects::{CHUNK_BYTES, ObjectUrl, is_url};
 
 /// Lists the output files in a directory or under a URL prefix, ordered by output number.
 ///

@@ -1,7 +1,6 @@
-//! Storage backends for job input and output: directories, object stores and Kontiki stores.
+//! Scratch directories, and Kontiki stores as job input and output. Object stores are in
+//! `kontiki-objects`.
 
-pub(crate) mod directories;
-pub mod objects;
 #[doc(hidden)]
 pub mod scratch;
 pub mod store;

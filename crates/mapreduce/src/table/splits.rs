@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use kontiki_objects::is_remote;
+use kontiki_objects::parallel::try_map;
 use memchr::memchr_iter;
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +15,6 @@ use super::options::Escape;
 use super::quotes::QuoteTracker;
 use crate::input::InputSource;
 use crate::input_plan::{Codec, MapTask, Part};
-use crate::runtime::parallel::try_map;
-use crate::storage::objects::is_remote;
 
 /// The read size.
 const CHUNK_BYTES: usize = 256 << 10;

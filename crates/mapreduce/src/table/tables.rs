@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 
+use kontiki_objects::parallel::try_map;
 use kontiki_types::IndirectSort;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +23,6 @@ use crate::input::{BatchReader, InputFiles, plan};
 use crate::input_plan::{InputError, InputFile, MapTask, Part};
 use crate::output::descriptor::is_localized_part;
 use crate::output::names::{is_part, split_path};
-use crate::runtime::parallel::try_map;
 use crate::storage::store::is_store;
 
 /// The line length limit without a memory budget, which is the most that any budget allows.

@@ -22,7 +22,6 @@ use crate::error::TaskError;
 use crate::input::{BatchReader, Part};
 
 pub use crate::api::counters::Counters;
-pub use crate::storage::directories::create_dir_synced;
 
 pub use map::{MapOutput, MapStats};
 pub(crate) use map::{count_lines, finish_map, map_spiller, select_records, write_output};

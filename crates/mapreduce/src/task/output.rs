@@ -4,9 +4,10 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use kontiki_platform::directories::sync_directory;
+
 use crate::error::TaskError;
 use crate::output::names::Names;
-use crate::storage::directories::{rename_output, sync_directory};
 
 /// Returns the default name of the output file of reduce task `reduce`.
 pub fn output_name(reduce: u32) -> String {
@@ -57,7 +58,8 @@ impl Drop for OutputFile {
 /// # Errors
 /// Fails if the rename or the directory sync fails.
 pub fn commit(temporary: &Path, dir: &Path, reduce: u32) -> io::Result<PathBuf> {
-    let path = rename_output(temporary, dir, &output_name(reduce))?;
+    let path = dir.join(output_name(reduce));
+    std::fs::rename(temporary, &path)?;
     sync_directory(dir)?;
     Ok(path)
 }

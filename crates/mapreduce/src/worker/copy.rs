@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use kontiki_objects::runtime::block_on;
 use kontiki_schedule::{
     Assignment, AttemptId, AttemptRef, CopyPhase, CopyReport, CopyStage, MapOutput, WorkerId,
 };
@@ -27,7 +28,7 @@ use crate::rpc::proto::{
     CopyChunk, CopyRequest, MESSAGE_BYTES_MAX, MapOutputsRequest, copy_report_to_proto,
 };
 use crate::runtime::clock::now;
-use crate::runtime::{block_on, blocking_io, spawn_thread};
+use crate::runtime::{blocking_io, spawn_thread};
 use crate::shuffle::{Fetch, Segment, Spool, SpooledPartition};
 use crate::task::Monitor;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kontiki_objects::runtime::block_on;
 use kontiki_schedule::{AttemptId, JobId, MapOutput, WorkerId};
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
@@ -12,7 +13,6 @@ use super::PeerConnections;
 use super::shuffle_service::READ_BYTES_MAX;
 use super::transfer::index_from_proto;
 use crate::rpc::proto::{BucketRequest, MapOutputsReply, ReadRequest};
-use crate::runtime::block_on;
 use crate::shuffle::{Bucket, Fetch, FileIdentity, ShuffleError};
 
 /// The number of tries before an unresponsive worker's output is reported as lost.

@@ -7,10 +7,10 @@ use kontiki_mapreduce::job::description::Description;
 use kontiki_mapreduce::job::spec::Application;
 use kontiki_mapreduce::local::{LocalJob, Progress, run};
 use kontiki_mapreduce::output::destination::Destination;
-use kontiki_mapreduce::storage::objects::ObjectUrl;
 use kontiki_mapreduce::streaming::{Commands, Streaming};
 use kontiki_mapreduce::table::align_to_rows;
 use kontiki_mapreduce::task::{Compiled, Program, output_name};
+use kontiki_objects::ObjectUrl;
 
 use crate::cluster::{any_port, start_coordinator, start_worker, wait_for_end};
 use crate::{FIXTURE, sequential, sorted};

@@ -11,8 +11,8 @@ use clap::Args;
 use kontiki_mapreduce::input::{self, enable_legacy_text, list, path_of};
 use kontiki_mapreduce::output::descriptor::Inherited;
 use kontiki_mapreduce::output::upstream;
-use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::store::is_store;
+use kontiki_objects::is_url;
 use kontiki_platform::names::FileName;
 
 use super::files::FileLister;

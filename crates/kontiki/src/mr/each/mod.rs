@@ -22,13 +22,13 @@ use kontiki_mapreduce::output::descriptor::INCOMPLETE_FILE as INCOMPLETE;
 use kontiki_mapreduce::output::descriptor::{self, Content};
 use kontiki_mapreduce::output::lock::OutputLock;
 use kontiki_mapreduce::output::names::STAGED_FILE;
-use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::streaming::each::{
     COMMAND_FILE, EachJob, FAILED_DIR, ITEMS_FILE, Manifest, OnNewCode, ResumeOptions, Template,
     code_checksum, collect_written_files,
 };
 use kontiki_mapreduce::streaming::{ShippedFile, check_command};
-use kontiki_mapreduce::task::create_dir_synced;
+use kontiki_objects::is_url;
+use kontiki_platform::directories::create_dir_synced;
 use kontiki_platform::names::FileName;
 use kontiki_schedule::JobId;
 

@@ -28,8 +28,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kontiki_client::{Client, Error, Op, OpResult, Options, Outcome, Reason, Secret, Tls};
-
-use crate::runtime::{self, storage_runtime};
+use kontiki_objects::runtime::{self, storage_runtime};
 
 pub use crate::input_plan::{KeyRange, ListedKeys};
 pub use fence::Fence;

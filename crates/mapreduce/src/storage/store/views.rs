@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kontiki_client::{Error, Reason, ViewId};
+use kontiki_objects::runtime::{spawn_on, storage_runtime};
 use kontiki_types::CollectBTree;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
 use super::client;
 use crate::input_plan::{KeyRange, MapTask};
-use crate::runtime::{spawn_on, storage_runtime};
 
 /// The renewal interval, which is a quarter of a view's idle timeout.
 const RENEW_INTERVAL: Duration = Duration::from_secs(15);

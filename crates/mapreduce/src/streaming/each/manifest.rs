@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use kontiki_platform::directories::sync_directory;
 use serde::{Deserialize, Serialize};
 
 use super::spellings::respell;
@@ -16,7 +17,6 @@ use super::versions::Versions;
 use super::{escape, unescape};
 use crate::output::destination::Destination;
 use crate::output::names::Names;
-use crate::storage::directories::sync_directory;
 
 /// The list of items, one per line. Backslashes, line breaks and invalid UTF-8 are escaped.
 pub const ITEMS_FILE: &str = "_items";

@@ -11,12 +11,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread;
 
+use kontiki_platform::directories::sync_directory;
+
 use super::manifest::Item;
 use super::wave::{EachJob, FAILED_COUNTER, Wave, output_name};
 use crate::error::TaskError;
 use crate::input::MapTask;
 use crate::local::Progress;
-use crate::storage::directories::sync_directory;
 use crate::streaming::COUNTER_GROUP;
 use crate::task::{Attempt, MEMORY_BYTES_MIN, Monitor};
 

@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use kontiki_objects::{ObjectUrl, is_url};
 use kontiki_types::CollectBTree;
 
 use crate::input::path_of;
-use crate::storage::objects::{ObjectUrl, is_url};
 use crate::task::Attempt;
 
 /// The directory of the logs. A line has an item's number, the attempt, and the versions before and

@@ -339,7 +339,7 @@ mod tests {
     #[derive(Debug)]
     struct SlowService(Duration, Arc<Mutex<Vec<String>>>);
 
-    #[tonic::async_trait]
+    #[async_trait::async_trait]
     impl HttpService for SlowService {
         async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
             let checksum = request.headers()["content-md5"].to_str().expect("text").to_owned();

@@ -3,14 +3,18 @@
 //!
 //! Keys are literal, without percent-encoding. All calls block, so they must not run on threads
 //! that serve sockets.
+//!
+//! Backups and MapReduce share this crate. It has no stable API.
 
 mod keys;
 mod local;
 #[cfg(feature = "s3")]
 mod middleware;
 mod multipart;
+pub mod parallel;
 #[cfg(feature = "s3")]
 mod profile;
+pub mod runtime;
 #[cfg(feature = "s3")]
 mod s3;
 mod stream;
@@ -29,14 +33,13 @@ use object_store::path::Path;
 use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, UpdateVersion};
 use tokio_stream::StreamExt;
 
-use crate::runtime::parallel::{THREADS, try_map};
-use crate::runtime::{self, storage_runtime};
-
 use multipart::PendingMultipart;
+use parallel::{THREADS, try_map};
+use runtime::storage_runtime;
 pub use stream::ObjectWriter;
 
 /// The fetch size for sequential reads.
-pub(crate) const CHUNK_BYTES: u64 = 4 << 20;
+pub const CHUNK_BYTES: u64 = 4 << 20;
 /// The minimum part size of a multipart upload.
 const PART_BYTES: u64 = 8 << 20;
 /// S3's limit on the number of parts in an upload.
@@ -54,7 +57,7 @@ pub fn is_url(name: &[u8]) -> bool {
 }
 
 /// Returns whether `name` is a URL of something other than a local file.
-pub(crate) fn is_remote(name: &[u8]) -> bool {
+pub fn is_remote(name: &[u8]) -> bool {
     is_url(name) && !name.starts_with(b"file:")
 }
 
@@ -125,7 +128,7 @@ impl ObjectUrl {
     }
 
     /// Parses a URL with its key taken verbatim, as returned by a listing.
-    pub(crate) fn parse_verbatim(url: &[u8]) -> io::Result<Self> {
+    pub fn parse_verbatim(url: &[u8]) -> io::Result<Self> {
         Self::parse_with(url, |key| key)
     }
 
@@ -166,7 +169,7 @@ impl ObjectUrl {
     }
 
     /// Returns the object's length and ETag, or `None` if it does not exist.
-    pub(crate) fn stat(&self) -> io::Result<Option<(u64, Option<String>)>> {
+    pub fn stat(&self) -> io::Result<Option<(u64, Option<String>)>> {
         let Backend::Store { store, path, .. } = &self.0 else {
             return Ok(self.length()?.map(|length| (length, None)));
         };
@@ -178,7 +181,7 @@ impl ObjectUrl {
     }
 
     /// Returns the modification time of an object in a store, or `None` if there is no such object.
-    pub(crate) fn modified(&self) -> io::Result<Option<SystemTime>> {
+    pub fn modified(&self) -> io::Result<Option<SystemTime>> {
         let Backend::Store { store, path, .. } = &self.0 else { return Ok(None) };
         match block_on(store.head(path)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -187,7 +190,7 @@ impl ObjectUrl {
     }
 
     /// Returns the modification times of a store's objects directly under this prefix, by URL.
-    pub(crate) fn list_modified(&self) -> io::Result<BTreeMap<Vec<u8>, SystemTime>> {
+    pub fn list_modified(&self) -> io::Result<BTreeMap<Vec<u8>, SystemTime>> {
         let Backend::Store { root, store, path } = &self.0 else { return Ok(BTreeMap::new()) };
         let prefix = (!path.as_ref().is_empty()).then_some(path);
         let times =
@@ -233,7 +236,6 @@ impl ObjectUrl {
     ///
     /// # Errors
     /// Fails if the store cannot be accessed, or the location is a local directory.
-    #[doc(hidden)]
     pub fn list_children(&self) -> io::Result<Vec<(String, u64, SystemTime)>> {
         let Backend::Store { store, path, .. } = &self.0 else {
             return Err(io::Error::other("a local directory cannot be listed as a prefix"));
@@ -248,9 +250,11 @@ impl ObjectUrl {
     }
 
     /// Uploads a file to this object, which stays invisible until [`Upload::finish`].
-    pub(crate) fn upload(&self, file: &FilePath) -> io::Result<Upload> {
+    pub fn upload(&self, file: &FilePath) -> io::Result<Upload> {
         let (store, path) = match &self.0 {
-            Backend::Directory(path) => return local::Upload::new(file, path).map(Upload::File),
+            Backend::Directory(path) => {
+                return Ok(Upload(PendingUpload::File(local::LocalUpload::new(file, path)?)));
+            }
             Backend::Store { store, path, .. } => (store, path),
         };
         let mut source = std::fs::File::open(file)?;
@@ -260,7 +264,7 @@ impl ObjectUrl {
             let mut part = Vec::new();
             (&mut source).take(part_bytes(bytes)).read_to_end(&mut part)?;
             if part.is_empty() {
-                return Ok(Upload::Parts(upload));
+                return Ok(Upload(PendingUpload::Parts(upload)));
             }
             upload.put_part(part)?;
         }
@@ -283,7 +287,7 @@ impl ObjectUrl {
 
     /// Removes the uploads left by killed processes, where the backend can find them. No upload may
     /// be in progress.
-    pub(crate) fn remove_stale_uploads(&self) {
+    pub fn remove_stale_uploads(&self) {
         if let Backend::Directory(path) = &self.0 {
             local::remove_stale_uploads(path);
         }
@@ -303,7 +307,7 @@ impl ObjectUrl {
     }
 
     /// Reads the whole object and its ETag.
-    pub(crate) fn read_with_etag(&self) -> io::Result<(Bytes, Option<String>)> {
+    pub fn read_with_etag(&self) -> io::Result<(Bytes, Option<String>)> {
         let Backend::Store { store, path, .. } = &self.0 else { return Ok((self.read()?, None)) };
         block_on(async {
             let reply = store.get(path).await?;
@@ -315,7 +319,7 @@ impl ObjectUrl {
 
     /// Writes the object if it still has this ETag or, without one, does not exist. Returns whether it
     /// now has this content, which must therefore be unique.
-    pub(crate) fn write_if(&self, bytes: Bytes, e_tag: Option<String>) -> io::Result<bool> {
+    pub fn write_if(&self, bytes: Bytes, e_tag: Option<String>) -> io::Result<bool> {
         use object_store::Error::{AlreadyExists, NotImplemented, Precondition};
         let Backend::Store { store, path, .. } = &self.0 else {
             return self.write(bytes).map(|()| true);
@@ -338,7 +342,7 @@ impl ObjectUrl {
     }
 
     /// Returns the names of all objects under this prefix, relative to it.
-    pub(crate) fn list_names(&self) -> io::Result<Vec<String>> {
+    pub fn list_names(&self) -> io::Result<Vec<String>> {
         let prefix = match &self.0 {
             Backend::Directory(path) => format!("file://{}", path.join("").display()),
             Backend::Store { root, path, .. } => format!("{root}/{}", key_prefix(path)),
@@ -399,23 +403,25 @@ fn visit_objects(
 }
 
 /// An unfinished, invisible upload. Dropping it aborts the upload.
-pub(crate) enum Upload {
-    File(local::Upload),
+pub struct Upload(PendingUpload);
+
+enum PendingUpload {
+    File(local::LocalUpload),
     Parts(PendingMultipart),
 }
 
 impl Upload {
     /// Completes the upload atomically and durably.
-    pub(crate) fn finish(self) -> io::Result<()> {
-        match self {
-            Self::File(upload) => upload.finish(),
-            Self::Parts(mut upload) => upload.finish(),
+    pub fn finish(self) -> io::Result<()> {
+        match self.0 {
+            PendingUpload::File(upload) => upload.finish(),
+            PendingUpload::Parts(mut upload) => upload.finish(),
         }
     }
 }
 
 /// Returns the error for an object that is no longer the version that was opened.
-pub(crate) fn replaced() -> io::Error {
+pub fn replaced() -> io::Error {
     io::Error::other("the object was replaced while it was being read")
 }
 
@@ -425,7 +431,7 @@ fn bare_etag(etag: &str) -> &str {
 }
 
 /// A random-access reader of one version of an object, which caches the last fetched chunk.
-pub(crate) struct ObjectReader {
+pub struct ObjectReader {
     location: ObjectUrl,
     bytes: u64,
     etag: Option<String>,
@@ -435,7 +441,7 @@ pub(crate) struct ObjectReader {
 
 impl ObjectReader {
     /// Opens the current version of an object, of which it fetches `chunk_bytes` at a time.
-    pub(crate) fn open(location: &ObjectUrl, chunk_bytes: u64) -> io::Result<Self> {
+    pub fn open(location: &ObjectUrl, chunk_bytes: u64) -> io::Result<Self> {
         let missing = || io::Error::new(io::ErrorKind::NotFound, "no such object");
         let (bytes, etag) = location.stat()?.ok_or_else(missing)?;
         let (location, chunk_bytes) = (location.clone(), chunk_bytes.max(1));
@@ -443,12 +449,12 @@ impl ObjectReader {
     }
 
     /// Returns the object's length.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Returns a checksum of the object's ETag.
-    pub(crate) fn version(&self) -> u32 {
+    pub fn version(&self) -> u32 {
         crc32c::crc32c(self.etag.as_deref().map(bare_etag).unwrap_or_default().as_bytes())
     }
 
@@ -478,7 +484,7 @@ impl ObjectReader {
     }
 
     /// Reads at `offset`. Returns 0 at EOF.
-    pub(crate) fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+    pub fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         if offset >= self.bytes {
             return Ok(0);
         }
@@ -519,7 +525,6 @@ impl ObjectReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::input::InputSource;
 
     #[test]
     fn part_size_respects_part_limit() {
@@ -621,14 +626,16 @@ mod tests {
             assert_eq!(object.length().expect("stat"), Some(length));
             let url = format!("{root}/out/a b").into_bytes();
             assert_eq!(location.list().expect("listed"), [(url.clone(), length)]);
-            let (reader, opened_length) =
-                InputSource::open_with_chunk_size(&url, 1000).expect("opened");
-            assert_eq!(opened_length, length);
-            let mut buf = [0; 700];
-            for offset in [0_u64, 700, 1400, length - 1, 5, length] {
-                let read = reader.read_at(&mut buf, offset).expect("read");
-                let expected = &bytes[offset as usize..][..read];
-                assert!(&buf[..read] == expected && (read > 0 || offset == length), "{offset}");
+            // A local file is read directly.
+            if object.file().is_none() {
+                let reader = ObjectReader::open(&object, 1000).expect("opened");
+                assert_eq!(reader.bytes(), length);
+                let mut buf = [0; 700];
+                for offset in [0_u64, 700, 1400, length - 1, 5, length] {
+                    let read = reader.read_at(&mut buf, offset).expect("read");
+                    let expected = &bytes[offset as usize..][..read];
+                    assert!(&buf[..read] == expected && (read > 0 || offset == length), "{offset}");
+                }
             }
             object.remove().expect("removed");
             object.remove().expect("removal is idempotent");

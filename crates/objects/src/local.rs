@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use crate::storage::directories::{create_dir_synced, sync_directory};
+use kontiki_platform::directories::{create_dir_synced, sync_directory};
 
 /// The name prefix of unfinished uploads, which are not listed as objects.
 const UPLOAD_PREFIX: &[u8] = b".mr-upload-";
@@ -68,12 +68,12 @@ fn is_upload(path: &Path) -> bool {
 }
 
 /// A temporary file that is waiting to be renamed into place.
-pub(crate) struct Upload {
+pub(crate) struct LocalUpload {
     temporary: PathBuf,
     path: PathBuf,
 }
 
-impl Upload {
+impl LocalUpload {
     /// Copies `file` to a hidden temporary file next to `path`, and syncs it.
     pub(super) fn new(file: &Path, path: &Path) -> io::Result<Self> {
         let dir = path.parent().unwrap_or(Path::new("/"));
@@ -95,7 +95,7 @@ impl Upload {
     }
 }
 
-impl Drop for Upload {
+impl Drop for LocalUpload {
     fn drop(&mut self) {
         // The file has either been renamed or is no longer needed.
         let _ = fs::remove_file(&self.temporary);

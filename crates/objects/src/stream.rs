@@ -59,7 +59,6 @@ impl ObjectUrl {
     ///
     /// # Errors
     /// Fails if the object does not exist, or is empty.
-    #[doc(hidden)]
     pub fn read_start(&self, bytes: u64) -> io::Result<Vec<u8>> {
         let Backend::Store { store, path, .. } = &self.0 else {
             return Err(io::Error::other("a local file cannot be read as an object"));

@@ -1,4 +1,4 @@
-//! Concurrent blocking I/O for planning, which would otherwise wait for one file after another.
+//! Concurrent blocking I/O, which hides the latency of one file or object after another.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,7 +13,7 @@ const BATCH_ITEMS: usize = 2048;
 
 /// Maps `items` concurrently, and yields the results in order. The caller must stop at the first
 /// error, since items after it are skipped.
-pub(crate) fn try_map<'a, T: Sync, R: Send, E: Send>(
+pub fn try_map<'a, T: Sync, R: Send, E: Send>(
     items: &'a [T],
     map: impl Fn(&'a T) -> Result<R, E> + Sync,
 ) -> impl Iterator<Item = Result<R, E>> {

@@ -2,10 +2,13 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Syncs a directory, which makes its entries durable.
-pub(crate) fn sync_directory(dir: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// Fails if the directory cannot be opened or synced.
+pub fn sync_directory(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
@@ -22,11 +25,4 @@ pub fn create_dir_synced(dir: &Path) -> io::Result<()> {
         sync_directory(parent.unwrap_or(Path::new(".")))?;
     }
     Ok(())
-}
-
-/// Renames an output file to `name` in `dir`. The caller must sync the directory.
-pub(crate) fn rename_output(temporary: &Path, dir: &Path, name: &str) -> io::Result<PathBuf> {
-    let path = dir.join(name);
-    fs::rename(temporary, &path)?;
-    Ok(path)
 }

@@ -91,7 +91,7 @@ mod tests {
         takes_effect: bool,
     }
 
-    #[tonic::async_trait]
+    #[async_trait::async_trait]
     impl MultipartUpload for FailingCompletion {
         fn put_part(&mut self, data: PutPayload) -> UploadPart {
             self.upload.put_part(data)
