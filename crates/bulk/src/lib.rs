@@ -1,4 +1,5 @@
 //! Bulk transfers into and out of a store: [backups](backup), RDB files and [imports](import).
+//! Also the [offline] tools for the data directories of stopped nodes.
 //!
 //! This crate is part of the `kontiki` binary, and has no stable API. Its functions print their
 //! results. They block, since an `async` function would be compiled into the unoptimised binary.
@@ -9,6 +10,7 @@ mod digest;
 mod export;
 pub mod import;
 mod loader;
+pub mod offline;
 mod redis;
 
 pub use export::Export;

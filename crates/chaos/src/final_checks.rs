@@ -38,7 +38,8 @@ pub(super) fn run(testbed: &mut Testbed<'_>, dir: &Path) -> Result<()> {
     testbed.cluster.kill_all();
     let scratch = dir.join("replay");
     fs::create_dir(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
-    let problems = kontiki_node::compare_replicas(&testbed.cluster.dirs(), &scratch)?;
+    let problems =
+        kontiki_bulk::offline::comparison::compare_replicas(&testbed.cluster.dirs(), &scratch)?;
     ensure!(
         problems.is_empty(),
         "the replicas' final states are wrong\n  {}",

@@ -24,7 +24,7 @@ pub(crate) fn set_restorer(
 }
 
 /// Returns the lineage, or `None` if the directory's release records none.
-pub(crate) fn lineage(directory: &Directory<impl Disk>) -> Option<Lineage> {
+pub fn recorded_lineage(directory: &Directory<impl Disk>) -> Option<Lineage> {
     let parse = |word: &str| {
         let (cluster, time) = word.split_once(':')?;
         Some((u64::from_str_radix(cluster, 16).ok()?, time.parse().ok()?))
@@ -37,7 +37,8 @@ pub(crate) fn merge_lineage(
     directory: &mut Directory<RealDisk>,
     added: &Lineage,
 ) -> Result<Lineage, DirectoryError> {
-    let all: Lineage = lineage(directory).unwrap_or_default().iter().chain(added.iter()).collect();
+    let all: Lineage =
+        recorded_lineage(directory).unwrap_or_default().iter().chain(added.iter()).collect();
     let words: Vec<_> =
         all.iter().map(|(cluster, time)| format!("{cluster:016x}:{time}")).collect();
     let text = if words.is_empty() { NO_ANCESTORS.to_owned() } else { words.join(" ") };

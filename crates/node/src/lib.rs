@@ -31,7 +31,6 @@ mod lineage;
 mod metadata;
 mod metrics;
 mod observe;
-mod offline;
 mod peer_channel;
 mod phase;
 mod pipeline;
@@ -46,6 +45,7 @@ mod state_read;
 mod views;
 
 pub use backup::export::{RdbSummary, export_rdb, export_views};
+pub use backup_notes::recorded_lineage;
 pub use cluster::bootstrap::is_stale;
 pub use config::byte_size::parse_byte_size;
 pub use config::listeners::Addresses;
@@ -60,8 +60,6 @@ pub use kontiki_session::host::PipelineOrder;
 pub use kontiki_session::{CrossSlot, Redirect, RedisMode};
 #[doc(hidden)]
 pub use kontiki_wal::disk::DiskState;
-pub use offline::comparison::compare_replicas;
-pub use offline::{salvage, verify};
 pub use start::{
     Bootstrapped, format_cluster, format_cluster_at, initial_layout, is_formatted, run, run_managed,
 };

@@ -29,7 +29,7 @@ pub(crate) fn initial(
     directory: &mut Directory<RealDisk>,
     is_new: bool,
 ) -> Result<Lineage, DirectoryError> {
-    let is_unrecorded = !is_new && backup_notes::lineage(directory).is_none();
+    let is_unrecorded = !is_new && backup_notes::recorded_lineage(directory).is_none();
     let added = if is_unrecorded { unrecorded() } else { Lineage::default() };
     backup_notes::merge_lineage(directory, &added)
 }

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_client::{AnyRow, Row};
-use kontiki_node::salvage::{KeyRow, Salvage};
 use kontiki_platform::names::FileName;
 use kontiki_terminal::calendar::now_ms;
 
 use super::file::{Header, SPLIT_WARNING, Totals, Writer};
 use super::location::{Location, with_suffix};
+use crate::offline::salvage::{KeyRow, Salvage};
 
 /// Writes a backup from the data directories of stopped nodes, which it does not modify.
 pub fn recover_with_loss(directories: &[PathBuf], file: &Path) -> Result<()> {

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use kontiki_node::verify::{Finding, GroupReport, Report, verify};
+use kontiki_bulk::offline::verify::{Finding, GroupReport, Report, verify};
 use kontiki_types::GroupId;
 use serde_json::{Value, json};
 

@@ -37,7 +37,6 @@ use thiserror::Error;
 
 use super::replay::{ReplayedGroup, SurvivingReplica, open_state};
 use super::{migrations, transactions};
-use crate::backup_notes;
 
 /// The size of a page of keys and values, in bytes.
 const PAGE_BYTES: u64 = 1 << 20;
@@ -152,7 +151,7 @@ impl Salvage {
                 return Err(SalvageError::OtherCluster { path, found, expected });
             }
             salvage.cluster = found;
-            if let Some(copy) = backup_notes::lineage(&directory) {
+            if let Some(copy) = kontiki_node::recorded_lineage(&directory) {
                 let known = salvage.lineage.take().unwrap_or_default();
                 salvage.lineage = Some(known.iter().chain(copy.iter()).collect());
             }

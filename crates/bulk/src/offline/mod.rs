@@ -1,6 +1,6 @@
 //! Offline tools for the data directories of stopped nodes.
 
-pub(crate) mod comparison;
+pub mod comparison;
 mod legacy_v2;
 mod migrations;
 mod replay;
