@@ -13,7 +13,8 @@ use crate::rpc::access::{Authenticated, Security};
 use crate::rpc::failover::{Coordinators, root_cause};
 use crate::rpc::proto::coordinator_client::CoordinatorClient;
 use crate::rpc::proto::{
-    JobId, JobStatus, MapOutputsRequest, StatusRequest, SubmitRequest, WaitRequest,
+    JobId, JobStatus, MapOutputsRequest, StatusRequest, SubmitRequest, VERSION, WaitRequest,
+    check_version,
 };
 use crate::worker::{MapOutputs, PeerConnections};
 
@@ -174,7 +175,7 @@ impl Client {
     }
 
     /// Submits a job and returns its id. Retries carry the same token, so they create no
-    /// duplicates.
+    /// duplicates. The coordinator must have this crate's protocol version.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -193,10 +194,16 @@ impl Client {
             skip_bad_records: options.skip_bad_records,
             token: random_u64()? | 1,
             payload: payload.into(),
+            version: VERSION.to_owned(),
         };
         let submit = |mut coordinator: Coordinator| {
             let request = request.clone();
-            async move { coordinator.submit(request).await }
+            async move {
+                // A coordinator of another protocol may ignore the request's version, and run the job.
+                let status = coordinator.status(StatusRequest { job: 0 }).await?;
+                check_version("coordinator", &status.get_ref().version)?;
+                coordinator.submit(request).await
+            }
         };
         Ok(self.retry(options.patience, || self.call(CALL_TIMEOUT, &submit)).await?.job)
     }

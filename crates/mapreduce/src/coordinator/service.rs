@@ -92,6 +92,7 @@ impl Service {
 impl Coordinator for Service {
     async fn submit(&self, request: Request<SubmitRequest>) -> RpcResult<proto::JobId> {
         let request = request.into_inner();
+        proto::check_version("driver", &request.version)?;
         let spec = JobSpec {
             name: request.name,
             maps: request.maps,
@@ -168,20 +169,16 @@ impl Coordinator for Service {
             job => core.job_status(JobId(job), now),
         });
         let status = status.await.map_err(call_failed)?.ok_or_else(job_not_found)?;
-        Ok(Response::new(StatusReply { json: status.to_string() }))
+        Ok(Response::new(StatusReply {
+            json: status.to_string(),
+            version: proto::VERSION.to_owned(),
+        }))
     }
 
     async fn register(&self, request: Request<RegisterRequest>) -> RpcResult<Heard> {
         let caller = kontiki_net::caller_address(&request);
         let request = request.into_inner();
-        if request.version != proto::VERSION {
-            return Err(Status::unimplemented(format!(
-                "version mismatch: the worker runs {}, the coordinator runs {}\nhint: run the \
-                 same release on the coordinator and its workers",
-                request.version,
-                proto::VERSION
-            )));
-        }
+        proto::check_version("worker", &request.version)?;
         let heartbeat =
             request.sign.as_ref().and_then(heartbeat_from_proto).ok_or_else(missing_field)?;
         if let Some(caller) = caller {

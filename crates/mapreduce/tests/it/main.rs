@@ -12,6 +12,7 @@ mod ownership;
 mod saved_tables;
 mod splits;
 mod tables;
+mod versions;
 mod words;
 
 use std::fs;

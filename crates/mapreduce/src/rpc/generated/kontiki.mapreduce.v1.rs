@@ -20,6 +20,9 @@ pub struct SubmitRequest {
     pub token: u64,
     #[prost(bytes = "bytes", tag = "7")]
     pub payload: ::prost::bytes::Bytes,
+    /// The driver's protocol version, which must be the coordinator's.
+    #[prost(string, tag = "8")]
+    pub version: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WaitRequest {
@@ -81,6 +84,9 @@ pub struct StatusRequest {
 pub struct StatusReply {
     #[prost(string, tag = "1")]
     pub json: ::prost::alloc::string::String,
+    /// The coordinator's protocol version.
+    #[prost(string, tag = "2")]
+    pub version: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attempt {
@@ -135,6 +141,7 @@ pub struct RegisterRequest {
     pub slots: u32,
     #[prost(message, repeated, tag = "4")]
     pub held: ::prost::alloc::vec::Vec<Held>,
+    /// The worker's protocol version, which must be the coordinator's.
     #[prost(string, tag = "5")]
     pub version: ::prost::alloc::string::String,
 }

@@ -22,6 +22,21 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// The verdict with which the coordinator asks for the job commit.
 pub(crate) const VERDICT_COMMIT_JOB: u32 = 5;
 
-/// The protocol version, which must match between a coordinator and its workers. It does not
+/// The protocol version, which a coordinator, its workers and its drivers must share. It does not
 /// follow the crate's version, so that releases with the same protocol work together.
 pub const VERSION: &str = "0.7.0+mapreduce.3";
+
+/// Checks the protocol version of `role`, the other end of a call.
+///
+/// # Errors
+/// `UNIMPLEMENTED`, which no release retries, if the version is missing or different.
+pub(crate) fn check_version(role: &str, version: &str) -> Result<(), tonic::Status> {
+    if version == VERSION {
+        return Ok(());
+    }
+    let version = if version.is_empty() { "a protocol of 0.6.0 or earlier" } else { version };
+    Err(tonic::Status::unimplemented(format!(
+        "version mismatch: the {role} speaks {version}, not {VERSION}\nhint: run the same release \
+         on the coordinator, its workers and its drivers, and rebuild Rust jobs with it"
+    )))
+}
