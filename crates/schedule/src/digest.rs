@@ -26,7 +26,7 @@ impl MapDigest {
         counters.add(BUILT_IN, KEYS, self.keys.cast_signed());
     }
 
-    /// Returns the digests among an attempt's counters. Workers before 0.6.0 report none.
+    /// Returns the digests among an attempt's counters. Those stored before 0.6.0 have none.
     pub(crate) fn of(counters: &Counters) -> Option<Self> {
         let get = |name| counters.get(BUILT_IN, name).cast_unsigned();
         Self { pairs: get(PAIRS), keys: get(KEYS) }.known()

@@ -68,8 +68,8 @@ pub struct Assignment {
 
 impl Assignment {
     /// Returns the number of retries after this attempt, if the task is an
-    /// [item](crate::JobLimits::item_retries). Coordinators before 0.4.0 leave retries to the
-    /// worker, and yield `None`.
+    /// [item](crate::JobLimits::item_retries). In a job from a journal of 0.3.0, the worker
+    /// retries, and this is `None`.
     pub fn retries_left(&self) -> Option<u32> {
         let left = self.outputs.checked_sub(1).filter(|_| self.attempt.task.phase == Phase::Map)?;
         Some(u32::try_from(left).unwrap_or(u32::MAX))

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use kontiki_mapreduce::client::{Client, SubmitOptions};
 use kontiki_mapreduce::driver::interrupt::{GRACE_PERIOD, Interrupt};
 use kontiki_mapreduce::driver::remote::{Finish, RemoteJob, RunError};
@@ -27,7 +27,10 @@ pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs the job on a coordinator, and reports the result.
 pub(super) fn run(args: &RunArgs, plan: Plan, start: Instant) -> Result<()> {
     let runtime = runtime()?;
-    let client = args.coordinator.as_ref().map(|url| runtime.block_on(connect_for(args, url)));
+    let client = args.coordinator.as_ref().map(|url| {
+        let _context = runtime.enter();
+        connect(url, &args.access.client()?)
+    });
     let client = client.transpose()?;
     let input_bytes = plan.description.maps.iter().map(MapTask::bytes).sum();
     let description = plan
@@ -63,18 +66,6 @@ pub(super) fn run(args: &RunArgs, plan: Plan, start: Instant) -> Result<()> {
         (Err(error), None) => return Err(error.into()),
     }
     Ok(())
-}
-
-/// Connects to the coordinator, and checks that it supports the run.
-async fn connect_for(args: &RunArgs, url: &str) -> Result<Client> {
-    let client = connect(url, &args.access.client()?)?;
-    if args.detach {
-        let status: serde_json::Value = serde_json::from_str(&client.status().await?)?;
-        if status["has_job_commit"] != true {
-            bail!("--detach needs a coordinator of release 0.5.0");
-        }
-    }
-    Ok(client)
 }
 
 fn report(args: &RunArgs, finish: Finish, start: Instant) {

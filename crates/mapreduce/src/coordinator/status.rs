@@ -38,7 +38,7 @@ pub(crate) fn cluster_json(
         .jobs(now)
         .map(|status| job_json(scheduler, &status, profiles.get(&status.job), now))
         .collect();
-    json!({"jobs": jobs, "workers": workers, "has_pools": true, "has_job_commit": true})
+    json!({"jobs": jobs, "workers": workers})
 }
 
 /// Returns the status of one job.

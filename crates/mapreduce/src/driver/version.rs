@@ -1,7 +1,4 @@
 //! The versioned job name, by which workers decline the jobs of other programs and builds.
-//!
-//! The version is part of the name because the workers of every release compare names, but would
-//! ignore a new field in the job description.
 
 use std::fs::File;
 use std::{env, io};

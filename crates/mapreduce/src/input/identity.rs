@@ -136,8 +136,7 @@ pub(crate) fn logical_current_dir() -> io::Result<PathBuf> {
     Ok(same.unwrap_or(real))
 }
 
-/// Returns the checksum of a file's name. It is inverted for an object, so that workers before 0.6.0 ignore
-/// the sample.
+/// Returns the checksum of a file's name. It is inverted for an object, as journals store it.
 fn name_checksum(name: &[u8]) -> u32 {
     if is_remote(name) { !crc32c::crc32c(name) } else { crc32c::crc32c(name) }
 }

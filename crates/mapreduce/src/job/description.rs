@@ -23,7 +23,7 @@ use crate::storage::store::{Fence, RowFormat};
 use crate::streaming::each::{EachJob, Item};
 use crate::table::{BAD_ROWS_FILE, SCHEMA_FILE};
 
-/// The most input parts that are encoded inline, where all releases can read them.
+/// The most input parts that are encoded inline, which saves a worker one call per task.
 const INLINE_PARTS_MAX: usize = 256;
 
 /// A planned job.

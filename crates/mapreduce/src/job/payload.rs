@@ -10,7 +10,7 @@ use std::io;
 
 use crate::input::{FileSamples, MapTask};
 
-/// A JSON string, which an earlier release quotes in its error.
+/// The start of a divisible payload. Journals store it, so its text cannot change.
 const MAGIC: &[u8] = b"\"this job needs a coordinator and workers of release 0.5.0\"\n";
 
 /// The size limit, which leaves room for the rest of a message.

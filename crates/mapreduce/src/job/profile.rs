@@ -54,7 +54,7 @@ impl Profile {
         }
     }
 
-    /// Extracts the profile from an encoded description. Released versions did not write one.
+    /// Extracts the profile from an encoded description. Those in early journals have none.
     pub(crate) fn from_payload(payload: &[u8]) -> Self {
         #[derive(Deserialize)]
         struct Description {

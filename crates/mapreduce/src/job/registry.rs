@@ -109,7 +109,6 @@ mod tests {
         };
         assert_eq!(error("lines@1"), None);
         assert!(error("lines@2").unwrap().contains("`lines@1`, not `lines@2`"));
-        // The drivers of earlier releases submit no version.
         assert!(error("lines").unwrap().contains("`lines@1`, not `lines`"));
         assert!(error("words@1").unwrap().contains("has no job"));
     }

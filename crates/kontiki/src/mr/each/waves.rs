@@ -72,7 +72,9 @@ pub(super) fn run(
             while args.max_failures.is_none_or(|limit| pipeline.failed.get() < limit) {
                 progress.maps_done.store(pipeline.finished.get(), Relaxed);
                 waves.retain(|wave| !wave.has_ended.get());
-                if items.peek().is_some() && pipeline.has_room(job, &waves).await {
+                let has_room =
+                    waves.len() < WAVES_MAX && waves.iter().all(|wave| wave.has_started_all.get());
+                if items.peek().is_some() && has_room {
                     let description = Description::for_items(job, next_wave(&mut items)?, output)?;
                     let wave = Rc::default();
                     waves.push(Rc::clone(&wave));
@@ -102,20 +104,6 @@ pub(super) fn run(
 }
 
 impl Pipeline {
-    /// Returns whether another wave may be submitted beside `waves`.
-    async fn has_room(&self, job: &EachJob, waves: &[Rc<WaveHandle>]) -> bool {
-        if waves.len() >= WAVES_MAX || waves.iter().any(|wave| !wave.has_started_all.get()) {
-            return false;
-        }
-        if waves.is_empty() || job.running_max.is_none() {
-            return true;
-        }
-        // A coordinator of release 0.3.0 would apply `--jobs` to each wave separately.
-        let status = self.client.status().await.unwrap_or_default();
-        serde_json::from_str(&status)
-            .is_ok_and(|status: serde_json::Value| status["has_pools"] == true)
-    }
-
     async fn run_wave(
         self: Rc<Self>,
         description: Description,

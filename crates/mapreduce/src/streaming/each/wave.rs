@@ -34,10 +34,6 @@ pub const FAILED_COUNTER: &str = "items_failed";
 /// The variable that turns a streaming job into a wave. Its value is a [`WaveSpec`] as JSON.
 const WAVE: &str = "kontiki_each";
 
-/// A lease file that does not exist, and appears in the error of a worker that looks for it.
-const OUTDATED_WORKER: &str =
-    "(upgrade this worker to 0.4.0 for {%}, {lbrace}, {rbrace} and quoted columns)";
-
 /// The settings of a job that runs a command for each item.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -73,8 +69,7 @@ struct WaveSpec {
     current_dir: String,
     logs: Option<String>,
     lease_file: String,
-    /// The real lease file of a wave whose template release 0.3.0 would expand wrongly. Its workers
-    /// ignore this field, find [`OUTDATED_WORKER`] in the other, and start no command.
+    /// The real lease file, in a journal of releases 0.4.0 to 0.6.0 whose `lease_file` is a dummy.
     extended_lease_file: Option<String>,
     state_dir: Option<String>,
     items: Vec<Item>,
@@ -118,13 +113,7 @@ impl EachJob {
 
     /// Encodes the wave of `items` as the commands of a streaming job.
     pub(crate) fn commands(&self, items: Vec<Item>) -> std::io::Result<Commands> {
-        let mut spec = self.spec(items)?;
-        if !self.template.has_old_syntax()
-            && spec.items.iter().any(|item| self.template.depends_on_syntax(&item.bytes()))
-        {
-            spec.extended_lease_file =
-                Some(std::mem::replace(&mut spec.lease_file, OUTDATED_WORKER.into()));
-        }
+        let spec = self.spec(items)?;
         let mut commands = Commands::new("false", "");
         commands.files.clone_from(&self.code);
         commands.environment = vec![(WAVE.to_owned(), serde_json::to_string(&spec)?)];
@@ -412,5 +401,20 @@ impl Program for Wave {
 
     fn sequential_maps(&self, _: &[InputFile], _: &Path) -> Result<(), TaskError> {
         only_maps()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn journaled_wave_finds_its_real_lease_file() {
+        let spec = r#"{"template":{"words":["echo","{%}"],"column_separator":null,"is_extended":true},
+            "retries":0,"timeout":null,"current_dir":"/","logs":null,"lease_file":"(upgrade)",
+            "extended_lease_file":"/out/_work/lease","state_dir":null,"items":[]}"#;
+        let mut commands = Commands::new("false", "");
+        commands.environment = vec![(WAVE.to_owned(), spec.to_owned())];
+        assert_eq!(Wave::from_commands(&commands).unwrap().spec.lease_file, "/out/_work/lease");
     }
 }
