@@ -227,24 +227,14 @@ impl Client {
     /// # Cancel safety
     /// See [`Client::set`].
     pub async fn batch(&self, ops: impl IntoIterator<Item = Op>) -> Result<Vec<OpResult>, Error> {
-        self.batch_by_slot(KeyForm::Client, ops.into_iter().collect()).await
+        self.batch_by_slot(ops.into_iter().collect()).await
     }
 
-    /// Applies a batch like [`Client::batch`], with keys in the stored form that views return:
-    /// prefixed with their database, and including system keys. Intended for restoring backups. Can
-    /// overwrite users and functions.
+    /// Applies sets and deletes as one request without results. That is one log entry if a single
+    /// group [owns](Client::slots) all keys.
     ///
-    /// # Errors
-    /// See [`Client::batch`].
-    pub async fn batch_stored(
-        &self,
-        ops: impl IntoIterator<Item = Op>,
-    ) -> Result<Vec<OpResult>, Error> {
-        self.batch_by_slot(KeyForm::Stored, ops.into_iter().collect()).await
-    }
-
-    /// Applies sets and deletes like [`Client::batch_stored`], but as one request without results.
-    /// That is one log entry if a single group [owns](Client::slots) all keys.
+    /// Keys are in the stored form that views return: prefixed with their database, and including
+    /// system keys. Intended for restoring backups. Can overwrite users and functions.
     ///
     /// # Errors
     /// See [`Client::batch`].
@@ -328,15 +318,9 @@ impl Client {
         }
     }
 
-    async fn batch_by_slot(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
-        let Inner { nodes, options, .. } = &*self.0;
-        // A client without discovery must ask, or a restore would depend on `cross-slot`.
-        let is_sharded = match (form, options.discover) {
-            (KeyForm::Stored, false) => fetch_status(nodes, options).await?.sharded,
-            _ => nodes.is_sharded(),
-        };
-        if !is_sharded {
-            return self.send_batch(form, ops).await;
+    async fn batch_by_slot(&self, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
+        if !self.0.nodes.is_sharded() {
+            return self.send_batch(ops).await;
         }
         let mut parts: BTreeMap<Slot, (Vec<usize>, Vec<Op>)> = BTreeMap::new();
         for (position, op) in ops.into_iter().enumerate() {
@@ -349,7 +333,7 @@ impl Client {
         for (positions, part) in parts.into_values() {
             let client = self.clone();
             calls.spawn(async move {
-                client.send_batch(form, part).await.map(|results| (positions, results))
+                client.send_batch(part).await.map(|results| (positions, results))
             });
         }
         let mut merged = Vec::new();
@@ -362,13 +346,14 @@ impl Client {
     }
 
     /// Sends a batch as a single request.
-    async fn send_batch(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
+    async fn send_batch(&self, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
         let slot = ops.first().map(|op| Slot::of(op.key()));
         let (ops, length) = to_proto(ops);
         let sent = ops.clone();
         let request = |session| BatchRequest { session: Some(session), ops: sent };
-        let attempt =
-            |node: Node, request| async move { node.kv().batch(self.request(form, request)).await };
+        let attempt = |node: Node, request| async move {
+            node.kv().batch(self.request(KeyForm::Client, request)).await
+        };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         decode_results(&ops, response.results)
@@ -390,27 +375,6 @@ impl Client {
         compares: impl IntoIterator<Item = Compare>,
         ops: impl IntoIterator<Item = Op>,
     ) -> Result<Option<Vec<OpResult>>, Error> {
-        self.send_transaction(KeyForm::Client, compares, ops).await
-    }
-
-    /// Runs a [`Client::transaction`] with keys in the stored form of [`Client::batch_stored`].
-    ///
-    /// # Errors
-    /// See [`Client::transaction`].
-    pub async fn transaction_stored(
-        &self,
-        compares: impl IntoIterator<Item = Compare>,
-        ops: impl IntoIterator<Item = Op>,
-    ) -> Result<Option<Vec<OpResult>>, Error> {
-        self.send_transaction(KeyForm::Stored, compares, ops).await
-    }
-
-    async fn send_transaction(
-        &self,
-        form: KeyForm,
-        compares: impl IntoIterator<Item = Compare>,
-        ops: impl IntoIterator<Item = Op>,
-    ) -> Result<Option<Vec<OpResult>>, Error> {
         let compares: Vec<_> = compares
             .into_iter()
             .map(|Compare { key, version }| proto::Compare { key, version: version.0 })
@@ -423,7 +387,7 @@ impl Client {
         let sent = ops.clone();
         let request = |session| TransactionRequest { session: Some(session), compares, ops: sent };
         let attempt = |node: Node, request| async move {
-            node.kv().transaction(self.request(form, request)).await
+            node.kv().transaction(self.request(KeyForm::Client, request)).await
         };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);

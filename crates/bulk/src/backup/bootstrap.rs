@@ -17,7 +17,7 @@ use super::choice::{self, Candidate, Choice, Contents};
 use super::file::{EXTENSION, Header, SPLIT_WARNING, Summary};
 use super::location::{ListedFile, Location};
 use super::restore::{Source, Verified};
-use crate::loader::{BulkLoader, Evicted, EvictionWatch, OtherClients, runtime};
+use crate::loader::{BulkLoader, Evicted, EvictionWatch, runtime};
 
 /// The most system keys in a backup: the permanent ones, and the state of a live import.
 const SYSTEM_KEYS_MAX: u64 = SYSTEM_KEYS.len() as u64 + 1;
@@ -294,7 +294,7 @@ fn restore(id: &str, addresses: &[String], options: Options, allow_partial: bool
         }
         let evictions = EvictionWatch::start(&client, allow_partial, ALLOW_PARTIAL).await?;
         let hint = "the backup was only partly restored";
-        let mut loader = BulkLoader::new(client.clone(), true, OtherClients::None, hint);
+        let mut loader = BulkLoader::replacing(client.clone(), hint);
         while let Some(rows) = reader.next_rows()? {
             loader.add_interleaved(rows, &part_counts).await?;
         }

@@ -2,24 +2,20 @@
 
 use std::io::Write;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use kontiki_client::{AnyRow, Client};
 use kontiki_commands::command::glob;
+use kontiki_terminal::Connector;
 use kontiki_terminal::calendar::now_ms;
-use kontiki_terminal::{Connector, client_error};
-use kontiki_types::{ClusterVersion, SYSTEM_DATABASE, split_key};
+use kontiki_types::{SYSTEM_DATABASE, split_key};
 
 use super::restore::Backup;
 use crate::contents;
 use crate::loader::{
-    ALLOW_PARTIAL, BulkLoader, EvictionWatch, Fingerprints, OtherClients, connect,
-    describe_stored_key, runtime,
+    ALLOW_PARTIAL, BulkLoader, EvictionWatch, Fingerprints, connect, describe_stored_key, runtime,
 };
 
 const STOPPED_HINT: &str = "the restore has stopped\nhint: run it again";
-/// The same for a store that cannot stage.
-const INCOMPLETE_HINT: &str = "the restore has stopped\nhint: run it again, and restore the keys \
-    that are listed as incomplete with --replace";
 
 /// A restore of the keys that match a pattern, in all databases.
 pub struct Undelete<'a> {
@@ -54,26 +50,15 @@ impl Undelete<'_> {
         action.extend(self.replace.then_some("--replace"));
         action.extend(self.dry_run.then_some("--dry-run"));
         let client = connect(connector, &action).await?;
-        // Earlier releases do not return the version of a collection.
-        let description = client.describe(&[], false).await.map_err(client_error)?;
-        let version = description.context("--match needs nodes of 0.5.0 or later")?.cluster_version;
-        let can_stage = version >= ClusterVersion::SIXTH.get().into();
-        let hint = if can_stage { STOPPED_HINT } else { INCOMPLETE_HINT };
         let existing = self.existing_keys(&client).await?;
         let is_accepted = self.allow_partial || self.dry_run;
         let evictions = EvictionWatch::start(&client, is_accepted, ALLOW_PARTIAL).await?;
-        let mut loader = BulkLoader::new(client, self.replace, OtherClients::Writers, hint);
+        let mut loader = BulkLoader::new(client, self.replace, STOPPED_HINT);
         let Tally { missing, existing, expired } = self.copy(backup, existing, &mut loader).await?;
         let loaded = loader.complete().await?;
         ensure!(
             missing + existing + expired > 0,
             "no key of the backup matches\nhint: a pattern must match the whole name, as in 'order:*'"
-        );
-        ensure!(
-            loaded.incomplete == 0,
-            "clients wrote to large keys while they were restored; all others are complete\nhint: \
-             upgrade the store to cluster version 6 or stop those clients, and restore the keys \
-             that are listed as incomplete with --replace"
         );
         let (restored, verb) = match self.dry_run {
             true => (missing + if self.replace { existing } else { 0 }, "would be restored"),

@@ -2,11 +2,9 @@
 //!
 //! Each batch has the keys of one group, and is one log entry there. A value that needs several
 //! entries is [`staged`], so every key changes atomically. All writes are idempotent, and are retried.
-//! A store below cluster version 6 is written [`in_place`] instead.
 
 mod evictions;
 mod fingerprints;
-mod in_place;
 mod key_difference;
 mod large_string;
 mod slot_owners;
@@ -21,9 +19,9 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Op, Options, Row};
 use kontiki_commands::check_client_key;
-use kontiki_terminal::progress::{print_stderr, show_progress};
+use kontiki_terminal::progress::show_progress;
 use kontiki_terminal::{Connector, client_error};
-use kontiki_types::{ClusterVersion, DATABASES, SYSTEM_DATABASE, Slot, key_in, split_key};
+use kontiki_types::{DATABASES, SYSTEM_DATABASE, Slot, key_in, split_key};
 use kontiki_values::Value;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -36,7 +34,7 @@ pub(crate) use key_difference::{KeyDifference, Side};
 pub(crate) use large_string::LargeString;
 use slot_owners::SlotOwners;
 pub(crate) use writer::{Loaded, MAXMEMORY_HINT};
-use writer::{Part, Writer, is_split_string, retry};
+use writer::{Part, Writer, is_split_string};
 
 /// Target size of a batch's keys and values.
 const BATCH_BYTES: usize = 512 << 10;
@@ -97,15 +95,6 @@ pub struct Overwrite {
     pub mirror: bool,
 }
 
-/// The other clients of a store, which matter if it cannot stage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OtherClients {
-    /// The store serves nobody until the load is complete.
-    None,
-    Readers,
-    Writers,
-}
-
 /// A value that takes several writes, and whose task may still be running.
 struct LargeValue {
     /// The queue of its rows, and the number that it has yet to get. `None` once it has all.
@@ -116,11 +105,6 @@ struct LargeValue {
 /// A bulk loader, which writes batches of rows concurrently.
 pub(crate) struct BulkLoader {
     writer: Writer,
-    other_clients: OtherClients,
-    /// The store's cluster version, which is queried before the first write.
-    version: Option<ClusterVersion>,
-    /// Whether the user knows that the store cannot stage.
-    has_warned: bool,
     owners: SlotOwners,
     /// The operations that have not been sent yet, and the size of their keys and values.
     buffer: Vec<(Slot, Op)>,
@@ -179,27 +163,19 @@ impl BulkLoader {
         }
         let source_keys = overwrite.mirror.then(KeyDifference::new);
         let replaces = overwrite.replace || overwrite.mirror;
-        Ok(Self { source_keys, ..Self::new(client, replaces, OtherClients::Readers, hint) })
+        Ok(Self { source_keys, ..Self::new(client, replaces, hint) })
     }
 
     /// Returns a loader that overwrites keys of the same name, and keeps all others.
     pub(crate) fn replacing(client: Client, hint: &'static str) -> Self {
-        Self::new(client, true, OtherClients::Readers, hint)
+        Self::new(client, true, hint)
     }
 
     /// Returns a loader that overwrites keys of the same name if it `replaces`, and otherwise keeps
     /// them.
-    pub(crate) fn new(
-        client: Client,
-        replaces: bool,
-        other_clients: OtherClients,
-        hint: &'static str,
-    ) -> Self {
+    pub(crate) fn new(client: Client, replaces: bool, hint: &'static str) -> Self {
         Self {
             writer: Writer { client, replaces },
-            other_clients,
-            version: None,
-            has_warned: false,
             owners: SlotOwners::default(),
             buffer: Vec::new(),
             buffered_bytes: 0,
@@ -309,45 +285,9 @@ impl BulkLoader {
         }
     }
 
-    /// Returns whether the store can stage values, and keep existing keys in a batch.
-    async fn can_stage(&mut self) -> Result<bool> {
-        if self.version.is_none() {
-            let described = retry(|| self.writer.client.describe(&[], false)).await;
-            let number = described.context(self.hint)?.0.map_or(0, |it| it.cluster_version);
-            self.version = Some(ClusterVersion::at_most(u8::try_from(number).unwrap_or(u8::MAX)));
-        }
-        Ok(self.version >= Some(ClusterVersion::SIXTH))
-    }
-
-    /// Warns once about what a store below cluster version 6 cannot guarantee.
-    fn warn_in_place(&mut self) {
-        let risk = match self.other_clients {
-            OtherClients::None => return,
-            OtherClients::Readers => "a key that a client writes meanwhile may be overwritten",
-            OtherClients::Writers => "a client's write to one of them can leave it incomplete",
-        };
-        if !std::mem::replace(&mut self.has_warned, true) {
-            show_progress(format_args!(""));
-            print_stderr(format_args!(
-                "warning: the store is below cluster version 6, so large keys are visible while \
-                 they are written, an interruption leaves them incomplete, and {risk}"
-            ));
-        }
-    }
-
     async fn start_batch(&mut self, batch: Vec<Op>) -> Result<()> {
         self.drain_to(BATCHES_IN_FLIGHT_MAX - 1).await?;
-        let writer = self.writer.clone();
-        if self.can_stage().await? {
-            self.in_flight.spawn(staged::write_batch(writer, batch));
-        } else if self.other_clients == OtherClients::Writers {
-            self.in_flight.spawn(in_place::write_batch_guarded(writer, batch));
-        } else {
-            if !writer.replaces {
-                self.warn_in_place();
-            }
-            self.in_flight.spawn(in_place::write_batch(writer.client, batch));
-        }
+        self.in_flight.spawn(staged::write_batch(self.writer.clone(), batch));
         Ok(())
     }
 
@@ -359,19 +299,10 @@ impl BulkLoader {
         ensure!(earlier.is_none_or(|it| it.pending.is_none()), out_of_order(&key));
         let max_in_flight = if earlier.is_some() { 0 } else { BATCHES_IN_FLIGHT_MAX - 1 };
         self.drain_to(max_in_flight).await?;
-        let can_stage = self.can_stage().await?;
-        if !can_stage {
-            self.warn_in_place();
-        }
         let (writer, name) = (self.writer.clone(), key.clone());
-        let is_guarded = self.other_clients == OtherClients::Writers;
         let (sender, rows) = mpsc::channel(1);
         let task = self.in_flight.spawn(async move {
-            let result = match (can_stage, is_guarded) {
-                (true, _) => staged::write_value(writer, name.clone(), rows).await,
-                (false, true) => in_place::write_value_guarded(writer, name.clone(), rows).await,
-                (false, false) => in_place::write_value(writer.client, rows).await,
-            };
+            let result = staged::write_value(writer, name.clone(), rows).await;
             result.with_context(|| format!("cannot load {}", describe_stored_key(&name)))
         });
         self.large_values.insert(key, LargeValue { pending: Some((sender, parts)), task });
@@ -518,17 +449,6 @@ fn to_op(row: AnyRow) -> Op {
         Row { key, value, expires_at_ms: Some(expires_at_ms) } => {
             Op::SetUntil { key, value, expires_at_ms }
         }
-    }
-}
-
-fn key_of(op: &Op) -> &Bytes {
-    match op {
-        Op::Get { key }
-        | Op::Delete { key }
-        | Op::Set { key, .. }
-        | Op::SetUntil { key, .. }
-        | Op::Append { key, .. }
-        | Op::SetAny(AnyRow { row: Row { key, .. }, .. }) => key,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Atomic writes of whole keys, from cluster version 6 on.
+//! Atomic writes of whole keys.
 //!
 //! A value that takes several log entries goes through a [staged copy](kontiki_commands::command::staging).
 
@@ -41,7 +41,7 @@ pub(super) async fn write_batch(writer: Writer, batch: Vec<Op>) -> Result<Loaded
             (kept, _) => kept,
         }
     };
-    Ok(Loaded { written: keys - kept, kept, incomplete: 0 })
+    Ok(Loaded { written: keys - kept, kept })
 }
 
 /// Writes a value whose rows arrive on `parts`. The key keeps its old value until the last one.

@@ -1,4 +1,4 @@
-//! The types and the retry loop that staged and in-place writes share.
+//! The loader's write policy, its counts and its retry loop.
 
 use std::time::{Duration, Instant};
 
@@ -38,19 +38,15 @@ pub(crate) struct Loaded {
     pub(crate) written: u64,
     /// The keys that existed, and were not to be replaced.
     pub(crate) kept: u64,
-    /// The keys that a client changed while they were written in place.
-    pub(crate) incomplete: u64,
 }
 
 impl Loaded {
-    pub(super) const WRITTEN: Self = Self { written: 1, kept: 0, incomplete: 0 };
-    pub(super) const KEPT: Self = Self { written: 0, kept: 1, incomplete: 0 };
-    pub(super) const INCOMPLETE: Self = Self { written: 0, kept: 0, incomplete: 1 };
+    pub(super) const WRITTEN: Self = Self { written: 1, kept: 0 };
+    pub(super) const KEPT: Self = Self { written: 0, kept: 1 };
 
     pub(super) fn add(&mut self, other: Self) {
         self.written += other.written;
         self.kept += other.kept;
-        self.incomplete += other.incomplete;
     }
 }
 

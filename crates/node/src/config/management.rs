@@ -139,7 +139,7 @@ pub trait RestoreSource: Debug + Send + Sync {
     }
 
     /// Writes the chosen backup to the store at these addresses, which accepts only
-    /// [stored keys](kontiki_client::Client::batch_stored). Must be idempotent.
+    /// [stored keys](kontiki_client::Client::load_stored). Must be idempotent.
     ///
     /// # Errors
     /// Returns the reason why the restore is incomplete. The call is retried.

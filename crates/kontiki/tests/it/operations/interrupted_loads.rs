@@ -6,7 +6,6 @@
 //! quick form one fault per mode, at a random write.
 
 use std::collections::BTreeSet;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::mpsc;
@@ -360,32 +359,4 @@ fn every_key_is_whole_at_every_request() {
     fixture.succeed("restore backup --mirror");
     assert_eq!(fixture.summaries(), fixture.source);
     assert!(fixture.contents() == contents);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_older_store_is_written_in_place_with_a_warning() {
-    let mut fixture = Fixture::new(&["--cluster-version-max", "5"]);
-    let contents = fixture.contents();
-    for tool in [TOOLS[0], TOOLS[4]] {
-        fixture.flush();
-        let output = fixture.succeed(tool.line);
-        assert_eq!(output.matches("below cluster version 6").count(), 1, "{output}");
-        assert_eq!(fixture.summaries(), fixture.source, "{tool:?}");
-        assert!(fixture.contents() == contents, "{tool:?}");
-    }
-
-    // A client's write to a list between its parts is detected.
-    fixture.flush();
-    let (is_done, output) = fixture.drive("restore backup --match list", |fixture, call| {
-        fixture.client.run("RPUSHX list client");
-        fixture.forward(call, true);
-        true
-    });
-    assert!(!is_done && output.contains("incomplete: key \"list\""), "{output}");
-
-    // The checker must notice such writes.
-    let checked = catch_unwind(AssertUnwindSafe(|| fixture.check(TOOLS[1], None, 1)));
-    let message = checked.expect_err("no partial key").downcast::<String>().expect("a message");
-    assert!(message.contains("went from"), "{message}");
 }
