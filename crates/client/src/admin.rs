@@ -25,7 +25,7 @@ pub use kontiki_net::proto::{
 
 impl Client {
     /// Returns the cluster's health, as the responding node finds it by polling all nodes. Works
-    /// without a quorum. Returns `None` if the node's release is too old to report it.
+    /// without a quorum. The result is always `Some`.
     ///
     /// # Errors
     /// See [`Error`].
@@ -33,15 +33,8 @@ impl Client {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn health(&self) -> Result<Option<Health>, Error> {
-        let attempt = |node: Node, request| async move {
-            match node.monitor().health(request).await {
-                Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    Ok(tonic::Response::new(None))
-                }
-                response => response.map(|response| response.map(Some)),
-            }
-        };
-        self.call(Kind::Idempotent, HealthRequest {}, attempt).await
+        let attempt = |node: Node, request| async move { node.monitor().health(request).await };
+        self.call(Kind::Idempotent, HealthRequest {}, attempt).await.map(Some)
     }
 
     /// Returns the responding node's view of the nodes and groups. Not linearizable.
@@ -76,7 +69,7 @@ impl Client {
     /// Keeps leaders and Sentinel clients off a node, or ends that. The node keeps its replicas.
     ///
     /// # Errors
-    /// [`Error::NotApplied`] if there is no such node, or the cluster version is below 5.
+    /// [`Error::NotApplied`] if there is no such node.
     ///
     /// # Cancel safety
     /// The change may take effect after the future is dropped.
@@ -88,7 +81,7 @@ impl Client {
     /// Stops all automatic moves of replicas and slots, or allows them again. Those in progress finish.
     ///
     /// # Errors
-    /// [`Error::NotApplied`] below cluster version 5.
+    /// See [`Error`].
     ///
     /// # Cancel safety
     /// The change may take effect after the future is dropped.
@@ -97,18 +90,14 @@ impl Client {
         self.call(Kind::Idempotent, PauseMovesRequest { paused }, attempt).await.map(drop)
     }
 
-    /// Checks that enough nodes would remain without all of `nodes`. A server before 0.5.0 checks nothing.
+    /// Checks that enough nodes would remain without all of `nodes`.
     ///
     /// # Errors
     /// [`Error::NotApplied`] with the reason, if too few would.
     pub async fn check_removal(&self, nodes: Vec<u64>) -> Result<(), Error> {
-        let attempt = |node: Node, request| async move {
-            match node.admin().check_removal(request).await {
-                Err(status) if status.code() != tonic::Code::Unimplemented => Err(status),
-                _ => Ok(tonic::Response::new(())),
-            }
-        };
-        self.call(Kind::Idempotent, CheckRemovalRequest { nodes }, attempt).await
+        let attempt =
+            |node: Node, request| async move { node.admin().check_removal(request).await };
+        self.call(Kind::Idempotent, CheckRemovalRequest { nodes }, attempt).await.map(drop)
     }
 
     /// Adds a replica of `group` on `node`, and returns the membership once the replica is a voter.

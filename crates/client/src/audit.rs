@@ -15,7 +15,7 @@ pub const AUDIT_METADATA: &str = "kontiki-audit-bin";
 
 impl Client {
     /// Records a bulk operation in a node's audit log. `action` is `backup`, `export`, `restore` or
-    /// `import`, followed by its arguments. Nodes of earlier releases ignore it.
+    /// `import`, followed by its arguments.
     ///
     /// # Errors
     /// See [`Error`]. Fails for other actions, and while the cluster restores a backup at bootstrap.

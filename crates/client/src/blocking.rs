@@ -136,7 +136,7 @@ impl Client {
     /// # Errors
     /// [`Error::MayRetry`] if no node responds in time.
     #[doc(hidden)]
-    pub fn describe(&self) -> Result<Option<DescribeStoreResponse>, Error> {
+    pub fn describe(&self) -> Result<DescribeStoreResponse, Error> {
         self.runtime.block_on(self.client.describe(&[], false))
     }
 

@@ -25,7 +25,7 @@ use crate::request_ids::RequestIds;
 use crate::retry::{Kind, retry};
 use crate::types::{Compare, Op, OpResult, Status, Version, Versioned};
 
-/// The metadata entry of a `Batch` call that needs no results. Nodes of earlier releases ignore it.
+/// The metadata entry of a `Batch` call that needs no results.
 #[doc(hidden)]
 pub const LOAD_METADATA: &str = "kontiki-load";
 
@@ -35,7 +35,6 @@ pub const LOAD_METADATA: &str = "kontiki-load";
 pub const LOAD_IF_ABSENT: &str = "if-absent";
 
 /// The name in a `Command` call with stored keys, whose argument is an encoded step of a staged load.
-/// Nodes of earlier releases reject it as an unknown command.
 #[doc(hidden)]
 pub const STAGE_COMMAND: &str = "kontiki-stage";
 
@@ -243,7 +242,7 @@ impl Client {
     }
 
     /// Applies sets like [`Client::load_stored`], but keeps the keys that exist, and returns their
-    /// number. The store must have cluster version 6: nodes of earlier releases overwrite them.
+    /// number.
     ///
     /// # Errors
     /// See [`Client::batch`].
@@ -255,7 +254,7 @@ impl Client {
     /// Sends a load with this value of [`LOAD_METADATA`]. Returns the number of keys that it kept.
     async fn load(&self, ops: &[Op], mode: &'static str) -> Result<u64, Error> {
         match self.send_load(ops.to_vec(), mode).await {
-            // The store has `cross-slot = "refuse"`, or cluster version 1.
+            // The store has `cross-slot = "refuse"`.
             Err(Error::NotApplied { message, .. }) if message.contains("CROSSSLOT") => {}
             result => return result,
         }
@@ -298,7 +297,7 @@ impl Client {
     /// Executes an encoded step of the staged load of a stored `key`, and returns its encoded status.
     ///
     /// # Errors
-    /// See [`Error`]. Fails below cluster version 6.
+    /// See [`Error`].
     #[doc(hidden)]
     pub async fn stage_stored(&self, key: &[u8], step: Bytes) -> Result<Bytes, Error> {
         let length = step.len().saturating_sub(LOAD_ALLOWANCE_BYTES);

@@ -63,7 +63,7 @@ pub async fn open_consistent_views<S: ViewSource>(
         let start = source.elapsed();
         match open_under_barrier(source).await {
             Ok(Some(views)) => return Ok((views, true)),
-            // Older nodes have no barrier, or none for this many groups.
+            // A node of 0.6.0 has no barrier for this many groups.
             Err(Error::NotApplied { .. }) => may_lock = false,
             Ok(None) | Err(_) => may_lock = source.elapsed() < deadline,
         }

@@ -1,7 +1,6 @@
 //! The store's Redis settings, users and last backup, for the command line.
 
 use kontiki_net::proto::{DescribeStoreRequest, DescribeStoreResponse};
-use tonic::{Code, Response};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -9,7 +8,7 @@ use crate::nodes::Node;
 use crate::retry::Kind;
 
 impl Client {
-    /// Describes the store. Returns `None` if the node is older than 0.5.0.
+    /// Describes the store.
     ///
     /// # Errors
     /// [`Error::MayRetry`] if no node responds in time.
@@ -18,13 +17,8 @@ impl Client {
         &self,
         settings: &[&str],
         with_users: bool,
-    ) -> Result<Option<DescribeStoreResponse>, Error> {
-        let attempt = |node: Node, request| async move {
-            match node.kv().describe_store(request).await {
-                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-                response => response.map(|response| response.map(Some)),
-            }
-        };
+    ) -> Result<DescribeStoreResponse, Error> {
+        let attempt = |node: Node, request| async move { node.kv().describe_store(request).await };
         let settings = settings.iter().map(|&name| name.to_owned()).collect();
         self.call(Kind::Idempotent, DescribeStoreRequest { settings, with_users }, attempt).await
     }

@@ -22,7 +22,7 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Client {
-    /// Returns the usage that one node reports, or `None` if it is 0.6.0 or older.
+    /// Returns the usage that one node reports, or `None` if it runs 0.6.0.
     ///
     /// # Errors
     /// [`Error::MayRetry`] if no node responds in time.
@@ -74,7 +74,7 @@ impl Client {
         let (mut reports, mut deadline) = (Vec::new(), Instant::now() + timeout);
         while let Ok(Some(joined)) = timeout_at(deadline, calls.join_next()).await {
             let Ok(Ok(report)) = joined else { continue };
-            let too_old = || Error::not_applied(Reason::Invalid, "a node is 0.6.0 or older");
+            let too_old = || Error::not_applied(Reason::Invalid, "a node runs 0.6.0");
             reports.push(report.ok_or_else(too_old)?);
             if has_all_leaders(&reports, false) {
                 deadline = deadline.min(Instant::now() + FOLLOWER_GRACE);

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use kontiki_net::proto::{Ancestor, MergeLineageRequest};
-use tonic::{Code, Response};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -71,24 +70,18 @@ impl FromIterator<(u64, u64)> for Lineage {
 }
 
 impl Client {
-    /// Durably adds `ancestors` to the cluster's lineage, and returns the whole of it. Returns `None`
-    /// if the node runs a release that records none.
+    /// Durably adds `ancestors` to the cluster's lineage, and returns the whole of it.
     ///
     /// # Errors
     /// See [`Error`].
     ///
     /// # Cancel safety
     /// Cancel safe: the call is idempotent.
-    pub async fn merge_lineage(&self, ancestors: &Lineage) -> Result<Option<Lineage>, Error> {
-        let attempt = |node: Node, request| async move {
-            match node.kv().merge_lineage(request).await {
-                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-                response => response.map(|response| response.map(Some)),
-            }
-        };
+    pub async fn merge_lineage(&self, ancestors: &Lineage) -> Result<Lineage, Error> {
+        let attempt = |node: Node, request| async move { node.kv().merge_lineage(request).await };
         let request = MergeLineageRequest { ancestors: ancestors.to_proto(), is_relayed: false };
         let response = self.call(Kind::Idempotent, request, attempt).await?;
-        Ok(response.map(|response| Lineage::from_proto(&response.ancestors)))
+        Ok(Lineage::from_proto(&response.ancestors))
     }
 }
 

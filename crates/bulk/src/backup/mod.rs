@@ -77,7 +77,7 @@ async fn open_snapshot(client: &Client) -> Result<(Header, Views)> {
         epoch: views.groups.first().map_or(0, |view| view.opened.epoch),
         groups: views.groups.iter().map(|view| (view.group, view.opened.applied_index)).collect(),
         may_split: !views.are_whole,
-        lineage,
+        lineage: Some(lineage),
     };
     Ok((header, views))
 }

@@ -196,8 +196,7 @@ async fn system_keys_to_keep(
     // had some, and a descendant has inherited them.
     let cluster = client.status().await.map_err(client_error)?.cluster_id;
     let lineage = client.merge_lineage(&Lineage::default()).await.map_err(client_error)?;
-    let mut ancestors = lineage.iter().flat_map(Lineage::iter);
-    if cluster == header.cluster || ancestors.any(|(id, _)| id == header.cluster) {
+    if cluster == header.cluster || lineage.iter().any(|(id, _)| id == header.cluster) {
         return Ok(system_keys.clone());
     }
     // The store is empty, so the scan is short.

@@ -101,7 +101,6 @@ async fn compare_configuration(
 ) -> Result<()> {
     let settings = [EVENTS, "maxmemory", "maxmemory-policy", "redis-mode"];
     let store = client.describe(&settings, true).await?;
-    let store = store.context("the store is older than 0.5.0")?;
     let [events, maxmemory, policy, mode] =
         store.settings.first_chunk().context("a short reply")?;
     let users = Users::read(&store.users)?;

@@ -136,8 +136,7 @@ pub(crate) async fn ensure_no_eviction_is_due(client: &Client) -> Result<()> {
 /// Returns the store's `maxmemory`, if it has one and its policy evicts.
 async fn eviction_limit(client: &Client) -> Result<Option<u64>> {
     let describe = || client.describe(&["maxmemory", "maxmemory-policy"], false);
-    // Nodes before 0.5.0 do not report their settings.
-    let Some(store) = retry(describe).await?.0 else { return Ok(None) };
+    let (store, _) = retry(describe).await?;
     let [bytes, policy] = store.settings.first_chunk().context("a short reply")?;
     let evicts = Policy::named(policy) != Some(Policy::Refuse);
     Ok(bytes.parse().ok().filter(|bytes| *bytes > 0 && evicts))

@@ -24,10 +24,10 @@ pub(super) fn await_safe_to_stop(
     let client = connector.admin_client()?;
     let mut reported = String::new();
     loop {
-        let health = client.health().map_err(|error| connector.connect_error(error))?.context(
-            "the node's release does not report the cluster's health\n\
-             hint: pass --addr with an upgraded node, and --node with the id of the node to stop",
-        )?;
+        let health = client
+            .health()
+            .map_err(|error| connector.connect_error(error))?
+            .context("the node reports no health")?;
         let Some(node) = health.nodes.iter().find(|node| node.id == id) else {
             bail!("the cluster has no node {id}");
         };

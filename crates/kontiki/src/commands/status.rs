@@ -40,7 +40,7 @@ fn fetch_status(
     };
     let mut status = client.cluster_status()?;
     let reporters = health.as_ref().map(|it| remote_groups::add(&mut status, it, connector));
-    let store = client.describe().ok().flatten().unwrap_or_default();
+    let store = client.describe().unwrap_or_default();
     Ok(StatusPage {
         status,
         reporters: reporters.unwrap_or_default(),
