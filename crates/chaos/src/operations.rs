@@ -148,7 +148,7 @@ impl Fleet for RealFleet<'_, '_> {
         self.testbed.cluster.node(node.0).is_leaving = true;
         let address = self.testbed.cluster.node(via.0).grpc();
         let id = node.0.to_string();
-        let arguments = ["cluster", "remove-node", "--no-wait", "--id", &id, "--addr", &address];
+        let arguments = ["cluster", "remove-node", "--no-wait", "--node", &id, "--addr", &address];
         self.testbed.cluster.run_command(&arguments).is_ok()
     }
 

@@ -518,8 +518,6 @@ pub(crate) enum ClusterCommand {
         address: AddressArgs,
     },
     /// Show a shard configuration: the groups, their desired placement and their slots.
-    ///
-    /// `--config NUMBER` is an alias for `--epoch NUMBER`.
     Query {
         /// Epoch of the configuration [default: the current one].
         #[arg(long)]
@@ -582,7 +580,7 @@ pub(crate) enum ClusterCommand {
     /// `add-replica` instead. For a node that is leaving or removed, only undo `remove-node`.
     AddNode {
         /// Node id.
-        #[arg(long = "node", alias = "id", value_name = "NODE")]
+        #[arg(long = "node", value_name = "NODE")]
         id: u64,
         #[command(flatten)]
         options: ReshapeArgs,
@@ -590,7 +588,7 @@ pub(crate) enum ClusterCommand {
     /// Move all replicas off a node.
     Drain {
         /// Node id.
-        #[arg(long = "node", alias = "id", value_name = "NODE")]
+        #[arg(long = "node", value_name = "NODE")]
         id: u64,
         #[command(flatten)]
         options: ReshapeArgs,
@@ -608,7 +606,7 @@ pub(crate) enum ClusterCommand {
     /// and its data directory is rejected until `add-node`. Also works for a node that is down.
     RemoveNode {
         /// Node id.
-        #[arg(long = "node", alias = "id", value_name = "NODE")]
+        #[arg(long = "node", value_name = "NODE")]
         id: u64,
         #[command(flatten)]
         options: ReshapeArgs,
@@ -645,7 +643,7 @@ pub(crate) struct ReplicaArgs {
 #[derive(Args, Debug)]
 pub(crate) struct CordonArgs {
     /// Node id.
-    #[arg(long = "node", alias = "id", value_name = "NODE")]
+    #[arg(long = "node", value_name = "NODE")]
     pub(crate) id: u64,
     /// Print JSON.
     #[arg(long)]

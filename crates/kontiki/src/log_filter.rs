@@ -3,8 +3,6 @@
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 
-use crate::compat::MOVED_LOG_TARGETS;
-
 /// Parses a filter. An invalid one falls back to `warn`, so that a typo never silences the log.
 pub(crate) fn parse(filter: &str) -> Targets {
     let directives: Vec<&str> =
@@ -12,13 +10,7 @@ pub(crate) fn parse(filter: &str) -> Targets {
     if directives.is_empty() {
         return Targets::new().with_default(Level::ERROR);
     }
-    let Ok(targets) = directives.join(",").parse::<Targets>() else {
-        return Targets::new().with_default(Level::WARN);
-    };
-    let moved = MOVED_LOG_TARGETS.iter().filter_map(|&(old, new)| {
-        targets.iter().find(|&(target, _)| target == old).map(|(_, level)| (new, level))
-    });
-    targets.clone().with_targets(moved)
+    directives.join(",").parse().unwrap_or_else(|_| Targets::new().with_default(Level::WARN))
 }
 
 #[cfg(test)]
@@ -26,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_levels_targets_and_legacy_paths() {
+    fn parses_levels_and_targets() {
         let apply = "kontiki_node::pipeline::apply";
         for (filter, most_verbose, too_verbose) in [
             ("INFO", Level::INFO, Level::DEBUG),
@@ -34,7 +26,7 @@ mod tests {
             ("kontiki_node=loud", Level::WARN, Level::INFO),
             ("warn, kontiki_node=debug,", Level::DEBUG, Level::TRACE),
             ("warn,kontiki_net=trace", Level::WARN, Level::INFO),
-            ("warn,kontiki_node::apply=debug", Level::DEBUG, Level::TRACE),
+            ("warn,kontiki_node::pipeline::apply=debug", Level::DEBUG, Level::TRACE),
         ] {
             let targets = parse(filter);
             assert!(targets.would_enable(apply, &most_verbose), "{filter}");

@@ -18,7 +18,6 @@ mod cli;
 #[cfg(test)]
 mod cli_reference;
 mod commands;
-mod compat;
 mod config;
 mod connect;
 #[cfg(test)]

@@ -97,7 +97,7 @@ pub(crate) struct SimArgs {
     /// Inject this bug into the nodes, to check that it is detected. The default scenario is then
     /// one that detects it. An unknown name lists the bugs. Requires a build with the feature
     /// `plants`.
-    #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = parse_bug, conflicts_with = "all")]
+    #[arg(long = "inject", value_name = "NAME", value_parser = parse_bug, conflicts_with = "all")]
     injected: Option<Bug>,
     /// Print the messages and state changes of the run, except heartbeats and gossip.
     /// Requires --seed.

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::cli::{ClusterArgs, ClusterCommand, CordonArgs, PauseArgs, ReplicaArgs};
 use crate::commands::{decommission, health, reshard, status};
-use crate::connect::{AddressArgs, connect};
+use crate::connect::connect;
 
 /// Minimum timeout of a membership change, which may have to send a full snapshot to a new replica.
 const CHANGE_TIME_MIN: Duration = Duration::from_secs(660);
@@ -73,8 +73,7 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
         }
         ClusterCommand::Slots { json, address } => reshard::print_slots(&connect(address)?, *json),
         ClusterCommand::Query { epoch, json, address } => {
-            let (number, address) = split_legacy_epoch(address);
-            reshard::print_configuration(&connect(&address)?, epoch.or(number), *json)
+            reshard::print_configuration(&connect(address)?, *epoch, *json)
         }
         ClusterCommand::Join { group, nodes, options } => {
             let (group, nodes) = (*group, nodes.clone());
@@ -130,15 +129,6 @@ fn set_paused(PauseArgs { json, address }: &PauseArgs, is_paused: bool) -> Resul
         println!("automatic moves are {}", if is_paused { "paused" } else { "resumed" });
     }
     Ok(())
-}
-
-/// Accepts the legacy `query --config NUMBER`, which predates `--config FILE`.
-fn split_legacy_epoch(address: &AddressArgs) -> (Option<u64>, AddressArgs) {
-    let value = address.config.as_ref().and_then(|value| value.to_str());
-    match value.and_then(|value| value.parse().ok()) {
-        Some(number) => (Some(number), AddressArgs { config: None, ..address.clone() }),
-        None => (None, address.clone()),
-    }
 }
 
 /// Warns that sharding is irreversible, and asks for confirmation on a terminal.

@@ -5,7 +5,6 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 use super::keys::{Config, Key, SECTIONS, keys};
 use super::value::Value;
 use super::{ConfigError, value};
-use crate::compat::RENAMED_SETTINGS;
 
 /// Keys that are already global flags of the binary.
 const GLOBAL_FLAGS: [&str; 2] = ["log_level", "log_format"];
@@ -75,9 +74,7 @@ fn argument(key: &'static Key, section: &'static str) -> Arg {
         Some(default) => format!("{description} [default: {}]", default.trim_matches('"')),
         None => description,
     };
-    let aliases = RENAMED_SETTINGS.iter().filter(|(_, new)| *new == key.name).map(|(old, _)| *old);
-    let argument =
-        Arg::new(key.field).long(key.name).aliases(aliases).help(help).help_heading(section);
+    let argument = Arg::new(key.field).long(key.name).help(help).help_heading(section);
     match key.placeholder {
         // A bare `--insecure` means true. `--insecure=false` overrides a file that sets it.
         None => argument

@@ -2,7 +2,6 @@
 
 use super::file::suggestion;
 use super::keys::{Key, keys};
-use crate::compat::RENAMED_SETTINGS;
 
 const PREFIX: &str = "KONTIKI_";
 
@@ -12,9 +11,7 @@ const OTHER_VARIABLES: [&str; 7] =
 
 /// Returns the setting that a variable sets.
 pub(super) fn key_of(name: &str) -> Option<&'static Key> {
-    let renamed = RENAMED_SETTINGS.iter().find(|(old, _)| variable(old) == name);
-    let current = renamed.map_or_else(|| name.to_owned(), |(_, new)| variable(new));
-    keys().find(|key| key.variable() == current && key.field != "port")
+    keys().find(|key| key.variable() == name && key.field != "port")
 }
 
 /// Returns a warning for each `KONTIKI_*` variable that has no effect.
@@ -54,7 +51,6 @@ mod tests {
             "KONTIKI_MEMROY",
             "KONTIKI_COLOUR",
             "KONTIKI_MEMORY",
-            "KONTIKI_LEVEL_MAX",
             "KONTIKI_ADDR",
             "KONTIKI_SERVICE_HOST",
             "KONTIKI_PEERS_PORT_7101_TCP",

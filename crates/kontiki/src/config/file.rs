@@ -6,7 +6,6 @@ use toml::de::{DeTable, DeValue};
 use super::keys::{Config, keys};
 use super::value::Value;
 use super::{ConfigError, parse_size, redis_conf};
-use crate::compat::RENAMED_SETTINGS;
 
 /// Applies a file's settings to `config`. Errors are prefixed with `name` and the line number.
 pub(super) fn apply(config: &mut Config, name: &str, text: &str) -> Result<(), ConfigError> {
@@ -27,9 +26,7 @@ pub(super) fn apply(config: &mut Config, name: &str, text: &str) -> Result<(), C
     for (key_name, value) in entries {
         let location = location(key_name.span().start);
         let key_name = key_name.get_ref().as_ref();
-        let renamed = RENAMED_SETTINGS.iter().find(|(old, _)| *old == key_name);
-        let current = renamed.map_or(key_name, |(_, new)| new);
-        let Some(key) = keys().find(|key| key.name == current) else {
+        let Some(key) = keys().find(|key| key.name == key_name) else {
             return Err(unknown_key(location, key_name, value.get_ref()));
         };
         (key.set)(config, &to_value(value))

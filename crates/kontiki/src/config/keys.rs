@@ -204,7 +204,7 @@ sections! {
         join: Option<String> = None, "\"10.0.0.2:7101\"";
         /// Highest cluster version that the cluster may upgrade to once all nodes support
         /// it. Keep it at the current version to allow a downgrade to the older release
-        /// ([upgrades](../operate/upgrade.md)). `level-max` is an alias.
+        /// ([upgrades](../operate/upgrade.md)).
         cluster_version_max: ClusterVersion = ClusterVersion::NEWEST, "1";
     }
     "Security" {

@@ -263,8 +263,7 @@ fn rejects_conflicting_client_settings() {
 /// chart accepts.
 #[test]
 fn keys_are_documented() {
-    let names =
-        keys().map(|key| key.name).chain(crate::compat::RENAMED_SETTINGS.map(|(old, _)| old));
+    let names = keys().map(|key| key.name);
     let sizes = keys().filter(|key| key.placeholder == Some("SIZE"));
     for (file, expected) in [
         ("docs/reference/settings.md", reference_markdown()),
@@ -307,18 +306,6 @@ fn hosts_example_parses() {
     file::apply(&mut config, "docs/operate/deploy.md", &blocks.concat()).expect("known keys");
     config.check().expect("consistent settings");
     assert_eq!(config.members().expect("a valid template").len(), 3);
-}
-
-#[test]
-fn renamed_setting_keeps_old_name() {
-    use clap::Parser;
-
-    let mut config = Config::default();
-    file::apply(&mut config, "old.toml", "level-max = 1").expect("a known key");
-    assert_eq!(config.cluster_version_max, kontiki_types::ClusterVersion::FIRST);
-    config.apply_environment([("KONTIKI_LEVEL_MAX".into(), "2".into())]).expect("a valid value");
-    assert_eq!(config.cluster_version_max, kontiki_types::ClusterVersion::SECOND);
-    crate::cli::Cli::try_parse_from(["kontiki", "node", "--level-max", "1"]).expect("a known flag");
 }
 
 #[test]

@@ -159,9 +159,9 @@ fn nightly_replicas_move_when_the_zones_change() {
     start(&mut nodes, 5, "c");
     let is_spread = |group: &Vec<u64>| group.len() == 3 && group.contains(&4) && group.contains(&5);
     nodes.await_voters(4, |groups| groups.len() == 3 && groups[1..].iter().all(is_spread));
-    let (is_done, error) = cluster_command(&nodes, 1, &["drain", "--id", "5"]);
+    let (is_done, error) = cluster_command(&nodes, 1, &["drain", "--node", "5"]);
     assert!(!is_done && error.contains("stop the node first"), "{error}");
-    let (is_done, error) = cluster_command(&nodes, 1, &["drain", "--id", "9"]);
+    let (is_done, error) = cluster_command(&nodes, 1, &["drain", "--node", "9"]);
     assert!(!is_done && error.contains("there is no node 9"), "{error}");
     nodes.await_voters(4, |groups| groups[0].contains(&4) && groups[0].contains(&5));
     (1..=3).for_each(|id| nodes.kill(id));

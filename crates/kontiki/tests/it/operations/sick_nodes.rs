@@ -107,7 +107,7 @@ fn cordon_survives_a_restart_of_all_nodes() {
     await_leading(&nodes, id, false);
     for (line, reason) in [
         (&*format!("transfer --to {id}"), "is cordoned"),
-        ("cordon --id 7", "there is no node 7"),
+        ("cordon --node 7", "there is no node 7"),
         ("resize --nodes 1", "replicas of node 2, node 3"),
     ] {
         let (success, output) = cluster(&nodes, line);

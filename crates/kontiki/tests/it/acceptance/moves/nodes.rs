@@ -54,7 +54,7 @@ fn run(context: &Context) -> Result<Measurements> {
     wait::sleep(STEADY_PERIOD);
     changes.record(NO_NODE, || {
         let joined = cluster.join(NEW_NODE_ID)?;
-        cluster_command(context, &cluster, 0, &["add-node", "--id", &NEW_NODE_ID.to_string()])?;
+        cluster_command(context, &cluster, 0, &["add-node", "--node", &NEW_NODE_ID.to_string()])?;
         await_masters(&cluster, &[0, 1, 2, joined])
     })?;
     check(&mut generators)?;
@@ -63,7 +63,7 @@ fn run(context: &Context) -> Result<Measurements> {
             context,
             &cluster,
             1,
-            &["remove-node", "--id", &REMOVED_NODE.1.to_string()],
+            &["remove-node", "--node", &REMOVED_NODE.1.to_string()],
         )?;
         cluster.await_exit(REMOVED_NODE.0)
     })?;
