@@ -9,7 +9,6 @@ const PAIRS: &str = "map_pairs_digest";
 const KEYS: &str = "map_keys_digest";
 
 /// The digests of one map attempt. Neither depends on the order of the pairs.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MapDigest {
     /// The digest of the pairs and their partitions, after combining.

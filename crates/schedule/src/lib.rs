@@ -53,7 +53,6 @@ mod config;
 mod copy_phase;
 mod counters;
 mod digest;
-#[doc(hidden)]
 pub mod driver;
 mod durations;
 mod health;

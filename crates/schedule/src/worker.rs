@@ -121,7 +121,6 @@ const NO_SPACE: &str = "out of disk space: ";
 
 impl Failure {
     /// Creates the failure of an attempt whose disk is full.
-    #[doc(hidden)]
     pub fn no_space(details: &str) -> Self {
         Self { error: format!("{NO_SPACE}{details}"), cause: Cause::Worker }
     }

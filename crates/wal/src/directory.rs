@@ -272,11 +272,6 @@ impl<D: Disk> Directory<D> {
         self.path.join(LOG)
     }
 
-    /// Returns the path of the state engine.
-    pub fn state_path(&self) -> PathBuf {
-        self.path.join("state")
-    }
-
     /// Returns the path of the snapshot files.
     pub fn snapshot_path(&self) -> PathBuf {
         self.path.join("snapshots")
@@ -324,30 +319,9 @@ impl<D: Disk> Directory<D> {
         self.state.initial.iter().map(|(group, (_, members))| (*group, members.as_slice()))
     }
 
-    /// Durably claims the right to bootstrap `group` from its initial configuration, as `replica`.
-    /// Returns `true` at most once per directory and group, and never for a removed replica.
-    ///
-    /// # Errors
-    /// Returns [`DirectoryError::Io`] on an I/O error.
-    pub fn use_initial(
-        &mut self,
-        group: GroupId,
-        replica: ReplicaId,
-    ) -> Result<bool, DirectoryError> {
-        let is_unused = self.state.initial.get(&group).is_some_and(|(used, _)| !used);
-        if !is_unused || self.is_removed(group, replica) {
-            return Ok(false);
-        }
-        self.update(|state| {
-            if let Some((used, _)) = state.initial.get_mut(&group) {
-                *used = true;
-            }
-        })?;
-        Ok(true)
-    }
-
-    /// Like [`Directory::use_initial`] for several groups with the same replica id, in one write.
-    /// Returns the groups that were claimed.
+    /// Durably claims the right to bootstrap `groups` from their initial configurations, as `replica`.
+    /// Returns the groups that were claimed: each at most once per directory, and never for a removed
+    /// replica.
     ///
     /// # Errors
     /// Returns [`DirectoryError::Io`] on an I/O error.
@@ -401,7 +375,6 @@ impl<D: Disk> Directory<D> {
     }
 
     /// Returns all notes, each with its name.
-    #[doc(hidden)]
     pub fn notes(&self) -> impl Iterator<Item = (&str, &str)> {
         self.state.notes.iter().map(|(name, text)| (name.as_str(), text.as_str()))
     }

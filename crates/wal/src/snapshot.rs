@@ -136,7 +136,6 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Returns the free space of the disk, or `u64::MAX` if that is unknown.
-    #[doc(hidden)]
     pub fn free_space(&self) -> u64 {
         self.disk.free_space(&self.directory).unwrap_or(u64::MAX)
     }
@@ -145,7 +144,6 @@ impl<D: Disk> Snapshots<D> {
     ///
     /// # Errors
     /// Returns [`SnapshotError::Io`] on an I/O error.
-    #[doc(hidden)]
     pub fn remove(&self, group: GroupId, id: LogId) -> Result<(), SnapshotError> {
         let path = self.directory.join(file_name(group, id));
         self.disk.remove(&path).map_err(io_error("remove", &path))
@@ -378,7 +376,6 @@ impl<D: Disk> SnapshotWriter<D> {
     ///
     /// # Errors
     /// Returns the first error of `rest`.
-    #[doc(hidden)]
     pub fn measure<E>(
         self,
         rest: impl Iterator<Item = Result<impl AsRef<[u8]>, E>>,

@@ -15,7 +15,6 @@ type Record = Mutex<BTreeMap<Vec<u8>, u32>>;
 static RECORDS: Mutex<Vec<Weak<Record>>> = Mutex::new(Vec::new());
 
 /// A guard. While it exists, an input object that has changed since its first read cannot be opened.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct PinnedObjects {
     _record: Arc<Record>,

@@ -115,7 +115,6 @@ impl Description {
     }
 
     /// Sets the properties that the output's descriptor records.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_inherited(self, inherited: Inherited) -> Self {
         Self { inherited, ..self }
@@ -271,7 +270,6 @@ impl Description {
     ///
     /// # Errors
     /// Fails if an input file cannot be read.
-    #[doc(hidden)]
     pub fn into_sampled(self, may_be_copied: bool) -> std::io::Result<Self> {
         Ok(Self { identity: self.identity.with_samples(&self.maps, may_be_copied)?, ..self })
     }

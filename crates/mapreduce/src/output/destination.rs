@@ -13,7 +13,7 @@ use kontiki_objects::{ObjectUrl, Upload, is_url};
 use kontiki_platform::directories::sync_directory;
 
 use crate::output::inventory::Inventory;
-use crate::output::names::{DESCRIPTOR_FILE, Names, STAGED_FILE, SUCCESS_FILE};
+use crate::output::names::{DESCRIPTOR_FILE, STAGED_FILE};
 use crate::storage::store::{Fence, KeysOutput, PreparedKeys, RowFormat, is_store};
 
 /// The destination of a job's output.
@@ -183,20 +183,6 @@ impl Destination {
             Self::Objects(prefix) => prefix.child(name).remove(),
             Self::Keys(_) => Ok(()),
         }
-    }
-
-    /// Removes the first `outputs` output files, on a best-effort basis. In a Kontiki store,
-    /// ends the job, and removes the keys that it has created.
-    pub fn remove_outputs(&self, outputs: u32) {
-        self.remove_named(outputs, Names::default());
-    }
-
-    /// Like `remove_outputs`, for the given naming scheme.
-    pub fn remove_named(&self, outputs: u32, names: Names) {
-        let others = Vec::from_iter((names == Names::Hadoop).then(|| SUCCESS_FILE.to_owned()));
-        let files = Inventory { parts: outputs, names, maps: u32::MAX, others, claim: None };
-        // Ignore errors: the job is reported as failed.
-        let _ = self.remove_listed(&files);
     }
 
     /// Removes a failed job's files or keys. Only the latter can fail, since leftover files keep their

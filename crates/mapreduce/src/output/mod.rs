@@ -4,7 +4,6 @@ pub mod descriptor;
 pub mod destination;
 pub(crate) mod fence;
 pub(crate) mod inventory;
-#[doc(hidden)]
 pub mod lock;
 pub mod names;
 pub mod results;

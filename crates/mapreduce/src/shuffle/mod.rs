@@ -57,11 +57,6 @@ impl ShuffleError {
     }
 }
 
-/// Formats the bucket name `mr-X-Y` for map task `map` and reduce task `reduce`.
-pub fn bucket_name(map: u32, reduce: u32) -> String {
-    format!("mr-{map}-{reduce}")
-}
-
 /// Parses a bucket name into its map and reduce task numbers.
 pub fn parse_bucket_name(name: &str) -> Option<(u32, u32)> {
     let (map, reduce) = name.strip_prefix("mr-")?.split_once('-')?;

@@ -67,7 +67,6 @@ fn pair(bucket: u32, key: &str, value: &str) -> Pair {
 
 #[test]
 fn bucket_names_round_trip() {
-    assert_eq!(bucket_name(12, 3), "mr-12-3");
     assert_eq!(parse_bucket_name("mr-12-3"), Some((12, 3)));
     for invalid in ["mr-12", "mr-out-3", "mr--1-3", "12-3", "mr-1-2-3"] {
         assert_eq!(parse_bucket_name(invalid), None, "{invalid}");

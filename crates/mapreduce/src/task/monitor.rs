@@ -43,7 +43,6 @@ pub trait Monitor: Send + Sync {
     fn wrote(&self, _stderr: &str) {}
 
     /// Reports the digest of a map attempt's shuffle file.
-    #[doc(hidden)]
     fn digested(&self, _digest: MapDigest) {}
 
     /// Returns whether the attempt should stop. Polled every few milliseconds of work.

@@ -89,8 +89,6 @@ fn job_reads_and_writes_objects() {
         }
         result.unwrap();
         assert!(sorted(&read(&output, 3)) == expected(program));
-        destination.remove_outputs(3);
-        assert!(destination.is_empty().unwrap());
     }
 }
 

@@ -118,22 +118,26 @@ fn detects_corrupt_metadata() {
     }
 }
 
+fn claims(directory: &mut Directory<SimDisk>, group: u32, replica: u64) -> bool {
+    directory.use_initials(&[GroupId(group)], ReplicaId(replica)).unwrap() == [GroupId(group)]
+}
+
 #[test]
 fn initial_configuration_is_used_once() {
     let disk = formatted();
     let members = |replica| vec![Member::new(NodeId(1), Incarnation(0xabc), ReplicaId(replica))];
     let mut directory = open(&disk).unwrap();
-    assert!(!directory.use_initial(GroupId(1), ReplicaId(1)).unwrap(), "there is none");
+    assert!(!claims(&mut directory, 1, 1), "there is none");
     directory.set_initial(GroupId(1), members(1)).unwrap();
     directory.set_initial(GroupId(1), members(9)).unwrap();
     assert_eq!(directory.initial(GroupId(1)), Some(&members(1)[..]));
-    assert!(directory.use_initial(GroupId(1), ReplicaId(1)).unwrap());
-    assert!(!directory.use_initial(GroupId(1), ReplicaId(1)).unwrap());
+    assert!(claims(&mut directory, 1, 1));
+    assert!(!claims(&mut directory, 1, 1));
     drop(directory);
     let disk = disk.crash(Crash::LoseAll);
     let mut directory = open(&disk).unwrap();
     assert_eq!(directory.initial(GroupId(1)), Some(&members(1)[..]));
-    assert!(!directory.use_initial(GroupId(1), ReplicaId(1)).unwrap());
+    assert!(!claims(&mut directory, 1, 1));
 }
 
 #[test]
@@ -147,8 +151,8 @@ fn tombstone_survives_restart() {
     let mut directory = open(&disk).unwrap();
     assert!(directory.is_removed(GroupId(2), ReplicaId(4)));
     assert!(!directory.is_removed(GroupId(2), ReplicaId(5)));
-    assert!(!directory.use_initial(GroupId(2), ReplicaId(4)).unwrap());
-    assert!(directory.use_initial(GroupId(2), ReplicaId(5)).unwrap());
+    assert!(!claims(&mut directory, 2, 4));
+    assert!(claims(&mut directory, 2, 5));
 }
 
 #[test]

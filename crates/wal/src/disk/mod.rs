@@ -14,7 +14,6 @@ mod sim;
 use std::io;
 use std::path::Path;
 
-#[doc(hidden)]
 pub use injection::DiskState;
 pub use read_only::{ReadOnlyDisk, ReadOnlyFile};
 pub use real::write_out;

@@ -194,13 +194,11 @@ impl SimDisk {
     }
 
     /// Sets the space that a state engine in memory would use on this disk.
-    #[doc(hidden)]
     pub fn set_external_bytes(&self, bytes: u64) {
         self.lock_state().external_bytes = bytes;
     }
 
     /// Returns the used bytes and the capacity.
-    #[doc(hidden)]
     pub fn usage(&self) -> (u64, u64) {
         let state = self.lock_state();
         (state.used(), state.capacity)
