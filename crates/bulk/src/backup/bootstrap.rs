@@ -11,6 +11,7 @@ use kontiki_commands::command::SYSTEM_KEYS;
 use kontiki_node::RestoreSource;
 use kontiki_terminal::calendar::{format_age, format_utc, now_ms};
 use kontiki_terminal::{client_error, error_chain};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use tracing::warn;
 
 use super::choice::{self, Candidate, Choice, Contents};
@@ -244,11 +245,8 @@ fn backup_id(location: &Location, header: &Header) -> String {
     if let Some(name) = name.to_str().filter(|name| !name.contains(['\n', '\r'])) {
         return format!("{name}@{time}");
     }
-    let encode = |&byte: &u8| match byte.is_ascii_graphic() && byte != b'%' {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    format!("{}@{time}{ENCODED_MARK}", name.as_bytes().iter().map(encode).collect::<String>())
+    const RESERVED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
+    format!("{}@{time}{ENCODED_MARK}", percent_encode(name.as_bytes(), RESERVED))
 }
 
 /// Returns the name of the location in a [`backup_id`].
@@ -257,14 +255,7 @@ fn name_in_id(id: &str) -> Option<OsString> {
     if !id.ends_with(ENCODED_MARK) {
         return Some(name.into());
     }
-    let mut parts = name.split('%');
-    let mut bytes = Vec::from(parts.next()?);
-    for part in parts {
-        let (hex, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(hex, 16).ok()?);
-        bytes.extend(rest.bytes());
-    }
-    Some(OsString::from_vec(bytes))
+    Some(OsString::from_vec(percent_decode_str(name).collect()))
 }
 
 fn restore(id: &str, addresses: &[String], options: Options, allow_partial: bool) -> Result<()> {

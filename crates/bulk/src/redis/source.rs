@@ -137,23 +137,7 @@ impl fmt::Display for Source {
 
 /// Percent-decodes a URL component.
 fn percent_decode(text: &str) -> Bytes {
-    let mut rest = text.as_bytes();
-    let mut decoded = Vec::new();
-    while let Some((byte, tail)) = rest.split_first() {
-        let digits = tail.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
-        let code = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        match code.filter(|_| *byte == b'%') {
-            Some(code) => {
-                decoded.push(code);
-                rest = &tail[2..];
-            }
-            None => {
-                decoded.push(*byte);
-                rest = tail;
-            }
-        }
-    }
-    decoded.into()
+    percent_encoding::percent_decode_str(text).collect()
 }
 
 #[cfg(test)]
