@@ -4,6 +4,7 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use chrono::{DateTime, SecondsFormat};
 use kontiki_objects::is_url;
 use kontiki_schedule::JobLimits;
 use serde::{Deserialize, Serialize};
@@ -98,20 +99,8 @@ impl Profile {
 
     /// Formats the start time in RFC 3339, if it is known.
     pub(crate) fn start_time(&self) -> Option<String> {
-        let (mut day, second) = (self.started / 86_400, self.started % 86_400);
-        for year in (1970..10_000_u64).filter(|_| self.started > 0) {
-            let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-            let lengths = [31, 28 + u64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-            for (month, length) in (1..).zip(lengths) {
-                if day < length {
-                    let (hour, minute) = (second / 3600, second / 60 % 60);
-                    let time = format!("{hour:02}:{minute:02}:{:02}", second % 60);
-                    return Some(format!("{year}-{month:02}-{:02}T{time}Z", day + 1));
-                }
-                day -= length;
-            }
-        }
-        None
+        let seconds = i64::try_from(self.started).ok().filter(|seconds| *seconds > 0)?;
+        Some(DateTime::from_timestamp(seconds, 0)?.to_rfc3339_opts(SecondsFormat::Secs, true))
     }
 }
 

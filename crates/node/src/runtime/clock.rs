@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use chrono::{DateTime, SecondsFormat, Utc};
 use kontiki_types::{Instant, LogTime};
 
 /// Returns the monotonic time, which includes system suspend so that a lease cannot outlive one
@@ -27,25 +28,8 @@ pub(crate) fn timer_at(at: Instant) -> tokio::time::Instant {
 
 /// Formats a Unix time in milliseconds as RFC 3339, in UTC.
 pub(crate) fn rfc3339(millis: u64) -> String {
-    let is_leap = |year: u64| {
-        year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
-    };
-    let (mut year, mut month, mut day) = (1970, 1, millis / 86_400_000);
-    loop {
-        let days_in_month = match month {
-            2 => 28 + u64::from(is_leap(year)),
-            4 | 6 | 9 | 11 => 30,
-            _ => 31,
-        };
-        if day < days_in_month {
-            break;
-        }
-        (year, month, day) = (year + month / 12, month % 12 + 1, day - days_in_month);
-    }
-    let (hour, minute, second) =
-        (millis / 3_600_000 % 24, millis / 60_000 % 60, millis / 1000 % 60);
-    let (day, fraction) = (day + 1, millis % 1000);
-    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{fraction:03}Z")
+    let time = i64::try_from(millis).ok().and_then(DateTime::from_timestamp_millis);
+    time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use kontiki_mapreduce::output::names::DESCRIPTOR_FILE;
-use kontiki_terminal::calendar::to_utc_date;
+use kontiki_terminal::calendar::format_time;
 use kontiki_terminal::error_chain;
 
 use super::AlreadyReported;
@@ -188,12 +188,11 @@ fn print_entry(entry: &ResolvedPath, metadata: &Metadata) -> Result<()> {
         )
         .collect();
     let (replicas, bytes) = if metadata.is_dir() { ("-", 0) } else { ("1", metadata.len()) };
-    let [year, month, day, hour, minute, _] = to_utc_date(metadata.mtime());
+    let modified = format_time(metadata.mtime().saturating_mul(1000), "%F %R");
     let (owner, group) =
         (lookup_name("/etc/passwd", metadata.uid()), lookup_name("/etc/group", metadata.gid()));
     print_stdout(format_args!(
-        "{kind}{permissions}   {replicas} {owner} {group} {bytes:>10} {year}-{month:02}-{day:02} \
-         {hour:02}:{minute:02} {}\n",
+        "{kind}{permissions}   {replicas} {owner} {group} {bytes:>10} {modified} {}\n",
         entry.display
     ))
 }

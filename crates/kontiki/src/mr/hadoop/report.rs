@@ -1,11 +1,10 @@
 //! Job logs and counters on stderr, in Hadoop's format, which other programs parse.
 
 use std::io::{Write, stderr};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use kontiki_mapreduce::local::Summary;
 use kontiki_mapreduce::rpc::proto::JobStatus;
-use kontiki_terminal::calendar::to_utc_date;
+use kontiki_terminal::calendar::{format_time, now_ms};
 
 use crate::mr::report::user_counters;
 
@@ -16,13 +15,8 @@ pub(super) fn print_stderr(line: std::fmt::Arguments<'_>) {
 
 /// Prints a line in Hadoop's log format.
 pub(super) fn log(level: &str, logger: &str, message: &str) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let [year, month, day, hour, minute, second] = to_utc_date(now.as_secs() as i64);
-    let milliseconds = now.subsec_millis();
-    print_stderr(format_args!(
-        "{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02},{milliseconds:03} {level} {logger}: \
-         {message}"
-    ));
+    let time = format_time(now_ms().cast_signed(), "%F %T,%3f");
+    print_stderr(format_args!("{time} {level} {logger}: {message}"));
 }
 
 /// A job's framework counters, under Hadoop's names.
