@@ -309,6 +309,20 @@ fn hosts_example_parses() {
 }
 
 #[test]
+fn durations_need_a_unit_and_fit_the_timers() {
+    use super::value::{Setting, Value};
+
+    let read = |text: &str| std::time::Duration::read(&Value::Untyped(text.to_owned()));
+    for text in ["1us", "150ms", "90s", "2m", "24h"] {
+        assert_eq!(read(text).unwrap().to_toml(), Some(format!("{text:?}")));
+    }
+    assert_eq!(read("5 s"), read("5000ms"));
+    for text in ["", "30", "0s", "-1s", "1ns", "5M", "9999999999h", "99999999999999999999s"] {
+        assert!(read(text).is_err(), "{text}");
+    }
+}
+
+#[test]
 fn sizes_take_the_units_of_redis() {
     let sizes = [("2gb", 2 << 30), ("2G", 2_000_000_000), ("3 MB", 3 << 20), ("2gib", 2 << 30)];
     for (text, bytes) in sizes {

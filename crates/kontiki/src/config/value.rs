@@ -262,13 +262,12 @@ impl Setting for OrZero<Duration> {
     const PLACEHOLDER: Option<&'static str> = Duration::PLACEHOLDER;
 
     fn read(value: &Value) -> Result<Self, String> {
-        let parse = |text: &str| {
-            let digits = text.find(|c: char| !c.is_ascii_digit())?;
-            let (number, unit) = text.split_at(digits);
-            let micros = TIME_UNITS.iter().find(|(name, _)| *name == unit.trim_start())?.1;
-            Some(Duration::from_micros(number.parse::<u64>().ok()?.checked_mul(micros)?))
-        };
-        value.text().and_then(parse).map(Self).ok_or_else(|| type_error(EXPECTED_DURATION, value))
+        // "5M" would mean months, and is more likely a typo for minutes.
+        let text = value.text().filter(|text| !text.contains('M'));
+        // Timers count microseconds, in 64 bits.
+        let fits = |time: &Duration| Duration::from_micros(time.as_micros() as u64) == *time;
+        let time = text.and_then(|text| humantime::parse_duration(text).ok()).filter(fits);
+        time.map(Self).ok_or_else(|| type_error(EXPECTED_DURATION, value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -289,7 +288,7 @@ impl Setting for Size {
     }
 }
 
-/// Duration units in microseconds, largest first.
+/// The units in which durations are printed, in microseconds, largest first.
 const TIME_UNITS: [(&str, u64); 5] =
     [("h", 3_600_000_000), ("m", 60_000_000), ("s", 1_000_000), ("ms", 1000), ("us", 1)];
 
