@@ -9,15 +9,14 @@
 //!   until the new copy is complete.
 
 use std::fs::File;
-use std::io::IsTerminal;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use kontiki_client::Client;
 use kontiki_resp::Reply;
 use kontiki_terminal::client_error;
-use kontiki_terminal::progress::{ProgressLine, notice};
+use kontiki_terminal::progress::{ProgressLine, ProgressLog, notice};
 
 use super::checkpoint::Phase;
 use super::replication::{
@@ -266,7 +265,7 @@ impl Follower<'_> {
         println!("following {} from offset {}", self.source, position.offset);
         let mut decoder = Decoder::new(position.offset, database);
         let mut last = Transaction { commands: Vec::new(), offset: position.offset, database };
-        let (mut progress, mut logged_at) = (ProgressLine::default(), Instant::now());
+        let mut progress = ProgressLine::new(ProgressLog::Every(LOG_INTERVAL));
         loop {
             // Record a new replication id at once, even if the stream is idle.
             let end = receiver.position();
@@ -280,10 +279,6 @@ impl Follower<'_> {
                 }
             };
             progress.update(format_args!("{status}"));
-            if logged_at.elapsed() >= LOG_INTERVAL && !std::io::stderr().is_terminal() {
-                notice(format_args!("{status}"));
-                logged_at = Instant::now();
-            }
             let mut transactions = match receiver.next().await? {
                 Received::Bytes(bytes) => decoder.decode(&bytes)?,
                 Received::Resync(link) => return Ok(*link),

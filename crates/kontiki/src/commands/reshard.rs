@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::io::{IsTerminal, Write, stderr};
+use std::io::Write;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use kontiki_client::blocking::Client;
 use kontiki_client::{CancelMoves, Change, Error, MovePhase, SlotMove, SlotRange, Slots};
 use kontiki_shard::SlotSet;
 use kontiki_terminal::client_error;
+use kontiki_terminal::progress::{ProgressLine, ProgressLog};
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -27,8 +28,8 @@ use crate::connect::connect;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
-/// Polls between progress lines when stderr is not a terminal.
-const POLLS_PER_LINE: u32 = 20;
+/// Interval between progress lines when stderr is not a terminal.
+const LOG_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Consecutive failed polls after which the command stops waiting.
 const FAILED_POLLS_MAX: u32 = 600;
@@ -126,8 +127,8 @@ struct Outcome {
 
 fn wait(client: &Client, goal: &Goal) -> Result<Outcome> {
     let interrupts = interrupts()?;
-    let is_terminal = stderr().is_terminal();
-    let (mut is_cancelling, mut failed_polls, mut polls) = (false, 0, 0u32);
+    let mut progress = ProgressLine::new(ProgressLog::Every(LOG_INTERVAL));
+    let (mut is_cancelling, mut failed_polls) = (false, 0);
     let mut pause = POLL_INTERVAL_MIN;
     let mut seen: BTreeMap<u64, SlotMove> = BTreeMap::new();
     let mut outcome = Outcome::default();
@@ -141,20 +142,8 @@ fn wait(client: &Client, goal: &Goal) -> Result<Outcome> {
                 if open == 0 && misplaced == 0 {
                     break resolve_outcome(&current, &seen, outcome);
                 }
-                if is_terminal {
-                    let _ = write!(
-                        stderr(),
-                        "\r\x1b[K{}",
-                        progress_line(goal, open, misplaced, is_cancelling)
-                    );
-                } else if polls % POLLS_PER_LINE == POLLS_PER_LINE - 1 {
-                    let _ = writeln!(
-                        stderr(),
-                        "{}",
-                        progress_line(goal, open, misplaced, is_cancelling)
-                    );
-                }
-                polls += 1;
+                let line = progress_line(goal, open, misplaced, is_cancelling);
+                progress.update(format_args!("{line}"));
             }
             // The controller's leader may have changed or stopped. The migrations continue
             // regardless.
@@ -262,9 +251,6 @@ fn resolve_outcome(
                 .entry(*id)
                 .or_insert_with(|| "the target does not own its slots".to_owned());
         }
-    }
-    if stderr().is_terminal() {
-        let _ = write!(stderr(), "\r\x1b[K");
     }
     Ok(outcome)
 }

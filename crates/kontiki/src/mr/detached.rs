@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::access::AccessArgs;
 use super::cluster::{runtime, select_job};
-use super::remote::{ProgressLine, RECONNECT_TIMEOUT, connect, print_summary, summary_json};
+use super::remote::{RECONNECT_TIMEOUT, connect, print_summary, progress_reporter, summary_json};
 
 #[derive(Args, Debug)]
 #[command(
@@ -41,10 +41,10 @@ pub(super) fn wait(args: &WaitArgs) -> Result<()> {
     let (status, details) = runtime()?.block_on(async {
         let client = connect(&args.coordinator, &args.access.client()?)?;
         let job = select_job(&client, args.job.as_deref()).await?.0;
-        let mut progress = ProgressLine::new(args.quiet, None);
+        let mut report_progress = progress_reporter(args.quiet, None);
         loop {
             match client.poll(job, RECONNECT_TIMEOUT).await? {
-                status if status.state == 0 => progress.update(&status),
+                status if status.state == 0 => report_progress(&status),
                 status if status.state == JOB_DONE => {
                     return anyhow::Ok((status, client.job_status(job).await?));
                 }

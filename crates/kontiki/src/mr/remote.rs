@@ -1,7 +1,6 @@
 //! `kontiki mr run` on worker processes: local ones (`--processes`) or a coordinator's
 //! (`--coordinator`).
 
-use std::io::{IsTerminal, Write, stderr};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use kontiki_mapreduce::driver::remote::{Finish, RemoteJob, RunError};
 use kontiki_mapreduce::input::MapTask;
 use kontiki_mapreduce::rpc::access::Security;
 use kontiki_mapreduce::rpc::proto::{JobStatus, Phase};
+use kontiki_terminal::progress::{ProgressLine, ProgressLog};
 
 use super::RunArgs;
 use super::cluster::runtime;
@@ -49,8 +49,8 @@ pub(super) fn run(args: &RunArgs, plan: Plan, start: Instant) -> Result<()> {
         },
         views: plan.views,
     };
-    let mut progress = ProgressLine::new(args.quiet, Some(input_bytes));
-    let (cancel, on_status) = (interrupt.arrived(), move |it: &JobStatus| progress.update(it));
+    let (cancel, on_status) =
+        (interrupt.arrived(), progress_reporter(args.quiet, Some(input_bytes)));
     let finish = match &client {
         Some(client) => runtime.block_on(job.run(client, args.detach, cancel, on_status)),
         None => {
@@ -118,41 +118,20 @@ fn worker_command(args: &RunArgs, url: &str, dir: &Path) -> std::io::Result<Comm
     Ok(command)
 }
 
-/// A job's progress on stderr. On a terminal, it is one line, which is erased on drop.
-pub(super) struct ProgressLine {
+/// Returns a function that shows the progress in a job's status, until it is dropped.
+pub(super) fn progress_reporter(
     is_quiet: bool,
     input_bytes: Option<u64>,
-    last: String,
-}
-
-impl ProgressLine {
-    pub(super) fn new(is_quiet: bool, input_bytes: Option<u64>) -> Self {
-        Self { is_quiet, input_bytes, last: String::new() }
-    }
-
-    pub(super) fn update(&mut self, status: &JobStatus) {
+) -> impl FnMut(&JobStatus) {
+    let size = input_bytes.map(|bytes| format!(" of {bytes} bytes")).unwrap_or_default();
+    let mut progress = ProgressLine::new(ProgressLog::Changes);
+    move |status| {
         let [maps, reduces] = phases(status);
-        let size = self.input_bytes.map(|bytes| format!(" of {bytes} bytes")).unwrap_or_default();
-        let line = format!(
-            "map {}/{}{size}, reduce {}/{}",
-            maps.done, maps.total, reduces.done, reduces.total
-        );
-        if !self.is_quiet && line != self.last {
-            // Progress output is best effort.
-            let _ = if stderr().is_terminal() {
-                write!(stderr(), "\r\x1b[K{line}")
-            } else {
-                writeln!(stderr(), "{line}")
-            };
-            self.last = line;
-        }
-    }
-}
-
-impl Drop for ProgressLine {
-    fn drop(&mut self) {
-        if stderr().is_terminal() && !self.last.is_empty() {
-            let _ = write!(stderr(), "\r\x1b[K");
+        if !is_quiet {
+            progress.update(format_args!(
+                "map {}/{}{size}, reduce {}/{}",
+                maps.done, maps.total, reduces.done, reduces.total
+            ));
         }
     }
 }
