@@ -58,12 +58,13 @@ const INTERRUPTED: &str = "interrupted, so there is no verdict";
 pub fn run(args: &ChaosArgs) -> Result<()> {
     let shape = shape(args)?;
     let dir = match &args.dir {
+        Some(dir) if dir.exists() => {
+            bail!("{} exists\nhint: chaos needs a directory that does not exist yet", dir.display())
+        }
         Some(dir) => dir.clone(),
-        None => std::env::temp_dir().join(format!("kontiki-chaos-{}", std::process::id())),
+        // A failed run leaves its directory behind.
+        None => tempfile::TempDir::with_prefix("kontiki-chaos-")?.keep(),
     };
-    if dir.exists() {
-        bail!("{} exists\nhint: chaos needs a directory that does not exist yet", dir.display());
-    }
     // The output files may be in the directory.
     fs::create_dir_all(&dir).with_context(|| format!("cannot use {}", dir.display()))?;
     check_outputs(&[&args.history, &args.timeline]).inspect_err(|_| drop(fs::remove_dir(&dir)))?;

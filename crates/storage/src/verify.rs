@@ -8,13 +8,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use kontiki_raft::Recovered;
 use kontiki_types::{GroupId, Index, IndirectSort, LogId};
 use kontiki_wal::directory::{Directory, DirectoryError, Format};
-use kontiki_wal::disk::{Disk, ReadOnlyDisk, RealDisk};
+use kontiki_wal::disk::ReadOnlyDisk;
 use kontiki_wal::log::{Corruption, LogReport, OpenError, inspect_log};
 use kontiki_wal::snapshot::{SnapshotError, Snapshots};
 use rustix::fs::{FlockOperation, flock};
@@ -273,12 +274,10 @@ impl Report {
         if !dir.exists() {
             return Ok(());
         }
-        let unique = kontiki_platform::random_u64()?;
-        let scratch = std::env::temp_dir().join(format!("kontiki-verify-{unique:016x}"));
-        RealDisk.create_dir(&scratch)?;
-        let states = engine::verify_states(&dir, &scratch);
-        fs::remove_dir_all(&scratch)?;
-        let mut states = states?;
+        let private = fs::Permissions::from_mode(0o700);
+        let scratch =
+            tempfile::Builder::new().prefix("kontiki-verify-").permissions(private).tempdir()?;
+        let mut states = engine::verify_states(&dir, scratch.path())?;
         // A group's last completed installation sorts last, and wins.
         states.sort_indirect_by_key(|state| (state.group, state.applied.is_some(), state.number));
         for state in states {

@@ -193,18 +193,19 @@ impl WorkingDirectory {
         if files.is_empty() {
             return Ok(None);
         }
-        let name = format!("work-{task}-{:016x}", attempt.attempt);
         let path = if attempt.folder.as_os_str().is_empty() {
             // A sequential run has no work directory.
-            std::env::temp_dir().join(format!("kontiki-{}-{name}", std::process::id()))
+            let private = fs::Permissions::from_mode(0o700);
+            tempfile::Builder::new().prefix("kontiki-work-").permissions(private).tempdir()?.keep()
         } else {
-            attempt.folder.join(name)
+            let path = attempt.folder.join(format!("work-{task}-{:016x}", attempt.attempt));
+            // Remove the leftovers of a killed attempt with the same name.
+            if path.exists() {
+                fs::remove_dir_all(&path)?;
+            }
+            RealDisk.create_dir(&path)?;
+            path
         };
-        // Remove the leftovers of a killed attempt with the same name.
-        if path.exists() {
-            fs::remove_dir_all(&path)?;
-        }
-        RealDisk.create_dir(&path)?;
         // The path must be absolute, because commands run inside the directory.
         let path = fs::canonicalize(path)?;
         let mut working_dir =

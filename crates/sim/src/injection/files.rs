@@ -20,11 +20,8 @@ const PROPERTY: &str = "Unreadable state is preserved";
 
 /// Makes one state file inaccessible, restores it, and checks that no data was lost.
 pub(super) fn one_is_refused(seed: u64) -> Checked {
-    let unique = kontiki_platform::random_u64().map_err(|error| violation(&error))?;
-    let dir = std::env::temp_dir().join(format!("kontiki-plant-{unique:016x}"));
-    let checked = run(&dir, seed);
-    fs::remove_dir_all(&dir).map_err(|error| violation(&error))?;
-    checked
+    let dir = tempfile::tempdir().map_err(|error| violation(&error))?;
+    run(dir.path(), seed)
 }
 
 fn violation(error: &dyn std::fmt::Display) -> Violation {
