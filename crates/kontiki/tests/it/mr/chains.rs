@@ -8,7 +8,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
 use super::scaled;
 use super::support::directory::Directory;
-use crate::support::Release;
+use crate::support::PREVIOUS_VERSION;
 
 /// Words that resemble headers, totals and nulls.
 const WORDS: [&str; 8] = ["oslo", "köln", "Total", "total", "word", "count", "NA", "sum"];
@@ -344,29 +344,43 @@ fn output_without_items_names_the_cause() {
     }
 }
 
+/// The finished outputs in the releases' fixtures, each with the first cluster version that has it.
+const OLD_OUTPUTS: [(u8, Kind, &str); 11] = [
+    (1, Kind::Wc, "wc"),
+    (1, Kind::Top, "top"),
+    (1, Kind::Indexer, "indexer"),
+    (1, Kind::Grep, "grep"),
+    (1, Kind::Sort, "sort"),
+    (1, Kind::Streaming, "streaming"),
+    (1, Kind::MapOnly, "map-only"),
+    (2, Kind::Hadoop, "hadoop"),
+    (3, Kind::Rows, "rows"),
+    (3, Kind::Table, "table"),
+    (3, Kind::Each, "each"),
+];
+
 #[test]
-#[ignore = "nightly"]
-fn nightly_reads_outputs_of_an_older_release() {
-    let Some(release) = Release::Third.program() else { return };
-    let with_release = |script: &str| format!("K='{}'; {script}", release.display());
-    with_random_input(1, |dir, reduces| {
-        for kind in KINDS {
-            let old = format!("{kind:?}");
-            dir.succeed(&with_release(&kind.command("in", &old, reduces)));
-            Kind::Sort.check(dir, &old, &format!("{old}-sorted"), reduces);
+#[ignore = "slow"]
+fn reads_the_outputs_of_every_release() {
+    for version in 1..=PREVIOUS_VERSION {
+        let dir = &Directory::of_release(version);
+        for (_, kind, old) in OLD_OUTPUTS.into_iter().filter(|(since, ..)| version >= *since) {
+            println!("{old} of version {version}");
+            Kind::Sort.check(dir, old, &format!("{old}-sorted"), 2);
             let rows = kind.model(&read_files(dir, "in")).len();
             assert_eq!(dir.succeed(&format!("mr cat {old}")).0.lines().count(), rows);
             // Without a descriptor, these parts look like those of any other program.
             let options = if kind == Kind::Hadoop { "--no-header --keep-totals" } else { "" };
             assert_eq!(query(dir, &format!("count {options} --input {old}")), rows.to_string());
         }
-    });
-    let dir = Directory::with_files(&[("a.csv", "k;v\n1,250;1\n1,250;1,25\n")]);
-    let average = "mr run avg --by k --of v --input a.csv --output";
-    dir.succeed(&format!("{average} new; {}", with_release(&format!("{average} old"))));
-    assert_eq!(query(&dir, "sum --of k --sum avg_v --decimal comma --input old new"), "2.5,2.25");
-    assert_eq!(
-        dir.succeed(&with_release("mr cat --header new")),
-        dir.succeed("mr cat --header old")
-    );
+        if version >= 3 {
+            dir.succeed("mr run avg --by k --of v --input localized.csv --output new");
+            let sums = query(dir, "sum --of k --sum avg_v --decimal comma --input localized new");
+            assert_eq!(sums, "2.5,2.25");
+            assert_eq!(
+                dir.succeed("mr cat --header new"),
+                dir.succeed("mr cat --header localized")
+            );
+        }
+    }
 }

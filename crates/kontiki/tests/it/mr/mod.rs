@@ -15,6 +15,7 @@ mod labs;
 mod machines;
 mod names;
 mod observability;
+mod old_releases;
 mod own_job;
 mod ownership;
 #[cfg(feature = "s3")]

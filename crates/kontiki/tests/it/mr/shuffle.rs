@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::support::cluster::{MrCluster, TIMEOUT};
 use super::support::directory::Directory;
 use super::{assert_no_partial_output, kontiki, merged_output, sorted, until};
-use crate::support::Release;
+use crate::support::previous_release;
 
 const LEASE: Duration = Duration::from_secs(3);
 
@@ -140,27 +140,12 @@ fn large_plan_completes_without_a_driver_and_with_few_calls() {
     assert!(calls.is_some_and(|calls| calls <= 4), "{report}");
 }
 
+/// Replaces the coordinator while a job of the previous release is in its reduce phase. The old driver
+/// waits for it.
 #[test]
-#[ignore = "nightly"]
-fn nightly_resumes_the_journal_and_declines_the_workers_of_an_older_release() {
-    check_upgrade(Release::Fourth, false);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_resumes_the_journal_and_keeps_the_workers_of_version_5() {
-    check_upgrade(Release::Fifth, true);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_resumes_the_journal_and_keeps_the_workers_of_version_6() {
-    check_upgrade(Release::Sixth, true);
-}
-
-/// Replaces the coordinator while a job of an earlier release is in its reduce phase.
-fn check_upgrade(release: Release, keeps_workers: bool) {
-    let Some(release) = release.program() else { return };
+#[ignore = "slow"]
+fn upgrade_resumes_the_journal_and_declines_the_old_workers() {
+    let Some(release) = previous_release() else { return };
     let (dir, address) = (input(), free_address().expect("a port"));
     let coordinator = format!("mr coordinator --dir journal --listen {address}");
     let worker = format!("mr worker --dir scratch --coordinator {address}");
@@ -175,12 +160,10 @@ fn check_upgrade(release: Release, keeps_workers: bool) {
     until("a reducer", TIMEOUT, || dir.path("reducing").exists().then_some(()));
     old_coordinator.kill();
     let _coordinator = start(kontiki().as_ref(), &dir, "coordinator", &coordinator);
-    if !keeps_workers {
-        assert!(!old_worker.wait(TIMEOUT).success());
-        assert!(old_worker.stderr().contains("run the same release"), "{}", old_worker.stderr());
-    }
+    assert!(!old_worker.wait(TIMEOUT).success());
+    assert!(old_worker.stderr().contains("run the same release"), "{}", old_worker.stderr());
     dir.write("go", "");
-    let _worker = (!keeps_workers).then(|| start(kontiki().as_ref(), &dir, "worker", &worker));
+    let _worker = start(kontiki().as_ref(), &dir, "worker", &worker);
     assert!(driver.wait(TIMEOUT).success(), "{}", driver.stderr());
     assert!(merged_output(&dir.path("out")) == dir.read("in").as_bytes());
 

@@ -10,7 +10,7 @@ use kontiki_testkit::process::Process;
 use kontiki_testkit::procfs::{self, Launch};
 use serde_json::Value;
 
-use crate::support::{Cluster, Release, TIMEOUT, await_probe, kontiki, temp_dir, until};
+use crate::support::{Cluster, TIMEOUT, await_probe, kontiki, temp_dir, until};
 
 const HEALTHY: &str = "Healthy: any one node can fail";
 
@@ -175,16 +175,4 @@ fn waiting_initial_member_answers_probes_and_names_the_missing_peer() {
     assert!(String::from_utf8_lossy(&status.stderr).contains("initial members"), "{status:?}");
     node.signal("TERM");
     assert!(node.wait(TIMEOUT).success());
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_status_of_an_older_release_has_no_verdict() {
-    let Some(program) = Release::Second.program() else { return };
-    let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_program(Command::new(program), 1, &dir.join("data"), &dir, 1);
-    let status = cluster.cluster(0, &["status"]);
-    assert!(status.starts_with("node 1  alive") && !status.contains("SAFE TO STOP"), "{status}");
-    let error = safe_to_stop(&cluster, 0, &[]).stderr;
-    assert!(String::from_utf8_lossy(&error).contains("does not report the cluster's health"));
 }

@@ -15,7 +15,7 @@ use kontiki_testkit::root::Network;
 use kontiki_testkit::skip::skipped;
 use tempfile::TempDir;
 
-use crate::support::{Release, TIMEOUT, await_probe, is_full, kontiki, until};
+use crate::support::{TIMEOUT, await_probe, is_full, kontiki, previous_release, until};
 
 /// Returns the page's code blocks in the given language, in order.
 fn blocks(kind: &str) -> Vec<String> {
@@ -287,11 +287,11 @@ fn documented_tls_deployment_works() {
 
 #[test]
 #[ignore = "nightly"]
-fn nightly_mutual_tls_without_a_secret_survives_an_upgrade_from_version_3() {
+fn nightly_mutual_tls_without_a_secret_survives_an_upgrade() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
     }
-    let Some(released) = Release::Third.program() else { return };
+    let Some(released) = previous_release() else { return };
     let mut hosts = Hosts::new();
     hosts.set_up_security();
     // Each certificate names only its own host, and the first two nodes do not know the third.

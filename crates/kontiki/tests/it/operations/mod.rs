@@ -9,6 +9,7 @@ mod backup_locations;
 mod backup_pages;
 mod backup_without_barrier;
 mod barrier;
+mod busy_clusters;
 mod chart;
 mod closed_stdout;
 mod config_check;

@@ -1,19 +1,19 @@
-//! Rolling upgrades from each release to the current version, under pipelined load.
+//! Rolling upgrades from the previous release, under pipelined load.
 //!
 //! Clients of running nodes see no errors, every write is applied exactly once, and no data is
-//! lost. Commands that the old release does not support are rejected until the last node has been
-//! upgraded. An upgrade from 0.4.0 or later is first held back by `cluster-version-max`, and includes
-//! a downgrade and backups.
+//! lost. The upgrade is first held back by `cluster-version-max`, and includes a downgrade and
+//! backups. A cluster of an older version cannot be upgraded node by node.
 //!
-//! `cargo xtask released` builds the releases. Without them, the tests are reported as skipped,
+//! `cargo xtask released` builds the release. Without it, the tests are reported as skipped,
 //! unless `CI` is `true`.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs::File;
-use std::path::Path;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, RwLock, RwLockWriteGuard};
+use std::sync::{Arc, RwLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -24,21 +24,9 @@ use kontiki_testkit::resp;
 use kontiki_types::ClusterVersion;
 
 use crate::support::{
-    Client, Cluster, Release, await_probe, kontiki, run, scaled, temp_dir, until,
+    Client, Cluster, PREVIOUS_VERSION, TIMEOUT, await_probe, kontiki, previous_release, run,
+    scaled, temp_dir, until,
 };
-
-/// Keeps other writes away from a cross-group transaction while 97f334e2 may coordinate it. That
-/// release can lose half of a transaction if its group applies another entry right behind it.
-struct Exclusion {
-    is_needed: AtomicBool,
-    lock: RwLock<()>,
-}
-
-impl Exclusion {
-    fn for_transaction(&self) -> Option<RwLockWriteGuard<'_, ()>> {
-        self.is_needed.load(Ordering::Acquire).then(|| self.lock.write().expect("no failure"))
-    }
-}
 
 /// A client that increments counters through one node, and tolerates no errors while that node is
 /// up.
@@ -72,7 +60,7 @@ fn increment_keys(
     name: &str,
     [stop, is_down]: [&AtomicBool; 2],
     written: &AtomicU64,
-    exclusion: &Exclusion,
+    pause: &RwLock<()>,
 ) -> Vec<Count> {
     let (mut counts, mut turn) = (vec![Count::default(); KEYS], 0);
     while !stop.load(Ordering::Acquire) {
@@ -91,7 +79,7 @@ fn increment_keys(
                     resp::encode(&[*command, &format!("{name}:{number}")], &mut pipeline);
                 }
             }
-            let guard = exclusion.lock.read();
+            let guard = pause.read();
             let replies = client.try_pipeline(&pipeline, numbers.len() * numbers.len().min(2));
             drop(guard);
             let parse =
@@ -126,14 +114,15 @@ fn increment_keys(
 }
 
 impl Writer {
-    fn start(node: &Node, name: String, exclusion: Arc<Exclusion>) -> Self {
+    /// Starts a client, which sends nothing while `pause` is locked for writing.
+    fn start(node: &Node, name: String, pause: Arc<RwLock<()>>) -> Self {
         let [stop, is_down] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         let written = Arc::new(AtomicU64::new(0));
         let thread = {
             let (node, flags) = (node.clone(), [Arc::clone(&stop), Arc::clone(&is_down)]);
             let written = Arc::clone(&written);
             thread::spawn(move || {
-                increment_keys(&node, &name, [&flags[0], &flags[1]], &written, &exclusion)
+                increment_keys(&node, &name, [&flags[0], &flags[1]], &written, &pause)
             })
         };
         Self { stop, is_down, written, thread }
@@ -158,21 +147,17 @@ fn total(balances: &str) -> i64 {
 }
 
 /// Transfers between the accounts through one node until stopped, and checks their total after each
-/// transfer. Requests may fail: the old protocol times out under contention. Returns the number of
+/// transfer. Requests may fail, since the node restarts. Returns the number of
 /// totals that were checked.
-fn transfer(node: &Node, first: usize, stop: &AtomicBool, exclusion: &Exclusion) -> usize {
+fn transfer(node: &Node, first: usize, stop: &AtomicBool) -> usize {
     let (mut client, mut checked) = (None, 0);
     for turn in (first..).take_while(|_| !stop.load(Ordering::Acquire)) {
         client = client.or_else(|| Client::try_new(&node.resp));
         let [from, to] = [turn, turn / 6 + 1].map(|number| ACCOUNTS[number % ACCOUNTS.len()]);
-        let guard = exclusion.for_transaction();
         let balances = client.as_mut().and_then(|client| {
             let _ = client.try_run(&["EVAL", TRANSFER, "2", from, to]).ok()?;
             client.try_run(&[&["MGET"], &ACCOUNTS[..]].concat()).ok()
         });
-        // Leave the other clients more time than the transfers take from them.
-        let pause = if guard.is_some() { 100 } else { 2 };
-        drop(guard);
         match balances {
             Some(Ok(Some(balances))) => {
                 assert_eq!(total(&balances), 0, "{balances}");
@@ -181,7 +166,7 @@ fn transfer(node: &Node, first: usize, stop: &AtomicBool, exclusion: &Exclusion)
             Some(_) => {}
             None => client = None,
         }
-        thread::sleep(Duration::from_millis(pause));
+        thread::sleep(Duration::from_millis(2));
     }
     checked
 }
@@ -221,22 +206,16 @@ impl UpgradedNode {
 }
 
 /// Waits until a restarted node has applied its whole log. It serves requests from 1,024 entries
-/// before the end, and the releases are built without optimisation: on a busy machine, they can need
+/// before the end, and the release is built without optimisation: on a busy machine, it can need
 /// longer than `request-timeout` for the rest.
 fn await_replay(node: &Node) {
     await_probe(&node.http, "/readyz", 200, "ready");
     until("a read of every group", || Client::try_new(&node.resp)?.run(&["DBSIZE"]).ok());
 }
 
-/// Runs HSET through a node.
-fn write_hash(cluster: &Cluster, node: usize) -> Result<Option<String>, String> {
-    cluster.client(node).run(&["HSET", "hash", "field", "value"])
-}
-
-/// Issues writes that need cluster version 2 through every node, including a cross-group
-/// transaction and script. Old and new replicas must apply them identically.
-fn write_round(cluster: &Cluster, exclusion: &Exclusion) {
-    let _guard = exclusion.for_transaction();
+/// Writes through every node, including a cross-group transaction and script. Old and new replicas
+/// must apply the writes identically.
+fn write_round(cluster: &Cluster) {
     for node in 0..3 {
         let mut client = cluster.client(node);
         client.text(&["EVAL", COUNT_BOTH, "2", "a", "b"]);
@@ -268,7 +247,7 @@ fn check_rounds(cluster: &Cluster, rounds: usize) {
     }
 }
 
-/// Checks that every node serves a command of cluster version 4.
+/// Checks that every node accepts a hash field with a deadline.
 fn check_field_expiry(cluster: &Cluster) {
     for node in 0..3 {
         let write = ["HSETEX", "fields", "EX", "1000", "FIELDS", "1", "field", "value"];
@@ -280,15 +259,9 @@ fn check_field_expiry(cluster: &Cluster) {
 fn check_backup(cluster: &Cluster, program: &Path, node: usize, rounds: usize) {
     let (_root, dir) = temp_dir();
     let file = dir.join("store.backup");
-    // Below cluster version 5 the barrier cannot be renewed, so it lapses on a busy machine. The
-    // command must then say so.
-    until("a backup with a snapshot barrier", || {
-        let backup = ["backup", "--force", "--addr", &cluster.nodes[node].grpc];
-        let (is_ok, output) = run(Command::new(program).args(backup).arg(&file)).expect("a binary");
-        let has_lapsed = output.contains("barrier");
-        assert!(is_ok || has_lapsed, "{output}");
-        (!has_lapsed).then_some(())
-    });
+    let backup = ["backup", "--addr", &cluster.nodes[node].grpc];
+    let (is_ok, output) = run(Command::new(program).args(backup).arg(&file)).expect("a binary");
+    assert!(is_ok && !output.contains("barrier"), "{output}");
     let store = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
     let restore = ["restore", "--addr", &store.nodes[0].grpc];
     let (is_ok, output) = run(Command::new(kontiki()).args(restore).arg(&file)).expect("a binary");
@@ -302,7 +275,7 @@ fn check_backup(cluster: &Cluster, program: &Path, node: usize, rounds: usize) {
 /// Waits until the nodes have logged that each data group has the newest cluster version.
 fn await_newest_version(log: &Path, groups: u32) {
     until("the newest cluster version", || {
-        let log = std::fs::read_to_string(log).ok()?;
+        let log = fs::read_to_string(log).ok()?;
         let is_upgraded = |group| {
             let fields = [format!("group={group}"), format!("level={}", ClusterVersion::NEWEST)];
             let has = |line: &str, field: &String| line.split(' ').any(|word| word == field);
@@ -313,16 +286,14 @@ fn await_newest_version(log: &Path, groups: u32) {
     });
 }
 
-fn check_rolling_upgrade(release: Release, groups: u32) {
+fn check_rolling_upgrade(groups: u32) {
     if kontiki_testkit::skip::lacks_procfs() {
         return;
     }
-    let Some(program) = release.program() else { return };
+    let Some(program) = previous_release() else { return };
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_program(Command::new(&program), 3, &dir.join("data"), &dir, groups);
-    let has_transactions = release >= Release::Second;
-    let is_needed = AtomicBool::new(release == Release::Third && groups > 1);
-    let exclusion = Arc::new(Exclusion { is_needed, lock: RwLock::default() });
+    let pause = Arc::new(RwLock::default());
     let mut client = cluster.client(0);
     let stored = |key: usize| (format!("stored:{key}"), format!("value {key}"));
     for key in 0..scaled(2000, 500) {
@@ -330,33 +301,33 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
         client.text(&["SET", &name, &value]);
     }
     client.text(&["SET", "lasting", "v", "EX", "100000"]);
-    if has_transactions {
-        client.text(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"]);
-        client.text(&["FUNCTION", "LOAD", LIBRARY]);
-        write_round(&cluster, &exclusion);
-    }
+    client.text(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"]);
+    client.text(&["FUNCTION", "LOAD", LIBRARY]);
+    write_round(&cluster);
 
     let writers: Vec<Writer> = (0..3)
-        .map(|at| Writer::start(&cluster.nodes[at], format!("client-{at}"), exclusion.clone()))
+        .map(|at| Writer::start(&cluster.nodes[at], format!("client-{at}"), Arc::clone(&pause)))
         .collect();
-    let transfers: Vec<_> = (0..if has_transactions { 3 } else { 0 })
+    let transfers: Vec<_> = (0..3)
         .map(|at| {
             let (node, stop) = (cluster.nodes[at].clone(), Arc::clone(&writers[at].stop));
-            let exclusion = Arc::clone(&exclusion);
-            thread::spawn(move || transfer(&node, at, &stop, &exclusion))
+            thread::spawn(move || transfer(&node, at, &stop))
         })
         .collect();
     let writes = scaled(200, 50);
     let mut started = Vec::new();
     let mut nodes: Vec<UpgradedNode> = cluster.nodes.iter().map(UpgradedNode::new).collect();
     let (old, new) = (&program, &kontiki());
-    // Each restart has a node, its binary and its `cluster-version-max`.
-    let mut restarts = vec![(0, new, None), (1, new, None), (2, new, None)];
-    if release >= Release::Fourth {
-        // Node 0 holds the version back, so node 1 can be downgraded after all were upgraded.
-        restarts[0].2 = Some(release.cluster_version().to_string());
-        restarts.extend([(1, old, None), (1, new, None), (0, new, None)]);
-    }
+    // Each restart has a node, its binary and its `cluster-version-max`. Node 0 holds the version
+    // back, so node 1 can be downgraded after all were upgraded.
+    let restarts = [
+        (0, new, Some(PREVIOUS_VERSION.to_string())),
+        (1, new, None),
+        (2, new, None),
+        (1, old, None),
+        (1, new, None),
+        (0, new, None),
+    ];
     let mut rounds = 1;
     for (step, (at, binary, version_max)) in restarts.into_iter().enumerate() {
         let writer = &writers[at];
@@ -368,45 +339,26 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
         command.stderr(File::options().append(true).open(dir.join("log")).expect("the log"));
         nodes[at].restart_with(command, &mut started);
         if binary == old {
-            let _paused_writers = exclusion.lock.write();
+            let _paused_writers = pause.write();
             await_replay(&cluster.nodes[at]);
         }
         // Its client and all others must be served again, in any mix of versions.
         writer.await_writes(1);
         writer.is_down.store(false, Ordering::Release);
-        if has_transactions {
-            write_round(&cluster, &exclusion);
-            rounds += 1;
-            check_rounds(&cluster, rounds);
-        } else if at < 2 {
-            // A node that has just started considers its peers down until their gossip arrives.
-            until("the rejection that names older nodes", || {
-                let error = write_hash(&cluster, at).expect_err("there are older nodes");
-                assert!(error.contains("needs cluster version 2"), "{error}");
-                error.contains("older version").then_some(())
-            });
-            assert!(cluster.client(at).run(&["SCAN", "0", "TYPE", "hash"]).is_ok());
-        }
-        if release >= Release::Fourth {
-            check_field_expiry(&cluster);
-            if step == 0 && groups > 1 {
-                // Only node 0 is upgraded.
-                for (binary, node) in [(new, 0), (new, 1), (old, 0)] {
-                    check_backup(&cluster, binary, node, rounds);
-                }
+        write_round(&cluster);
+        rounds += 1;
+        check_rounds(&cluster, rounds);
+        check_field_expiry(&cluster);
+        if step == 0 && groups > 1 {
+            // Only node 0 is upgraded.
+            for (binary, node) in [(new, 0), (new, 1), (old, 0)] {
+                check_backup(&cluster, binary, node, rounds);
             }
         }
     }
-    exclusion.is_needed.store(false, Ordering::Release);
     await_newest_version(&dir.join("log"), groups);
-    if has_transactions {
-        write_round(&cluster, &exclusion);
-        check_rounds(&cluster, rounds + 1);
-    }
-    until("a hash", || write_hash(&cluster, 2).ok());
-    for node in 0..3 {
-        assert_eq!(cluster.client(node).text(&["HGET", "hash", "field"]), "value");
-    }
+    write_round(&cluster);
+    check_rounds(&cluster, rounds + 1);
     writers.iter().for_each(|writer| writer.await_writes(writes));
 
     let mut client = cluster.client(1);
@@ -440,78 +392,72 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
 
 #[test]
 #[ignore = "nightly"]
-fn nightly_rolling_upgrade_from_version_1() {
-    check_rolling_upgrade(Release::First, 1);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_sharded_rolling_upgrade_from_version_1() {
-    check_rolling_upgrade(Release::First, 3);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_rolling_upgrade_from_version_2() {
-    check_rolling_upgrade(Release::Second, 1);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_sharded_rolling_upgrade_from_version_2() {
-    check_rolling_upgrade(Release::Second, 3);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_rolling_upgrade_from_version_3() {
-    check_rolling_upgrade(Release::Third, 1);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_sharded_rolling_upgrade_from_version_3() {
-    check_rolling_upgrade(Release::Third, 3);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_rolling_upgrade_from_version_4() {
-    check_rolling_upgrade(Release::Fourth, 1);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_sharded_rolling_upgrade_from_version_4() {
-    check_rolling_upgrade(Release::Fourth, 3);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_rolling_upgrade_from_version_5() {
-    check_rolling_upgrade(Release::Fifth, 1);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn nightly_sharded_rolling_upgrade_from_version_5() {
-    check_rolling_upgrade(Release::Fifth, 3);
-}
-
-#[test]
-#[ignore = "nightly"]
 fn nightly_rolling_upgrade_from_previous_version() {
-    check_rolling_upgrade(Release::PREVIOUS, 1);
+    check_rolling_upgrade(1);
 }
 
 #[test]
 #[ignore = "slow"]
 fn sharded_rolling_upgrade_from_previous_version() {
-    check_rolling_upgrade(Release::PREVIOUS, 3);
+    check_rolling_upgrade(3);
 }
 
-/// A new cluster version needs its predecessor among the releases, or no test upgrades from it.
+/// Returns the content of each file below `dir`. Directories count as empty files.
+fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(dir).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            files.extend(read_tree(&path));
+            files.insert(path, Vec::new());
+        } else {
+            files.insert(path.clone(), fs::read(path).expect("a file"));
+        }
+    }
+    files
+}
+
+/// The previous release, held at an older cluster version, stands in for the releases before it.
+#[test]
+#[ignore = "slow"]
+fn node_beside_an_older_cluster_version_exits_without_writing() {
+    if kontiki_testkit::skip::lacks_procfs() {
+        return;
+    }
+    let Some(program) = previous_release() else { return };
+    let (_root, dir) = temp_dir();
+    let mut held = Command::new(&program);
+    held.env("KONTIKI_CLUSTER_VERSION_MAX", (PREVIOUS_VERSION - 1).to_string());
+    let cluster = Cluster::with_program(held, 3, &dir.join("data"), &dir, 3);
+    cluster.client(0).text(&["MSET", "a", "1", "b", "1"]);
+    let nodes: Vec<UpgradedNode> = cluster.nodes.iter().map(UpgradedNode::new).collect();
+    let start = |at: usize| Process::start(nodes[at].command(&kontiki()), &dir.join("new"));
+
+    // First beside two older nodes, and then beside one, which has no majority.
+    for at in [2, 1] {
+        nodes[at].stop();
+        let before = read_tree(&cluster.directory(at));
+        let mut node = start(at);
+        let status = node.wait(TIMEOUT);
+        assert!(!status.success() && node.stderr().contains("stop all nodes"), "{}", node.stderr());
+        let after = read_tree(&cluster.directory(at));
+        let is_changed = |file: &&PathBuf| before.get(*file) != after.get(*file);
+        let changed: Vec<_> = before.keys().chain(after.keys()).filter(is_changed).collect();
+        assert!(changed.is_empty(), "{changed:?}");
+        if at == 2 {
+            cluster.client(0).text(&["MSET", "a", "2", "b", "2"]);
+        }
+    }
+
+    // The advice works.
+    nodes[0].stop();
+    let _nodes = [0, 1, 2].map(start);
+    cluster.nodes.iter().for_each(await_replay);
+    assert_eq!(cluster.client(2).text(&["MGET", "a", "b"]), "2\n2");
+}
+
+/// A new cluster version needs its predecessor as a release, or no test upgrades from it.
 #[test]
 fn previous_version_is_released() {
-    assert_eq!(Release::PREVIOUS.cluster_version() + 1, ClusterVersion::NEWEST.get());
+    assert_eq!(PREVIOUS_VERSION + 1, ClusterVersion::NEWEST.get());
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki_client::blocking::Client as Native;
 use kontiki_client::{Compare, Op, Options, Version};
 
-use crate::support::{Client, Cluster, Release, kontiki, temp_dir, until};
+use crate::support::{Client, Cluster, kontiki, temp_dir, unpack, until};
 
 const USERS: &[u8] = b"\xffdb\xfe\xfd\x10users";
 
@@ -95,21 +95,13 @@ fn rejects_reserved_and_overlong_keys_on_every_port() {
     assert_eq!(client.text(&["AUTH", "app", "secret"]), "OK");
 }
 
+/// In the fixture, a script has incremented `{a}runs` and written a key of 62,000 bytes. It then ran
+/// with a key of 70,000 bytes, on which 0.2.0 fails at every start.
 #[test]
-#[ignore = "nightly"]
-fn nightly_recovers_from_crash_loop_of_version_2() {
-    let Some(released) = Release::Second.program() else { return };
+fn recovers_from_crash_loop_of_version_2() {
     let (_root, dir) = temp_dir();
-    let data = dir.join("data");
-    let (overlong, fatal) = ("k".repeat(62_000), "k".repeat(70_000));
-    let script =
-        "redis.call('INCR', '{a}runs'); return redis.call('SET', '{a}' .. ARGV[1], 'kept')";
-
-    let cluster = Cluster::with_program(Command::new(released), 1, &data, &dir, 1);
-    let mut client = cluster.client(0);
-    assert_eq!(client.text(&["EVAL", script, "0", &overlong]), "OK");
-    assert!(!matches!(client.try_run(&["EVAL", script, "0", &fatal]), Ok(Ok(_))));
-    drop(cluster);
+    unpack("crash-2-overlong-key", &dir);
+    let (data, overlong) = (dir.join("store"), "k".repeat(62_000));
 
     let has_data = |cluster: &Cluster| {
         let mut client = cluster.client(0);
@@ -181,18 +173,13 @@ fn check_huge_write_replies(order: &str) {
     assert_eq!(client.text(&["LLEN", "queue0"]), "1");
 }
 
+/// The fixture's log ends with one run of this script, whose reply 0.2.0 fails to decode at every start.
 #[test]
-#[ignore = "nightly"]
-fn nightly_replays_nan_script_reply_of_version_2() {
-    let Some(released) = Release::Second.program() else { return };
-    let (_root, dir) = temp_dir();
-    let data = dir.join("data");
+fn replays_nan_script_reply_of_version_2() {
     let script = ["EVAL", "redis.call('INCR', 'runs'); return {double = 0/0}", "0"];
-
-    let cluster = Cluster::with_program(Command::new(released), 1, &data, &dir, 1);
-    assert!(!matches!(cluster.client(0).try_run(&script), Ok(Ok(_))));
-    drop(cluster);
-
+    let (_root, dir) = temp_dir();
+    unpack("crash-2-nan-reply", &dir);
+    let data = dir.join("store");
     let cluster = Cluster::with_nodes(1, &data, &dir, 1);
     let mut client = cluster.client(0);
     assert_eq!(client.text(&script), "nan");

@@ -23,7 +23,7 @@ pub(crate) use harness::{figure, golden, kontiki, run};
 pub(crate) use kontiki_testkit::form::{is_full, scaled};
 pub(crate) use nodes::{Nodes, await_probe};
 pub(crate) use redis::Redis;
-pub(crate) use release::Release;
+pub(crate) use release::{PREVIOUS_VERSION, previous_release, unpack};
 
 /// A generous timeout, since the machine may be busy.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);

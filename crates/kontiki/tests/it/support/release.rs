@@ -1,52 +1,30 @@
-//! The binaries of past releases, which `cargo xtask released` builds.
+//! Past releases: the binary of the newest, and the frozen files of all.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use kontiki_testkit::skip::skipped;
 
-/// A commit that is treated as a release.
-#[derive(Clone, Copy, PartialEq, PartialOrd)]
-pub(crate) enum Release {
-    /// Commit ea28346, with cluster version 1: strings in one database.
-    First,
-    /// Commit 3559ac7, with cluster version 2.
-    Second,
-    /// Commit 97f334e2, with cluster version 3.
-    Third,
-    /// Commit 611dd214, with cluster version 4.
-    Fourth,
-    /// Commit be10e32a, with cluster version 5.
-    Fifth,
-    /// Commit 650845d6, with cluster version 6.
-    Sixth,
+use super::golden;
+
+/// The cluster version of the newest release.
+pub(crate) const PREVIOUS_VERSION: u8 = 6;
+
+/// Returns the newest release's binary, or `None` if `cargo xtask released` has not built it. That is
+/// an error if `CI` is `true`.
+pub(crate) fn previous_release() -> Option<PathBuf> {
+    let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released/kontiki-0.6.0");
+    let program = std::env::var_os("KONTIKI_RELEASED").map_or_else(built, PathBuf::from);
+    if !program.exists() {
+        skipped("the previous release is not built: cargo xtask released");
+        return None;
+    }
+    Some(program)
 }
 
-impl Release {
-    /// The newest release, whose cluster version is the one before the current one.
-    pub(crate) const PREVIOUS: Self = Self::Sixth;
-
-    pub(crate) fn cluster_version(self) -> u8 {
-        self as u8 + 1
-    }
-
-    /// Returns the release's binary, or `None` if it has not been built. That is an error if `CI`
-    /// is `true`.
-    pub(crate) fn program(self) -> Option<PathBuf> {
-        let (variable, name) = match self {
-            Self::First => ("KONTIKI_RELEASED", "kontiki"),
-            Self::Second => ("KONTIKI_RELEASED_3559AC7", "kontiki-3559ac7"),
-            Self::Third => ("KONTIKI_RELEASED_97F334E2", "kontiki-97f334e2"),
-            Self::Fourth => ("KONTIKI_RELEASED_611DD214", "kontiki-611dd214"),
-            Self::Fifth => ("KONTIKI_RELEASED_BE10E32A", "kontiki-be10e32a"),
-            Self::Sixth => ("KONTIKI_RELEASED_650845D6", "kontiki-650845d6"),
-        };
-        let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(name);
-        let program = std::env::var_os(variable).map_or_else(built, PathBuf::from);
-        if !program.exists() {
-            let reason = "the releases are not built: cargo xtask released";
-            skipped(reason);
-            return None;
-        }
-        Some(program)
-    }
+/// Unpacks `tests/golden/NAME.tar.zst` into `dir`.
+pub(crate) fn unpack(name: &str, dir: &Path) {
+    let archive = File::open(golden(&format!("{name}.tar.zst"))).expect("a fixture");
+    let archive = zstd::Decoder::new(archive).expect("a decoder");
+    tar::Archive::new(archive).unpack(dir).expect("unpack the fixture");
 }

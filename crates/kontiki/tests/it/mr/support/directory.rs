@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::mr::kontiki;
+use crate::support::{kontiki, unpack};
 
 pub(crate) struct Directory(tempfile::TempDir);
 
@@ -12,6 +12,13 @@ impl Directory {
     pub(crate) fn with_files(files: &[(&str, &str)]) -> Self {
         let dir = Self(tempfile::tempdir().expect("a directory"));
         files.iter().for_each(|(name, text)| dir.write(name, text));
+        dir
+    }
+
+    /// Returns a copy of the files that the release of a cluster version has written.
+    pub(crate) fn of_release(version: u8) -> Self {
+        let dir = Self::with_files(&[]);
+        unpack(&format!("mapreduce-{version}"), dir.0.path());
         dir
     }
 
