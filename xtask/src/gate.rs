@@ -73,13 +73,7 @@ fn select_steps(arguments: &[String]) -> Result<Vec<&'static Step>> {
     let mut selected: Vec<&Step> = STEPS.iter().collect();
     let mut rest = arguments.iter();
     while let Some(flag) = rest.next() {
-        let names: Vec<&str> = rest
-            .next()
-            .into_iter()
-            .flat_map(|list| list.split(','))
-            // `house` is the former name of the `rules` step.
-            .map(|name| if name == "house" { "rules" } else { name })
-            .collect();
+        let names: Vec<&str> = rest.next().into_iter().flat_map(|list| list.split(',')).collect();
         if let Some(unknown) =
             names.iter().find(|name| STEPS.iter().all(|step| step.name != **name))
         {
@@ -202,7 +196,6 @@ mod tests {
     fn selects_steps() {
         assert_eq!(names(&[]).len(), STEPS.len());
         assert_eq!(names(&["--only", "rules,format"]), ["format", "rules"]);
-        assert_eq!(names(&["--only", "house"]), ["rules"]);
         assert!(!names(&["--skip", "tests"]).contains(&"tests"));
     }
 

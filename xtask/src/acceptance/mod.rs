@@ -4,7 +4,6 @@
 //! The tests themselves are ordinary Cargo tests, mostly in `crates/kontiki/tests/it`.
 //! `bench/acceptance.toml` adds larger sizes, benchmark scripts and goals.
 
-mod aliases;
 mod benchmarks;
 mod machine;
 mod output;
@@ -32,7 +31,7 @@ pub fn run(root: &Path, arguments: &[String]) -> Result<bool> {
     let build = Program::new("cargo").args(["build", "--release", "--locked"]).current_dir(root);
     ensure!(build.succeeds()?, "the binary does not build");
     if suite.name == "operation" {
-        ensure!(crate::released::build(root, &[])?, "the releases do not build");
+        ensure!(crate::released::build(root, &[])?, "the previous release does not build");
     }
     let file = match small {
         true => target.join(format!("acceptance/{}-small.json", suite.name)),
@@ -134,8 +133,7 @@ impl Arguments {
         let Some((suite_argument, rest)) = arguments.split_first() else {
             bail!("which suite?\nhint: there are {}", known());
         };
-        let named = aliases::suite(suite_argument);
-        let Some(suite) = SUITES.iter().find(|suite| suite.name == named) else {
+        let Some(suite) = SUITES.iter().find(|suite| suite.name == suite_argument) else {
             bail!("unknown suite `{suite_argument}`\nhint: there are {}", known());
         };
         let mut names = Vec::new();
@@ -157,17 +155,11 @@ impl Arguments {
 
 /// Returns the named items, or all items if `names` is empty.
 fn select_items(suite: &'static Suite, names: &[String]) -> Result<Vec<&'static Item>> {
-    let mut selected: Vec<&str> = Vec::new();
-    for name in names {
-        let by_number = aliases::items(suite.name, name);
-        if by_number.is_empty() && suite.items.iter().all(|item| item.name != name) {
-            let known: Vec<&str> = suite.items.iter().map(|item| item.name).collect();
-            bail!("no item `{name}`\nhint: the items are {}", known.join(", "));
-        }
-        selected.push(name);
-        selected.extend(by_number);
+    let known: Vec<&str> = suite.items.iter().map(|item| item.name).collect();
+    if let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) {
+        bail!("no item `{name}`\nhint: the items are {}", known.join(", "));
     }
-    let is_wanted = |item: &&Item| names.is_empty() || selected.contains(&item.name);
+    let is_wanted = |item: &&Item| names.is_empty() || names.iter().any(|name| name == item.name);
     Ok(suite.items.iter().filter(is_wanted).collect())
 }
 
@@ -185,7 +177,6 @@ mod tests {
             parse(words).expect("known").items.iter().map(|item| item.name).collect()
         };
         assert_eq!(names(&["failover", "--item", "minority"]), ["minority"]);
-        assert_eq!(names(&["5", "--item", "6"]), ["idle-groups", "busy-groups"]);
         assert_eq!(names(&["failover", "--small"]).len(), SUITES[0].items.len());
     }
 

@@ -2,8 +2,8 @@
 //!
 //! A module counts as one unit with its submodules, so a path from `a::x` to `b::y` is an edge from
 //! `a` to `b`. Paths between a module and its own ancestors or descendants are not edges. A
-//! re-exported name is attributed to the module that defines it. Tests, generated code and
-//! compatibility aliases are exempt.
+//! re-exported name is attributed to the module that defines it. Tests and generated code are
+//! exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::tree::Tree;
 const HINT: &str = "move the shared concept to the parent module, or to a sibling that both import";
 
 /// Modules that are exempt, along with their submodules.
-const EXEMPT: [&str; 4] = ["tests", "testing", "compat", "generated"];
+const EXEMPT: [&str; 3] = ["tests", "testing", "generated"];
 
 /// The longest chain of re-exports to follow.
 const REEXPORTS_MAX: usize = 5;
@@ -236,14 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn exempts_tests_and_aliases() {
+    fn exempts_tests_and_generated_code() {
         check(
             &[
                 ("a.rs", "use crate::b::B;"),
                 ("b.rs", "#[cfg(test)]\nmod tests {\n    use crate::a::A;\n}"),
                 ("b/tests/more.rs", "use crate::a::A;"),
                 ("b/model_tests.rs", "use crate::a::A;"),
-                ("b/compat.rs", "pub use crate::a::A;"),
+                ("b/generated.rs", "pub use crate::a::A;"),
             ],
             &[],
         );
