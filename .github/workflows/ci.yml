@@ -15,7 +15,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The upgrade tests build the released commits.
+          # The upgrade tests build the previous release.
           fetch-depth: 0
       - uses: ./.github/actions/setup
         with:

@@ -14,13 +14,13 @@ jobs:
       fail-fast: false
       matrix:
         # The CI workflow covers the minimum Rust version and macOS.
-        parts: [docs api library mutations, seeds, chaos races, upgrades, failover moves disks mapreduce redis operation]
+        parts: [docs library mutations, seeds, chaos races, upgrades, failover moves disks mapreduce redis operation]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v5
         with:
-          # The upgrade tests build the released commits.
+          # The upgrade tests build the previous release.
           fetch-depth: 0
       - uses: ./.github/actions/setup
         with:

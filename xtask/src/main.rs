@@ -34,13 +34,10 @@ Usage: cargo xtask COMMAND
         tests target/release/kontiki and writes bench/results/SUITE.json (with --small:
         target/acceptance/SUITE-small.json); suites: failover, simulation, mapreduce, moves,
         disks, operation
-  released [--newest | --check]
-        builds the releases into target/released, for the upgrade tests, and type-checks the newest
-        one's documented programs against the current crates; --newest builds only the newest;
-        --check builds no release; binaries are cached in ~/.cache/kontiki
-  released --types [COMMIT]
-        checks with cargo-semver-checks that no exhaustive enum, struct or trait of a public library
-        has grown since the newest release, or since COMMIT
+  released [--check]
+        builds the previous release into target/released, for the upgrade tests, and type-checks its
+        documented programs against the current crates; --check only type-checks; the binary is
+        cached in ~/.cache/kontiki
   dist [--binary FILE]
         builds the tarball, the Debian package and the Helm chart into target/packages, and runs the
         first two; --binary packages an existing binary instead of building one

@@ -26,7 +26,7 @@ runs:
       with:
         shared-key: ${{ inputs.cache }}
         cache-on-failure: true
-    - name: Cache the releases' binaries and the client libraries
+    - name: Cache the previous release's binary and the client libraries
       uses: actions/cache@v5
       with:
         path: |

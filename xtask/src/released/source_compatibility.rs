@@ -1,4 +1,4 @@
-//! Source compatibility check: type-checks the newest release's documented programs against the current
+//! Source compatibility check: type-checks the previous release's documented programs against the current
 //! crates. Only the public libraries are bound; the other crates' APIs are internal.
 //!
 //! Calls `rustc` directly with the workspace's libraries. A separate package would resolve different
@@ -12,17 +12,20 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::{PUBLIC_CRATES, unpack};
+use super::{COMMIT, unpack};
 use kontiki_testkit::program::Program;
 
 /// Enough for a clean build on a slow machine.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 
+/// The libraries whose released examples must keep compiling.
+const PUBLIC_CRATES: [&str; 4] = ["raft", "wal", "client", "mapreduce"];
+
 /// The pages whose Rust code is a whole program.
 const PAGES: [&str; 2] = ["docs/guide/client.md", "docs/guide/own-job.md"];
 
-/// Returns whether all programs of `commit` compile.
-pub(super) fn check(root: &Path, target: &Path, commit: &str) -> Result<bool> {
+/// Returns whether all programs of the release compile.
+pub(super) fn check(root: &Path, target: &Path) -> Result<bool> {
     // These are the libraries that `cargo test --workspace` builds anyway.
     let messages = Program::new("cargo")
         .args(["build", "--examples", "--workspace", "--message-format", "json-render-diagnostics"])
@@ -30,8 +33,9 @@ pub(super) fn check(root: &Path, target: &Path, commit: &str) -> Result<bool> {
         .output_with_timeout(BUILD_TIMEOUT)?;
     let externs: Vec<String> =
         libraries(&messages).iter().map(|(name, path)| format!("--extern={name}={path}")).collect();
-    let source = unpack(root, target, commit)?;
-    let listing = ["ls-tree", "-r", "--name-only", commit];
+    let unpacked = unpack(root, target)?;
+    let source = unpacked.path();
+    let listing = ["ls-tree", "-r", "--name-only", COMMIT];
     let listing = Program::new("git").args(listing).current_dir(root).output()?;
     let mut files: Vec<String> =
         listing.lines().filter(|file| is_public_example(file)).map(String::from).collect();
@@ -48,12 +52,11 @@ pub(super) fn check(root: &Path, target: &Path, commit: &str) -> Result<bool> {
             .args(["--edition=2024", "--emit=metadata", "--cap-lints=allow", &file])
             .args([format!("-Ldependency={}", target.join("debug/deps").display())])
             .args(&externs)
-            .current_dir(&source)
+            .current_dir(source)
             .succeeds()?;
-        println!("{commit}/{file}: {}", if compiles { "compiles" } else { "DOES NOT COMPILE" });
+        println!("{COMMIT}/{file}: {}", if compiles { "compiles" } else { "DOES NOT COMPILE" });
         all_compile &= compiles;
     }
-    fs::remove_dir_all(&source)?;
     Ok(all_compile)
 }
 
