@@ -86,9 +86,6 @@ impl Scenario {
             // These bugs need pages to change during a slot migration.
             PageUncounted | PageUntracked => swarm_with!(has_types, is_sharded),
             _ if bug.affects_serializability() => Self::named("oracle", oracle::run_for(bug)),
-            _ if bug.affects_legacy_transactions() => {
-                swarm_with!(has_ledgers, is_sharded, is_legacy)
-            }
             _ if bug.affects_transactions() => swarm_with!(has_ledgers, is_sharded),
             _ if bug.affects_data_types() || bug.affects_paging() => swarm_with!(has_types),
             _ => swarm_with!(),

@@ -355,21 +355,6 @@ impl InjectedBug {
         )
     }
 
-    /// Returns whether the bug shows only in the transactions of cluster version 2. Later, it is
-    /// absent, or masked by the leader's lock table.
-    pub const fn affects_legacy_transactions(self) -> bool {
-        matches!(
-            self,
-            Self::HeldKeysWritten
-                | Self::HeldKeysDecided
-                | Self::WithdrawnWithoutTrace
-                | Self::FrozenWhileHeld
-                | Self::LateReleaseCounts
-                | Self::ReleasedInDoubt
-                | Self::StampUncompared
-        )
-    }
-
     /// Returns whether the bug shows only in combinations of commands, which the oracle generates.
     pub const fn affects_serializability(self) -> bool {
         self as u8 >= Self::SlotsUncounted as u8

@@ -75,7 +75,6 @@ impl<'a> Oracle<'a> {
         random: Random,
     ) -> Result<Coverage, Violation> {
         let mut generator = Generator::new(features, self.payload.clone(), random);
-        generator.is_upgrading = upgrade.is_some();
         // Each program has a new connection, which would never probe its first write.
         if let Some(cluster) = self.store.simulated() {
             generator.favors_idle_writes = generator.random.chance(400);
@@ -90,15 +89,10 @@ impl<'a> Oracle<'a> {
             keyspace: generator.keyspace.clone(),
             deadline: None,
             expected_expiry: Instant::default(),
-            initial_version: self
-                .store
-                .simulated()
-                .map_or(ClusterVersion::NEWEST, |it| it.lowest_version()),
             operations: Vec::new(),
             may_be_sharded: self.store.simulated().is_none_or(|it| it.configuration().is_some()),
             is_ordered_per_slot: self.store.orders_per_slot(),
         };
-        generator.predates_version_4 = history.initial_version < ClusterVersion::FOURTH;
         let (in_flight, is_faulty) = (Vec::new(), false);
         let mut episode = Episode { oracle: self, generator, history, in_flight, is_faulty };
         episode.run(upgrade).map_err(|violation| episode.explain(violation))?;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use kontiki_resp::Reply;
-use kontiki_types::{ClusterVersion, Instant, LogTime};
+use kontiki_types::{Instant, LogTime};
 
 use super::keyspace::{KEYS, KeySet, Keyspace};
 use super::program::{Command, Container, Unit};
@@ -115,8 +115,6 @@ pub(super) struct History {
     pub(super) deadline: Option<LogTime>,
     /// When the deadline passes if no clock is skewed. It only guides the search.
     pub(super) expected_expiry: Instant,
-    /// The lowest cluster version of any replica at the start.
-    pub(super) initial_version: ClusterVersion,
     pub(super) operations: Vec<Operation>,
     pub(super) may_be_sharded: bool,
     /// Whether the store runs with `pipeline-order = "slot"`.
@@ -124,27 +122,6 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Returns whether `exec` may abort at the initial cluster version, although the model sees no write
-    /// to a watched key.
-    ///
-    /// Below version 4, any deletion in an absent key's slot aborts. In version 5, so does an empty poll
-    /// that refreshes its consumer. That depends on elapsed time, which the model does not have.
-    pub(super) fn permits_abort(&self, exec: &Operation) -> bool {
-        let polls_during = |watch: &Operation| {
-            self.operations.iter().any(|other| {
-                let Action::Run(unit) = &other.action else { return false };
-                unit.commands.iter().any(|command| command.name() == "XREADGROUP")
-                    && other.keys & watch.keys != 0
-                    && other.invoked <= exec.returned
-                    && watch.invoked <= other.returned
-            })
-        };
-        let predecessors = exec.predecessors.iter().map(|&id| &self.operations[id]);
-        let mut watches = predecessors.filter(|it| matches!(it.action, Action::Watch { .. }));
-        self.initial_version < ClusterVersion::FOURTH
-            || self.initial_version < ClusterVersion::SIXTH && watches.any(polls_during)
-    }
-
     /// Records the call that sent `program`. `is_faulty` tells whether requests are allowed to fail.
     ///
     /// # Errors

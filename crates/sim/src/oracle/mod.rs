@@ -102,12 +102,6 @@ impl Feature {
         Self::Migration,
         Self::Faults,
     ];
-
-    /// Returns whether the transactions of cluster version 2 handle the feature correctly.
-    fn works_in_version_2(self) -> bool {
-        use Feature::*;
-        matches!(self, Pipelines | Watch | Blocking | PagedValues | Eviction | Migration | Faults)
-    }
 }
 
 /// The store under test, and the features that a run may use.
@@ -118,9 +112,7 @@ pub struct OracleConfig {
     /// Whether each group has a node of its own, so that coordinators read from other nodes.
     /// Otherwise three nodes replicate every group.
     pub is_spread: bool,
-    /// The highest cluster version that the nodes support.
-    pub version: ClusterVersion,
-    /// Whether the first episodes upgrade the nodes one by one, from `version` to the newest.
+    /// Whether the first episodes upgrade the nodes one by one, from the previous cluster version.
     pub is_upgrading: bool,
     /// The allowed features. Each episode uses a random subset.
     pub features: BTreeSet<Feature>,
@@ -130,13 +122,7 @@ impl OracleConfig {
     /// Creates a configuration with the newest cluster version.
     pub fn new(groups: u32, features: impl IntoIterator<Item = Feature>) -> Self {
         let features = features.into_iter().collect_btree();
-        Self {
-            groups,
-            is_spread: false,
-            is_upgrading: false,
-            version: ClusterVersion::NEWEST,
-            features,
-        }
+        Self { groups, is_spread: false, is_upgrading: false, features }
     }
 
     /// Creates a configuration with all features.
@@ -144,14 +130,9 @@ impl OracleConfig {
         Self::new(groups, Feature::ALL)
     }
 
-    /// Creates a configuration with all features, and a rolling upgrade from cluster version 2.
+    /// Creates a configuration with all features, and a rolling upgrade from the previous version.
     pub fn upgrade(groups: u32) -> Self {
-        Self::upgrade_from(ClusterVersion::SECOND, groups)
-    }
-
-    /// Creates a configuration with all features, and a rolling upgrade from `version`.
-    pub fn upgrade_from(version: ClusterVersion, groups: u32) -> Self {
-        Self { version, is_upgrading: true, ..Self::all(groups) }
+        Self { is_upgrading: true, ..Self::all(groups) }
     }
 }
 
@@ -171,7 +152,8 @@ pub struct Coverage {
 /// cluster is violated.
 pub fn run(seed: u64, config: &OracleConfig) -> Result<Coverage, Violation> {
     let shards = if config.groups > 1 { config.groups } else { 0 };
-    let mut store = StoreConfig { shards, newest: config.version, ..StoreConfig::default() };
+    let newest = if config.is_upgrading { PREVIOUS_VERSION } else { ClusterVersion::NEWEST };
+    let mut store = StoreConfig { shards, newest, ..StoreConfig::default() };
     if config.is_spread {
         (store.voters, store.nodes_of_group) = (u64::from(shards) + 1, 1);
     }
@@ -184,9 +166,7 @@ pub fn run(seed: u64, config: &OracleConfig) -> Result<Coverage, Violation> {
     for _ in 0..EPISODES {
         let upgrade = upgrades.next();
         let features = config.features.iter().copied();
-        let is_legacy = upgrade.is_some() && config.version < ClusterVersion::FOURTH;
-        let allowed = features.filter(|feature| !is_legacy || feature.works_in_version_2());
-        let features = allowed.filter(|_| random.chance(600)).collect_btree();
+        let features = features.filter(|_| random.chance(600)).collect_btree();
         let Coverage { operations, unknown } =
             oracle.run_upgrading(features, upgrade, random.fork())?;
         coverage.operations += operations;
@@ -239,15 +219,5 @@ pub const SCENARIOS: &[Lab] = &[
         name: "oracle-upgrade",
         about: "generated programs on three groups match a serial replay during a rolling upgrade",
         run: |seed| run(seed, &OracleConfig::upgrade(3)).map(drop),
-    },
-    Lab {
-        name: "oracle-upgrade-4",
-        about: "the same with all features, during a rolling upgrade from cluster version 4",
-        run: |seed| run(seed, &OracleConfig::upgrade_from(ClusterVersion::FOURTH, 3)).map(drop),
-    },
-    Lab {
-        name: "oracle-upgrade-previous",
-        about: "the same, from the cluster version before the newest",
-        run: |seed| run(seed, &OracleConfig::upgrade_from(PREVIOUS_VERSION, 3)).map(drop),
     },
 ];

@@ -132,9 +132,9 @@ pub(super) struct Model<'a> {
 }
 
 impl<'a> Model<'a> {
-    pub(super) fn new(history: &'a History, version: ClusterVersion) -> Self {
+    pub(super) fn new(history: &'a History) -> Self {
         let now = history.deadline.map_or(DEFAULT_TIME, |deadline| LogTime(deadline.0 - 1));
-        Self { history, machine: SerialMachine::new(now, version), loaded: Default::default() }
+        Self { history, machine: SerialMachine::new(now), loaded: Default::default() }
     }
 
     /// Executes operation `id` in `state`, before the deadline or after it. Returns its outcome and
@@ -179,13 +179,10 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Ends the operation's watches, and returns whether it aborts. Where both results are valid,
-    /// it follows the observed one.
+    /// Ends the operation's watches, and returns whether it aborts.
     fn aborts(&self, state: &mut State, operation: &Operation) -> bool {
         let watches = operation.predecessors.iter().filter_map(|id| state.watches.remove(id));
-        let modified = watches.filter(|(_, watch)| *watch == Watch::Modified).count();
-        modified > 0
-            || operation.outcome == Outcome::Aborted && self.history.permits_abort(operation)
+        watches.filter(|(_, watch)| *watch == Watch::Modified).count() > 0
     }
 
     fn run(&mut self, state: &mut State, unit: &Unit, database: u8, is_late: bool) -> Outcome {
@@ -272,7 +269,7 @@ impl<'a> Model<'a> {
 
 /// Returns the `DUMP` payload of a string.
 pub(super) fn string_payload() -> Bytes {
-    let mut machine = SerialMachine::new(DEFAULT_TIME, ClusterVersion::NEWEST);
+    let mut machine = SerialMachine::new(DEFAULT_TIME);
     machine.run(0, &Command::new(&["SET", "key", "7"]).0);
     match machine.run(0, &Command::new(&["DUMP", "key"]).0) {
         Reply::Bulk(payload) => payload,
@@ -287,10 +284,10 @@ struct SerialMachine {
 }
 
 impl SerialMachine {
-    fn new(now: LogTime, version: ClusterVersion) -> Self {
+    fn new(now: LogTime) -> Self {
         let machine = Machine::open(MemStore::new()).expect("an empty store opens");
         let mut serial = Self { machine, now };
-        serial.apply(Proposal::upgrade(now, version).to_bytes());
+        serial.apply(Proposal::upgrade(now, ClusterVersion::NEWEST).to_bytes());
         serial
     }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use kontiki_commands::sha1_hex;
 use kontiki_commands::table::{self, Flag};
-use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_types::LogTime;
 
 use super::Feature;
 use super::keyspace::{ALL_KEYS, KeySet, Keyspace, MEMBERS};
@@ -147,11 +147,6 @@ impl Unit {
     }
 }
 
-fn needs_version_4(command: &Command) -> bool {
-    let third = ClusterVersion::THIRD;
-    table::parse(&command.0, 0).is_ok_and(|it| it.downgrade_to(third).min_cluster_version() > third)
-}
-
 fn bytes(word: &str) -> Bytes {
     Bytes::copy_from_slice(word.as_bytes())
 }
@@ -180,11 +175,6 @@ pub(super) struct Generator {
     pub(super) features: BTreeSet<Feature>,
     /// The shared deadline. No command refers to it while it is `None`.
     pub(super) deadline: Option<LogTime>,
-    /// Whether the store may still be at cluster version 2, at which a lexicographic range over
-    /// different scores has no defined result.
-    pub(super) is_upgrading: bool,
-    /// Whether the store may refuse the commands of cluster version 4.
-    pub(super) predates_version_4: bool,
     /// Whether many commands are writes that often change nothing.
     pub(super) favors_idle_writes: bool,
     pub(super) random: Random,
@@ -203,8 +193,6 @@ impl Generator {
             keyspace,
             features,
             deadline: None,
-            is_upgrading: false,
-            predates_version_4: false,
             favors_idle_writes: false,
             random,
             family,
@@ -244,7 +232,7 @@ impl Generator {
     pub(super) fn set_deadlines(&mut self) -> Vec<Command> {
         let keys = self.random.below(u64::from(ALL_KEYS)) as KeySet + 1;
         let names: Vec<_> = self.keyspace.iter(keys).cloned().collect();
-        let has_fields = self.family.setup[0].starts_with("HSET") && !self.predates_version_4;
+        let has_fields = self.family.setup[0].starts_with("HSET");
         let set_deadline = |key| match has_fields && self.random.chance(700) {
             true => self.expand(&format!("HPEXPIREAT {key} $D FIELDS 3 $M $M $M")),
             false => self.expand(&format!("PEXPIREAT {key} $D")),
@@ -303,15 +291,11 @@ impl Generator {
         loop {
             let template = self.template();
             if template.contains("$D") && self.deadline.is_none()
-                || template.contains("LEX") && self.is_upgrading
                 || template.contains("$W") && !self.has(Feature::SortPatterns)
             {
                 continue;
             }
             let command = self.expand(template);
-            if self.predates_version_4 && needs_version_4(&command) {
-                continue;
-            }
             let required = match (command.spans_keyspace(), is_plain) {
                 (true, false) => Some(Feature::KeyspaceInTransactions),
                 (true, true) if command.may_write() => Some(Feature::KeyspaceWrites),

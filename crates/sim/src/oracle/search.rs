@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
-use kontiki_types::{ClusterVersion, Instant};
+use kontiki_types::Instant;
 
 use super::history::{Action, History, Operation, Outcome};
 use super::model::{Model, RowValue, State};
@@ -21,10 +21,6 @@ const STATES_MAX: usize = 200_000;
 const STATES_PER_ATTEMPT: usize = 2000;
 
 const ATTEMPTS: u64 = (STATES_MAX / STATES_PER_ATTEMPT) as u64;
-
-/// The cluster versions whose stream commands differ, newest first.
-const MODEL_VERSIONS: [ClusterVersion; 3] =
-    [ClusterVersion::NEWEST, ClusterVersion::FIFTH, ClusterVersion::FOURTH];
 
 /// Checks that the history is strictly serializable.
 ///
@@ -52,8 +48,7 @@ pub(super) fn check(history: &History) -> Checked {
 
 struct Search<'a> {
     history: &'a History,
-    /// The models of [`MODEL_VERSIONS`].
-    models: [Model<'a>; MODEL_VERSIONS.len()],
+    model: Model<'a>,
     /// The operations in the order of their replies, which is usually close to the serial order.
     by_reply: Vec<usize>,
     is_placed: Vec<bool>,
@@ -90,7 +85,7 @@ impl<'a> Search<'a> {
         by_reply.sort_by_key(|&id| history.operations[id].returned);
         Self {
             history,
-            models: MODEL_VERSIONS.map(|it| Model::new(history, it)),
+            model: Model::new(history),
             is_placed: vec![false; by_reply.len()],
             by_reply,
             order: Vec::new(),
@@ -143,16 +138,13 @@ impl<'a> Search<'a> {
 
     /// Returns whether `state` fits the pending reads that can see no write after `last`.
     fn fits_later_reads(&mut self, last: usize, state: &State) -> bool {
-        let Self { history, models, lookahead, is_placed, .. } = self;
+        let Self { history, model, lookahead, is_placed, .. } = self;
         let mut due = lookahead.iter().filter(|(read, writes)| {
             !is_placed[*read] && writes.contains(&last) && writes.iter().all(|&id| is_placed[id])
         });
         due.all(|&(read, _)| {
-            models[..model_count(history, read)].iter_mut().any(|model| {
-                let mut steps =
-                    [false, true].into_iter().filter_map(|it| model.step(state, read, it));
-                steps.any(|(outcome, _)| outcome == history.operations[read].outcome)
-            })
+            let mut steps = [false, true].into_iter().filter_map(|it| model.step(state, read, it));
+            steps.any(|(outcome, _)| outcome == history.operations[read].outcome)
         })
     }
 
@@ -229,7 +221,7 @@ impl<'a> Search<'a> {
 
     /// Tries each operation that was invoked by `horizon` as the next one.
     fn try_choices(&mut self, state: &State, horizon: Instant) -> bool {
-        let (history, operations) = (self.history, &self.history.operations);
+        let operations = &self.history.operations;
         let pending = self.by_reply.iter().copied().filter(|&id| !self.is_placed[id]);
         let is_enabled = |id: &usize| {
             let operation = &operations[*id];
@@ -250,9 +242,7 @@ impl<'a> Search<'a> {
             .flat_map(|is_optional| times.iter().map(move |&is_late| (is_optional, is_late)));
         for (is_optional, is_late) in choices {
             let ids = candidates.iter().filter(|&&id| operations[id].is_optional() == is_optional);
-            for (id, model) in
-                ids.flat_map(|&id| (0..model_count(history, id)).map(move |it| (id, it)))
-            {
+            for &id in ids {
                 let operation = &operations[id];
                 let is_early = is_late
                     && operation.returned < self.history.expected_expiry
@@ -261,7 +251,7 @@ impl<'a> Search<'a> {
                 if discrepancies > self.discrepancies_left {
                     continue;
                 }
-                let Some((outcome, next)) = self.models[model].step(state, id, is_late) else {
+                let Some((outcome, next)) = self.model.step(state, id, is_late) else {
                     continue;
                 };
                 let is_noop = next.differs_only_in_time(state);
@@ -279,7 +269,7 @@ impl<'a> Search<'a> {
                 {
                     continue;
                 }
-                if !is_late && self.try_after_expiry(state, (id, model), &next)
+                if !is_late && self.try_after_expiry(state, id, &next)
                     || self.place(id, &next, discrepancies)
                 {
                     return true;
@@ -303,18 +293,13 @@ impl<'a> Search<'a> {
 
     /// Tries a write after the deadline first, if that gives the same reply but other data than
     /// `unexpired`. Only a much later read may tell which is right.
-    fn try_after_expiry(
-        &mut self,
-        state: &State,
-        (id, model): (usize, usize),
-        unexpired: &State,
-    ) -> bool {
+    fn try_after_expiry(&mut self, state: &State, id: usize, unexpired: &State) -> bool {
         let operation = &self.history.operations[id];
         let is_due = operation.returned >= self.history.expected_expiry;
         if !self.expires_eagerly || !is_due || operation.is_optional() || is_observer(operation) {
             return false;
         }
-        self.models[model].step(state, id, true).is_some_and(|(outcome, next)| {
+        self.model.step(state, id, true).is_some_and(|(outcome, next)| {
             outcome == operation.outcome
                 && !next.differs_only_in_time(unexpired)
                 && self.place(id, &next, 0)
@@ -331,18 +316,6 @@ impl<'a> Search<'a> {
         self.is_placed[id] = false;
         is_complete
     }
-}
-
-/// Returns the number of models that may execute an operation. Each group reaches a version at a time
-/// that clients cannot see.
-fn model_count(history: &History, id: usize) -> usize {
-    let Action::Run(unit) = &history.operations[id].action else { return 1 };
-    let is_stream_command = |command: &Command| command.name().starts_with('X');
-    if !unit.commands.iter().any(is_stream_command) {
-        return 1;
-    }
-    let oldest = MODEL_VERSIONS.iter().position(|&version| version <= history.initial_version);
-    oldest.map_or(MODEL_VERSIONS.len(), |index| index + 1)
 }
 
 /// Returns whether an operation writes nothing, and is best placed as early as possible. This holds
@@ -431,7 +404,6 @@ mod tests {
             keyspace,
             deadline: None,
             expected_expiry: Instant::MAX,
-            initial_version: ClusterVersion::NEWEST,
             operations,
             may_be_sharded: false,
             is_ordered_per_slot: false,

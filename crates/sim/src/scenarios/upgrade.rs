@@ -22,7 +22,6 @@ pub struct Upgrade {
 
 /// The cluster version before the newest. Tests of an upgrade start here, since a named version would
 /// stop covering the latest step.
-#[doc(hidden)]
 pub const PREVIOUS_VERSION: ClusterVersion =
     ClusterVersion::at_most(ClusterVersion::NEWEST.get() - 1);
 
@@ -36,19 +35,12 @@ fn fails<T>(message: String) -> Result<T, Violation> {
 }
 
 impl Upgrade {
-    /// Runs the scenario, starting at the first cluster version.
+    /// Runs the scenario, starting at the [`PREVIOUS_VERSION`].
     ///
     /// # Errors
     /// A property is violated.
     pub fn run(&self, seed: u64) -> Checked {
-        self.run_from(ClusterVersion::FIRST, seed)
-    }
-
-    /// Runs the scenario, starting at cluster version `old`.
-    ///
-    /// # Errors
-    /// A property is violated.
-    pub fn run_from(&self, old: ClusterVersion, seed: u64) -> Checked {
+        let old = PREVIOUS_VERSION;
         let group = GroupConfig { log_keep_bytes: 16 << 10, ..GroupConfig::default() };
         let (newest, shards) = (old, self.shards);
         let mut cluster = StoreCluster::new(
@@ -67,9 +59,7 @@ impl Upgrade {
                 break;
             }
             run(&mut cluster, &mut load, 800)?;
-            if old == ClusterVersion::FIRST {
-                check_hash_rejected(&mut cluster, &mut load, node)?;
-            } else if let Some(error) = write_hash(&mut cluster, &mut load, node)? {
+            if let Some(error) = write_hash(&mut cluster, &mut load, node)? {
                 return fails(format!("{node} refuses a hash at version {old}: {error}"));
             }
             if cluster.random().chance(300) {
@@ -129,24 +119,15 @@ fn restart_with_version(
     cluster.start(node).map_err(|error| Violation::new("A node starts after a crash", error))
 }
 
-/// Checks that `node` rejects hash commands and names the reason, since an old node remains.
-fn check_hash_rejected(cluster: &mut StoreCluster, load: &mut Load, node: NodeId) -> Checked {
-    match write_hash(cluster, load, node)? {
-        Some(error) if error.contains("cluster version") => Ok(()),
-        other => fails(format!(
-            "{node} answers {other:?} to a hash command, although an old node remains"
-        )),
-    }
-}
-
-/// Writes a hash, and returns the error, if any.
+/// Writes a hash from a script, whose encoding depends on the version. Returns the error, if any.
 fn write_hash(
     cluster: &mut StoreCluster,
     load: &mut Load,
     node: NodeId,
 ) -> Result<Option<String>, Violation> {
     let client = cluster.client(node);
-    if !cluster.call(client, &Call::new(&["HSET", "hash", "field", "value"])) {
+    let script = "return redis.call('HSET', KEYS[1], 'field', math.random(1000))";
+    if !cluster.call(client, &Call::new(&["EVAL", script, "1", "hash"])) {
         return fails(format!("{node} is down"));
     }
     let end = cluster.now() + REPLY_TIMEOUT;

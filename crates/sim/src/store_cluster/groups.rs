@@ -42,7 +42,7 @@ impl StoreCluster {
     }
 
     /// Returns the lowest cluster version of the running replicas.
-    pub(crate) fn lowest_version(&self) -> ClusterVersion {
+    fn lowest_version(&self) -> ClusterVersion {
         let machines = |group| self.nodes.keys().filter_map(move |&node| self.machine(group, node));
         let versions = self.config.groups().into_iter().flat_map(machines);
         versions.map(|machine| machine.cluster_version()).min().unwrap_or(ClusterVersion::NEWEST)

@@ -71,8 +71,6 @@ pub struct SwarmConfig {
     /// Whether to force the bank workload, whose transactions span groups in a sharded store. If
     /// `false`, the seed chooses.
     pub has_ledgers: bool,
-    /// Whether the store stays at cluster version 2, at which gateways run two-phase commit.
-    pub is_legacy: bool,
     /// The maximum numbers of RESP clients and native clients.
     pub clients: Option<(usize, usize)>,
     /// The time at which the faults stop.

@@ -70,9 +70,6 @@ impl Plan {
         config.reads_are_slow = Random::new(seed ^ 0xd15c).chance(300);
         config.group.alive_interval = config.raft.election_timeout / 3;
         config.group.silent_after = config.raft.election_timeout;
-        if overrides.is_legacy {
-            config.newest = kontiki_types::ClusterVersion::SECOND;
-        }
         if overrides.is_calm {
             config.spares = 0;
         }
@@ -124,7 +121,7 @@ impl Plan {
         let election_timeout = config.raft.election_timeout;
         let has_slow_jobs = !overrides.is_calm && world.chance(500);
         Self {
-            guarantee_permille: if overrides.is_calm || overrides.is_legacy { 0 } else { 125 },
+            guarantee_permille: if overrides.is_calm { 0 } else { 125 },
             bandwidth: 4_000_000 << world.below(8),
             job_time_max: if has_slow_jobs { election_timeout * 4 } else { election_timeout / 16 },
             config,

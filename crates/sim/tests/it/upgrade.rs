@@ -12,33 +12,21 @@ use kontiki_wal::disk::Crash;
 
 use crate::each_seed;
 
-fn run_upgrade(name: &str, old: ClusterVersion, shards: u32) {
+fn run_upgrade(name: &str, shards: u32) {
     each_seed(name, scaled(2, 1), |seed| {
-        Upgrade { shards }.run_from(old, seed).unwrap_or_else(|violation| panic!("{violation}"));
+        Upgrade { shards }.run(seed).unwrap_or_else(|violation| panic!("{violation}"));
     });
 }
 
 #[test]
 #[ignore = "nightly"]
 fn rolling_upgrade() {
-    run_upgrade("rolling_upgrade", ClusterVersion::FIRST, 0);
+    run_upgrade("rolling_upgrade", 0);
 }
 
 #[test]
-#[ignore = "nightly"]
 fn sharded_rolling_upgrade() {
-    run_upgrade("sharded_rolling_upgrade", ClusterVersion::FIRST, 2);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn rolling_upgrade_from_previous_version() {
-    run_upgrade("rolling_upgrade_from_previous_version", PREVIOUS_VERSION, 0);
-}
-
-#[test]
-fn sharded_rolling_upgrade_from_previous_version() {
-    run_upgrade("sharded_rolling_upgrade_from_previous_version", PREVIOUS_VERSION, 2);
+    run_upgrade("sharded_rolling_upgrade", 2);
 }
 
 /// A restarted node is elected with an upgrade in its log, but not in its state. If it executed a

@@ -30,18 +30,6 @@ fn rolling_upgrade_is_serializable() {
     check(|context| run(context, "oracle-upgrade", 30));
 }
 
-#[test]
-#[ignore = "slow"]
-fn rolling_upgrade_from_version_4_is_serializable() {
-    check(|context| run(context, "oracle-upgrade-4", 30));
-}
-
-#[test]
-#[ignore = "slow"]
-fn rolling_upgrade_from_previous_version_is_serializable() {
-    check(|context| run(context, "oracle-upgrade-previous", 10));
-}
-
 fn run(context: &Context, scenario: &str, seeds: u64) -> Result<Measurements> {
     run_seeds(context, scenario, 1, seeds)?;
     Ok(Measurements::from_iter([(format!("{scenario} seeds"), seeds.into())]))
