@@ -108,7 +108,11 @@ fn shape(args: &ChaosArgs) -> Result<Shape> {
     Ok(Shape {
         binary,
         // Another build may not support the newest version. The nodes raise it if they do.
-        version: if args.binary.is_some() { ClusterVersion::THIRD } else { ClusterVersion::NEWEST },
+        version: if args.binary.is_some() {
+            ClusterVersion::OLDEST_SERVED
+        } else {
+            ClusterVersion::NEWEST
+        },
         has_partitions: !args.operations,
         orders_per_slot: args.order_per_slot,
         moves: args.auto_groups.then(|| AutomaticMoves::new(true, 3)),

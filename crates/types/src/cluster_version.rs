@@ -3,11 +3,11 @@
 use core::fmt;
 
 /// The feature version of a group, which determines what its log, state and snapshots may contain.
-/// Settings and messages call it a *level*.
+/// Stored and protobuf fields call it a *level*.
 ///
-/// Each release supports all cluster versions up to its newest. A log entry raises a group's
-/// version once all nodes support the new one, so nodes of different releases can replicate the
-/// same group.
+/// Each release replays the entries of all versions up to its newest. A log entry raises a group's
+/// version once all nodes support the new one, so nodes of two consecutive releases can replicate
+/// the same group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u8);
 
@@ -35,6 +35,10 @@ impl ClusterVersion {
 
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self::SEVENTH;
+
+    /// The version of the previous release, and the oldest at which a node talks to peers and a group
+    /// admits requests. Older versions are only replayed.
+    pub const OLDEST_SERVED: Self = Self::SIXTH;
 
     /// The last version that added a client command. From this version on, the request path skips
     /// its version checks. Later versions still change the results of commands.

@@ -6,6 +6,7 @@
 //! (rule "who may vote"). A member that has finished returns that configuration to the others,
 //! which adopt it if it contains their own incarnation.
 
+mod outdated;
 mod plan;
 mod poll;
 mod service;
@@ -81,7 +82,9 @@ pub(crate) async fn open_directory(
         };
         format(settings, plan)?;
     }
+    outdated::check_stored_peers(settings, addresses).await?;
     let mut directory = open(settings).await?;
+    directory.raise_cluster_version(ClusterVersion::OLDEST_SERVED)?;
     if let Some(proof) = membership::staleness(&directory).map(str::to_owned) {
         let plan = discover(Some(peers_file::read(dir)?)).await?;
         let moved = stale::set_aside(dir).map_err(unwritable(dir))?;
@@ -162,6 +165,7 @@ async fn join(
             "the node at {address} does not belong to a cluster yet"
         )));
     }
+    outdated::check(&response.node)?;
     Ok(FormatPlan::join(me, response.cluster_id, response.members))
 }
 
@@ -235,6 +239,7 @@ async fn decide(
     let mut log_at = Instant::now() + FIRST_WARNING_DELAY;
     loop {
         let (round, mut answers) = poller.poll().await?;
+        outdated::check(answers.values().filter_map(|answer| answer.node.as_ref()))?;
         let member = answers.iter().find(|(_, answer)| answer.cluster_id != 0).map(|(id, _)| *id);
         let reason = match discovery.step(round) {
             DiscoveryStep::Bootstrap if Instant::now() < listen_until => {
@@ -336,19 +341,14 @@ fn load_or_create_incarnation(
     }
     let (number, version) = (random()?, settings.level_max);
     std::fs::create_dir_all(dir).map_err(unwritable(dir))?;
-    let text = match version {
-        ClusterVersion::FIRST => format!("{number:016x}\n"),
-        version => format!("{number:016x} level {version}\n"),
-    };
+    let text = format!("{number:016x} level {version}\n");
     replace_file(&RealDisk, dir, BOOTSTRAP_FILE, text.as_bytes()).map_err(unwritable(dir))?;
     Ok((Incarnation(number), version))
 }
 
 fn parse_bootstrap_file(text: &str) -> Option<(Incarnation, ClusterVersion)> {
-    let (number, version) = match text.split_once(" level ") {
-        Some((number, version)) => (number, ClusterVersion::known(version.parse().ok()?)?),
-        None => (text, ClusterVersion::FIRST),
-    };
+    let (number, version) = text.split_once(" level ").unwrap_or((text, "1"));
+    let version = ClusterVersion::known(version.parse().ok()?)?.max(ClusterVersion::OLDEST_SERVED);
     Some((Incarnation(u64::from_str_radix(number, 16).ok()?), version))
 }
 

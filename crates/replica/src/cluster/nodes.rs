@@ -76,6 +76,12 @@ impl Nodes {
         self.get(node).is_some_and(|info| info.level >= version)
     }
 
+    /// Returns whether a peer's data directory is known to be too old to be served.
+    #[inline]
+    pub(crate) fn is_outdated(&self, peer: NodeId) -> bool {
+        self.peer(peer).is_some_and(|info| info.level < ClusterVersion::OLDEST_SERVED)
+    }
+
     pub(crate) fn clocks(&self) -> &WallClocks {
         &self.clocks
     }

@@ -9,6 +9,10 @@
 //!
 //! The relevant nodes are the group's members. In a sharded store they also include every node in
 //! the configuration, since any of them may receive slots or snapshots.
+//!
+//! Nothing is served below [`ClusterVersion::OLDEST_SERVED`]. A node raises its directory to that
+//! version at startup, and exchanges only node infos with a peer that has not. So no older release
+//! can receive the entry that raises a group to it, and a majority suffices for that entry.
 
 use kontiki_routing::{ChangeFailure, Laggard};
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, Member, NodeId};
@@ -36,9 +40,8 @@ impl<'a> VersionView<'a> {
         if me.level >= me.level_max {
             return None;
         }
-        let supported =
-            |node| self.nodes.get(node).map_or(ClusterVersion::FIRST, |info| info.level_max);
-        let version = self.hosting_nodes().map(supported).min().unwrap_or(ClusterVersion::NEWEST);
+        let supported = |node| self.nodes.get(node).map(|info| info.level_max);
+        let version = self.hosting_nodes().map(supported).min().unwrap_or(Some(me.level_max))?;
         let version = version.min(me.level_max);
         (version > me.level).then_some(version)
     }
@@ -51,7 +54,7 @@ impl<'a> VersionView<'a> {
             // They would receive the entry too.
             let departing = group.consensus().departing_members();
             let versions = departing.map(|it| self.directory_version(it.node, it.incarnation));
-            versions.fold(self.promised(group), Ord::min)
+            versions.fold(self.promised(group), Ord::min).max(ClusterVersion::OLDEST_SERVED)
         })
     }
 
@@ -64,7 +67,8 @@ impl<'a> VersionView<'a> {
         incarnation: Incarnation,
     ) -> Result<(), ChangeFailure> {
         let Some(group) = self.replicas.get(group) else { return Ok(()) };
-        let needed = group.cluster_version().max(self.promised(group));
+        let needed =
+            group.cluster_version().max(self.promised(group)).max(ClusterVersion::OLDEST_SERVED);
         if self.directory_version(node, incarnation) >= needed {
             return Ok(());
         }
@@ -81,13 +85,14 @@ impl<'a> VersionView<'a> {
         let members = group.consensus().membership().members().map(member_version);
         let others = self
             .placed_nodes()
-            .map(|node| self.nodes.get(node).map_or(ClusterVersion::FIRST, |info| info.level));
+            .map(|node| self.nodes.get(node).map(|info| info.level).unwrap_or_default());
         members.chain(others).min().unwrap_or_default()
     }
 
     /// Returns the node that blocks the upgrade to the newest version, if any.
     pub(crate) fn laggard(&self, now: Instant) -> Option<Laggard> {
         let level = self.replicas.values().map(Group::cluster_version).max().unwrap_or_default();
+        let level = level.max(ClusterVersion::OLDEST_SERVED);
         if level == ClusterVersion::NEWEST {
             return None;
         }
@@ -104,7 +109,7 @@ impl<'a> VersionView<'a> {
 
     fn directory_version(&self, node: NodeId, incarnation: Incarnation) -> ClusterVersion {
         let info = self.nodes.get(node).filter(|info| info.incarnation == incarnation);
-        info.map_or(ClusterVersion::FIRST, |info| info.level)
+        info.map(|info| info.level).unwrap_or_default()
     }
 
     /// Returns all nodes known to have replicas or to be in a desired placement. May yield

@@ -233,7 +233,10 @@ impl Core {
 
     /// Reports a group's cluster version as of the last applied entry.
     pub fn group_upgraded(&mut self, group: GroupId, version: ClusterVersion) {
-        self.with_group(group, |group, _| group.set_cluster_version(version));
+        self.with_group(group, |group, node| {
+            group.set_cluster_version(version);
+            group.dispatch_pending(node);
+        });
         self.gossip.routing_changed();
     }
 }

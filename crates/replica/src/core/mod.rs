@@ -54,7 +54,7 @@ use crate::cluster::{
 use crate::effect::Effect;
 use crate::group::{Group, GroupConfig, Node};
 use crate::maxmemory::MaxMemory;
-use crate::peer::{Frame, FrameError, Frames, Notice, PeerMessage, SeenFrames};
+use crate::peer::{Frame, FrameError, Frames, Notice, PeerMessage, SeenFrames, info_frame};
 use crate::pubsub::PubSub;
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
 use crate::routed_request::{Returned, Routed};
@@ -255,6 +255,14 @@ impl Core {
     /// Fails if the frame is malformed. Messages before the malformed one have been processed.
     pub fn receive(&mut self, from: NodeId, frame: Bytes) -> Result<(), FrameError> {
         let (wall, frame) = Frame::open(frame)?;
+        if self.nodes.is_outdated(from) {
+            // It may have been upgraded since, which only its own info can show.
+            let own_info = frame.clone().find_info(from);
+            own_info.into_iter().for_each(|info| self.on_node_info(from, info));
+            if self.nodes.is_outdated(from) {
+                return Ok(());
+            }
+        }
         if !self.nodes.record_contact(from, wall, self.now) {
             self.gossip.routing_changed();
             // Otherwise a new replica could deliver later messages before the peer's next gossip.
@@ -456,9 +464,12 @@ impl Core {
         for node in self.failure_detector.due_keepalives(self.now, self.config.alive_interval) {
             self.frames.to(node).keepalive();
         }
-        let frames = self.frames.take(self.wall);
-        for &(node, _) in &frames {
-            self.failure_detector.record_sent(self.now, node);
+        let mut frames = self.frames.take(self.wall);
+        for (node, frame) in &mut frames {
+            self.failure_detector.record_sent(self.now, *node);
+            if self.nodes.is_outdated(*node) {
+                *frame = info_frame(self.nodes.me(), self.wall);
+            }
         }
         frames
     }

@@ -32,7 +32,7 @@ fn opened(replica: Member) -> Opened {
         raft: Config::new(replica),
         recovered: Recovered::default(),
         applied: LogId::ZERO,
-        level: ClusterVersion::FIRST,
+        level: ClusterVersion::NEWEST,
         log_time: LogTime(0),
         next_due: None,
         seed: 1,
@@ -147,7 +147,10 @@ fn blocked_client_tries_suspected_leader() {
 #[test]
 fn rejected_blocked_client_requests_gossip_from_suspected_peer() {
     let mut core = gateway();
-    core.on_node_info(NodeId(2), NodeInfo { id: NodeId(4), ..NodeInfo::default() });
+    core.on_node_info(
+        NodeId(2),
+        NodeInfo { id: NodeId(4), level: ClusterVersion::NEWEST, ..NodeInfo::default() },
+    );
     core.tick();
     block_on_key(&mut core);
     let (stale_leader, asker) = take_forwarded(&mut core);

@@ -504,6 +504,13 @@ impl Group {
         self.cluster_version
     }
 
+    /// Returns whether the group admits requests. A new group, and one that an old release has left,
+    /// must first apply the upgrade that its leader proposes.
+    #[inline]
+    pub(crate) fn is_served(&self) -> bool {
+        self.cluster_version >= ClusterVersion::OLDEST_SERVED
+    }
+
     /// Records an applied cluster version upgrade.
     pub(crate) fn set_cluster_version(&mut self, version: ClusterVersion) {
         self.cluster_version = version;

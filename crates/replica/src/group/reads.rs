@@ -82,7 +82,7 @@ impl Group {
             return self.reads.confirmed.entry(Index(0)).or_default().push(question);
         }
         // Disk-bound reads are better off in a round, during which their rows are prefetched.
-        if question.read.allows_stale() && !node.reads_are_slow {
+        if question.read.allows_stale() && !node.reads_are_slow && self.is_served() {
             return self.reads.confirmed.entry(Index(0)).or_default().push(question);
         }
         self.reads.queued.push(question);
@@ -134,6 +134,9 @@ impl Group {
 
     /// Requests a read index for all accumulated reads, and emits those that need none.
     pub(super) fn begin_reads(&mut self, node: &mut Node<'_>) {
+        if !self.is_served() {
+            return;
+        }
         if self.reads.confirmed.contains_key(&Index(0)) {
             self.release_reads(node);
         }

@@ -389,15 +389,17 @@ impl Group {
         self.dispatch_pending(node);
     }
 
-    /// Returns whether the group has the cluster version that a write needs. Gateways reject
-    /// unsupported commands, so a write fails this check only just before the group is upgraded.
+    /// Returns whether the group has the cluster version that a write needs. Gateways adapt their
+    /// writes to it, so one fails this check only just before the group is upgraded.
     fn has_version_for(&self, proposal: &Bytes) -> bool {
+        // No client's command of the newest version gets into the log as it is.
+        let is_command =
+            || Proposal::is_client_write(proposal) && !Proposal::is_native_transaction(proposal);
+        let is_supported =
+            || required_version(proposal).is_some_and(|it| it <= self.cluster_version);
         self.cluster_version == ClusterVersion::NEWEST
-            || self.cluster_version >= ClusterVersion::ALL_COMMANDS
-                && Proposal::is_client_write(proposal)
-                && !Proposal::is_native_transaction(proposal)
+            || self.is_served() && (is_command() || is_supported())
             || injected(InjectedBug::LevelIgnored)
-            || required_version(proposal).is_some_and(|needed| needed <= self.cluster_version)
     }
 
     /// Proposes an upgrade to cluster version `version`, if the group's is lower.
@@ -668,7 +670,7 @@ impl Group {
         self.dispatch_pending(node);
     }
 
-    pub(super) fn dispatch_pending(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn dispatch_pending(&mut self, node: &mut Node<'_>) {
         let mut writes = std::mem::take(&mut self.writes.pending);
         self.writes.has_undispatched = false;
         for id in writes.select(|pending| pending.last_dispatch.is_none()) {

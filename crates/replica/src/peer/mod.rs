@@ -305,6 +305,14 @@ impl FrameBuilder {
     }
 }
 
+/// Returns a frame with nothing but a node's info, which every release can read.
+#[cold]
+pub(crate) fn info_frame(info: &NodeInfo, wall: LogTime) -> Bytes {
+    let mut builder = FrameBuilder::default();
+    builder.info(info);
+    builder.take(wall).expect("a message was added")
+}
+
 /// Writes a length-prefixed string of up to 65,535 bytes. A longer one is written as empty.
 fn put_text(text: &str, out: &mut Vec<u8>) {
     let length = u16::try_from(text.len()).unwrap_or(0);
@@ -337,7 +345,7 @@ impl SeenFrames {
 }
 
 /// A received frame, decoded one message at a time.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Frame {
     bytes: Bytes,
     offset: usize,
@@ -369,6 +377,31 @@ impl Frame {
         self.bytes
             .get(CHECKSUM)
             .map_or(0, |bytes| bytes.iter().fold(0, |sum, &byte| sum << 8 | u32::from(byte)))
+    }
+
+    /// Returns the info of `node`, if the frame has it in today's format. Decodes no other message,
+    /// since an older release may have sent them.
+    #[cold]
+    pub(crate) fn find_info(mut self, node: NodeId) -> Option<NodeInfo> {
+        loop {
+            let (kind, end) = self.message_header().ok()?;
+            let info = if kind == INFO { self.info(end).ok() } else { None };
+            if let Some(info) = info.filter(|info| info.id == node) {
+                return Some(info);
+            }
+            self.offset = end;
+        }
+    }
+
+    /// Reads the kind and the end of the next message.
+    #[inline]
+    fn message_header(&mut self) -> Result<(u8, usize), FrameError> {
+        let kind = self.u8(self.bytes.len())?;
+        let length = self.u32(self.bytes.len())? as usize;
+        match self.offset.checked_add(length).filter(|&end| end <= self.bytes.len()) {
+            Some(end) => Ok((kind, end)),
+            None => self.malformed("a message is longer than the frame"),
+        }
     }
 
     /// Decodes the next message if it is about membership.
@@ -410,10 +443,7 @@ impl Frame {
         if self.offset == self.bytes.len() {
             return Ok(None);
         }
-        let kind = self.u8(self.bytes.len())?;
-        let length = self.u32(self.bytes.len())? as usize;
-        let end = self.offset.checked_add(length).filter(|&end| end <= self.bytes.len());
-        let Some(end) = end else { return self.malformed("a message is longer than the frame") };
+        let (kind, end) = self.message_header()?;
         let message = match kind {
             RAFT => {
                 let group = GroupId(self.u32(end)?);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::{Parsed, Read, parse};
 use kontiki_routing::{Answer, Ask, Caller, FIRST_GROUP, Target};
-use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_types::LogTime;
 use kontiki_values::Reply;
 
 use crate::world::{World, client, session, set};
@@ -61,7 +61,7 @@ fn reply(world: &mut World, node: u64, ticket: u64) -> Option<Reply> {
 
 /// Returns a cluster in which client 1 is blocked on `k` at node 1.
 fn world_with_waiter() -> World {
-    let mut world = World::with_version(3, &[(1, &[1, 2, 3])], ClusterVersion::NEWEST);
+    let mut world = World::new(3, &[(1, &[1, 2, 3])]);
     world.run(3000);
     block(&mut world, "k");
     world

@@ -4,16 +4,16 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::numbers::IncrBy;
 use kontiki_routing::{Answer, Ask, Target};
-use kontiki_types::{ClusterVersion, GroupId, NodeId, Slot, SplitMix64};
+use kontiki_types::{GroupId, NodeId, Slot, SplitMix64};
 
 use crate::world::{World, client, session, set};
 
 const GATEWAY: u64 = 4;
 
 /// Returns a cluster whose gateway has a tracking client, and no replica.
-fn world(version: ClusterVersion) -> World {
+fn world() -> World {
     let groups: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])];
-    let mut world = World::with_version(4, groups, version);
+    let mut world = World::new(4, groups);
     world.run(3000);
     world.core(GATEWAY).set_tracking(true);
     world.run(10);
@@ -36,7 +36,7 @@ fn invalidated(world: &mut World) -> Vec<Option<Bytes>> {
 
 #[test]
 fn own_write_is_invalidated_once_before_its_answer() {
-    let mut world = world(ClusterVersion::NEWEST);
+    let mut world = world();
     world.duplicate_interval = 3;
     for number in 1..20 {
         let key = write(&mut world, GATEWAY, number);
@@ -48,7 +48,7 @@ fn own_write_is_invalidated_once_before_its_answer() {
 
 #[test]
 fn own_cross_group_write_is_invalidated_without_delay() {
-    let mut world = world(ClusterVersion::NEWEST);
+    let mut world = world();
     // The group of `b` coordinates, and that of `a` participates.
     let commands = ["b", "a"].map(|key| IncrBy { key: key.into(), by: 1 }.into()).into();
     let exec = Write::Exec { watched: Vec::new(), commands };
@@ -61,7 +61,7 @@ fn own_cross_group_write_is_invalidated_without_delay() {
 
 #[test]
 fn failover_empties_no_cache() {
-    let mut world = world(ClusterVersion::NEWEST);
+    let mut world = world();
     let leader = world.leader(1).expect("a leader");
     let mut keys: Vec<_> = (1..10).map(|number| write(&mut world, leader, number)).collect();
     world.run(500);
@@ -76,7 +76,7 @@ fn failover_empties_no_cache() {
 
 #[test]
 fn feed_starts_as_soon_as_the_local_replica_falls_behind() {
-    let mut world = World::with_version(4, &[(1, &[1, 2, GATEWAY])], ClusterVersion::NEWEST);
+    let mut world = World::new(4, &[(1, &[1, 2, GATEWAY])]);
     world.partitioned.insert(NodeId(GATEWAY));
     world.wait_for_leaders(&[1]);
     let leader = world.leader(1).expect("a leader");
@@ -106,7 +106,7 @@ fn feed_starts_as_soon_as_the_local_replica_falls_behind() {
 fn no_change_is_lost_silently() {
     let mut flushes = 0;
     for seed in 0..3 {
-        let (mut world, mut random) = (world(ClusterVersion::NEWEST), SplitMix64::new(seed));
+        let (mut world, mut random) = (world(), SplitMix64::new(seed));
         for number in 1..15 {
             world.loss_interval = [0, 5, 7, 11][random.number() as usize % 4];
             world.partitioned.extend((random.number() % 3 == 0).then_some(NodeId(GATEWAY)));
@@ -124,7 +124,7 @@ fn no_change_is_lost_silently() {
 
 #[test]
 fn silence_empties_the_caches_until_it_ends() {
-    let mut world = world(ClusterVersion::NEWEST);
+    let mut world = world();
     // The last replica is reachable, but has no leader.
     world.partitioned.extend([1, 2].map(NodeId));
     world.run(6000);
@@ -142,16 +142,8 @@ fn silence_empties_the_caches_until_it_ends() {
 }
 
 #[test]
-fn older_peers_get_no_subscription() {
-    let mut world = world(ClusterVersion::FOURTH);
-    world.run(1500);
-    assert_eq!(invalidated(&mut world), [None]);
-    assert!((1..=3).all(|node| !world.core(node).has_change_subscribers()));
-}
-
-#[test]
 fn subscription_ends_after_the_last_tracking_client() {
-    let mut world = world(ClusterVersion::NEWEST);
+    let mut world = world();
     assert!((1..=3).all(|node| world.core(node).has_change_subscribers()));
     world.core(GATEWAY).set_tracking(false);
     world.run(15_000);

@@ -14,4 +14,5 @@ mod rejected_writes;
 mod routing;
 mod speculation;
 mod transactions;
+mod versions;
 mod world;

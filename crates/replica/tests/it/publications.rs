@@ -5,14 +5,14 @@ use kontiki_commands::command::Write;
 use kontiki_commands::command::numbers::IncrBy;
 use kontiki_commands::command::txn::publish::Publish;
 use kontiki_routing::{Ask, Message, Target};
-use kontiki_types::{ClusterVersion, NodeId, Slot};
+use kontiki_types::{NodeId, Slot};
 
 use crate::world::{World, client, session};
 
 /// Returns a cluster in which `b` is in group 1, `a` is in group 2, and node 4 has no replica.
 fn world() -> World {
     let groups: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])];
-    let mut world = World::with_version(4, groups, ClusterVersion::NEWEST);
+    let mut world = World::new(4, groups);
     world.run(3000);
     world
 }

@@ -17,8 +17,8 @@ struct Pair {
 }
 
 fn boot(id: NodeId, boot: u32) -> Core {
-    let peers = [SENDER, RECEIVER].map(|id| NodeInfo { id, ..NodeInfo::default() });
-    let me = NodeInfo { id, boot, ..NodeInfo::default() };
+    let info = |id| NodeInfo { id, level: ClusterVersion::NEWEST, ..NodeInfo::default() };
+    let (me, peers) = (NodeInfo { boot, ..info(id) }, [SENDER, RECEIVER].map(info));
     let mut core = Core::new(me, GroupConfig::default(), peers, []);
     core.set_time(Instant(1_000_000), LogTime(1));
     core
@@ -92,16 +92,4 @@ fn unknown_counts_or_skipped_boot_are_a_gap() {
         pair.restart_sender(number, keeps_counts);
         assert_eq!(pair.exchange(), (1, 1), "boot {number}");
     }
-}
-
-#[test]
-fn older_releases_get_no_view_packets() {
-    let node = |id, level| NodeInfo { id: NodeId(id), level, ..NodeInfo::default() };
-    let peers = [node(2, ClusterVersion::THIRD), node(3, ClusterVersion::FOURTH)];
-    let mut core = Core::new(node(1, ClusterVersion::FOURTH), GroupConfig::default(), peers, []);
-    assert_eq!(core.view_peers(), [NodeId(3)]);
-    core.send_view_packet(NodeId(2), b"packet");
-    core.send_view_packet(NodeId(3), b"packet");
-    let recipients: Vec<NodeId> = core.take_frames().into_iter().map(|(to, _)| to).collect();
-    assert_eq!(recipients, [NodeId(3)]);
 }

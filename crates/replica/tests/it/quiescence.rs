@@ -60,6 +60,7 @@ impl World {
         let info = |node| NodeInfo {
             id: NodeId(node),
             incarnation: Incarnation(node + 100),
+            level: ClusterVersion::NEWEST,
             ..NodeInfo::default()
         };
         let members: Vec<_> = (1..=NODES).map(member).collect();
@@ -78,7 +79,7 @@ impl World {
                     raft,
                     recovered,
                     applied: LogId::ZERO,
-                    level: ClusterVersion::FIRST,
+                    level: ClusterVersion::NEWEST,
                     log_time: LogTime(0),
                     next_due: None,
                     seed: u64::from(group) << 8 | node,

@@ -11,7 +11,7 @@ use kontiki_commands::command::{Deadline, Read};
 use kontiki_replica::ownership::{CONTROLLER, decode_command_reply, encode_command};
 use kontiki_routing::{Answer, Ask, Failure, Target};
 use kontiki_shard::{Call, Op, Reply as Decision, SlotSet, Told};
-use kontiki_types::{ClusterVersion, GroupId, NodeId, ReplicaId, Slot};
+use kontiki_types::{GroupId, NodeId, ReplicaId, Slot};
 use kontiki_values::Reply;
 
 use crate::configurations::configuration;
@@ -255,26 +255,17 @@ fn unknown_group_fails_immediately() {
 }
 
 #[test]
-fn large_reply_is_forwarded_unless_the_gateway_is_older() {
-    for version in [ClusterVersion::FOURTH, ClusterVersion::FIFTH] {
-        let mut world = World::with_version(4, &[(1, &[1, 2, 3])], version);
-        world.wait_for_leaders(&[1]);
-        let value = "x".repeat(5 << 20);
-        let write = set(client(1), 1, "k", &value, &world);
-        let ticket = world.request(1, slot_target("k"), Ask::Write(write));
-        assert_eq!(reply(world.answer(1, ticket)), Reply::Ok);
-        let key = Bytes::from_static(b"k");
-        let twice = Ask::Read(MGet { keys: vec![key.clone(), key] }.into());
-        let ticket = world.request(4, slot_target("k"), twice);
-        let answer = world.answer(4, ticket);
-        if version == ClusterVersion::FIFTH {
-            assert!(reply(answer) == Reply::Array(vec![bulk(&value); 2]));
-        } else {
-            assert!(matches!(answer, Answer::Failed(Failure::ReplyTooLarge)), "{answer:?}");
-        }
-        let ticket = world.request(4, slot_target("k"), get("k"));
-        assert_eq!(reply(world.answer(4, ticket)), bulk(&value));
-    }
+fn large_reply_is_forwarded() {
+    let mut world = World::new(4, &[(1, &[1, 2, 3])]);
+    world.wait_for_leaders(&[1]);
+    let value = "x".repeat(5 << 20);
+    let write = set(client(1), 1, "k", &value, &world);
+    let ticket = world.request(1, slot_target("k"), Ask::Write(write));
+    assert_eq!(reply(world.answer(1, ticket)), Reply::Ok);
+    let key = Bytes::from_static(b"k");
+    let twice = Ask::Read(MGet { keys: vec![key.clone(), key] }.into());
+    let ticket = world.request(4, slot_target("k"), twice);
+    assert!(reply(world.answer(4, ticket)) == Reply::Array(vec![bulk(&value); 2]));
 }
 
 #[test]

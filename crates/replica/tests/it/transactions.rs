@@ -2,8 +2,6 @@
 
 use kontiki_commands::TxnId;
 use kontiki_commands::command::numbers::IncrBy;
-use kontiki_commands::command::scripting::seed::Seed;
-use kontiki_commands::command::scripts::{Eval, Source};
 use kontiki_commands::command::txn::barrier::barrier_key;
 use kontiki_commands::command::txn::protocol::{Control, Txn};
 use kontiki_commands::command::{Parsed, Write};
@@ -18,7 +16,7 @@ const KEYS: [&str; 2] = ["b", "a"];
 
 fn world() -> World {
     let groups: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])];
-    let mut world = World::with_version(3, groups, ClusterVersion::NEWEST);
+    let mut world = World::new(3, groups);
     world.wait_for_leaders(&[0, 1, 2]);
     world.until("the newest cluster version", |world| {
         let mut machines = world.nodes.values().flat_map(|node| node.machines.values());
@@ -142,32 +140,6 @@ fn abandoned_barrier_delays_transactions_for_about_a_second() {
     assert_eq!(reply(&mut world, 1, ticket), both(1));
     let delay = world.now.since(start);
     assert!((1000..1500).contains(&delay.as_millis()), "{delay:?}");
-}
-
-/// Gateways switch to version 3 before the groups do. Version 2 cannot execute their scripts.
-#[test]
-fn script_that_spans_groups_waits_for_an_imminent_upgrade() {
-    let groups: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])];
-    let mut world = World::upgrading(3, groups, ClusterVersion::SECOND, ClusterVersion::THIRD);
-    world.wait_for_leaders(&[0, 1, 2]);
-    world.run(1000);
-    assert_eq!(world.node(1).machines[&GroupId(1)].cluster_version(), ClusterVersion::SECOND);
-    let (source, keys) = (Source::Text("".into()), KEYS.into_iter().map(Into::into).collect());
-    let script = Eval {
-        source,
-        keys,
-        args: Vec::new(),
-        only_reads: false,
-        seed: Seed(None),
-        database: 0,
-        user: None,
-    };
-    let write = session(client(1), 1, None, KEYS[0], &script.into(), &world);
-    let ticket = send(&mut world, write);
-    world.run(100);
-    (1..=3).for_each(|node| world.core(node).directory_upgraded(ClusterVersion::THIRD));
-    assert_eq!(reply(&mut world, 1, ticket), both(1));
-    assert_counters(&mut world, "1");
 }
 
 #[test]

@@ -114,23 +114,16 @@ impl World {
     /// Creates a cluster of `nodes` nodes. `groups` lists each group with the nodes that replicate
     /// it.
     pub fn new(nodes: u64, groups: &[(u32, &[u64])]) -> Self {
-        Self::with_version(nodes, groups, ClusterVersion::FIRST)
+        Self::with_versions(nodes, groups, |_| ClusterVersion::NEWEST)
     }
 
-    /// Like [`World::new`], with nodes that raise their groups to `version`.
-    pub fn with_version(nodes: u64, groups: &[(u32, &[u64])], version: ClusterVersion) -> Self {
-        Self::upgrading(nodes, groups, version, version)
-    }
-
-    /// Like [`World::with_version`], with nodes that have begun to raise their data directories to
-    /// `next`. The test completes that with [`Core::directory_upgraded`].
-    pub fn upgrading(
+    /// Like [`World::new`], with the given version of each node's data directory.
+    pub fn with_versions(
         nodes: u64,
         groups: &[(u32, &[u64])],
-        version: ClusterVersion,
-        next: ClusterVersion,
+        version: fn(NodeId) -> ClusterVersion,
     ) -> Self {
-        let me = |id| NodeInfo { level: version, level_max: next, ..me(id) };
+        let me = |id| NodeInfo { level: version(id), level_max: version(id), ..me(id) };
         let ids: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
         let mut world = Self {
             now: Instant(1_000_000),

@@ -1,7 +1,6 @@
 //! Generated programs against the serializability oracle.
 
-use kontiki_sim::oracle::{self, Feature, OracleConfig};
-use kontiki_types::ClusterVersion;
+use kontiki_sim::oracle::{self, OracleConfig};
 
 use crate::each_seed;
 
