@@ -7,8 +7,8 @@ use kontiki_net::proto::{
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::nodes::Node;
-use crate::retry::Kind;
+use crate::nodes::NodeChannel;
+use crate::retry::CallKind;
 
 pub use kontiki_net::proto::{
     AddNode, CancelMoves, DrainNode, EnableSharding, ForgetNode, JoinGroup, LeaveGroup, MovePhase,
@@ -33,8 +33,9 @@ impl Client {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn health(&self) -> Result<Option<Health>, Error> {
-        let attempt = |node: Node, request| async move { node.monitor().health(request).await };
-        self.call(Kind::Idempotent, HealthRequest {}, attempt).await.map(Some)
+        let attempt =
+            |node: NodeChannel, request| async move { node.monitor().health(request).await };
+        self.call(CallKind::Idempotent, HealthRequest {}, attempt).await.map(Some)
     }
 
     /// Returns the responding node's view of the nodes and groups. Not linearizable.
@@ -47,8 +48,8 @@ impl Client {
     pub async fn cluster_status(&self) -> Result<ClusterStatus, Error> {
         let request = ClusterStatusRequest {};
         let attempt =
-            |node: Node, request| async move { node.admin().cluster_status(request).await };
-        self.call(Kind::Idempotent, request, attempt).await
+            |node: NodeChannel, request| async move { node.admin().cluster_status(request).await };
+        self.call(CallKind::Idempotent, request, attempt).await
     }
 
     /// Transfers leadership of `group` to node `to`, retrying until it succeeds. Returns the new
@@ -62,8 +63,9 @@ impl Client {
     /// The transfer may continue after the future is dropped.
     pub async fn transfer(&self, group: u32, to: u64) -> Result<u64, Error> {
         let request = TransferRequest { group, to };
-        let attempt = |node: Node, request| async move { node.admin().transfer(request).await };
-        Ok(self.call(Kind::Idempotent, request, attempt).await?.leader)
+        let attempt =
+            |node: NodeChannel, request| async move { node.admin().transfer(request).await };
+        Ok(self.call(CallKind::Idempotent, request, attempt).await?.leader)
     }
 
     /// Keeps leaders and Sentinel clients off a node, or ends that. The node keeps its replicas.
@@ -74,8 +76,9 @@ impl Client {
     /// # Cancel safety
     /// The change may take effect after the future is dropped.
     pub async fn set_cordoned(&self, node: u64, cordoned: bool) -> Result<(), Error> {
-        let attempt = |node: Node, request| async move { node.admin().cordon(request).await };
-        self.call(Kind::Idempotent, CordonRequest { node, cordoned }, attempt).await.map(drop)
+        let attempt =
+            |node: NodeChannel, request| async move { node.admin().cordon(request).await };
+        self.call(CallKind::Idempotent, CordonRequest { node, cordoned }, attempt).await.map(drop)
     }
 
     /// Stops all automatic moves of replicas and slots, or allows them again. Those in progress finish.
@@ -86,8 +89,9 @@ impl Client {
     /// # Cancel safety
     /// The change may take effect after the future is dropped.
     pub async fn set_moves_paused(&self, paused: bool) -> Result<(), Error> {
-        let attempt = |node: Node, request| async move { node.admin().pause_moves(request).await };
-        self.call(Kind::Idempotent, PauseMovesRequest { paused }, attempt).await.map(drop)
+        let attempt =
+            |node: NodeChannel, request| async move { node.admin().pause_moves(request).await };
+        self.call(CallKind::Idempotent, PauseMovesRequest { paused }, attempt).await.map(drop)
     }
 
     /// Checks that enough nodes would remain without all of `nodes`.
@@ -96,8 +100,8 @@ impl Client {
     /// [`Error::NotApplied`] with the reason, if too few would.
     pub async fn check_removal(&self, nodes: Vec<u64>) -> Result<(), Error> {
         let attempt =
-            |node: Node, request| async move { node.admin().check_removal(request).await };
-        self.call(Kind::Idempotent, CheckRemovalRequest { nodes }, attempt).await.map(drop)
+            |node: NodeChannel, request| async move { node.admin().check_removal(request).await };
+        self.call(CallKind::Idempotent, CheckRemovalRequest { nodes }, attempt).await.map(drop)
     }
 
     /// Adds a replica of `group` on `node`, and returns the membership once the replica is a voter.
@@ -110,8 +114,9 @@ impl Client {
     /// The change may continue after the future is dropped.
     pub async fn add_replica(&self, group: u32, node: u64) -> Result<Members, Error> {
         let request = AddReplicaRequest { group, node };
-        let attempt = |node: Node, request| async move { node.admin().add_replica(request).await };
-        self.call(Kind::AtMostOnce, request, attempt).await
+        let attempt =
+            |node: NodeChannel, request| async move { node.admin().add_replica(request).await };
+        self.call(CallKind::AtMostOnce, request, attempt).await
     }
 
     /// Removes the replica of `group` from `node` and returns the remaining members.
@@ -124,8 +129,8 @@ impl Client {
     pub async fn remove_replica(&self, group: u32, node: u64) -> Result<Members, Error> {
         let request = RemoveReplicaRequest { group, node };
         let attempt =
-            |node: Node, request| async move { node.admin().remove_replica(request).await };
-        self.call(Kind::AtMostOnce, request, attempt).await
+            |node: NodeChannel, request| async move { node.admin().remove_replica(request).await };
+        self.call(CallKind::AtMostOnce, request, attempt).await
     }
 
     /// Returns the configuration at `epoch` (the latest if `None`) and the currently active
@@ -139,8 +144,8 @@ impl Client {
     /// Cancel safe.
     pub async fn slots(&self, epoch: Option<u64>) -> Result<Slots, Error> {
         let request = SlotsRequest { epoch };
-        let attempt = |node: Node, request| async move { node.admin().slots(request).await };
-        self.call(Kind::Idempotent, request, attempt).await
+        let attempt = |node: NodeChannel, request| async move { node.admin().slots(request).await };
+        self.call(CallKind::Idempotent, request, attempt).await
     }
 
     /// Changes the set of groups, the slot assignment or the replica placement. Returns once the
@@ -153,7 +158,8 @@ impl Client {
     /// The change may take effect after the future is dropped.
     pub async fn reshape(&self, change: Change) -> Result<Reshaped, Error> {
         let request = ReshapeRequest { change: Some(change) };
-        let attempt = |node: Node, request| async move { node.admin().reshape(request).await };
-        self.call(Kind::AtMostOnce, request, attempt).await
+        let attempt =
+            |node: NodeChannel, request| async move { node.admin().reshape(request).await };
+        self.call(CallKind::AtMostOnce, request, attempt).await
     }
 }

@@ -6,8 +6,8 @@ use tonic::metadata::MetadataValue;
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::nodes::Node;
-use crate::retry::Kind;
+use crate::nodes::NodeChannel;
+use crate::retry::CallKind;
 
 /// The metadata entry of a `Status` call that holds an announcement's words, separated by NUL.
 #[doc(hidden)]
@@ -23,12 +23,12 @@ impl Client {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn announce(&self, action: &[&str]) -> Result<(), Error> {
-        let attempt = |node: Node, words: String| async move {
+        let attempt = |node: NodeChannel, words: String| async move {
             let mut request = Request::new(StatusRequest {});
             let words = MetadataValue::from_bytes(words.as_bytes());
             request.metadata_mut().insert_bin(AUDIT_METADATA, words);
             node.kv().status(request).await
         };
-        self.call(Kind::Idempotent, action.join("\0"), attempt).await.map(drop)
+        self.call(CallKind::Idempotent, action.join("\0"), attempt).await.map(drop)
     }
 }

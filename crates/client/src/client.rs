@@ -18,11 +18,11 @@ use tonic::Response;
 use tonic::metadata::MetadataValue;
 
 use crate::error::{Error, Reason};
-use crate::nodes::{Node, Nodes};
+use crate::nodes::{NodeChannel, NodePool};
 use crate::options::Options;
 use crate::reply::Reply;
 use crate::request_ids::RequestIds;
-use crate::retry::{Kind, retry};
+use crate::retry::{CallKind, retry};
 use crate::types::{Compare, Op, OpResult, Status, Version, Versioned};
 
 /// The metadata entry of a `Batch` call that needs no results.
@@ -50,13 +50,13 @@ const SLOT_LOADS_MAX: usize = 128;
 ///
 /// Requires a tokio runtime with I/O and time enabled.
 #[derive(Clone)]
-pub struct Client(Arc<Inner>, ImportEpoch);
+pub struct Client(Arc<ClientCore>, ImportEpoch);
 
 /// See [`Client::with_import_epoch`].
 type ImportEpoch = Option<u64>;
 
-struct Inner {
-    nodes: Nodes,
+struct ClientCore {
+    nodes: NodePool,
     options: Options,
     request_ids: RequestIds,
     entry_bytes_max: AtomicU64,
@@ -74,7 +74,7 @@ impl Client {
         addresses: impl IntoIterator<Item = A>,
         options: Options,
     ) -> Result<Self, Error> {
-        let nodes = Nodes::new(addresses, &options)?;
+        let nodes = NodePool::new(addresses, &options)?;
         if nodes.is_empty() {
             return Err(Error::not_applied(Reason::Invalid, "no address given"));
         }
@@ -86,7 +86,7 @@ impl Client {
         let request_ids = RequestIds::new(session_info.log_time_ms, retention)
             .map_err(|error| Error::not_applied(Reason::Internal, error.to_string()))?;
         let entry_bytes_max = AtomicU64::new(session_info.entry_bytes_max);
-        Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max }), None))
+        Ok(Self(Arc::new(ClientCore { nodes, options, request_ids, entry_bytes_max }), None))
     }
 
     /// Creates an admin client that uses only the given nodes and connects lazily. Each node
@@ -99,14 +99,14 @@ impl Client {
         options: Options,
     ) -> Result<Self, Error> {
         let options = Options { discover: false, ..options };
-        let nodes = Nodes::new(addresses, &options)?;
+        let nodes = NodePool::new(addresses, &options)?;
         if nodes.is_empty() {
             return Err(Error::not_applied(Reason::Invalid, "no address given"));
         }
         let request_ids = RequestIds::without_log_time()
             .map_err(|error| Error::not_applied(Reason::Internal, error.to_string()))?;
         let entry_bytes_max = AtomicU64::new(u64::MAX);
-        Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max }), None))
+        Ok(Self(Arc::new(ClientCore { nodes, options, request_ids, entry_bytes_max }), None))
     }
 
     /// Returns the store's `entry-bytes-max`, as last reported by a node.
@@ -125,8 +125,8 @@ impl Client {
         let key = to_bytes(key);
         let slot = Some(Slot::of(&key));
         let request = GetRequest { key };
-        let attempt = |node: Node, request| async move { node.kv().get(request).await };
-        let response = self.call_slot(Kind::Idempotent, slot, request, attempt).await?;
+        let attempt = |node: NodeChannel, request| async move { node.kv().get(request).await };
+        let response = self.call_slot(CallKind::Idempotent, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         let proto::GetResponse { found, value, version, .. } = response;
         Ok(found.then_some(Versioned { value, version: Version(version) }))
@@ -148,7 +148,7 @@ impl Client {
         let (key, value) = (to_bytes(key), to_bytes(value));
         let (length, slot) = (key.len() + value.len(), Some(Slot::of(&key)));
         let request = |session| SetRequest { session: Some(session), key, value };
-        let attempt = |node: Node, request| async move { node.kv().set(request).await };
+        let attempt = |node: NodeChannel, request| async move { node.kv().set(request).await };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         Ok(Version(response.version))
@@ -172,7 +172,8 @@ impl Client {
         let (key, value, version) = (to_bytes(key), to_bytes(value), version.0);
         let (length, slot) = (key.len() + value.len(), Some(Slot::of(&key)));
         let request = |session| PutIfVersionRequest { session: Some(session), key, value, version };
-        let attempt = |node: Node, request| async move { node.kv().put_if_version(request).await };
+        let attempt =
+            |node: NodeChannel, request| async move { node.kv().put_if_version(request).await };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         Ok(Version(response.version))
@@ -194,7 +195,7 @@ impl Client {
         let (key, value) = (to_bytes(key), to_bytes(value));
         let (length, slot) = (key.len() + value.len(), Some(Slot::of(&key)));
         let request = |session| AppendRequest { session: Some(session), key, value };
-        let attempt = |node: Node, request| async move { node.kv().append(request).await };
+        let attempt = |node: NodeChannel, request| async move { node.kv().append(request).await };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         Ok(response.length)
@@ -211,7 +212,7 @@ impl Client {
         let key = to_bytes(key);
         let (length, slot) = (key.len(), Some(Slot::of(&key)));
         let request = |session| DeleteRequest { session: Some(session), key };
-        let attempt = |node: Node, request| async move { node.kv().delete(request).await };
+        let attempt = |node: NodeChannel, request| async move { node.kv().delete(request).await };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         Ok(response.found)
@@ -283,7 +284,7 @@ impl Client {
         let (ops, length) = to_proto(ops);
         let length = length.saturating_sub(LOAD_ALLOWANCE_BYTES);
         let request = |session| BatchRequest { session: Some(session), ops };
-        let attempt = |node: Node, request| async move {
+        let attempt = |node: NodeChannel, request| async move {
             let mut request = self.request(KeyForm::Stored, request);
             request.metadata_mut().insert(LOAD_METADATA, MetadataValue::from_static(mode));
             node.kv().batch(request).await
@@ -303,7 +304,7 @@ impl Client {
         let length = step.len().saturating_sub(LOAD_ALLOWANCE_BYTES);
         let args = vec![STAGE_COMMAND.into(), step];
         let request = |session| CommandRequest { session: Some(session), args };
-        let attempt = |node: Node, request| async move {
+        let attempt = |node: NodeChannel, request| async move {
             node.kv().command(self.request(KeyForm::Stored, request)).await
         };
         let response = self.write(length, Some(Slot::of(key)), request, attempt).await?;
@@ -350,7 +351,7 @@ impl Client {
         let (ops, length) = to_proto(ops);
         let sent = ops.clone();
         let request = |session| BatchRequest { session: Some(session), ops: sent };
-        let attempt = |node: Node, request| async move {
+        let attempt = |node: NodeChannel, request| async move {
             node.kv().batch(self.request(KeyForm::Client, request)).await
         };
         let response = self.write(length, slot, request, attempt).await?;
@@ -385,7 +386,7 @@ impl Client {
         let length = length + compares.iter().map(|compare| compare.key.len()).sum::<usize>();
         let sent = ops.clone();
         let request = |session| TransactionRequest { session: Some(session), compares, ops: sent };
-        let attempt = |node: Node, request| async move {
+        let attempt = |node: NodeChannel, request| async move {
             node.kv().transaction(self.request(KeyForm::Client, request)).await
         };
         let response = self.write(length, slot, request, attempt).await?;
@@ -418,7 +419,7 @@ impl Client {
         // the command.
         let slot = args.get(1).map(|key| Slot::of(key));
         let request = |session| CommandRequest { session: Some(session), args };
-        let attempt = |node: Node, request| async move { node.kv().command(request).await };
+        let attempt = |node: NodeChannel, request| async move { node.kv().command(request).await };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         Ok(response.reply.map_or(Reply::Nil, Reply::from))
@@ -432,8 +433,8 @@ impl Client {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn status(&self) -> Result<Status, Error> {
-        let attempt = |node: Node, request| async move { node.kv().status(request).await };
-        let response = self.call(Kind::Idempotent, StatusRequest {}, attempt).await?;
+        let attempt = |node: NodeChannel, request| async move { node.kv().status(request).await };
+        let response = self.call(CallKind::Idempotent, StatusRequest {}, attempt).await?;
         Ok(Status {
             cluster_id: response.cluster_id,
             node: response.node,
@@ -477,9 +478,9 @@ impl Client {
 
     pub(crate) async fn call<R, T, F>(
         &self,
-        kind: Kind,
+        kind: CallKind,
         request: R,
-        attempt: impl Fn(Node, R) -> F,
+        attempt: impl Fn(NodeChannel, R) -> F,
     ) -> Result<T, Error>
     where
         R: Clone,
@@ -493,23 +494,23 @@ impl Client {
         &self,
         timeout: Duration,
         request: R,
-        attempt: impl Fn(Node, R) -> F,
+        attempt: impl Fn(NodeChannel, R) -> F,
     ) -> Result<T, Error>
     where
         R: Clone,
         F: Future<Output = Result<Response<T>, tonic::Status>>,
     {
         let options = Options { timeout, attempt_timeout: timeout, ..self.options() };
-        retry(&self.0.nodes, &options, Kind::Probe, None, request, attempt).await
+        retry(&self.0.nodes, &options, CallKind::Probe, None, request, attempt).await
     }
 
     /// Sends a call to the leader of `slot` if known, and refreshes stale routes in the background.
     async fn call_slot<R, T, F>(
         &self,
-        kind: Kind,
+        kind: CallKind,
         slot: Option<Slot>,
         request: R,
-        attempt: impl Fn(Node, R) -> F,
+        attempt: impl Fn(NodeChannel, R) -> F,
     ) -> Result<T, Error>
     where
         R: Clone,
@@ -523,7 +524,7 @@ impl Client {
         if self.0.options.discover && self.0.nodes.claim_refresh() {
             let client = self.clone();
             tokio::spawn(async move {
-                let Inner { nodes, options, .. } = &*client.0;
+                let ClientCore { nodes, options, .. } = &*client.0;
                 if let Ok(status) = fetch_status(nodes, options).await {
                     nodes.update(&status, options);
                 }
@@ -539,7 +540,7 @@ impl Client {
         length: usize,
         slot: Option<Slot>,
         request: impl FnOnce(Session) -> R,
-        attempt: impl Fn(Node, R) -> F,
+        attempt: impl Fn(NodeChannel, R) -> F,
     ) -> Result<T, Error>
     where
         R: Clone,
@@ -560,7 +561,7 @@ impl Client {
         let request_id = inner.request_ids.allocate();
         // Hold the id until the call returns, so that the low-water mark cannot pass it.
         let response = self
-            .call_slot(Kind::Deduplicated, slot, request(request_id.session.clone()), attempt)
+            .call_slot(CallKind::Deduplicated, slot, request(request_id.session.clone()), attempt)
             .await;
         if let Err(Error::Unknown { reason: FailureCode::Expired, .. }) = response {
             inner.request_ids.invalidate_log_time();
@@ -575,14 +576,14 @@ impl std::fmt::Debug for Client {
     }
 }
 
-async fn open_session(nodes: &Nodes, options: &Options) -> Result<OpenSessionResponse, Error> {
-    let attempt = |node: Node, request| async move { node.kv().open_session(request).await };
-    retry(nodes, options, Kind::Idempotent, None, OpenSessionRequest {}, attempt).await
+async fn open_session(nodes: &NodePool, options: &Options) -> Result<OpenSessionResponse, Error> {
+    let attempt = |node: NodeChannel, request| async move { node.kv().open_session(request).await };
+    retry(nodes, options, CallKind::Idempotent, None, OpenSessionRequest {}, attempt).await
 }
 
-async fn fetch_status(nodes: &Nodes, options: &Options) -> Result<StatusResponse, Error> {
-    let attempt = |node: Node, request| async move { node.kv().status(request).await };
-    retry(nodes, options, Kind::Idempotent, None, StatusRequest {}, attempt).await
+async fn fetch_status(nodes: &NodePool, options: &Options) -> Result<StatusResponse, Error> {
+    let attempt = |node: NodeChannel, request| async move { node.kv().status(request).await };
+    retry(nodes, options, CallKind::Idempotent, None, StatusRequest {}, attempt).await
 }
 
 fn task_error(error: &tokio::task::JoinError) -> Error {

@@ -4,8 +4,8 @@ use kontiki_net::proto::{DescribeStoreRequest, DescribeStoreResponse};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::nodes::Node;
-use crate::retry::Kind;
+use crate::nodes::NodeChannel;
+use crate::retry::CallKind;
 
 impl Client {
     /// Describes the store.
@@ -18,8 +18,10 @@ impl Client {
         settings: &[&str],
         with_users: bool,
     ) -> Result<DescribeStoreResponse, Error> {
-        let attempt = |node: Node, request| async move { node.kv().describe_store(request).await };
+        let attempt =
+            |node: NodeChannel, request| async move { node.kv().describe_store(request).await };
         let settings = settings.iter().map(|&name| name.to_owned()).collect();
-        self.call(Kind::Idempotent, DescribeStoreRequest { settings, with_users }, attempt).await
+        self.call(CallKind::Idempotent, DescribeStoreRequest { settings, with_users }, attempt)
+            .await
     }
 }

@@ -12,8 +12,8 @@ use kontiki_net::proto::{self, ImportRequest, ImportStatusRequest};
 
 use crate::client::Client;
 use crate::error::{Error, Reason};
-use crate::nodes::Node;
-use crate::retry::Kind;
+use crate::nodes::NodeChannel;
+use crate::retry::CallKind;
 
 /// An upper bound on the protobuf framing of a command or an argument.
 const FRAMING_BYTES: usize = 8;
@@ -92,8 +92,9 @@ impl Client {
     /// # Errors
     /// [`Error::MayRetry`] if no node responds in time.
     pub async fn import_state(&self) -> Result<Option<ImportState>, Error> {
-        let attempt = |node: Node, request| async move { node.kv().import_status(request).await };
-        let response = self.call(Kind::Idempotent, ImportStatusRequest {}, attempt).await?;
+        let attempt =
+            |node: NodeChannel, request| async move { node.kv().import_status(request).await };
+        let response = self.call(CallKind::Idempotent, ImportStatusRequest {}, attempt).await?;
         Ok(response.state.map(from_proto))
     }
 
@@ -164,7 +165,7 @@ impl Client {
             }),
             commands: commands.collect(),
         };
-        let attempt = |node: Node, request| async move { node.kv().import(request).await };
+        let attempt = |node: NodeChannel, request| async move { node.kv().import(request).await };
         let response = self.write(length, None, request, attempt).await?;
         self.observe_log_time(response.log_time_ms);
         match response.verdict() {

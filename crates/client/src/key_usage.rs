@@ -11,9 +11,9 @@ use tonic::{Code, Response};
 
 use crate::client::Client;
 use crate::error::{Error, Reason};
-use crate::nodes::Node;
+use crate::nodes::NodeChannel;
 use crate::options::Options;
-use crate::retry::Kind;
+use crate::retry::CallKind;
 
 /// The time to wait for further nodes once all leaders have responded.
 const FOLLOWER_GRACE: Duration = Duration::from_secs(1);
@@ -28,13 +28,13 @@ impl Client {
     /// [`Error::MayRetry`] if no node responds in time.
     #[doc(hidden)]
     pub async fn key_usage(&self) -> Result<Option<KeyUsageResponse>, Error> {
-        let attempt = |node: Node, request| async move {
+        let attempt = |node: NodeChannel, request| async move {
             match node.kv().key_usage(request).await {
                 Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
                 response => response.map(|response| response.map(Some)),
             }
         };
-        self.call(Kind::Idempotent, KeyUsageRequest {}, attempt).await
+        self.call(CallKind::Idempotent, KeyUsageRequest {}, attempt).await
     }
 
     /// Returns the usage of all reachable nodes, which include the leader of each group. With

@@ -7,8 +7,8 @@ use kontiki_net::proto::{Ancestor, MergeLineageRequest};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::nodes::Node;
-use crate::retry::Kind;
+use crate::nodes::NodeChannel;
+use crate::retry::CallKind;
 
 /// The most ancestors that are kept. Those restored first are forgotten first.
 const ANCESTORS_MAX: usize = 64;
@@ -78,9 +78,10 @@ impl Client {
     /// # Cancel safety
     /// Cancel safe: the call is idempotent.
     pub async fn merge_lineage(&self, ancestors: &Lineage) -> Result<Lineage, Error> {
-        let attempt = |node: Node, request| async move { node.kv().merge_lineage(request).await };
+        let attempt =
+            |node: NodeChannel, request| async move { node.kv().merge_lineage(request).await };
         let request = MergeLineageRequest { ancestors: ancestors.to_proto(), is_relayed: false };
-        let response = self.call(Kind::Idempotent, request, attempt).await?;
+        let response = self.call(CallKind::Idempotent, request, attempt).await?;
         Ok(Lineage::from_proto(&response.ancestors))
     }
 }

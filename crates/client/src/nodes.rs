@@ -25,12 +25,12 @@ const ROUTES_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// A lazily connected node.
 #[derive(Clone)]
-pub(crate) struct Node {
+pub(crate) struct NodeChannel {
     pub(crate) address: Arc<str>,
     channel: Authenticated,
 }
 
-impl Node {
+impl NodeChannel {
     fn new(address: &str, options: &Options) -> Result<Self, Error> {
         let Options { token, tls, connect_timeout, .. } = options;
         let channel = connect_lazy(address, token.as_ref(), tls.as_ref(), *connect_timeout)?;
@@ -53,7 +53,7 @@ impl Node {
 }
 
 /// The known nodes, the preferred node and the slot leaders.
-pub(crate) struct Nodes {
+pub(crate) struct NodePool {
     cache: RwLock<RouteCache>,
     preferred: AtomicUsize,
     /// Whether a route refresh is in flight.
@@ -61,20 +61,22 @@ pub(crate) struct Nodes {
 }
 
 struct RouteCache {
-    nodes: Vec<Node>,
+    nodes: Vec<NodeChannel>,
     /// The last slot of each range and its leader's index in `all`, if known. Sorted by slot.
     routes: Vec<(u32, Option<usize>)>,
     is_sharded: bool,
     refreshed_at: Instant,
 }
 
-impl Nodes {
+impl NodePool {
     pub(crate) fn new<A: AsRef<str>>(
         addresses: impl IntoIterator<Item = A>,
         options: &Options,
     ) -> Result<Self, Error> {
-        let all: Result<Vec<_>, _> =
-            addresses.into_iter().map(|address| Node::new(address.as_ref(), options)).collect();
+        let all: Result<Vec<_>, _> = addresses
+            .into_iter()
+            .map(|address| NodeChannel::new(address.as_ref(), options))
+            .collect();
         let (routes, is_sharded, refreshed_at) = (Vec::new(), false, Instant::now());
         let cache = RwLock::new(RouteCache { nodes: all?, routes, is_sharded, refreshed_at });
         Ok(Self { cache, preferred: AtomicUsize::new(0), is_refreshing: AtomicBool::new(false) })
@@ -115,7 +117,7 @@ impl Nodes {
             let address = &*endpoint.grpc;
             let mut index = cache.nodes.iter().position(|node| *node.address == *address);
             // Skip an unusable address, since other nodes can serve requests.
-            if let (None, Ok(node)) = (index, Node::new(address, options)) {
+            if let (None, Ok(node)) = (index, NodeChannel::new(address, options)) {
                 index = Some(cache.nodes.len());
                 cache.nodes.push(node);
             }
@@ -136,7 +138,7 @@ impl Nodes {
     }
 
     /// Claims the route refresh if one is due. On `true`, the caller must refresh the routes and
-    /// then call [`Nodes::finish_refresh`].
+    /// then call [`NodePool::finish_refresh`].
     pub(crate) fn claim_refresh(&self) -> bool {
         self.read().refreshed_at.elapsed() > ROUTES_AGE_MAX
             && !self.is_refreshing.swap(true, Ordering::Relaxed)
@@ -149,7 +151,7 @@ impl Nodes {
     }
 
     /// Returns the slot's leader and its index, falling back to the preferred node.
-    pub(crate) fn leader(&self, slot: Option<Slot>) -> (usize, Node) {
+    pub(crate) fn leader(&self, slot: Option<Slot>) -> (usize, NodeChannel) {
         let cache = self.read();
         let route = slot.and_then(|slot| {
             let slot = u32::from(slot.get());
@@ -162,11 +164,11 @@ impl Nodes {
     }
 
     /// Returns the preferred node and its index.
-    pub(crate) fn preferred(&self) -> (usize, Node) {
+    pub(crate) fn preferred(&self) -> (usize, NodeChannel) {
         self.preferred_in(&self.read())
     }
 
-    fn preferred_in(&self, cache: &RouteCache) -> (usize, Node) {
+    fn preferred_in(&self, cache: &RouteCache) -> (usize, NodeChannel) {
         let index = self.preferred.load(Ordering::Relaxed) % cache.nodes.len();
         (index, cache.nodes[index].clone())
     }

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
 
 use crate::error::{Error, Reason};
-use crate::nodes::{Node, Nodes};
+use crate::nodes::{NodeChannel, NodePool};
 use crate::options::Options;
 
 /// Initial backoff. Doubles up to [`BACKOFF_MAX`].
@@ -18,7 +18,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// The retry decision after a failed attempt.
-enum Verdict {
+enum RetryVerdict {
     /// Fail the call.
     Fail(Error),
     /// Retry on another node.
@@ -32,7 +32,7 @@ enum Verdict {
 
 /// The retry safety of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum CallKind {
     /// Read-only or idempotent.
     Idempotent,
     /// Deduplicated by its request id.
@@ -43,7 +43,7 @@ pub(crate) enum Kind {
     Probe,
 }
 
-impl Kind {
+impl CallKind {
     fn is_idempotent(self) -> bool {
         matches!(self, Self::Idempotent | Self::Probe)
     }
@@ -55,12 +55,12 @@ impl Kind {
 /// Invariant: once an attempt may have been applied, the call ends with the store's response for
 /// its request id, or with [`Error::Unknown`].
 pub(crate) async fn retry<R, T, F>(
-    nodes: &Nodes,
+    nodes: &NodePool,
     options: &Options,
-    kind: Kind,
+    kind: CallKind,
     slot: Option<Slot>,
     request: R,
-    attempt: impl Fn(Node, R) -> F,
+    attempt: impl Fn(NodeChannel, R) -> F,
 ) -> Result<T, Error>
 where
     R: Clone,
@@ -81,12 +81,12 @@ where
 
 /// The state of a call between its attempts.
 struct Attempts<'a> {
-    nodes: &'a Nodes,
+    nodes: &'a NodePool,
     options: &'a Options,
-    kind: Kind,
+    kind: CallKind,
     start: Instant,
     /// The target of the current attempt, and its index in `nodes`.
-    node: Node,
+    node: NodeChannel,
     node_index: usize,
     attempt_timeout: Duration,
     backoff: Duration,
@@ -95,10 +95,10 @@ struct Attempts<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    fn new(nodes: &'a Nodes, options: &'a Options, kind: Kind, slot: Option<Slot>) -> Self {
+    fn new(nodes: &'a NodePool, options: &'a Options, kind: CallKind, slot: Option<Slot>) -> Self {
         // Nothing is gained by abandoning an attempt that cannot be retried.
         let attempt_timeout =
-            if kind == Kind::AtMostOnce { options.timeout } else { options.attempt_timeout };
+            if kind == CallKind::AtMostOnce { options.timeout } else { options.attempt_timeout };
         let (node_index, node) = nodes.leader(slot);
         let (start, backoff, maybe_applied) = (Instant::now(), BACKOFF_MIN, false);
         Self {
@@ -132,15 +132,15 @@ impl<'a> Attempts<'a> {
         let Self { nodes, options, kind, .. } = *self;
         let verdict = match status {
             Some(status) => classify(&status, kind, self.maybe_applied),
-            None => Verdict::Retry {
+            None => RetryVerdict::Retry {
                 maybe_applied: !kind.is_idempotent(),
                 reason: FailureCode::Timeout,
                 message: "no answer".to_owned(),
             },
         };
         let (reason, message) = match verdict {
-            Verdict::Fail(error) => return Err(error),
-            Verdict::Retry { maybe_applied, reason, message } => {
+            RetryVerdict::Fail(error) => return Err(error),
+            RetryVerdict::Retry { maybe_applied, reason, message } => {
                 self.maybe_applied |= maybe_applied;
                 (reason, format!("{message} ({})", self.node.address))
             }
@@ -149,10 +149,10 @@ impl<'a> Attempts<'a> {
             return Err(Error::MayRetry { reason, message });
         }
         nodes.mark_failed(self.node_index);
-        if kind == Kind::Probe {
+        if kind == CallKind::Probe {
             return Err(Error::MayRetry { reason, message });
         }
-        if self.maybe_applied && kind == Kind::AtMostOnce {
+        if self.maybe_applied && kind == CallKind::AtMostOnce {
             return Err(Error::Unknown { reason, message });
         }
         if self.start.elapsed() + self.backoff >= options.timeout {
@@ -166,7 +166,7 @@ impl<'a> Attempts<'a> {
     }
 }
 
-fn classify(status: &Status, kind: Kind, maybe_applied: bool) -> Verdict {
+fn classify(status: &Status, kind: CallKind, maybe_applied: bool) -> RetryVerdict {
     let Some(failure) = Failure::from_status(status) else {
         return classify_transport(status, kind);
     };
@@ -175,7 +175,7 @@ fn classify(status: &Status, kind: Kind, maybe_applied: bool) -> Verdict {
     let is_conclusive = failure.code == FailureCode::VersionMismatch;
     match (failure.outcome, failure.code) {
         (Outcome::NotApplied, _) if maybe_applied && !is_conclusive => {
-            Verdict::Fail(Error::Unknown {
+            RetryVerdict::Fail(Error::Unknown {
                 reason: failure.code,
                 message: format!(
                     "an attempt got no response, and its retry was rejected: {}",
@@ -186,9 +186,9 @@ fn classify(status: &Status, kind: Kind, maybe_applied: bool) -> Verdict {
         (Outcome::NotApplied, _)
         | (Outcome::Unknown, FailureCode::Invalid)
         | (_, FailureCode::Expired | FailureCode::StampReused | FailureCode::VersionMismatch) => {
-            Verdict::Fail(Error::from_failure(failure))
+            RetryVerdict::Fail(Error::from_failure(failure))
         }
-        (outcome, reason) => Verdict::Retry {
+        (outcome, reason) => RetryVerdict::Retry {
             maybe_applied: outcome != Outcome::MayRetry && !kind.is_idempotent(),
             reason,
             message: failure.message,
@@ -197,7 +197,7 @@ fn classify(status: &Status, kind: Kind, maybe_applied: bool) -> Verdict {
 }
 
 /// Classifies a transport-level status, one that no Kontiki node produced.
-fn classify_transport(status: &Status, kind: Kind) -> Verdict {
+fn classify_transport(status: &Status, kind: CallKind) -> RetryVerdict {
     let sent = !kind.is_idempotent() && !never_sent(status);
     let message = match status.message() {
         "" => status.code().description().to_owned(),
@@ -207,12 +207,12 @@ fn classify_transport(status: &Status, kind: Kind) -> Verdict {
     match status.code() {
         // Permanent errors: the message is too large, or the peer is not a Kontiki node.
         Code::OutOfRange | Code::Unimplemented if sent => {
-            Verdict::Fail(Error::Unknown { reason: FailureCode::Invalid, message })
+            RetryVerdict::Fail(Error::Unknown { reason: FailureCode::Invalid, message })
         }
         Code::OutOfRange | Code::Unimplemented => {
-            Verdict::Fail(Error::not_applied(FailureCode::Invalid, message))
+            RetryVerdict::Fail(Error::not_applied(FailureCode::Invalid, message))
         }
-        _ => Verdict::Retry { maybe_applied: sent, reason: FailureCode::NoLeader, message },
+        _ => RetryVerdict::Retry { maybe_applied: sent, reason: FailureCode::NoLeader, message },
     }
 }
 
@@ -242,11 +242,11 @@ mod tests {
     #[tokio::test]
     async fn call_that_cannot_be_retried_outlasts_the_attempt_timeout() {
         let options = Options { attempt_timeout: Duration::from_millis(1), ..Options::default() };
-        let nodes = Nodes::new(["127.0.0.1:1"], &options).unwrap();
+        let nodes = NodePool::new(["127.0.0.1:1"], &options).unwrap();
         let slow = |_, ()| async {
             sleep(Duration::from_millis(50)).await;
             Ok(Response::new(7))
         };
-        assert_eq!(retry(&nodes, &options, Kind::AtMostOnce, None, (), slow).await.unwrap(), 7);
+        assert_eq!(retry(&nodes, &options, CallKind::AtMostOnce, None, (), slow).await.unwrap(), 7);
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use crate::client::Client;
 use crate::consistent_views::{ViewSource, open_consistent_views};
 use crate::error::Error;
-use crate::nodes::Node;
+use crate::nodes::NodeChannel;
 use crate::replica_finder::{GroupView, ReplicaFinder, close, handles, keepalive_interval, renew};
 
 /// One view per group, in group order. The views are kept alive until this value is dropped or
@@ -111,13 +111,13 @@ impl ViewSource for ConnectedNodes<'_> {
 
     async fn acquire_barrier(&mut self) -> Result<Resting, Error> {
         // One long attempt, since a second barrier would only queue behind the first.
-        let attempt = |node: Node, request| async move { node.kv().rest(request).await };
+        let attempt = |node: NodeChannel, request| async move { node.kv().rest(request).await };
         self.client.call_once(self.client.options().timeout, RestRequest {}, attempt).await
     }
 
     async fn release_barrier(&mut self, barrier: Resting) -> Result<bool, Error> {
         // A retry would find the locks that this attempt has released missing, so it too is long.
-        let attempt = |node: Node, request| async move { node.kv().end_rest(request).await };
+        let attempt = |node: NodeChannel, request| async move { node.kv().end_rest(request).await };
         Ok(self.client.call_once(self.client.options().timeout, barrier, attempt).await?.lasted)
     }
 }

@@ -10,8 +10,8 @@ use kontiki_net::proto::{
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::nodes::Node;
-use crate::retry::Kind;
+use crate::nodes::NodeChannel;
+use crate::retry::CallKind;
 use crate::types::{AnyRow, Row};
 
 /// Metadata of an open view.
@@ -81,13 +81,15 @@ impl Client {
     /// # Cancel safety
     /// A view may have been opened. It expires after its idle timeout.
     pub async fn open_view(&self, group: u32) -> Result<Opened, Error> {
-        let attempt = |node: Node, request| async move { node.kv().open_view(request).await };
-        self.call(Kind::Idempotent, OpenViewRequest { group }, attempt).await.map(to_opened)
+        let attempt =
+            |node: NodeChannel, request| async move { node.kv().open_view(request).await };
+        self.call(CallKind::Idempotent, OpenViewRequest { group }, attempt).await.map(to_opened)
     }
 
     /// Like [`Client::open_view`], with a single attempt.
     pub(crate) async fn try_open_view(&self, group: u32, wait: Duration) -> Result<Opened, Error> {
-        let attempt = |node: Node, request| async move { node.kv().open_view(request).await };
+        let attempt =
+            |node: NodeChannel, request| async move { node.kv().open_view(request).await };
         self.call_once(wait, OpenViewRequest { group }, attempt).await.map(to_opened)
     }
 
@@ -169,8 +171,9 @@ impl Client {
     }
 
     async fn read_page(&self, request: ReadViewRequest) -> Result<ReadViewResponse, Error> {
-        let attempt = |node: Node, request| async move { node.kv().read_view(request).await };
-        self.call(Kind::Idempotent, request, attempt).await
+        let attempt =
+            |node: NodeChannel, request| async move { node.kv().read_view(request).await };
+        self.call(CallKind::Idempotent, request, attempt).await
     }
 
     /// Splits the keys that start with `prefix` into at most `parts` ranges. Returns the start
@@ -188,8 +191,8 @@ impl Client {
         parts: u32,
     ) -> Result<Vec<u64>, Error> {
         let request = CutViewRequest { view: view.0, prefix: prefix.clone(), parts };
-        let attempt = |node: Node, request| async move { node.kv().cut_view(request).await };
-        Ok(self.call(Kind::Idempotent, request, attempt).await?.positions)
+        let attempt = |node: NodeChannel, request| async move { node.kv().cut_view(request).await };
+        Ok(self.call(CallKind::Idempotent, request, attempt).await?.positions)
     }
 
     /// Resets the view's idle timeout.
@@ -200,8 +203,9 @@ impl Client {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn keep_view(&self, view: ViewId) -> Result<(), Error> {
-        let attempt = |node: Node, request| async move { node.kv().keep_view(request).await };
-        self.call(Kind::Idempotent, KeepViewRequest { view: view.0 }, attempt).await.map(drop)
+        let attempt =
+            |node: NodeChannel, request| async move { node.kv().keep_view(request).await };
+        self.call(CallKind::Idempotent, KeepViewRequest { view: view.0 }, attempt).await.map(drop)
     }
 
     /// Closes the view.
@@ -212,8 +216,9 @@ impl Client {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn close_view(&self, view: ViewId) -> Result<(), Error> {
-        let attempt = |node: Node, request| async move { node.kv().close_view(request).await };
-        self.call(Kind::Idempotent, CloseViewRequest { view: view.0 }, attempt).await.map(drop)
+        let attempt =
+            |node: NodeChannel, request| async move { node.kv().close_view(request).await };
+        self.call(CallKind::Idempotent, CloseViewRequest { view: view.0 }, attempt).await.map(drop)
     }
 }
 

@@ -28,13 +28,13 @@ const TOOLS: [&str; 5] =
     ["kontiki bench", "kontiki chaos", "kontiki sim", "kontiki mr gen", "kontiki mr dump"];
 
 /// The page being written, which describes each option once.
-struct Page {
+struct ReferencePage {
     text: String,
     /// The link that replaces an option's list item once the page has it.
     links: BTreeMap<String, String>,
 }
 
-impl Page {
+impl ReferencePage {
     /// Appends a section for the options that both `commands` have.
     fn describe_shared(&mut self, root: &Command, title: &str, commands: [&str; 2]) {
         let [first, second] = commands.map(|path| {
@@ -117,7 +117,7 @@ fn list_item(argument: &Arg) -> String {
 #[test]
 fn cli_is_documented() {
     let root = Cli::command();
-    let mut page = Page { text: INTRODUCTION.to_owned(), links: BTreeMap::new() };
+    let mut page = ReferencePage { text: INTRODUCTION.to_owned(), links: BTreeMap::new() };
     for (title, commands) in SHARED {
         page.describe_shared(&root, title, commands);
     }

@@ -231,11 +231,11 @@ fn run_scenarios(args: &SimArgs) -> Result<u64> {
         return Ok(labs + run_swarm(args, sharded)? + run_swarm(args, SwarmConfig::default())?);
     }
     let labs = match select(args)? {
-        Selection::Swarm(config) => {
+        ScenarioSelection::Swarm(config) => {
             args.injected.map(inject_bug).transpose()?;
             return run_swarm(args, config);
         }
-        Selection::Labs(labs) => labs,
+        ScenarioSelection::Labs(labs) => labs,
     };
     let names = labs.iter().map(|lab| lab.name).collect::<Vec<_>>().join(", ");
     ensure!(
@@ -254,26 +254,28 @@ fn run_scenarios(args: &SimArgs) -> Result<u64> {
 }
 
 /// The scenarios that a command line names.
-enum Selection {
+enum ScenarioSelection {
     Swarm(SwarmConfig),
     Labs(Vec<Lab>),
 }
 
-fn select(args: &SimArgs) -> Result<Selection> {
+fn select(args: &SimArgs) -> Result<ScenarioSelection> {
     let name = args.scenario.as_deref();
     // A bug's own scenario may be a variant of the listed one with that name, or not be listed.
     let own = args.injected.map(Bug::scenario);
     if let Some(own) = own.filter(|own| name.is_none_or(|name| name == own.lab.name)) {
-        return Ok(own.swarm.map_or(Selection::Labs(vec![own.lab]), Selection::Swarm));
+        return Ok(own
+            .swarm
+            .map_or(ScenarioSelection::Labs(vec![own.lab]), ScenarioSelection::Swarm));
     }
-    let Some(name) = name else { return Ok(Selection::Swarm(SwarmConfig::default())) };
+    let Some(name) = name else { return Ok(ScenarioSelection::Swarm(SwarmConfig::default())) };
     if let Some((config, _)) = swarms().into_iter().find(|swarm| swarm.0.scenario_name() == name) {
-        return Ok(Selection::Swarm(config));
+        return Ok(ScenarioSelection::Swarm(config));
     }
     let listed = scenarios().find(|lab| lab.name == name);
     let labs = listed.map_or_else(|| for_course_test(name), |lab| vec![lab]);
     ensure!(!labs.is_empty(), "there is no scenario {name}\nhint: kontiki sim --list shows them");
-    Ok(Selection::Labs(labs.into_iter().copied().collect()))
+    Ok(ScenarioSelection::Labs(labs.into_iter().copied().collect()))
 }
 
 /// Returns all scenarios except the swarms.
@@ -556,11 +558,11 @@ mod tests {
         }
         let overrides = ["", " --calm --nodes 5", " --faults", " --faults=1,4 --faults-until 3"];
         let describe = |args: &SimArgs| match select(args).unwrap() {
-            Selection::Swarm(scenario) => {
+            ScenarioSelection::Swarm(scenario) => {
                 let config = configure(scenario, args);
                 (format!("{config:?}"), swarm_command(&config, 7, args))
             }
-            Selection::Labs(labs) => (format!("{labs:?}"), command(labs[0].name, 7, args)),
+            ScenarioSelection::Labs(labs) => (format!("{labs:?}"), command(labs[0].name, 7, args)),
         };
         for choice in choices {
             for overrides in overrides {

@@ -18,9 +18,9 @@ use std::time::{self, Duration};
 
 use kontiki_platform::names::FileName;
 use kontiki_schedule::{
-    Assignment, AttemptId, AttemptRef, Cause, Config, Counts, Failure, Heartbeat, JobId, JobLimits,
-    JobSpec, MapDigest, NoJournal, Outcome, Output, Phase, Registration, Report, Scheduler,
-    Verdict, Work, WorkerEpoch, WorkerId, persist,
+    Assignment, AttemptId, AttemptRef, Cause, Config, Failure, Heartbeat, JobId, JobLimits,
+    JobSpec, MapDigest, NoJournal, Outcome, Output, Phase, PhaseCounts, Registration, Report,
+    Scheduler, Verdict, Work, WorkerEpoch, WorkerId, persist,
 };
 use kontiki_types::{CollectBTree, Instant};
 
@@ -76,9 +76,9 @@ pub struct Summary {
     /// Totals over all reduce tasks.
     pub reduce: ReduceStats,
     /// Attempt counts of the map phase.
-    pub map_counts: Counts,
+    pub map_counts: PhaseCounts,
     /// Attempt counts of the reduce phase.
-    pub reduce_counts: Counts,
+    pub reduce_counts: PhaseCounts,
     /// The user counters.
     pub counters: Counters,
     /// The files that contain skipped records.
@@ -106,7 +106,7 @@ const LOSSES_MAX: u32 = 4;
 const EPOCH: WorkerEpoch = WorkerEpoch(1);
 
 /// The state shared by the worker threads.
-struct SharedState {
+struct LocalJobState {
     scheduler: Scheduler,
     job: JobId,
     assigned: BTreeMap<WorkerId, Assignment>,
@@ -124,14 +124,14 @@ struct SharedState {
 /// A check, before each commit, that the output is still the job's.
 type ClaimCheck<'a> = dyn Fn() -> io::Result<()> + Sync + 'a;
 
-struct Runner<'a> {
+struct LocalRunner<'a> {
     job: &'a LocalJob<'a>,
     names: Names,
     destination: Destination,
     check_claim: &'a ClaimCheck<'a>,
     progress: &'a Progress,
     files: InputFiles,
-    state: Mutex<SharedState>,
+    state: Mutex<LocalJobState>,
     changed: Condvar,
     start: time::Instant,
 }
@@ -235,14 +235,14 @@ pub(crate) fn run_into(
     limits.has_identical_workers = true;
     limits.has_irrevocable_commits = matches!(destination, Destination::Keys(_));
     scheduler.set_limits(id, limits);
-    let runner = Runner {
+    let runner = LocalRunner {
         job,
         names,
         destination,
         check_claim,
         progress,
         files: InputFiles::from_maps(job.maps),
-        state: Mutex::new(SharedState {
+        state: Mutex::new(LocalJobState {
             scheduler,
             job: id,
             assigned: BTreeMap::new(),
@@ -269,8 +269,8 @@ pub(crate) fn run_into(
     runner.summary()
 }
 
-impl Runner<'_> {
-    fn lock(&self) -> MutexGuard<'_, SharedState> {
+impl LocalRunner<'_> {
+    fn lock(&self) -> MutexGuard<'_, LocalJobState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -279,7 +279,7 @@ impl Runner<'_> {
     }
 
     /// Processes the scheduler's pending outputs and wakes the waiting threads.
-    fn process_outputs(&self, state: &mut SharedState) {
+    fn process_outputs(&self, state: &mut LocalJobState) {
         if self.progress.cancelled.load(Relaxed) && state.outcome.is_none() {
             state.scheduler.cancel(state.job, self.now());
         }
@@ -318,10 +318,14 @@ impl Runner<'_> {
         let mut sequence = 0;
         let mut heartbeat = || {
             sequence += 1;
-            Heartbeat { worker, life: EPOCH, sequence, running: Vec::new() }
+            Heartbeat { worker, epoch: EPOCH, sequence, running: Vec::new() }
         };
-        let registration =
-            Registration { sign: heartbeat(), address: String::new(), slots: 1, held: Vec::new() };
+        let registration = Registration {
+            heartbeat: heartbeat(),
+            address: String::new(),
+            slots: 1,
+            held: Vec::new(),
+        };
         // The worker stays registered for the whole job, since its lease never expires.
         let _ = self.lock().scheduler.register(registration, self.now());
         while let Some((assignment, stop)) = self.pull(&heartbeat()) {
@@ -382,7 +386,7 @@ impl Runner<'_> {
             attempt: assignment.attempt.attempt.0,
             reduces: self.job.reduces,
             memory_bytes: self.job.memory_bytes,
-            folder: self.job.work.to_owned(),
+            work_dir: self.job.work.to_owned(),
             skip: assignment.skip.clone(),
         }
     }
@@ -498,7 +502,7 @@ impl Runner<'_> {
         id: AttemptRef,
         file: &Path,
         name: Option<String>,
-        record: impl FnOnce(&mut SharedState),
+        record: impl FnOnce(&mut LocalJobState),
     ) -> bool {
         let failed = |source| {
             remove(file);

@@ -57,12 +57,12 @@ const TRANSIENT_CODES: [&str; 11] = [
 
 /// A connector that wraps HTTP clients in this middleware.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Connector {
+pub(super) struct S3Connector {
     /// The credentials for re-signing rewritten requests.
     pub(super) credentials: Arc<OnceLock<AwsCredentialProvider>>,
 }
 
-impl HttpConnector for Connector {
+impl HttpConnector for S3Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let untimed = options.clone().with_timeout_disabled();
         Ok(HttpClient::new(S3Middleware {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 /// A profile's settings, by name.
 #[derive(Debug, Default)]
-pub(super) struct Profile {
+pub(super) struct AwsProfile {
     name: String,
     settings: BTreeMap<String, String>,
 }
@@ -16,7 +16,7 @@ pub(super) struct Profile {
 const EXTERNAL_PROVIDERS: [&str; 5] =
     ["role_arn", "sso_session", "sso_start_url", "credential_process", "login_session"];
 
-impl Profile {
+impl AwsProfile {
     /// Loads the profile named in the environment, or else `default`. Returns `None` if no profile
     /// is named and there is no default one.
     ///
@@ -133,7 +133,7 @@ mod tests {
         );
         let home = dir.path().to_string_lossy().into_owned();
         let profile = |name: Option<&str>| {
-            Profile::load(|variable| match variable {
+            AwsProfile::load(|variable| match variable {
                 "HOME" => Some(home.clone()),
                 "AWS_PROFILE" => name.map(str::to_owned),
                 _ => None,
@@ -150,6 +150,6 @@ mod tests {
         assert!(sso.credentials().expect_err("no key").to_string().contains("export-credentials"));
         let absent = profile(Some("absent")).expect_err("missing profile").to_string();
         assert!(absent.contains("no AWS profile absent"), "{absent}");
-        assert!(Profile::load(|_| None).expect("nothing to read").is_none());
+        assert!(AwsProfile::load(|_| None).expect("nothing to read").is_none());
     }
 }

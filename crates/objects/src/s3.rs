@@ -12,8 +12,8 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 
 use super::Store;
-use super::middleware::{CALL_TIMEOUT, Connector};
-use super::profile::Profile;
+use super::middleware::{CALL_TIMEOUT, S3Connector};
+use super::profile::AwsProfile;
 
 /// The retry limit, which is high enough that only `RETRY_TIMEOUT` matters.
 const RETRIES: usize = 1000;
@@ -44,7 +44,7 @@ pub(super) fn open(bucket: &str) -> io::Result<Store> {
     let has_credentials = unsigned || CREDENTIAL_VARIABLES.into_iter().any(is_set);
     // Variables take precedence over profiles. An explicitly named profile still supplies the
     // remaining settings.
-    let read = || Profile::load(|name| std::env::var(name).ok());
+    let read = || AwsProfile::load(|name| std::env::var(name).ok());
     let profile = match has_credentials {
         true if is_set("AWS_PROFILE") => read().unwrap_or_default(),
         true => None,
@@ -72,7 +72,7 @@ pub(super) fn open(bucket: &str) -> io::Result<Store> {
         .with_allow_http(allow_http)
         .with_timeout(CALL_TIMEOUT)
         .with_connect_timeout(CONNECT_TIMEOUT);
-    let connector = Connector::default();
+    let connector = S3Connector::default();
     let credentials = Arc::clone(&connector.credentials);
     let mut builder = AmazonS3Builder::from_env()
         .with_client_options(options)

@@ -66,7 +66,7 @@ pub struct CopyReport {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
+enum CopySource {
     Unknown,
     Worker(WorkerId),
     Copied,
@@ -74,18 +74,18 @@ enum Source {
 
 /// A worker that has, or had, map output.
 #[derive(Debug, Default)]
-struct Holder {
+struct OutputHolder {
     wanted: BTreeMap<u32, AttemptId>,
     /// The start of the call in progress.
     called_at: Option<Instant>,
-    outage: Option<Outage>,
+    outage: Option<HolderOutage>,
     /// The number of interrupted calls since the last one that delivered an output.
     interruptions: u32,
 }
 
 /// A series of failed calls.
 #[derive(Debug, Default)]
-struct Outage {
+struct HolderOutage {
     since: Instant,
     failed_at: Instant,
     failures: u32,
@@ -98,9 +98,9 @@ struct Outage {
 #[derive(Debug)]
 pub struct CopyPhase {
     me: WorkerId,
-    sources: Vec<Source>,
+    sources: Vec<CopySource>,
     missing: u32,
-    holders: BTreeMap<WorkerId, Holder>,
+    holders: BTreeMap<WorkerId, OutputHolder>,
     unreadable: BTreeMap<u32, (MapOutput, String)>,
     reported: (CopyStage, Instant),
 }
@@ -113,7 +113,7 @@ impl CopyPhase {
     pub fn new(me: WorkerId, maps: u32, now: Instant) -> Self {
         Self {
             me,
-            sources: vec![Source::Unknown; maps as usize],
+            sources: vec![CopySource::Unknown; maps as usize],
             missing: maps,
             holders: BTreeMap::new(),
             unreadable: BTreeMap::new(),
@@ -123,7 +123,7 @@ impl CopyPhase {
 
     /// Adds the next entry of [`Scheduler::map_outputs`](crate::Scheduler::map_outputs).
     pub fn add_output(&mut self, output: MapOutput) {
-        if self.set_source(output.map, Source::Worker(output.worker)) {
+        if self.set_source(output.map, CopySource::Worker(output.worker)) {
             self.holders
                 .entry(output.worker)
                 .or_default()
@@ -134,7 +134,7 @@ impl CopyPhase {
 
     /// Records a complete copy of a map's bucket. Returns false if there already is one.
     pub fn record_copy(&mut self, map: u32) -> bool {
-        let is_new = self.set_source(map, Source::Copied);
+        let is_new = self.set_source(map, CopySource::Copied);
         self.missing -= u32::from(is_new);
         is_new
     }
@@ -142,16 +142,16 @@ impl CopyPhase {
     /// Records that a worker has answered, but could not deliver an output intact.
     pub fn record_unreadable(&mut self, output: MapOutput, error: String) {
         let wanted = self.holders.get(&output.worker).and_then(|it| it.wanted.get(&output.map));
-        if wanted == Some(&output.attempt) && self.set_source(output.map, Source::Unknown) {
+        if wanted == Some(&output.attempt) && self.set_source(output.map, CopySource::Unknown) {
             self.unreadable.insert(output.map, (output, error));
         }
     }
 
     /// Replaces the source of a map that is still missing. Returns whether it is.
-    fn set_source(&mut self, map: u32, new: Source) -> bool {
-        let source = self.sources.get_mut(map as usize).filter(|it| **it != Source::Copied);
+    fn set_source(&mut self, map: u32, new: CopySource) -> bool {
+        let source = self.sources.get_mut(map as usize).filter(|it| **it != CopySource::Copied);
         let Some(source) = source else { return false };
-        if let Source::Worker(old) = std::mem::replace(source, new) {
+        if let CopySource::Worker(old) = std::mem::replace(source, new) {
             self.holders.entry(old).or_default().wanted.remove(&map);
         }
         self.unreadable.remove(&map);
@@ -164,9 +164,9 @@ impl CopyPhase {
         let calls =
             self.holders.values().filter(|it| it.called_at.is_some() && it.outage.is_none());
         let (has_room, is_probing) = (calls.count() < CALLS_MAX, self.has_unconfirmed_outage());
-        let is_due = |id: WorkerId, holder: &Holder| {
+        let is_due = |id: WorkerId, holder: &OutputHolder| {
             let has_backed_off =
-                |it: &Outage| now >= it.failed_at + backoff(it.failures).min(RETRY_DELAY_MAX);
+                |it: &HolderOutage| now >= it.failed_at + backoff(it.failures).min(RETRY_DELAY_MAX);
             holder.called_at.is_none()
                 && (!holder.wanted.is_empty() || is_probing && id != self.me)
                 && holder.outage.as_ref().map_or(has_room, has_backed_off)
@@ -186,7 +186,8 @@ impl CopyPhase {
         let Some(holder) = self.holders.get_mut(&worker) else { return };
         let Some(since) = holder.called_at.take() else { return };
         if let Err(error) = result {
-            let outage = holder.outage.get_or_insert(Outage { since, ..Outage::default() });
+            let outage =
+                holder.outage.get_or_insert(HolderOutage { since, ..HolderOutage::default() });
             (outage.failed_at, outage.failures, outage.error) = (now, outage.failures + 1, error);
             return;
         }
@@ -217,7 +218,7 @@ impl CopyPhase {
 
     /// Returns the current stage.
     pub fn stage(&self) -> CopyStage {
-        let is_available = |it: &Holder| !it.wanted.is_empty() && it.outage.is_none();
+        let is_available = |it: &OutputHolder| !it.wanted.is_empty() && it.outage.is_none();
         match self.missing {
             0 => CopyStage::Copied,
             _ if self.holders.values().any(is_available) => CopyStage::Copying,
@@ -233,8 +234,9 @@ impl CopyPhase {
         }
         self.reported = (stage, now);
         let others = || self.holders.iter().filter(|(id, _)| **id != self.me);
-        let is_failing =
-            |holder: &Holder| holder.outage.as_ref().is_some_and(|it| it.failures >= FAILURES_MIN);
+        let is_failing = |holder: &OutputHolder| {
+            holder.outage.as_ref().is_some_and(|it| it.failures >= FAILURES_MIN)
+        };
         let unconfirmed = others().filter(|(_, it)| {
             is_failing(it) && it.outage.as_ref().is_some_and(|it| !it.is_confirmed)
         });

@@ -85,9 +85,9 @@ pub use scheduler::{
     AttemptStatus, JobStatus, PhaseStatus, RecoverError, Scheduler, SubmitError, WaitReason,
     WorkerStatus,
 };
-pub use task::Counts;
+pub use task::PhaseCounts;
 pub use worker::{
-    Cause, Failure, Heartbeat, HeartbeatReply, HeldOutput, Registration, Report, Running,
+    Cause, Failure, Heartbeat, HeartbeatReply, HeldOutput, Registration, Report, RunningAttempt,
     STATUS_BYTES_MAX, UnknownWorker, truncate,
 };
 

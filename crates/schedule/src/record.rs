@@ -98,7 +98,7 @@ const COUNTED: u8 = 7;
 impl Record {
     /// Encodes the record.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Encoder(Vec::new());
+        let mut out = RecordEncoder(Vec::new());
         match self {
             Self::Started { epoch } => {
                 out.kind(STARTED);
@@ -151,15 +151,15 @@ impl Record {
         if !(STARTED..=COUNTED).contains(kind) {
             return Err(BadRecord::UnknownKind(*kind));
         }
-        let mut bytes = Decoder(ByteReader::new(rest));
+        let mut bytes = RecordDecoder(ByteReader::new(rest));
         let record = bytes.record(*kind).ok_or(BadRecord::Malformed)?;
         if bytes.0.is_empty() { Ok(record) } else { Err(BadRecord::Malformed) }
     }
 }
 
-struct Encoder(Vec<u8>);
+struct RecordEncoder(Vec<u8>);
 
-impl Encoder {
+impl RecordEncoder {
     fn kind(&mut self, kind: u8) {
         self.0.push(kind);
     }
@@ -214,9 +214,9 @@ impl Encoder {
     }
 }
 
-struct Decoder<'a>(ByteReader<'a>);
+struct RecordDecoder<'a>(ByteReader<'a>);
 
-impl Decoder<'_> {
+impl RecordDecoder<'_> {
     fn record(&mut self, kind: u8) -> Option<Record> {
         Some(match kind {
             STARTED => Record::Started { epoch: self.varint_u32()? },

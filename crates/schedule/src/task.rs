@@ -76,13 +76,13 @@ pub(crate) struct Tasks {
     counted: u32,
     pub(crate) searches: BTreeMap<u32, Bisect>,
     pub(crate) skipped: BTreeMap<u32, Vec<u64>>,
-    pub(crate) counts: Counts,
+    pub(crate) counts: PhaseCounts,
     pub(crate) durations: Durations,
 }
 
 /// The attempt statistics of a phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct PhaseCounts {
     /// Attempts assigned to workers.
     pub started: u64,
     /// Started attempts that were backups of a running attempt.
@@ -111,7 +111,7 @@ impl Tasks {
             counted: 0,
             searches: BTreeMap::new(),
             skipped: BTreeMap::new(),
-            counts: Counts::default(),
+            counts: PhaseCounts::default(),
             durations: Durations::default(),
         }
     }

@@ -13,7 +13,7 @@ use crate::{AttemptId, AttemptRef, CopyStage, Counters, WorkerEpoch, WorkerId};
 pub struct Registration {
     /// The worker's identity and running attempts. Its epoch must never decrease between
     /// registrations.
-    pub sign: Heartbeat,
+    pub heartbeat: Heartbeat,
     /// The address at which it serves map output.
     pub address: String,
     /// The number of attempts that it can run concurrently, from 1 to
@@ -38,16 +38,16 @@ pub struct Heartbeat {
     /// The worker's id.
     pub worker: WorkerId,
     /// The worker's epoch, which increases with every restart.
-    pub life: WorkerEpoch,
+    pub epoch: WorkerEpoch,
     /// An increasing sequence number, which identifies stale heartbeats.
     pub sequence: u64,
     /// All running attempts, including finished ones that have no verdict yet.
-    pub running: Vec<Running>,
+    pub running: Vec<RunningAttempt>,
 }
 
 /// A running attempt, as listed in a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Running {
+pub struct RunningAttempt {
     /// The attempt.
     pub attempt: AttemptRef,
     /// A value in any unit that increases while the attempt makes progress.

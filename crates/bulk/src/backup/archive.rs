@@ -15,7 +15,7 @@ use kontiki_terminal::{client_error, error_chain};
 use tokio::task::block_in_place;
 use tracing::warn;
 
-use super::file::{EXTENSION, Header, SPLIT_WARNING};
+use super::file::{BackupHeader, EXTENSION, SPLIT_WARNING};
 use super::location::{ListedFile, Location, PARTIAL};
 use super::retention::{self, Retention, StoredBackup};
 use super::{open_snapshot, write_backup};
@@ -86,7 +86,7 @@ impl Archive {
         })
     }
 
-    fn header(&self, name: &str) -> Option<Header> {
+    fn header(&self, name: &str) -> Option<BackupHeader> {
         Some(self.directory.child(name).summary().ok()??.header)
     }
 

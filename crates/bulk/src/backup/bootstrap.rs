@@ -14,10 +14,10 @@ use kontiki_terminal::{client_error, error_chain};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use tracing::warn;
 
-use super::choice::{self, Candidate, Choice, Contents};
-use super::file::{EXTENSION, Header, SPLIT_WARNING, Summary};
+use super::choice::{self, BackupCandidate, BackupChoice, Contents};
+use super::file::{BackupHeader, BackupSummary, EXTENSION, SPLIT_WARNING};
 use super::location::{ListedFile, Location};
-use super::restore::{Source, Verified};
+use super::restore::{BackupSource, Verified};
 use crate::loader::{BulkLoader, Evicted, EvictionWatch, runtime};
 
 /// The most system keys in a backup: the permanent ones, and the state of a live import.
@@ -82,10 +82,15 @@ struct Ambiguity {
 }
 
 impl Ambiguity {
-    fn new(directory: &Location, reason: &str, choices: &[&Candidate], remedy: String) -> Self {
-        let list = |name: &dyn Fn(&Candidate) -> String| {
+    fn new(
+        directory: &Location,
+        reason: &str,
+        choices: &[&BackupCandidate],
+        remedy: String,
+    ) -> Self {
+        let list = |name: &dyn Fn(&BackupCandidate) -> String| {
             let line =
-                |it: &&Candidate| format!("{} ({})", name(it), describe(&it.header, it.keys));
+                |it: &&BackupCandidate| format!("{} ({})", name(it), describe(&it.header, it.keys));
             let lines: Vec<_> = choices.iter().map(line).collect();
             format!("{reason}, so name {}", lines.join(" or "))
         };
@@ -137,17 +142,17 @@ fn choose_in(directory: &Location) -> Result<(Verified, Location)> {
             }
             None => bail!("{directory} has no intact backup"),
         },
-        Some(Choice::Ambiguous(choices)) => {
+        Some(BackupChoice::Ambiguous(choices)) => {
             let reason = "the backups are of forked or unrelated clusters";
             let remedy = "move the other clusters' backups away".to_owned();
             bail!(Ambiguity::new(directory, reason, &choices, remedy))
         }
-        Some(Choice::MassDeletion(choices)) => {
+        Some(BackupChoice::MassDeletion(choices)) => {
             let reason = "the newest backup follows a mass deletion, such as a FLUSHALL";
             let remedy = "move the backups before or after the deletion away".to_owned();
             bail!(Ambiguity::new(directory, reason, &choices, remedy))
         }
-        Some(Choice::Restore(chosen, passed_over)) => (chosen, passed_over),
+        Some(BackupChoice::Restore(chosen, passed_over)) => (chosen, passed_over),
     };
     let backup = directory.child(&chosen.name);
     let listed = files.iter().find(|it| it.name == chosen.name).context("the file is unlisted")?;
@@ -169,7 +174,7 @@ fn choose_in(directory: &Location) -> Result<(Verified, Location)> {
         let remedy = "repair that backup or move it away".to_owned();
         Ambiguity { public: format!("{reason}, so name an older one"), private, remedy }
     })?;
-    for (Candidate { name, header, keys, .. }, objection) in passed_over {
+    for (BackupCandidate { name, header, keys, .. }, objection) in passed_over {
         let (newer, facts) = (directory.child(name), describe(header, *keys));
         warn!("restore-from passes over the newer {newer} ({facts}): {objection}");
     }
@@ -181,7 +186,7 @@ fn choose_in(directory: &Location) -> Result<(Verified, Location)> {
 }
 
 /// Returns whether the listing shows `file` to be older than the chosen backup.
-fn is_older(file: &ListedFile, chosen: &ListedFile, header: &Header) -> bool {
+fn is_older(file: &ListedFile, chosen: &ListedFile, header: &BackupHeader) -> bool {
     // A copy has a new modification time, so the time in a scheduled backup's name comes first.
     let taken =
         || digits(&format_utc(header.taken_at_ms)) + &format!("{:03}", header.taken_at_ms % 1000);
@@ -204,10 +209,10 @@ fn digits(text: &str) -> String {
 }
 
 /// Reads the facts on which the choice depends.
-fn inspect(directory: &Location, name: &OsStr) -> Result<Candidate> {
+fn inspect(directory: &Location, name: &OsStr) -> Result<BackupCandidate> {
     let backup = directory.child(name);
     let summary = backup.summary().with_context(|| format!("cannot read {backup}"))?;
-    let Summary { header, keys } = summary.with_context(|| format!("{backup} is corrupt"))?;
+    let BackupSummary { header, keys } = summary.with_context(|| format!("{backup} is corrupt"))?;
     // The end frame also counts system keys, so a small count may stand for an empty store.
     let (keys, contents) = if keys > SYSTEM_KEYS_MAX {
         (keys, Contents::Keys)
@@ -218,19 +223,19 @@ fn inspect(directory: &Location, name: &OsStr) -> Result<Candidate> {
             keys => (keys, Contents::Keys),
         }
     };
-    Ok(Candidate { name: name.to_owned(), header, keys, contents })
+    Ok(BackupCandidate { name: name.to_owned(), header, keys, contents })
 }
 
 /// Returns a backup's header, which may be intact even if the rest is not.
-fn header(location: &Location) -> Option<Header> {
-    Some(Source::new(location.clone(), true).ok()?.open().ok()?.1)
+fn header(location: &Location) -> Option<BackupHeader> {
+    Some(BackupSource::new(location.clone(), true).ok()?.open().ok()?.1)
 }
 
 fn verify(location: &Location) -> Result<Verified> {
-    Source::new(location.clone(), true)?.verify()
+    BackupSource::new(location.clone(), true)?.verify()
 }
 
-fn describe(Header { cluster, taken_at_ms, .. }: &Header, keys: u64) -> String {
+fn describe(BackupHeader { cluster, taken_at_ms, .. }: &BackupHeader, keys: u64) -> String {
     let age = format_age(*taken_at_ms);
     format!(
         "{keys} keys, {age} old, taken {} from cluster {cluster:016x}",
@@ -239,7 +244,7 @@ fn describe(Header { cluster, taken_at_ms, .. }: &Header, keys: u64) -> String {
 }
 
 /// Returns a backup's location and time, which distinguishes it from a later one of the same name.
-fn backup_id(location: &Location, header: &Header) -> String {
+fn backup_id(location: &Location, header: &BackupHeader) -> String {
     let (name, time) = (location.name(), header.taken_at_ms);
     // An id is one line of UTF-8, which a name need not be.
     if let Some(name) = name.to_str().filter(|name| !name.contains(['\n', '\r'])) {
@@ -262,7 +267,7 @@ fn restore(id: &str, addresses: &[String], options: Options, allow_partial: bool
     const HINT: &str = "an interrupted restore needs the same backup\nhint: to restore another, \
                         empty the data directories of all nodes";
     let location = Location::parse(name_in_id(id).unwrap_or_else(|| id.into()).as_ref())?;
-    let source = Source::new(location.clone(), true)?;
+    let source = BackupSource::new(location.clone(), true)?;
     // Only a first pass tells which row of a large value is its last.
     let Verified { part_counts, .. } = source.verify().context(HINT)?;
     let (mut reader, header) = source.open().context(HINT)?;
@@ -303,12 +308,12 @@ mod tests {
 
     use kontiki_client::{AnyRow, Row};
 
-    use super::super::file::Writer;
+    use super::super::file::BackupWriter;
     use super::*;
 
     fn write_backup(path: &Path, taken_at_ms: u64, keys: u8) {
-        let header = Header { taken_at_ms, ..Header::default() };
-        let mut writer = Writer::new(Vec::new(), &header).unwrap();
+        let header = BackupHeader { taken_at_ms, ..BackupHeader::default() };
+        let mut writer = BackupWriter::new(Vec::new(), &header).unwrap();
         let row = |key: u8| Row { key: vec![key].into(), value: "v".into(), expires_at_ms: None };
         let rows: Vec<_> = (0..keys).map(|key| AnyRow { row: row(key), kind: 0 }).collect();
         writer.write_rows(&rows).unwrap();
@@ -399,8 +404,8 @@ mod tests {
     fn newest_sound_backup_is_chosen() {
         let dir = tempfile::tempdir().unwrap();
         let add = |name: &str, taken_at_ms, may_split| {
-            let header = Header { taken_at_ms, may_split, ..Header::default() };
-            let mut writer = Writer::new(Vec::new(), &header).unwrap();
+            let header = BackupHeader { taken_at_ms, may_split, ..BackupHeader::default() };
+            let mut writer = BackupWriter::new(Vec::new(), &header).unwrap();
             let row =
                 |key: u8| Row { key: vec![key].into(), value: "v".into(), expires_at_ms: None };
             let rows = (0..10).map(|key| AnyRow { row: row(key), kind: 0 });

@@ -14,7 +14,7 @@ use std::fmt;
 
 use kontiki_types::{CollectBTree, IndirectSort};
 
-use super::file::Header;
+use super::file::BackupHeader;
 use super::retention::is_sharp_drop;
 
 /// The contents of a backup, in order of value.
@@ -28,9 +28,9 @@ pub(super) enum Contents {
 
 /// A backup that is not known to be corrupt.
 #[derive(Clone, Debug)]
-pub(super) struct Candidate {
+pub(super) struct BackupCandidate {
     pub(super) name: OsString,
-    pub(super) header: Header,
+    pub(super) header: BackupHeader,
     pub(super) keys: u64,
     pub(super) contents: Contents,
 }
@@ -55,21 +55,21 @@ impl fmt::Display for Objection {
 
 /// The outcome of the choice.
 #[derive(Debug)]
-pub(super) enum Choice<'a> {
+pub(super) enum BackupChoice<'a> {
     /// The backup to restore, and the newer ones that are passed over.
-    Restore(&'a Candidate, Vec<(&'a Candidate, Objection)>),
+    Restore(&'a BackupCandidate, Vec<(&'a BackupCandidate, Objection)>),
     /// The best backup of each fork or unrelated cluster, newest first.
-    Ambiguous(Vec<&'a Candidate>),
+    Ambiguous(Vec<&'a BackupCandidate>),
     /// The best backup, which lacks most keys of an earlier one, and that one.
-    MassDeletion([&'a Candidate; 2]),
+    MassDeletion([&'a BackupCandidate; 2]),
 }
 
 /// Chooses the backup to restore. Returns `None` if there are no backups.
-pub(super) fn choose(backups: &[Candidate]) -> Option<Choice<'_>> {
+pub(super) fn choose(backups: &[BackupCandidate]) -> Option<BackupChoice<'_>> {
     let most = backups.iter().map(|it| it.contents).max()?;
     let eligible: BTreeSet<u64> =
         backups.iter().filter(|it| it.contents == most).map(|it| it.header.cluster).collect_btree();
-    let mut clusters: BTreeMap<u64, Vec<&Candidate>> = BTreeMap::new();
+    let mut clusters: BTreeMap<u64, Vec<&BackupCandidate>> = BTreeMap::new();
     for backup in backups.iter().filter(|it| eligible.contains(&it.header.cluster)) {
         clusters.entry(backup.header.cluster).or_default().push(backup);
     }
@@ -82,7 +82,7 @@ pub(super) fn choose(backups: &[Candidate]) -> Option<Choice<'_>> {
     heads.extend(best(&unrecorded));
     heads.sort_indirect_by_key(|it| Reverse(it.header.taken_at_ms));
 
-    let is_superseded = |head: &Candidate| {
+    let is_superseded = |head: &BackupCandidate| {
         let cluster = head.header.cluster;
         let last = clusters[&cluster].iter().map(|it| it.header.taken_at_ms).max().unwrap_or(0);
         let mut others = heads.iter().filter(|it| it.header.cluster != cluster);
@@ -91,14 +91,14 @@ pub(super) fn choose(backups: &[Candidate]) -> Option<Choice<'_>> {
     let tips: Vec<_> = heads.iter().copied().filter(|head| !is_superseded(head)).collect();
     let [chosen] = tips[..] else {
         // Wrong clocks can make two clusters supersede each other.
-        return Some(Choice::Ambiguous(if tips.is_empty() { heads } else { tips }));
+        return Some(BackupChoice::Ambiguous(if tips.is_empty() { heads } else { tips }));
     };
 
     if let Some(before) = before_mass_deletion(chosen, &clusters[&chosen.header.cluster]) {
-        return Some(Choice::MassDeletion([chosen, before]));
+        return Some(BackupChoice::MassDeletion([chosen, before]));
     }
 
-    let objection = |Candidate { header, .. }: &Candidate| {
+    let objection = |BackupCandidate { header, .. }: &BackupCandidate| {
         if !eligible.contains(&header.cluster) {
             Objection::EmptyCluster
         } else if header.may_split {
@@ -108,15 +108,15 @@ pub(super) fn choose(backups: &[Candidate]) -> Option<Choice<'_>> {
         }
     };
     let newer = backups.iter().filter(|it| it.header.taken_at_ms > chosen.header.taken_at_ms);
-    Some(Choice::Restore(chosen, newer.map(|it| (it, objection(it))).collect()))
+    Some(BackupChoice::Restore(chosen, newer.map(|it| (it, objection(it))).collect()))
 }
 
 /// Returns the last of a cluster's backups before a sharp drop from which `chosen` has not recovered.
 /// An empty backup is not enough of a test, since clients keep writing after a `FLUSHALL`.
 fn before_mass_deletion<'a>(
-    chosen: &Candidate,
-    backups: &[&'a Candidate],
-) -> Option<&'a Candidate> {
+    chosen: &BackupCandidate,
+    backups: &[&'a BackupCandidate],
+) -> Option<&'a BackupCandidate> {
     let mut history = backups.to_vec();
     history.retain(|it| it.header.taken_at_ms <= chosen.header.taken_at_ms);
     history.sort_indirect_by_key(|it| (it.header.taken_at_ms, &it.name));
@@ -127,14 +127,14 @@ fn before_mass_deletion<'a>(
 
 /// Returns the newest backup with a barrier, or else the newest. A barrier does not make up for
 /// having no keys: a cluster's first backup is usually empty.
-fn best<'a>(backups: &[&'a Candidate]) -> Option<&'a Candidate> {
-    let order = |it: &&'a Candidate| (it.header.taken_at_ms, &it.name);
+fn best<'a>(backups: &[&'a BackupCandidate]) -> Option<&'a BackupCandidate> {
+    let order = |it: &&'a BackupCandidate| (it.header.taken_at_ms, &it.name);
     let all = || backups.iter().copied();
     let Some(atomic) = all().filter(|it| !it.header.may_split).max_by_key(order) else {
         return all().max_by_key(order);
     };
     let is_better =
-        |it: &&'a Candidate| it.contents > atomic.contents && order(it) > order(&atomic);
+        |it: &&'a BackupCandidate| it.contents > atomic.contents && order(it) > order(&atomic);
     all().filter(is_better).max_by_key(order).or(Some(atomic))
 }
 
@@ -145,7 +145,7 @@ mod tests {
     /// Parses a backup: its cluster's letter and its time, as in `a1`. Flags follow: `-` has nothing,
     /// `~` only system keys, `?` no barrier, and `*` no recorded lineage. Each `<a2` is an ancestor
     /// and the time of its restore, where `_` is any cluster. A final `=7` is the number of keys.
-    fn backup(word: &str) -> Candidate {
+    fn backup(word: &str) -> BackupCandidate {
         let parse = |it: &str| {
             let cluster = if it.starts_with('_') { 0 } else { it.as_bytes()[0].into() };
             (cluster, it[1..2].parse().unwrap())
@@ -153,7 +153,8 @@ mod tests {
         let (cluster, taken_at_ms) = parse(word);
         let lineage = (!word.contains('*')).then(|| word.split('<').skip(1).map(parse).collect());
         let may_split = word.contains('?');
-        let header = Header { cluster, taken_at_ms, may_split, lineage, ..Header::default() };
+        let header =
+            BackupHeader { cluster, taken_at_ms, may_split, lineage, ..BackupHeader::default() };
         let contents = match (word.contains('-'), word.contains('~')) {
             (true, _) => Contents::Nothing,
             (_, true) => Contents::SystemKeys,
@@ -161,19 +162,19 @@ mod tests {
         };
         let default = if contents == Contents::Keys { 100 } else { 0 };
         let keys = word.split_once('=').map_or(default, |(_, keys)| keys.parse().unwrap());
-        Candidate { name: word[..2].into(), header, keys, contents }
+        BackupCandidate { name: word[..2].into(), header, keys, contents }
     }
 
-    fn outcome(backups: &[Candidate]) -> String {
+    fn outcome(backups: &[BackupCandidate]) -> String {
         match choose(backups) {
             None => "none".to_owned(),
-            Some(Choice::Ambiguous(all)) => {
+            Some(BackupChoice::Ambiguous(all)) => {
                 all.iter().map(|it| it.name.to_str().unwrap()).collect::<Vec<_>>().join(" or ")
             }
-            Some(Choice::MassDeletion([after, before])) => {
+            Some(BackupChoice::MassDeletion([after, before])) => {
                 format!("{} or the larger {}", after.name.display(), before.name.display())
             }
-            Some(Choice::Restore(chosen, passed)) => {
+            Some(BackupChoice::Restore(chosen, passed)) => {
                 let mut words: Vec<_> = passed
                     .iter()
                     .map(|(it, why)| format!(", not {} {why:?}", it.name.display()))

@@ -37,9 +37,9 @@ const END: u8 = 3;
 /// older releases can read any backup whose data they support.
 const TYPED_ROWS: u8 = 4;
 
-/// The header's mark for [`Header::may_split`]. It looks like a group, so older releases accept it.
+/// The header's mark for [`BackupHeader::may_split`]. It looks like a group, so older releases accept it.
 const SPLIT_MARK: (u32, u64) = (u32::MAX, 1);
-/// The start of [`Header::lineage`], which is disguised as groups for the same reason. Each ancestor
+/// The start of [`BackupHeader::lineage`], which is disguised as groups for the same reason. Each ancestor
 /// follows as two of them, with these ids.
 const LINEAGE_MARK: (u32, u64) = (u32::MAX - 1, 0);
 const ANCESTOR: u32 = u32::MAX - 2;
@@ -47,7 +47,7 @@ const RESTORED_AT: u32 = u32::MAX - 3;
 
 /// The backup header, which identifies its source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Header {
+pub(super) struct BackupHeader {
     pub(super) cluster: u64,
     /// Unix time in milliseconds, by the clock of the machine that wrote the backup.
     pub(super) taken_at_ms: u64,
@@ -61,7 +61,7 @@ pub(super) struct Header {
     pub(super) lineage: Option<Lineage>,
 }
 
-impl Header {
+impl BackupHeader {
     /// Returns the lineage, in which an unrecorded one may include any older cluster.
     pub(super) fn ancestors(&self) -> Lineage {
         self.lineage.clone().unwrap_or_else(|| Lineage::unknown_before(self.taken_at_ms))
@@ -76,20 +76,20 @@ impl Header {
 
 /// The facts in a backup's header and end frame.
 #[derive(Clone, Debug)]
-pub(super) struct Summary {
-    pub(super) header: Header,
+pub(super) struct BackupSummary {
+    pub(super) header: BackupHeader,
     /// The number of keys, including system keys.
     pub(super) keys: u64,
 }
 
-impl Summary {
+impl BackupSummary {
     /// The bytes needed from each end of the file, enough for a header with the most groups.
     pub(super) const BYTES: u64 = 64 << 10;
 
     /// Decodes both ends of a file. The key count is not verified, because the end frame's checksum
     /// depends on the number of frames.
     pub(super) fn decode([head, tail]: &[Vec<u8>; 2]) -> Option<Self> {
-        let (_, header) = Reader::open(&head[..]).ok()?;
+        let (_, header) = BackupReader::open(&head[..]).ok()?;
         let mut end = ByteReader::new(tail.last_chunk::<25>()?);
         let (length, _checksum, kind, keys) =
             (end.u32_le()?, end.u32_le()?, end.u8()?, end.u64_le()?);
@@ -99,13 +99,13 @@ impl Summary {
 
 /// Key and byte counts of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Totals {
+pub(super) struct BackupTotals {
     pub(super) keys: u64,
     /// Total size of keys and values.
     pub(super) bytes: u64,
 }
 
-impl Totals {
+impl BackupTotals {
     pub(super) fn count(&mut self, rows: &[AnyRow]) {
         self.keys += rows.iter().filter(|row| !row.is_later_part()).count() as u64;
         self.bytes += rows
@@ -116,17 +116,17 @@ impl Totals {
 }
 
 /// A backup writer.
-pub(super) struct Writer<W> {
+pub(super) struct BackupWriter<W> {
     file: W,
     next: u64,
-    totals: Totals,
+    totals: BackupTotals,
 }
 
-impl<W: Write> Writer<W> {
-    pub(super) fn new(mut file: W, header: &Header) -> io::Result<Self> {
+impl<W: Write> BackupWriter<W> {
+    pub(super) fn new(mut file: W, header: &BackupHeader) -> io::Result<Self> {
         file.write_all(MAGIC)?;
         file.write_all(&[VERSION])?;
-        let mut writer = Self { file, next: 0, totals: Totals::default() };
+        let mut writer = Self { file, next: 0, totals: BackupTotals::default() };
         let mut body = Vec::new();
         for number in [header.cluster, header.taken_at_ms, header.epoch] {
             body.extend_from_slice(&number.to_le_bytes());
@@ -165,7 +165,7 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes the end frame and flushes. The caller must sync the file.
-    pub(super) fn finish(mut self) -> io::Result<(W, Totals)> {
+    pub(super) fn finish(mut self) -> io::Result<(W, BackupTotals)> {
         let mut body = self.totals.keys.to_le_bytes().to_vec();
         body.extend_from_slice(&self.totals.bytes.to_le_bytes());
         self.write_frame(END, &body)?;
@@ -212,17 +212,17 @@ pub(super) enum BackupError {
 
 /// A backup reader. Every returned row has passed its checksum, but the file is only known to be
 /// complete at the end frame.
-pub(super) struct Reader<R> {
+pub(super) struct BackupReader<R> {
     file: R,
     next: u64,
     /// Offset of the next frame.
     at: u64,
-    totals: Totals,
+    totals: BackupTotals,
     is_ended: bool,
 }
 
-impl<R: Read> Reader<R> {
-    pub(super) fn open(mut file: R) -> Result<(Self, Header), BackupError> {
+impl<R: Read> BackupReader<R> {
+    pub(super) fn open(mut file: R) -> Result<(Self, BackupHeader), BackupError> {
         let mut start = Vec::new();
         (&mut file).take(MAGIC.len() as u64 + 1).read_to_end(&mut start)?;
         let version = match start.split_at_checked(MAGIC.len()) {
@@ -234,7 +234,8 @@ impl<R: Read> Reader<R> {
             return Err(BackupError::Version(version));
         }
         let at = start.len() as u64;
-        let mut reader = Self { file, next: 0, at, totals: Totals::default(), is_ended: false };
+        let mut reader =
+            Self { file, next: 0, at, totals: BackupTotals::default(), is_ended: false };
         let (kind, body) = reader.read_frame()?;
         let header = (kind == HEADER).then(|| decode_header(&body)).flatten();
         let problem = "is not a backup header";
@@ -274,7 +275,7 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    pub(super) fn totals(&self) -> Totals {
+    pub(super) fn totals(&self) -> BackupTotals {
         self.totals
     }
 
@@ -317,7 +318,7 @@ impl<R: Read> Reader<R> {
     }
 }
 
-fn decode_header(body: &[u8]) -> Option<Header> {
+fn decode_header(body: &[u8]) -> Option<BackupHeader> {
     let mut cursor = ByteReader::new(body);
     let mut number = || cursor.u64_le();
     let (cluster, taken_at_ms, epoch) = (number()?, number()?, number()?);
@@ -330,7 +331,7 @@ fn decode_header(body: &[u8]) -> Option<Header> {
         Some(at) => Some(decode_lineage(&groups.split_off(at)[1..])?),
         None => None,
     };
-    Some(Header { cluster, taken_at_ms, epoch, groups, may_split, lineage })
+    Some(BackupHeader { cluster, taken_at_ms, epoch, groups, may_split, lineage })
 }
 
 fn decode_lineage(groups: &[(u32, u64)]) -> Option<Lineage> {
@@ -368,8 +369,8 @@ mod tests {
 
     use super::*;
 
-    fn head() -> Header {
-        Header {
+    fn head() -> BackupHeader {
+        BackupHeader {
             cluster: 7,
             taken_at_ms: 8,
             epoch: 9,
@@ -393,17 +394,17 @@ mod tests {
     }
 
     fn sample_backup() -> Vec<u8> {
-        let mut writer = Writer::new(Vec::new(), &head()).unwrap();
+        let mut writer = BackupWriter::new(Vec::new(), &head()).unwrap();
         for page in pages() {
             writer.write_rows(&page).unwrap();
         }
         let (file, totals) = writer.finish().unwrap();
-        assert_eq!(totals, Totals { keys: 4, bytes: 5010 });
+        assert_eq!(totals, BackupTotals { keys: 4, bytes: 5010 });
         file
     }
 
-    fn read(file: &[u8]) -> Result<(Header, Vec<Vec<AnyRow>>), BackupError> {
-        let (mut reader, head) = Reader::open(file)?;
+    fn read(file: &[u8]) -> Result<(BackupHeader, Vec<Vec<AnyRow>>), BackupError> {
+        let (mut reader, head) = BackupReader::open(file)?;
         let mut pages = Vec::new();
         while let Some(rows) = reader.next_rows()? {
             pages.push(rows);
@@ -419,12 +420,12 @@ mod tests {
     #[test]
     fn lineage_round_trips_and_leaves_the_split_mark_last() {
         for ancestors in [vec![], vec![(0, 1), (u64::MAX, 0)]] {
-            let header = Header {
+            let header = BackupHeader {
                 may_split: true,
                 lineage: Some(ancestors.into_iter().collect()),
                 ..head()
             };
-            let writer = Writer::new(Vec::new(), &header).unwrap();
+            let writer = BackupWriter::new(Vec::new(), &header).unwrap();
             assert!(writer.file.ends_with(&[255, 255, 255, 255, 1, 0, 0, 0, 0, 0, 0, 0]));
             assert_eq!(read(&writer.finish().unwrap().0).unwrap().0, header);
         }
@@ -434,7 +435,7 @@ mod tests {
     fn all_value_types_round_trip() {
         let row = |kind| AnyRow { kind, ..row("key", b"form", Some(9)) };
         let pages = [vec![row(5), row(0)], vec![row(0)], vec![row(6)]];
-        let mut writer = Writer::new(Vec::new(), &head()).unwrap();
+        let mut writer = BackupWriter::new(Vec::new(), &head()).unwrap();
         pages.iter().for_each(|page| writer.write_rows(page).unwrap());
         let (file, _) = writer.finish().unwrap();
         assert_eq!(read(&file).unwrap(), (head(), pages.to_vec()));
@@ -482,7 +483,7 @@ mod tests {
     #[test]
     fn rejects_reordered_frames() {
         let rows = |text: &str| {
-            let mut writer = Writer::new(Vec::new(), &head()).unwrap();
+            let mut writer = BackupWriter::new(Vec::new(), &head()).unwrap();
             let start = writer.file.len();
             writer.write_rows(&[row(text, b"", None)]).unwrap();
             (start, writer)

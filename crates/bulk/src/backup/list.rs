@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use kontiki_terminal::calendar::{format_age, format_utc};
 use kontiki_terminal::progress::print_stderr;
 
-use super::file::{EXTENSION, Summary};
+use super::file::{BackupSummary, EXTENSION};
 use super::location::{Location, PARTIAL};
 
 /// Returns a table of the backups, newest first. Reads only both ends of each file.
@@ -35,7 +35,7 @@ pub fn list(directory: &Path) -> Result<String> {
     let width = format_utc(0).len();
     let mut table =
         format!("{:width$}  {:11}  {:16}  {:>10}  file\n", "taken", "age", "cluster", "keys");
-    for (Summary { header, keys }, name) in backups {
+    for (BackupSummary { header, keys }, name) in backups {
         let (time, age) = (format_utc(header.taken_at_ms), format_age(header.taken_at_ms));
         let mark = if header.may_split { "  (not atomic)" } else { "" };
         table += &format!("{time}  {age:11}  {:016x}  {keys:10}  {name}{mark}\n", header.cluster);

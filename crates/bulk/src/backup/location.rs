@@ -19,7 +19,7 @@ use kontiki_platform::names::FileName;
 use kontiki_terminal::progress::print_stderr;
 use tokio::task::block_in_place;
 
-use super::file::{MAGIC, Summary};
+use super::file::{BackupSummary, MAGIC};
 
 /// The suffix of a file that is still being written.
 pub(super) const PARTIAL: &str = "partial";
@@ -78,19 +78,19 @@ impl Location {
         Ok(location)
     }
 
-    /// Starts writing. A file or an object appears only with [`Output::finish`].
-    pub(super) fn create(&self) -> io::Result<Output> {
+    /// Starts writing. A file or an object appears only with [`BackupOutput::finish`].
+    pub(super) fn create(&self) -> io::Result<BackupOutput> {
         let target = match self {
-            Self::Stream => {
-                Target::Stream(BufWriter::new(io::stdout().as_fd().try_clone_to_owned()?.into()))
-            }
+            Self::Stream => OutputTarget::Stream(BufWriter::new(
+                io::stdout().as_fd().try_clone_to_owned()?.into(),
+            )),
             Self::File(path) => {
                 let file = create_partial(&with_suffix(path, PARTIAL))?;
-                Target::File(BufWriter::new(file), path.clone())
+                OutputTarget::File(BufWriter::new(file), path.clone())
             }
-            Self::Object(object, _) => Target::Object(block_in_place(|| object.create())?),
+            Self::Object(object, _) => OutputTarget::Object(block_in_place(|| object.create())?),
         };
-        Ok(Output(Some(target)))
+        Ok(BackupOutput(Some(target)))
     }
 
     pub(super) fn open(&self) -> io::Result<Box<dyn Read>> {
@@ -100,7 +100,7 @@ impl Location {
             }
             Self::Stream => Box::new(io::stdin()),
             Self::File(path) => Box::new(File::open(path)?),
-            Self::Object(object, _) => Box::new(Blocking(block_in_place(|| object.open())?)),
+            Self::Object(object, _) => Box::new(BlockingReader(block_in_place(|| object.open())?)),
         })
     }
 
@@ -183,21 +183,21 @@ impl Location {
     }
 
     /// Reads both ends of a backup. Returns `None` if they are corrupt.
-    pub(super) fn summary(&self) -> io::Result<Option<Summary>> {
+    pub(super) fn summary(&self) -> io::Result<Option<BackupSummary>> {
         let ends = match self {
             Self::Stream => return Ok(None),
             Self::File(path) => {
                 let file = File::open(path)?;
                 let length = file.metadata()?.len();
                 let read = |offset| {
-                    let mut end = vec![0; length.min(Summary::BYTES) as usize];
+                    let mut end = vec![0; length.min(BackupSummary::BYTES) as usize];
                     file.read_exact_at(&mut end, offset).map(|()| end)
                 };
-                [read(0)?, read(length.saturating_sub(Summary::BYTES))?]
+                [read(0)?, read(length.saturating_sub(BackupSummary::BYTES))?]
             }
-            Self::Object(object, _) => object.read_ends(Summary::BYTES)?,
+            Self::Object(object, _) => object.read_ends(BackupSummary::BYTES)?,
         };
-        Ok(Summary::decode(&ends))
+        Ok(BackupSummary::decode(&ends))
     }
 
     /// Returns whether a second read sees the same bytes, which it does not with a pipe.
@@ -235,29 +235,29 @@ impl fmt::Debug for Location {
     }
 }
 
-struct Blocking<R>(R);
+struct BlockingReader<R>(R);
 
-impl<R: Read> Read for Blocking<R> {
+impl<R: Read> Read for BlockingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         block_in_place(|| self.0.read(buffer))
     }
 }
 
 /// An unfinished output. Dropping it deletes what was written to a file or an object.
-pub(super) struct Output(Option<Target>);
+pub(super) struct BackupOutput(Option<OutputTarget>);
 
-enum Target {
+enum OutputTarget {
     Stream(BufWriter<File>),
     /// The partial file, and its final name.
     File(BufWriter<File>, PathBuf),
     Object(ObjectWriter),
 }
 
-impl Output {
+impl BackupOutput {
     /// Makes the output durable, and gives it its name.
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.flush()?;
-        if let Some(Target::File(file, path)) = &self.0 {
+        if let Some(OutputTarget::File(file, path)) = &self.0 {
             file.get_ref().sync_all()?;
             let partial = with_suffix(path, PARTIAL);
             if !is_named(file.get_ref(), &partial) {
@@ -268,39 +268,39 @@ impl Output {
             sync_parent(path)?;
         }
         match self.0.take() {
-            Some(Target::Object(upload)) => block_in_place(|| upload.finish()),
+            Some(OutputTarget::Object(upload)) => block_in_place(|| upload.finish()),
             _ => Ok(()),
         }
     }
 }
 
-impl Write for Output {
+impl Write for BackupOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.0 {
-            Some(Target::Stream(file) | Target::File(file, _)) => file.write(bytes),
-            Some(Target::Object(upload)) => block_in_place(|| upload.write(bytes)),
+            Some(OutputTarget::Stream(file) | OutputTarget::File(file, _)) => file.write(bytes),
+            Some(OutputTarget::Object(upload)) => block_in_place(|| upload.write(bytes)),
             None => Ok(0),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match &mut self.0 {
-            Some(Target::Stream(file) | Target::File(file, _)) => file.flush(),
+            Some(OutputTarget::Stream(file) | OutputTarget::File(file, _)) => file.flush(),
             _ => Ok(()),
         }
     }
 }
 
-impl Drop for Output {
+impl Drop for BackupOutput {
     fn drop(&mut self) {
         match self.0.take() {
-            Some(Target::File(file, path)) => {
+            Some(OutputTarget::File(file, path)) => {
                 let partial = with_suffix(&path, PARTIAL);
                 if is_named(file.get_ref(), &partial) {
                     drop(fs::remove_file(partial));
                 }
             }
-            Some(Target::Object(upload)) => block_in_place(|| drop(upload)),
+            Some(OutputTarget::Object(upload)) => block_in_place(|| drop(upload)),
             _ => {}
         }
     }
@@ -310,7 +310,7 @@ impl Drop for Output {
 /// give the unfinished replacement the final name. Its mode is 0600, because a backup contains all
 /// data and the password hashes.
 fn create_partial(path: &Path) -> io::Result<File> {
-    // Where the file system has no locks, `Output::finish` detects the replacement.
+    // Where the file system has no locks, `BackupOutput::finish` detects the replacement.
     let lock = |file: &File| match file.try_lock() {
         Err(TryLockError::WouldBlock) => {
             Err(io::Error::other(format!("another process is writing {}", path.display())))

@@ -29,8 +29,8 @@ use tokio::task::{JoinSet, block_in_place};
 
 use crate::contents::PAGE_BYTES;
 use crate::loader::{connect, runtime};
-use file::{Header, SPLIT_WARNING, Totals, Writer};
-use location::{Location, Output};
+use file::{BackupHeader, BackupTotals, BackupWriter, SPLIT_WARNING};
+use location::{BackupOutput, Location};
 
 pub use archive::Archive;
 pub use bootstrap::BootstrapSource;
@@ -52,7 +52,7 @@ pub fn backup(connector: &Connector, file: &Path, force: bool) -> Result<()> {
         let output = location.create().with_context(|| format!("cannot write {location}"))?;
         let (header, views) = open_snapshot(&client).await?;
         protect_existing(&location, &views).await?;
-        let (output, Totals { keys, bytes }) =
+        let (output, BackupTotals { keys, bytes }) =
             write_backup(&header, &views, output, &location).await?;
         publish(output, &location, &views).await?;
         let groups = header.groups.len();
@@ -63,7 +63,7 @@ pub fn backup(connector: &Connector, file: &Path, force: bool) -> Result<()> {
 }
 
 /// Opens a view of each group, and returns the header that describes them.
-async fn open_snapshot(client: &Client) -> Result<(Header, Views)> {
+async fn open_snapshot(client: &Client) -> Result<(BackupHeader, Views)> {
     // Read the lineage first, or a backup could claim a restore of which it has only a part.
     let lineage = client.merge_lineage(&Lineage::default()).await.map_err(client_error)?;
     let views = client
@@ -71,7 +71,7 @@ async fn open_snapshot(client: &Client) -> Result<(Header, Views)> {
         .await
         .map_err(client_error)
         .context("cannot open views of all groups")?;
-    let header = Header {
+    let header = BackupHeader {
         cluster: client.status().await.map_err(client_error)?.cluster_id,
         taken_at_ms: now_ms(),
         epoch: views.groups.first().map_or(0, |view| view.opened.epoch),
@@ -84,13 +84,13 @@ async fn open_snapshot(client: &Client) -> Result<(Header, Views)> {
 
 /// Writes the backup, and returns the output that is still to be finished.
 async fn write_backup(
-    header: &Header,
+    header: &BackupHeader,
     views: &Views,
-    output: Output,
+    output: BackupOutput,
     location: &Location,
-) -> Result<(Output, Totals)> {
+) -> Result<(BackupOutput, BackupTotals)> {
     let context = || format!("cannot write {location}");
-    let mut writer = Writer::new(output, header).with_context(context)?;
+    let mut writer = BackupWriter::new(output, header).with_context(context)?;
 
     let (sender, mut pages) = mpsc::channel::<Vec<AnyRow>>(READERS);
     let mut pending_views = views.groups.iter().rev();
@@ -118,7 +118,7 @@ async fn write_backup(
 }
 
 /// Gives a command's complete output its name.
-async fn publish(output: Output, location: &Location, views: &Views) -> Result<()> {
+async fn publish(output: BackupOutput, location: &Location, views: &Views) -> Result<()> {
     // A better file may have appeared during the copy.
     protect_existing(location, views).await?;
     output.finish().with_context(|| format!("cannot write {location}"))

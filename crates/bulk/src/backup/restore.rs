@@ -17,7 +17,7 @@ use kontiki_terminal::progress::{print_stderr, show_progress};
 use kontiki_terminal::{Connector, client_error};
 use kontiki_types::{SYSTEM_DATABASE, split_key};
 
-use super::file::{Header, Reader, SPLIT_WARNING, Totals};
+use super::file::{BackupHeader, BackupReader, BackupTotals, SPLIT_WARNING};
 use super::location::Location;
 use crate::contents;
 use crate::loader::{
@@ -26,19 +26,19 @@ use crate::loader::{
 
 /// A verified backup.
 pub struct Backup {
-    pub(super) source: Source,
+    pub(super) source: BackupSource,
     pub(super) verified: Verified,
 }
 
 impl Backup {
     /// Verifies a file, an S3 object or stdin, and keeps it for [`Backup::restore`].
     pub fn open(file: &Path) -> Result<Self> {
-        Self::verify(Source::new(Location::parse(file)?, false)?)
+        Self::verify(BackupSource::new(Location::parse(file)?, false)?)
     }
 
     /// Verifies a backup in one pass, and returns the verdict.
     pub fn check(file: &Path) -> Result<String> {
-        let backup = Self::verify(Source::new(Location::parse(file)?, true)?)?;
+        let backup = Self::verify(BackupSource::new(Location::parse(file)?, true)?)?;
         let header = &backup.verified.header;
         Ok(format!(
             "{}: {}, of {} group{}, taken {} from cluster {:016x}",
@@ -62,7 +62,7 @@ impl Backup {
         runtime()?.block_on(restore_into_store(self, connector, overwrite, allow_partial))
     }
 
-    fn verify(source: Source) -> Result<Self> {
+    fn verify(source: BackupSource) -> Result<Self> {
         let verified = source.verify()?;
         if verified.header.may_split {
             print_stderr(format_args!("warning: the backup {SPLIT_WARNING}"));
@@ -72,7 +72,7 @@ impl Backup {
 }
 
 /// A backup that can be read twice.
-pub(super) struct Source {
+pub(super) struct BackupSource {
     pub(super) location: Location,
     /// The contents, if the location is a pipe.
     spool: Option<File>,
@@ -80,8 +80,8 @@ pub(super) struct Source {
 
 /// The result of verifying a backup.
 pub(super) struct Verified {
-    pub(super) header: Header,
-    totals: Totals,
+    pub(super) header: BackupHeader,
+    totals: BackupTotals,
     /// The number of keys besides the system keys, which hold users and function libraries.
     pub(super) user_keys: u64,
     /// The [`SYSTEM_KEYS`] that the backup has.
@@ -90,7 +90,7 @@ pub(super) struct Verified {
     pub(super) part_counts: PartCounts,
 }
 
-impl Source {
+impl BackupSource {
     pub(super) fn new(location: Location, is_read_once: bool) -> Result<Self> {
         if is_read_once || location.is_rereadable() {
             return Ok(Self { location, spool: None });
@@ -126,14 +126,15 @@ impl Source {
         Ok(Verified { header, totals, user_keys, system_keys, largest_string, part_counts })
     }
 
-    pub(super) fn open(&self) -> Result<(Reader<impl Read>, Header)> {
+    pub(super) fn open(&self) -> Result<(BackupReader<impl Read>, BackupHeader)> {
         let input: Box<dyn Read> = match self.spool.as_ref() {
             Some(mut spool) => spool.rewind().and_then(|()| spool.try_clone()).map(Box::new)?,
             None => {
                 self.location.open().with_context(|| format!("cannot open {}", self.location))?
             }
         };
-        Reader::open(BufReader::with_capacity(1 << 20, input)).with_context(|| self.unusable())
+        BackupReader::open(BufReader::with_capacity(1 << 20, input))
+            .with_context(|| self.unusable())
     }
 
     fn unusable(&self) -> String {
@@ -160,7 +161,7 @@ async fn restore_into_store(
         false => system_keys_to_keep(&client, verified).await?,
     };
     let evictions = EvictionWatch::start(&client, allow_partial, ALLOW_PARTIAL).await?;
-    let ((mut reader, _), mut restored) = (source.open()?, Totals::default());
+    let ((mut reader, _), mut restored) = (source.open()?, BackupTotals::default());
     while let Some(mut rows) = reader.next_rows()? {
         rows.retain(|row| !kept.contains(&row.row.key));
         restored.count(&rows);
@@ -212,6 +213,6 @@ fn system_key(row: &AnyRow) -> Option<&'static Bytes> {
     SYSTEM_KEYS.into_iter().find(|key| **key == row.row.key)
 }
 
-fn describe_size(Totals { keys, bytes }: Totals) -> String {
+fn describe_size(BackupTotals { keys, bytes }: BackupTotals) -> String {
     format!("{keys} keys, {bytes} bytes")
 }

@@ -15,7 +15,7 @@ use std::io;
 
 use kontiki_types::{CollectBTree, IndirectSort};
 
-use super::file::{Header, Summary};
+use super::file::{BackupHeader, BackupSummary};
 
 /// The most groups for which every release tries a snapshot barrier. Up to 0.6.0, a larger store has
 /// no atomic backups at all, so its others must not be deleted as failed attempts.
@@ -38,7 +38,7 @@ pub(super) struct StoredBackup {
     /// The size of the file.
     pub(super) bytes: u64,
     /// `None` if the file is corrupt.
-    pub(super) summary: io::Result<Option<Summary>>,
+    pub(super) summary: io::Result<Option<BackupSummary>>,
 }
 
 /// Applies the policy to backups in chronological order.
@@ -66,16 +66,16 @@ pub(super) fn plan(backups: &[StoredBackup], keep: usize) -> Retention {
 }
 
 /// Applies the policy to the readable backups. A corrupt one has no summary.
-fn plan_readable(backups: Vec<(String, Option<Summary>)>, keep: usize) -> Retention {
+fn plan_readable(backups: Vec<(String, Option<BackupSummary>)>, keep: usize) -> Retention {
     let mut retention = Retention::default();
     let (drops, mut kept, mut needs_atomic) = (sharp_drops(&backups, keep), 0, true);
     let mut is_newest = true;
     for (index, (name, summary)) in backups.into_iter().enumerate().rev() {
-        let has_failed = summary.as_ref().is_some_and(|Summary { header, .. }| {
+        let has_failed = summary.as_ref().is_some_and(|BackupSummary { header, .. }| {
             header.may_split && header.groups.len() <= ALWAYS_ATOMIC_GROUPS_MAX
         });
         let is_recent = if has_failed { is_newest } else { kept < keep.max(1) };
-        let Some(Summary { keys, header: Header { may_split, .. } }) = summary else {
+        let Some(BackupSummary { keys, header: BackupHeader { may_split, .. } }) = summary else {
             retention.expired.extend((!is_recent).then_some(name));
             continue;
         };
@@ -109,7 +109,7 @@ pub(super) fn is_sharp_drop(before: u64, after: u64) -> bool {
 /// Maps the position of the backup before each drop to the position and key count of the next. Only
 /// the latest drop and the `keep` largest others count, or a queue would fill the disk with them.
 fn sharp_drops(
-    backups: &[(String, Option<Summary>)],
+    backups: &[(String, Option<BackupSummary>)],
     keep: usize,
 ) -> BTreeMap<usize, (usize, u64)> {
     let counts = backups.iter().map(|(_, summary)| summary.as_ref().map(|it| it.keys));
@@ -138,9 +138,12 @@ mod tests {
         let mut backups = Vec::new();
         for name in history.split(' ') {
             let groups = vec![(1, 1); ALWAYS_ATOMIC_GROUPS_MAX + usize::from(name.ends_with('?'))];
-            let header =
-                Header { groups, may_split: name.ends_with(['?', '!']), ..Header::default() };
-            let summary = |keys| Summary { header, keys };
+            let header = BackupHeader {
+                groups,
+                may_split: name.ends_with(['?', '!']),
+                ..BackupHeader::default()
+            };
+            let summary = |keys| BackupSummary { header, keys };
             backups.push((
                 name.to_owned(),
                 name.trim_end_matches(['?', '!']).parse().ok().map(summary),
@@ -166,7 +169,7 @@ mod tests {
                 let keys = name.trim_end_matches('x').parse().unwrap();
                 let summary = match name.ends_with('x') {
                     true => Err(io::ErrorKind::PermissionDenied.into()),
-                    false => Ok(Some(Summary { header: Header::default(), keys })),
+                    false => Ok(Some(BackupSummary { header: BackupHeader::default(), keys })),
                 };
                 StoredBackup { name: name.to_owned(), bytes: keys, summary }
             };

@@ -10,7 +10,7 @@ use kontiki_client::{AnyRow, Row};
 use kontiki_platform::names::FileName;
 use kontiki_terminal::calendar::now_ms;
 
-use super::file::{Header, SPLIT_WARNING, Totals, Writer};
+use super::file::{BackupHeader, BackupTotals, BackupWriter, SPLIT_WARNING};
 use super::location::{Location, with_suffix};
 use crate::offline::salvage::{KeyRow, Salvage};
 
@@ -26,7 +26,7 @@ pub fn recover_with_loss(directories: &[PathBuf], file: &Path) -> Result<()> {
         .with_context(|| format!("cannot create {}", scratch.display()))?;
     let result = recover(directories, file, &scratch);
     let _ = fs::remove_dir_all(&scratch);
-    let Totals { keys, bytes } = result?;
+    let BackupTotals { keys, bytes } = result?;
     println!("{keys} keys, {bytes} bytes: {}", file.escaped());
     println!(
         "hint: `kontiki restore {}` loads it into a new store; never start an old directory again, \
@@ -36,7 +36,7 @@ pub fn recover_with_loss(directories: &[PathBuf], file: &Path) -> Result<()> {
     Ok(())
 }
 
-fn recover(directories: &[PathBuf], file: &Path, scratch: &Path) -> Result<Totals> {
+fn recover(directories: &[PathBuf], file: &Path, scratch: &Path) -> Result<BackupTotals> {
     let salvage = Salvage::open(directories, scratch)?;
     let groups = salvage.groups();
     for note in salvage.notes() {
@@ -70,7 +70,7 @@ fn recover(directories: &[PathBuf], file: &Path, scratch: &Path) -> Result<Total
     if !salvage.is_atomic() {
         println!("warning: the backup {SPLIT_WARNING}, and is marked as such");
     }
-    let header = Header {
+    let header = BackupHeader {
         cluster: salvage.cluster(),
         taken_at_ms: now_ms(),
         epoch: salvage.epoch(),
@@ -80,7 +80,7 @@ fn recover(directories: &[PathBuf], file: &Path, scratch: &Path) -> Result<Total
     };
     let context = || format!("cannot write {}", file.display());
     let output = Location::File(file.to_owned()).create().with_context(context)?;
-    let mut writer = Writer::new(output, &header).with_context(context)?;
+    let mut writer = BackupWriter::new(output, &header).with_context(context)?;
     salvage.read(|rows| writer.write_rows(&rows.into_iter().map(as_row).collect::<Vec<_>>()))?;
     let (output, totals) = writer.finish().with_context(context)?;
     output.finish().with_context(context)?;

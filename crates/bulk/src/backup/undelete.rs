@@ -31,7 +31,7 @@ pub struct Undelete<'a> {
 
 /// The numbers of the backup's matching keys.
 #[derive(Default)]
-struct Tally {
+struct MatchCounts {
     missing: u64,
     existing: u64,
     expired: u64,
@@ -54,7 +54,8 @@ impl Undelete<'_> {
         let is_accepted = self.allow_partial || self.dry_run;
         let evictions = EvictionWatch::start(&client, is_accepted, ALLOW_PARTIAL).await?;
         let mut loader = BulkLoader::new(client, self.replace, STOPPED_HINT);
-        let Tally { missing, existing, expired } = self.copy(backup, existing, &mut loader).await?;
+        let MatchCounts { missing, existing, expired } =
+            self.copy(backup, existing, &mut loader).await?;
         let loaded = loader.complete().await?;
         ensure!(
             missing + existing + expired > 0,
@@ -95,8 +96,9 @@ impl Undelete<'_> {
         backup: &Backup,
         mut existing: Fingerprints,
         loader: &mut BulkLoader,
-    ) -> Result<Tally> {
-        let ((mut reader, _), mut tally, now) = (backup.source.open()?, Tally::default(), now_ms());
+    ) -> Result<MatchCounts> {
+        let ((mut reader, _), mut tally, now) =
+            (backup.source.open()?, MatchCounts::default(), now_ms());
         while let Some(mut rows) = reader.next_rows()? {
             rows.retain(|it| self.matches(&it.row.key));
             rows.retain(|row| {

@@ -23,7 +23,7 @@ use crate::loader::{
 use crate::redis::connection::{Connection, Info};
 use crate::redis::source::Source;
 use crate::redis::{balancer, scan};
-use writer::Writer;
+use writer::RedisWriter;
 
 const PARTIAL_HINT: &str = "the keys were only partly exported\nhint: fix the cause, and export again with --mirror or --replace";
 const NO_BARRIER: &str =
@@ -67,7 +67,7 @@ impl Export<'_> {
         // All further checks and writes share this connection, and thus one server.
         let (mut redis, before) = self.connect(target).await?;
         self.prepare_databases(&mut redis).await?;
-        let mut writer = Writer::new(redis, self.may_replace()).await?;
+        let mut writer = RedisWriter::new(redis, self.may_replace()).await?;
         if let Some((names, has_keys)) = listing {
             self.delete_surplus(&mut writer, names, has_keys).await?;
         }
@@ -165,7 +165,7 @@ impl Export<'_> {
     }
 
     /// Returns the numbers of sent keys and of skipped items.
-    async fn copy(&self, views: &Views, writer: &mut Writer) -> Result<(u64, u64)> {
+    async fn copy(&self, views: &Views, writer: &mut RedisWriter) -> Result<(u64, u64)> {
         let (mut progress, mut keys, mut skipped) = (ProgressLine::default(), 0, 0);
         let mut skip = |item: String, reason: &str| {
             skipped += 1;
@@ -198,7 +198,7 @@ impl Export<'_> {
     /// Deletes the server's keys that are not among `names`.
     async fn delete_surplus(
         &self,
-        writer: &mut Writer,
+        writer: &mut RedisWriter,
         mut names: KeyDifference,
         has_keys: bool,
     ) -> Result<()> {

@@ -35,7 +35,7 @@ const LAZY_FREE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const ROOM_HINT: &str = "hint: replacing a key needs room for its old and its new value; raise the \
     server's maxmemory, or delete the key there";
 
-pub(super) struct Writer {
+pub(super) struct RedisWriter {
     redis: Connection,
     /// Whether existing keys and function libraries are replaced, or else kept.
     replaces: bool,
@@ -43,7 +43,7 @@ pub(super) struct Writer {
     has_transactions: bool,
     argument_bytes_max: usize,
     staging_suffix: Bytes,
-    pending: BTreeMap<u64, Batch>,
+    pending: BTreeMap<u64, CommandBatch>,
     pending_bytes: usize,
     /// The number of keys that were not written, because a client had created them.
     pub(super) kept: u64,
@@ -51,13 +51,13 @@ pub(super) struct Writer {
 
 /// The unsent commands of a database.
 #[derive(Default)]
-struct Batch {
+struct CommandBatch {
     commands: Vec<Command>,
     /// Each key in turn, with its number of commands. Several commands are a transaction.
     keys: Vec<(Bytes, usize)>,
 }
 
-impl Writer {
+impl RedisWriter {
     pub(super) async fn new(mut redis: Connection, replaces: bool) -> Result<Self> {
         // Without arguments, a known command fails on its arity.
         let probe = redis.try_run(&["HPEXPIREAT"]).await?;
@@ -169,7 +169,7 @@ impl Writer {
     /// Completes the pending commands, and returns the idle connection.
     pub(super) async fn flush(&mut self) -> Result<&mut Connection> {
         self.pending_bytes = 0;
-        for (database, Batch { commands, keys }) in std::mem::take(&mut self.pending) {
+        for (database, CommandBatch { commands, keys }) in std::mem::take(&mut self.pending) {
             self.select(database).await?;
             let replies = self.redis.pipeline(&commands).await;
             let replies = replies.map_err(|error| blame_size(error, database, &commands))?;

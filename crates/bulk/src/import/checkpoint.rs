@@ -15,7 +15,7 @@ use crate::redis::source::Source;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ImportPhase {
     /// The store is read-only, but not yet known to be empty. Nothing may be erased.
     Starting,
     /// All data is the importer's, who awaits the first snapshot.
@@ -26,7 +26,7 @@ pub(super) enum Phase {
     Following { position: Position, database: u64 },
 }
 
-impl Phase {
+impl ImportPhase {
     pub(super) fn encode(&self, source: &Source) -> Checkpoint {
         let (phase, offset, data) = match self {
             Self::Starting => ("starting", 0, String::new()),
@@ -71,7 +71,7 @@ pub(super) async fn await_position(
     loop {
         let state = client.import_state().await.map_err(client_error)?;
         let state = state.context("another command has ended the import")?;
-        let phase = Phase::decode(&state.checkpoint)?;
+        let phase = ImportPhase::decode(&state.checkpoint)?;
         if phase.position().is_some_and(|at| at.id == goal.id && at.offset >= goal.offset) {
             return Ok(Some(state));
         }
@@ -85,7 +85,7 @@ pub(super) async fn await_position(
 /// Fails unless the store has loaded a snapshot of the server with this `INFO replication`.
 pub(super) fn ensure_following(state: &ImportState, info: &Info) -> Result<()> {
     let source = &state.checkpoint.source;
-    match Phase::decode(&state.checkpoint)?.position() {
+    match ImportPhase::decode(&state.checkpoint)?.position() {
         Some(position) if position.is_in_history(info) => Ok(()),
         Some(_) => bail!(
             "the store follows {source}, and this server has another replication history\nhint: \

@@ -3,7 +3,7 @@
 //! Invariants
 //! - Each batch commits with its offset, and ends between two of the source's transactions. The
 //!   importer has no durable state of its own.
-//! - Data is erased only after [`Phase::Starting`], which ends once the read-only store has been
+//! - Data is erased only after [`ImportPhase::Starting`], which ends once the read-only store has been
 //!   found empty. So all erased data came from the source.
 //! - Data is erased only if the source has [kept its own](super::resync), and readers get `LOADING`
 //!   until the new copy is complete.
@@ -18,11 +18,12 @@ use kontiki_resp::Reply;
 use kontiki_terminal::client_error;
 use kontiki_terminal::progress::{ProgressLine, ProgressLog, notice};
 
-use super::checkpoint::Phase;
+use super::checkpoint::ImportPhase;
 use super::replication::{
-    Command, Decoder, Link, Position, Received, Receiver, Transaction, scratch_file,
+    Command, Position, Received, Receiver, ReplicationLink, StreamDecoder, Transaction,
+    scratch_file,
 };
-use super::resync::{Evidence, SourceLostData, StoredCopy, check_overlap};
+use super::resync::{DataLossEvidence, SourceLostData, StoredCopy, check_overlap};
 use super::target::{RESUME_HINT, Rejected, TakenOver, Target};
 use super::{ImportSummary, file, impact};
 use crate::contents;
@@ -80,7 +81,10 @@ pub(super) async fn run(
 }
 
 /// Starts or resumes an import. An unsuitable source or store leaves the store as it was.
-async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a>, Link)> {
+async fn attach<'a>(
+    client: &'a Client,
+    source: &'a Source,
+) -> Result<(Target<'a>, ReplicationLink)> {
     let mut redis = source.connect().await?;
     redis.run(&["PING"]).await?;
     let state = client.import_state().await.map_err(client_error)?;
@@ -98,12 +102,12 @@ async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a
             ensure_empty(client).await?;
             impact::check(&overview)?;
             notice(format_args!("requesting a snapshot from {source}"));
-            link = Some(Link::open(source, None).await?);
+            link = Some(ReplicationLink::open(source, None).await?);
         }
         // After a failover, the same history continues at another address.
         Some(state) if state.checkpoint.source != source.to_string() => {
             let info = redis.info("replication").await?;
-            let phase = Phase::decode(&state.checkpoint)?;
+            let phase = ImportPhase::decode(&state.checkpoint)?;
             ensure!(
                 phase.position().is_some_and(|position| position.is_in_history(&info)),
                 "the store follows {}, and {source} does not continue its history\nhint: to \
@@ -115,17 +119,17 @@ async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a
         Some(_) => impact::check(&overview)?,
     }
     let mut target = Target::acquire(client, source, state).await?;
-    if target.phase()? == Phase::Starting {
+    if target.phase()? == ImportPhase::Starting {
         // A client may have written until the store became read-only.
         if let Err(error) = ensure_empty(client).await {
             target.release().await?;
             return Err(error);
         }
-        target.commit(&[], &Phase::Loading).await?;
+        target.commit(&[], &ImportPhase::Loading).await?;
     }
     let link = match link {
         Some(link) => link,
-        None => Link::open(source, target.phase()?.position()).await?,
+        None => ReplicationLink::open(source, target.phase()?.position()).await?,
     };
     Ok((target, link))
 }
@@ -153,7 +157,7 @@ struct Follower<'a> {
 }
 
 impl Follower<'_> {
-    async fn run(mut self, mut link: Link) -> Result<std::convert::Infallible> {
+    async fn run(mut self, mut link: ReplicationLink) -> Result<std::convert::Infallible> {
         loop {
             let (mut snapshot, server) = (None, link.server.clone());
             if link.has_snapshot {
@@ -167,7 +171,7 @@ impl Follower<'_> {
                 let file = snapshot.insert(scratch_file(self.spool_dir)?);
                 if let Err(error) = link.download(file).await {
                     drop(link);
-                    link = Link::reopen(self.source, None, error).await?;
+                    link = ReplicationLink::reopen(self.source, None, error).await?;
                     continue;
                 }
             }
@@ -200,9 +204,9 @@ impl Follower<'_> {
         notice(format_args!("loading {} keys", summary.keys));
 
         // Without keys on either side, readers have nothing to miss.
-        let mut phase = Phase::Loading;
+        let mut phase = ImportPhase::Loading;
         if summary.keys > 0 {
-            phase = Phase::Copying { id: position.id.clone() };
+            phase = ImportPhase::Copying { id: position.id.clone() };
             self.target.fence(&phase).await?;
         }
         let command = |args| Command { database: 0, args };
@@ -217,7 +221,7 @@ impl Follower<'_> {
         self.with_heartbeat(file::copy(snapshot, summary.keys, &mut loader)).await?;
         loader.finish().await?;
         let database = file::stream_database(snapshot)?;
-        self.target.fence(&Phase::Following { position, database }).await
+        self.target.fence(&ImportPhase::Following { position, database }).await
     }
 
     /// Fails if a snapshot of `keys` keys would erase data that `server` has lost.
@@ -230,7 +234,7 @@ impl Follower<'_> {
     ) -> Result<()> {
         let (phase, client) = (self.target.phase()?, self.target.bulk_client());
         let copy = match &phase {
-            Phase::Copying { id } => StoredCopy { id: Some(id), keys: None },
+            ImportPhase::Copying { id } => StoredCopy { id: Some(id), keys: None },
             phase => StoredCopy {
                 id: phase.position().map(|position| position.id.as_str()),
                 keys: Some(count_keys(&client).await?),
@@ -239,7 +243,7 @@ impl Follower<'_> {
         // A server that does not answer offers no evidence.
         let info = async { server.connect().await?.try_run(&["INFO"]).await }.await;
         let info = Info::from(&info.unwrap_or(Reply::Null));
-        if copy.check(&start.id, keys, &info)? == Evidence::AppendOnlyFile {
+        if copy.check(&start.id, keys, &info)? == DataLossEvidence::AppendOnlyFile {
             let sample = contents::sample_keys(&client).await?;
             check_overlap(file::count_present(snapshot, &sample)?, sample.len())?;
         }
@@ -258,12 +262,12 @@ impl Follower<'_> {
     }
 
     /// Applies the stream, until the source demands a full resynchronization on the returned link.
-    async fn stream(&mut self, mut receiver: Receiver) -> Result<Link> {
-        let Phase::Following { position, database } = self.target.phase()? else {
+    async fn stream(&mut self, mut receiver: Receiver) -> Result<ReplicationLink> {
+        let ImportPhase::Following { position, database } = self.target.phase()? else {
             bail!("the source sent a stream without a snapshot");
         };
         println!("following {} from offset {}", self.source, position.offset);
-        let mut decoder = Decoder::new(position.offset, database);
+        let mut decoder = StreamDecoder::new(position.offset, database);
         let mut last = Transaction { commands: Vec::new(), offset: position.offset, database };
         let mut progress = ProgressLine::new(ProgressLog::Every(LOG_INTERVAL));
         loop {
@@ -297,7 +301,7 @@ impl Follower<'_> {
         while let (batch @ [.., last], rest) = transactions.split_at(size.min(transactions.len())) {
             let commands: Vec<_> = batch.iter().flat_map(|it| &it.commands).collect();
             let position = Position { offset: last.offset, ..receiver.position() };
-            let phase = Phase::Following { position, database: last.database };
+            let phase = ImportPhase::Following { position, database: last.database };
             match self.target.commit(&commands, &phase).await {
                 Ok(()) => (transactions, size) = (rest, BATCH_TRANSACTIONS.min(2 * size)),
                 Err(error) if error.is::<Rejected>() && batch.len() > 1 => size = batch.len() / 2,

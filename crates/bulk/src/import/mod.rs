@@ -43,7 +43,7 @@ use crate::redis::servers::{REPLICA_HINT, Servers};
 use crate::redis::shard::OTHER_SHARDS_HINT;
 use cutover::Cutover;
 use file::RdbFile;
-use preflight::Step;
+use preflight::ImportStep;
 
 pub use crate::redis::access::SourceAccess;
 pub use crate::redis::source::Source;
@@ -70,7 +70,7 @@ impl Switch<'_> {
         runtime()?.block_on(async {
             let client = &self.connect("--follow").await?;
             let source = &balancer::pin(self.source).await?;
-            preflight::check(client, source, Step::Follow, self.allow_partial).await?;
+            preflight::check(client, source, ImportStep::Follow, self.allow_partial).await?;
             follow::run(client, source, self.spool_dir, self.allow_partial).await
         })
     }
@@ -80,7 +80,7 @@ impl Switch<'_> {
         runtime()?.block_on(async {
             let client = &self.connect("--cutover").await?;
             let (source, timeout) = (&balancer::pin(self.source).await?, self.connector.timeout);
-            preflight::check(client, source, Step::Cutover, self.allow_partial).await?;
+            preflight::check(client, source, ImportStep::Cutover, self.allow_partial).await?;
             let compare_in = compares_first.then_some(self.spool_dir);
             let allow_partial = self.allow_partial;
             Cutover { client, source, timeout, pause, compare_in, allow_partial }.run().await

@@ -21,7 +21,7 @@ const EVENTS: &str = "notify-keyspace-events";
 const POLICIES: [&str; 5] = ["noeviction", "lru", "lfu", "random", "ttl"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum ImportStep {
     Follow,
     Cutover,
 }
@@ -29,7 +29,7 @@ pub(super) enum Step {
 pub(super) async fn check(
     client: &Client,
     source: &Source,
-    step: Step,
+    step: ImportStep,
     allow_partial: bool,
 ) -> Result<()> {
     ensure!(
@@ -56,12 +56,12 @@ pub(super) async fn check(
              writes\nhint: just before --cutover, run SENTINEL REMOVE NAME on each Sentinel \
              ({count} found)"
         );
-        ensure!(step == Step::Follow, "no cutover: {problem}");
+        ensure!(step == ImportStep::Follow, "no cutover: {problem}");
         warn([problem]);
     }
     let stats = or_warn("the commands that clients use", redis.info("commandstats").await);
     // An interrupted cutover must be able to finish, since neither side takes writes.
-    let refuses = step == Step::Cutover && !allow_partial && !info.is_demoted();
+    let refuses = step == ImportStep::Cutover && !allow_partial && !info.is_demoted();
     if let Some(problem) = stats.as_ref().and_then(command_warning) {
         ensure!(!refuses, "no cutover: {problem}");
         warn([problem]);
@@ -97,7 +97,7 @@ async fn compare_configuration(
     client: &Client,
     redis: &mut Connection,
     (info, stats): (&Info, Option<&Info>),
-    step: Step,
+    step: ImportStep,
 ) -> Result<()> {
     let settings = [EVENTS, "maxmemory", "maxmemory-policy", "redis-mode"];
     let store = client.describe(&settings, true).await?;
@@ -113,7 +113,7 @@ async fn compare_configuration(
     {
         warn(event_warnings(&wanted, events));
     }
-    if step == Step::Follow && maxmemory != "0" {
+    if step == ImportStep::Follow && maxmemory != "0" {
         notice(format_args!(
             "warning: the store evicts nothing while it follows, so its maxmemory can stop the \
              import\nhint: leave it unset until the cutover"

@@ -25,7 +25,7 @@ pub(super) struct StoredCopy<'a> {
 
 /// The reason to believe that a source has kept its data.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Evidence {
+pub(super) enum DataLossEvidence {
     Sufficient,
     /// It has an append-only file, but `INFO` does not tell whether that was empty at its start. The
     /// snapshot must also pass [`check_overlap`].
@@ -49,16 +49,16 @@ impl StoredCopy<'_> {
         id: &str,
         keys: u64,
         info: &Info,
-    ) -> Result<Evidence, SourceLostData> {
+    ) -> Result<DataLossEvidence, SourceLostData> {
         let refuse = |problem: String| Err(SourceLostData(problem));
         if self.keys == Some(0) {
-            return Ok(Evidence::Sufficient);
+            return Ok(DataLossEvidence::Sufficient);
         }
         if keys == 0 {
             return refuse("the source has no keys".to_owned());
         }
         if self.id.is_none_or(|own| own == id) {
-            return Ok(Evidence::Sufficient);
+            return Ok(DataLossEvidence::Sufficient);
         }
         // Its clients may have written a few keys since the restart, so the snapshot is not empty.
         let has_inherited_data = info.get("master_replid2") == self.id
@@ -73,8 +73,8 @@ impl StoredCopy<'_> {
             Some(stored) if keys < stored / 2 => refuse(format!(
                 "the source has a new replication history with only {keys} keys instead of {stored}"
             )),
-            Some(_) if !has_inherited_data => Ok(Evidence::AppendOnlyFile),
-            _ => Ok(Evidence::Sufficient),
+            Some(_) if !has_inherited_data => Ok(DataLossEvidence::AppendOnlyFile),
+            _ => Ok(DataLossEvidence::Sufficient),
         }
     }
 }

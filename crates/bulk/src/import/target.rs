@@ -12,7 +12,7 @@ use kontiki_client::{Client, Error, ImportCommand, ImportError, ImportState};
 use kontiki_terminal::progress::notice;
 use kontiki_types::DATABASES;
 
-use super::checkpoint::Phase;
+use super::checkpoint::ImportPhase;
 use super::replication::Command;
 use crate::loader::MAXMEMORY_HINT;
 use crate::redis::source::Source;
@@ -59,8 +59,8 @@ impl<'a> Target<'a> {
         let names = [previous, Some(source.to_string())];
         for _ in 0..TAKEOVER_ATTEMPTS {
             let phase = match &current {
-                Some(state) => Phase::decode(&state.checkpoint)?,
-                None => Phase::Starting,
+                Some(state) => ImportPhase::decode(&state.checkpoint)?,
+                None => ImportPhase::Starting,
             };
             match retry(|| client.begin_import(current.as_ref(), phase.encode(source))).await {
                 Ok(state) => return Ok(Self { client, source, state }),
@@ -75,8 +75,8 @@ impl<'a> Target<'a> {
         bail!("another importer is running\nhint: stop it first")
     }
 
-    pub(super) fn phase(&self) -> Result<Phase> {
-        Phase::decode(&self.state.checkpoint)
+    pub(super) fn phase(&self) -> Result<ImportPhase> {
+        ImportPhase::decode(&self.state.checkpoint)
     }
 
     /// Returns a client for bulk writes, which is valid until [`Target::fence`].
@@ -86,7 +86,7 @@ impl<'a> Target<'a> {
 
     /// Enters `phase` with a new epoch, which decides whether the store serves reads. A delayed
     /// duplicate of a bulk write can then no longer undo a later command.
-    pub(super) async fn fence(&mut self, phase: &Phase) -> Result<()> {
+    pub(super) async fn fence(&mut self, phase: &ImportPhase) -> Result<()> {
         let mut checkpoint = phase.encode(self.source);
         // The tag tells an unacknowledged attempt from another importer's takeover. With a
         // position, no bulk write follows, and each batch has its own compare-and-set.
@@ -106,7 +106,11 @@ impl<'a> Target<'a> {
     ///
     /// # Errors
     /// [`Rejected`] if a command fails or the batch is too large.
-    pub(super) async fn commit(&mut self, commands: &[&Command], phase: &Phase) -> Result<()> {
+    pub(super) async fn commit(
+        &mut self,
+        commands: &[&Command],
+        phase: &ImportPhase,
+    ) -> Result<()> {
         let convert = |command: &&Command| match u8::try_from(command.database) {
             Ok(database @ ..DATABASES) => {
                 Ok(ImportCommand { database, args: command.args.clone() })

@@ -28,13 +28,13 @@ pub(crate) struct Evicted {
 
 /// The size of each group, and the evictions of each of its replicas.
 #[derive(Default)]
-struct Usage {
+struct StoreUsage {
     bytes: BTreeMap<u32, u64>,
     /// By group and node.
     evictions: BTreeMap<(u32, u64), u64>,
 }
 
-impl Usage {
+impl StoreUsage {
     async fn read(client: &Client, needs_sizes: bool, option: &str) -> Result<Self> {
         let reports = client.key_usage_of_all_nodes(needs_sizes).await.map_err(|error| {
             anyhow!(
@@ -85,7 +85,7 @@ impl Usage {
 pub(crate) struct EvictionWatch {
     client: Client,
     /// `None` if evictions are accepted.
-    before: Option<Usage>,
+    before: Option<StoreUsage>,
     option: &'static str,
 }
 
@@ -96,9 +96,9 @@ impl EvictionWatch {
         is_accepted: bool,
         option: &'static str,
     ) -> Result<Self> {
-        let mut before = (!is_accepted).then(Usage::default);
+        let mut before = (!is_accepted).then(StoreUsage::default);
         if !is_accepted && eviction_limit(client).await?.is_some() {
-            before = Some(Usage::read(client, false, option).await?);
+            before = Some(StoreUsage::read(client, false, option).await?);
         }
         Ok(Self { client: client.clone(), before, option })
     }
@@ -111,7 +111,7 @@ impl EvictionWatch {
         if limit.is_none() && before.evictions.is_empty() {
             return Ok(());
         }
-        let after = Usage::read(&client, limit.is_some(), option).await?;
+        let after = StoreUsage::read(&client, limit.is_some(), option).await?;
         if let count @ 1.. = after.evicted_since(&before) {
             let fact = format!("the store evicted {count} keys during the load, at its maxmemory");
             bail!(Evicted { fact, option });
@@ -123,7 +123,7 @@ impl EvictionWatch {
 /// Fails if a store that follows a source would evict keys as soon as it is opened for writes.
 pub(crate) async fn ensure_no_eviction_is_due(client: &Client) -> Result<()> {
     let Some(limit) = eviction_limit(client).await? else { return Ok(()) };
-    let bytes: u64 = Usage::read(client, true, ALLOW_PARTIAL).await?.bytes.values().sum();
+    let bytes: u64 = StoreUsage::read(client, true, ALLOW_PARTIAL).await?.bytes.values().sum();
     if bytes > limit {
         bail!(
             "the store would evict keys, since {bytes} bytes exceed its maxmemory of {limit}\nhint: \
@@ -146,9 +146,9 @@ async fn eviction_limit(client: &Client) -> Result<Option<u64>> {
 mod tests {
     use super::*;
 
-    fn usage(replicas: &[((u32, u64), u64)]) -> Usage {
+    fn usage(replicas: &[((u32, u64), u64)]) -> StoreUsage {
         let bytes = replicas.iter().map(|((group, _), _)| (*group, 0)).collect();
-        Usage { bytes, evictions: replicas.iter().copied().collect() }
+        StoreUsage { bytes, evictions: replicas.iter().copied().collect() }
     }
 
     #[test]

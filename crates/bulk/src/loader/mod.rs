@@ -33,8 +33,8 @@ pub(crate) use fingerprints::Fingerprints;
 pub(crate) use key_difference::{KeyDifference, Side};
 pub(crate) use large_string::LargeString;
 use slot_owners::SlotOwners;
-pub(crate) use writer::{Loaded, MAXMEMORY_HINT};
-use writer::{Part, Writer, is_split_string};
+pub(crate) use writer::{LoadCounts, MAXMEMORY_HINT};
+use writer::{StoreWriter, ValuePart, is_split_string};
 
 /// Target size of a batch's keys and values.
 const BATCH_BYTES: usize = 512 << 10;
@@ -98,21 +98,21 @@ pub struct Overwrite {
 /// A value that takes several writes, and whose task may still be running.
 struct LargeValue {
     /// The queue of its rows, and the number that it has yet to get. `None` once it has all.
-    pending: Option<(mpsc::Sender<Part>, u64)>,
+    pending: Option<(mpsc::Sender<ValuePart>, u64)>,
     task: AbortHandle,
 }
 
 /// A bulk loader, which writes batches of rows concurrently.
 pub(crate) struct BulkLoader {
-    writer: Writer,
+    writer: StoreWriter,
     owners: SlotOwners,
     /// The operations that have not been sent yet, and the size of their keys and values.
     buffer: Vec<(Slot, Op)>,
     buffered_bytes: usize,
-    in_flight: JoinSet<Result<Loaded>>,
+    in_flight: JoinSet<Result<LoadCounts>>,
     large_values: BTreeMap<Bytes, LargeValue>,
     /// The keys whose writes or deletions are acknowledged.
-    loaded: Loaded,
+    loaded: LoadCounts,
     /// Whether any key besides the system keys was added.
     has_user_keys: bool,
     /// With `--mirror`: the keys written so far. All others are deleted at the end.
@@ -175,13 +175,13 @@ impl BulkLoader {
     /// them.
     pub(crate) fn new(client: Client, replaces: bool, hint: &'static str) -> Self {
         Self {
-            writer: Writer { client, replaces },
+            writer: StoreWriter { client, replaces },
             owners: SlotOwners::default(),
             buffer: Vec::new(),
             buffered_bytes: 0,
             in_flight: JoinSet::new(),
             large_values: BTreeMap::new(),
-            loaded: Loaded::default(),
+            loaded: LoadCounts::default(),
             has_user_keys: false,
             source_keys: None,
             index: None,
@@ -315,7 +315,7 @@ impl BulkLoader {
         let value = self.large_values.get_mut(&key).with_context(|| out_of_order(&key))?;
         let (sender, missing) = value.pending.take().with_context(|| out_of_order(&key))?;
         // A task that has ended has kept an existing key, or its result is an error.
-        let _ = sender.send(Part { row, is_last: missing == 1 }).await;
+        let _ = sender.send(ValuePart { row, is_last: missing == 1 }).await;
         value.pending = (missing > 1).then_some((sender, missing - 1));
         while let Some(result) = self.in_flight.try_join_next() {
             self.record(result?).await?;
@@ -345,7 +345,7 @@ impl BulkLoader {
     }
 
     /// Waits for all operations, and returns the numbers of their keys since the last call.
-    pub(crate) async fn complete(&mut self) -> Result<Loaded> {
+    pub(crate) async fn complete(&mut self) -> Result<LoadCounts> {
         if let Some((key, _)) = self.large_values.iter().find(|(_, it)| it.pending.is_some()) {
             bail!("the source lacks the last part of {}", describe_stored_key(key));
         }
@@ -360,7 +360,7 @@ impl BulkLoader {
     /// prints their count. System keys are kept. Fails instead if the source had no keys, which
     /// usually means that it was the wrong one.
     pub(crate) async fn finish(mut self) -> Result<u64> {
-        let Loaded { written, kept, .. } = self.complete().await?;
+        let LoadCounts { written, kept, .. } = self.complete().await?;
         show_progress(format_args!(""));
         if kept > 0 {
             println!("{kept} keys kept as they are, because they already existed");
@@ -411,7 +411,7 @@ impl BulkLoader {
 
     /// Counts the keys of a finished task. If it has failed, gives the others time to free their
     /// staged copies.
-    async fn record(&mut self, result: Result<Loaded>) -> Result<()> {
+    async fn record(&mut self, result: Result<LoadCounts>) -> Result<()> {
         if result.is_err() && !std::mem::take(&mut self.large_values).is_empty() {
             let others = async { while self.in_flight.join_next().await.is_some() {} };
             let _ = tokio::time::timeout(staged::RELEASE_TIMEOUT, others).await;

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::sorted_set::Regrouper;
-use super::writer::{Loaded, Part, STRING_BYTES, Writer, retry};
+use super::writer::{LoadCounts, STRING_BYTES, StoreWriter, ValuePart, retry};
 
 /// The time without a part after which the lease is renewed. The rest of it outlasts the retries.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(LEASE_MS / 6);
@@ -29,8 +29,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(LEASE_MS / 6);
 pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes keys of one row each, or deletes them.
-pub(super) async fn write_batch(writer: Writer, batch: Vec<Op>) -> Result<Loaded> {
-    let (Writer { client, replaces }, keys) = (&writer, batch.len() as u64);
+pub(super) async fn write_batch(writer: StoreWriter, batch: Vec<Op>) -> Result<LoadCounts> {
+    let (StoreWriter { client, replaces }, keys) = (&writer, batch.len() as u64);
     let kept = if *replaces {
         retry(|| client.load_stored(&batch)).await?;
         0
@@ -41,25 +41,25 @@ pub(super) async fn write_batch(writer: Writer, batch: Vec<Op>) -> Result<Loaded
             (kept, _) => kept,
         }
     };
-    Ok(Loaded { written: keys - kept, kept })
+    Ok(LoadCounts { written: keys - kept, kept })
 }
 
 /// Writes a value whose rows arrive on `parts`. The key keeps its old value until the last one.
 pub(super) async fn write_value(
-    writer: Writer,
+    writer: StoreWriter,
     key: Bytes,
-    mut parts: mpsc::Receiver<Part>,
-) -> Result<Loaded> {
+    mut parts: mpsc::Receiver<ValuePart>,
+) -> Result<LoadCounts> {
     let ((copy, record), id) = (staging_keys(&key), RandomState::new().hash_one(&key));
-    let mut upload = Upload { writer, key, copy, record, id, sent: 0 };
+    let mut upload = StagedUpload { writer, key, copy, record, id, sent: 0 };
     let result = upload.send_all(&mut parts).await;
     drop(parts);
     let _ = timeout(RELEASE_TIMEOUT, upload.send(&upload.lease(true))).await;
     result
 }
 
-struct Upload {
-    writer: Writer,
+struct StagedUpload {
+    writer: StoreWriter,
     key: Bytes,
     copy: Bytes,
     record: Bytes,
@@ -68,8 +68,8 @@ struct Upload {
     sent: u64,
 }
 
-impl Upload {
-    async fn send_all(&mut self, parts: &mut mpsc::Receiver<Part>) -> Result<Loaded> {
+impl StagedUpload {
+    async fn send_all(&mut self, parts: &mut mpsc::Receiver<ValuePart>) -> Result<LoadCounts> {
         let mut regrouper = Regrouper::default();
         loop {
             let Ok(part) = timeout(RENEWAL_INTERVAL, parts.recv()).await else {
@@ -78,7 +78,7 @@ impl Upload {
                 }
                 continue;
             };
-            let Part { row: AnyRow { mut row, kind }, is_last } =
+            let ValuePart { row: AnyRow { mut row, kind }, is_last } =
                 part.context("the source ended before the value's last part")?;
             let expires = row.expires_at_ms.map(LogTime);
             let pieces = match KeyRow::unpacked(&row.key, kind, &row.value, 0) {
@@ -114,8 +114,8 @@ impl Upload {
                     form,
                 };
                 match self.execute(&part.into()).await? {
-                    UploadStatus::Written => return Ok(Loaded::WRITTEN),
-                    UploadStatus::Kept => return Ok(Loaded::KEPT),
+                    UploadStatus::Written => return Ok(LoadCounts::WRITTEN),
+                    UploadStatus::Kept => return Ok(LoadCounts::KEPT),
                     _ => self.sent += 1,
                 }
             }

@@ -20,27 +20,27 @@ pub(crate) const MAXMEMORY_HINT: &str =
 
 /// A client, with the policy for keys that exist.
 #[derive(Clone)]
-pub(super) struct Writer {
+pub(super) struct StoreWriter {
     pub(super) client: Client,
     /// Whether to overwrite keys that exist. Otherwise they are kept.
     pub(super) replaces: bool,
 }
 
 /// A row of a value that takes several writes.
-pub(super) struct Part {
+pub(super) struct ValuePart {
     pub(super) row: AnyRow,
     pub(super) is_last: bool,
 }
 
 /// The numbers of keys by the outcome of their writes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadCounts {
     pub(crate) written: u64,
     /// The keys that existed, and were not to be replaced.
     pub(crate) kept: u64,
 }
 
-impl Loaded {
+impl LoadCounts {
     pub(super) const WRITTEN: Self = Self { written: 1, kept: 0 };
     pub(super) const KEPT: Self = Self { written: 0, kept: 1 };
 

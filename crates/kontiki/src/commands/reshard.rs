@@ -58,8 +58,8 @@ pub(crate) fn run(change: Change, options: &ReshapeArgs) -> Result<()> {
     // Waiting needs a controller, which an unsharded store lacks.
     let is_complete = ids.is_empty() && groups.is_empty() && drained.is_none();
     let outcome = match options.no_wait || is_complete {
-        true => Outcome::default(),
-        false => wait(&client, &Goal { ids: ids.clone(), groups: groups.clone(), drained })?,
+        true => ReshardOutcome::default(),
+        false => wait(&client, &ReshardGoal { ids: ids.clone(), groups: groups.clone(), drained })?,
     };
     if options.json {
         let value = json!({
@@ -109,7 +109,7 @@ fn outcome_text(change: &Change, counts: [usize; 2], is_pending: bool) -> String
 }
 
 /// The conditions that complete a change.
-struct Goal {
+struct ReshardGoal {
     /// Migrations that must finish.
     ids: BTreeSet<u64>,
     /// Groups that must reach their desired placement.
@@ -120,18 +120,18 @@ struct Goal {
 
 /// The result of waiting for a change.
 #[derive(Default)]
-struct Outcome {
+struct ReshardOutcome {
     /// Cancelled migrations, with their reasons.
     cancelled: BTreeMap<u64, String>,
 }
 
-fn wait(client: &Client, goal: &Goal) -> Result<Outcome> {
+fn wait(client: &Client, goal: &ReshardGoal) -> Result<ReshardOutcome> {
     let interrupts = interrupts()?;
     let mut progress = ProgressLine::new(ProgressLog::Every(LOG_INTERVAL));
     let (mut is_cancelling, mut failed_polls) = (false, 0);
     let mut pause = POLL_INTERVAL_MIN;
     let mut seen: BTreeMap<u64, SlotMove> = BTreeMap::new();
-    let mut outcome = Outcome::default();
+    let mut outcome = ReshardOutcome::default();
     loop {
         match client.slots(None) {
             Ok(current) => {
@@ -199,9 +199,9 @@ fn interrupts() -> Result<Receiver<()>> {
 /// Records the latest state of the goal's migrations, and any cancellations.
 fn record_moves(
     current: &Slots,
-    goal: &Goal,
+    goal: &ReshardGoal,
     seen: &mut BTreeMap<u64, SlotMove>,
-    outcome: &mut Outcome,
+    outcome: &mut ReshardOutcome,
 ) {
     for migration in current.moves.iter().filter(|migration| goal.ids.contains(&migration.part_of))
     {
@@ -213,14 +213,14 @@ fn record_moves(
 }
 
 /// Counts unfinished migrations. A split migration finishes when all its parts do.
-fn count_open_moves(current: &Slots, goal: &Goal) -> usize {
+fn count_open_moves(current: &Slots, goal: &ReshardGoal) -> usize {
     let parts = current.moves.iter().filter(|migration| goal.ids.contains(&migration.part_of));
     parts.map(|migration| migration.part_of).collect::<BTreeSet<_>>().len()
 }
 
 /// Counts the goal's groups that have not reached their desired placement, and all groups,
 /// including the controller, with a replica on the drained node.
-fn count_misplaced(current: &Slots, goal: &Goal) -> usize {
+fn count_misplaced(current: &Slots, goal: &ReshardGoal) -> usize {
     let sorted = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<_>>();
     let has_drained_node = |nodes: &[u64]| goal.drained.is_some_and(|node| nodes.contains(&node));
     let is_misplaced = |group: &&kontiki_client::SlotGroup| {
@@ -236,8 +236,8 @@ fn count_misplaced(current: &Slots, goal: &Goal) -> usize {
 fn resolve_outcome(
     current: &Slots,
     seen: &BTreeMap<u64, SlotMove>,
-    mut outcome: Outcome,
-) -> Result<Outcome> {
+    mut outcome: ReshardOutcome,
+) -> Result<ReshardOutcome> {
     for (id, migration) in seen {
         let owner = |slot: u32| {
             let range =
@@ -255,7 +255,7 @@ fn resolve_outcome(
     Ok(outcome)
 }
 
-fn progress_line(goal: &Goal, open: usize, misplaced: usize, is_cancelling: bool) -> String {
+fn progress_line(goal: &ReshardGoal, open: usize, misplaced: usize, is_cancelling: bool) -> String {
     let mut text = String::new();
     if !goal.ids.is_empty() {
         let _ = write!(text, "moves: {} of {} done", goal.ids.len() - open, goal.ids.len());

@@ -24,7 +24,7 @@ use crate::cli::{LogArgs, UpArgs};
 use crate::commands::node::DEBUG_BUILD_NOTICE;
 use crate::commands::reload::Terminals;
 use crate::config::{Config, ConfigArgs};
-use children::{Children, Event, LocalNode, NodeState};
+use children::{ChildEvent, ChildState, Children, LocalNode};
 use ports::plan_nodes;
 use topology::Topology;
 
@@ -111,7 +111,7 @@ fn warn_about_empty_dir(args: &UpArgs, node: &LocalNode, grpc: u16) {
     );
 }
 
-fn watch_signals(events: mpsc::Sender<Event>) -> Result<()> {
+fn watch_signals(events: mpsc::Sender<ChildEvent>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let _guard = runtime.enter();
     let (mut interrupt, mut terminate) =
@@ -123,11 +123,11 @@ fn watch_signals(events: mpsc::Sender<Event>) -> Result<()> {
         runtime.block_on(async {
             loop {
                 let event = tokio::select! {
-                    _ = interrupt.recv() => Event::Stop,
-                    _ = terminate.recv() => Event::Stop,
+                    _ = interrupt.recv() => ChildEvent::Stop,
+                    _ = terminate.recv() => ChildEvent::Stop,
                     _ = hangup.recv() => match terminals.have_hung_up() {
-                        true => Event::Stop,
-                        false => Event::Reload,
+                        true => ChildEvent::Stop,
+                        false => ChildEvent::Reload,
                     },
                 };
                 if events.send(event).is_err() {
@@ -141,19 +141,19 @@ fn watch_signals(events: mpsc::Sender<Event>) -> Result<()> {
 
 /// Waits until all running nodes are ready. After `OTHERS_TIMEOUT`, one ready node suffices, since
 /// the others may have a long log to catch up on. Returns `None` if interrupted.
-fn await_ready(children: &Children<'_>, inbox: &mpsc::Receiver<Event>) -> Result<Option<()>> {
+fn await_ready(children: &Children<'_>, inbox: &mpsc::Receiver<ChildEvent>) -> Result<Option<()>> {
     let deadline = Instant::now() + READY_TIMEOUT;
     let mut nodes: Vec<&LocalNode> = children.nodes.iter().collect();
     let mut listening = 0;
     let mut exited: Vec<(u64, String)> = Vec::new();
     while listening + exited.len() < nodes.len() {
         match inbox.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-            Ok(Event::Listening(id)) => {
-                children.set_state(id, NodeState::Running);
+            Ok(ChildEvent::Listening(id)) => {
+                children.set_state(id, ChildState::Running);
                 listening += 1;
             }
-            Ok(Event::Exited(id, reason)) => {
-                children.set_state(id, NodeState::Stopped);
+            Ok(ChildEvent::Exited(id, reason)) => {
+                children.set_state(id, ChildState::Stopped);
                 // Another server may have taken a port since it was checked.
                 ports::ensure_free(std::slice::from_ref(nodes[id as usize - 1]))?;
                 exited.push((id, reason));
@@ -164,9 +164,9 @@ fn await_ready(children: &Children<'_>, inbox: &mpsc::Receiver<Event>) -> Result
                     bail!("too few nodes could start\n{}", reason.join("\n"));
                 }
             }
-            Ok(Event::Stop) => return Ok(None),
+            Ok(ChildEvent::Stop) => return Ok(None),
             // The nodes are starting, so they load their credentials anyway.
-            Ok(Event::Reload | Event::Act(..) | Event::Add(_)) => {}
+            Ok(ChildEvent::Reload | ChildEvent::Act(..) | ChildEvent::Add(_)) => {}
             Err(_) => bail!("the nodes did not listen within {READY_TIMEOUT:?}"),
         }
     }
@@ -174,8 +174,8 @@ fn await_ready(children: &Children<'_>, inbox: &mpsc::Receiver<Event>) -> Result
     let mut first_served = None;
     loop {
         match inbox.try_recv() {
-            Ok(Event::Stop) => return Ok(None),
-            Ok(Event::Exited(id, _)) => children.set_state(id, NodeState::Stopped),
+            Ok(ChildEvent::Stop) => return Ok(None),
+            Ok(ChildEvent::Exited(id, _)) => children.set_state(id, ChildState::Stopped),
             _ => {}
         }
         // Probe the HTTP port, which needs neither a password nor a certificate.

@@ -8,7 +8,7 @@ use clap::Args;
 use kontiki_mapreduce::client::{Client, JOB_DONE};
 use kontiki_mapreduce::driver::remote::describe_failure;
 use kontiki_mapreduce::output::descriptor::{check_complete, explain_empty, missing_parts};
-use kontiki_mapreduce::output::lock::{self, Writer};
+use kontiki_mapreduce::output::lock::{self, LockHolder};
 use kontiki_mapreduce::output::results::outputs;
 use kontiki_mapreduce::table::Schema;
 use kontiki_platform::names::FileName;
@@ -67,12 +67,12 @@ pub(super) fn list_outputs(dir: &Path) -> Result<Vec<Vec<u8>>> {
 }
 
 /// Describes the job of an unfinished output, with a hint.
-fn describe(writer: Writer) -> String {
+fn describe(writer: LockHolder) -> String {
     const RUNNING: &str = "its job is still running\nhint: wait for that job";
     let (url, job) = match writer {
-        Writer::Running => return RUNNING.to_owned(),
-        Writer::Gone => return "its job was killed\nhint: run it again".to_owned(),
-        Writer::Remote(url, job) => (url, job),
+        LockHolder::Running => return RUNNING.to_owned(),
+        LockHolder::Gone => return "its job was killed\nhint: run it again".to_owned(),
+        LockHolder::Remote(url, job) => (url, job),
     };
     // The URL comes from a file, so the coordinator gets no credentials.
     let query = async {

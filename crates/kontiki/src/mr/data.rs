@@ -13,7 +13,7 @@ use kontiki_platform::escape::Escaper;
 use kontiki_platform::names::FileName;
 
 use super::cluster::{runtime, select_job};
-use super::{DumpArgs, GenArgs, Kind};
+use super::{DumpArgs, GenArgs, GeneratedKind};
 
 /// Generates test data.
 pub(super) fn generate(args: &GenArgs) -> Result<()> {
@@ -25,13 +25,13 @@ pub(super) fn generate(args: &GenArgs) -> Result<()> {
             samples.push(b'\n');
         }
     }
-    if !samples.is_empty() && args.kind != Kind::Text {
+    if !samples.is_empty() && args.kind != GeneratedKind::Text {
         bail!("--from is only valid for text");
     }
     let write_data = |bytes: u64, seed: u64, out: &mut dyn Write| match args.kind {
-        Kind::Text if samples.is_empty() => text(bytes, seed, out),
-        Kind::Text => text_of_lines(bytes, seed, &samples, out),
-        Kind::Sort => records(bytes, seed, out),
+        GeneratedKind::Text if samples.is_empty() => text(bytes, seed, out),
+        GeneratedKind::Text => text_of_lines(bytes, seed, &samples, out),
+        GeneratedKind::Sort => records(bytes, seed, out),
     };
     let Some(dir) = &args.output else {
         let result = write_data(args.size, args.seed, &mut stdout().lock()).map(|_| ());

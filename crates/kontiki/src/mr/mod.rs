@@ -420,7 +420,7 @@ struct StatusArgs {
 
 /// A kind of generated data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Kind {
+enum GeneratedKind {
     /// Lines of words with a natural-language frequency distribution.
     Text,
     /// 100-byte records with random 10-byte keys.
@@ -433,7 +433,7 @@ enum Kind {
 )]
 struct GenArgs {
     /// The kind of data to generate.
-    kind: Kind,
+    kind: GeneratedKind,
     /// Approximate total size. Lines are never cut.
     #[arg(long, value_parser = parse_size)]
     size: u64,

@@ -44,7 +44,7 @@ impl Args for GivenOptions {
 }
 
 /// A set of options, whether the job uses them, and what they need.
-type Rule = (&'static [&'static str], bool, &'static str);
+type OptionRule = (&'static [&'static str], bool, &'static str);
 
 /// The options that only tune a parallel run. The reference implementation accepts them, so that it
 /// can check any command line.
@@ -66,7 +66,7 @@ pub(super) fn check(args: &RunArgs, aggregation: Option<&Aggregation>, reduces: 
     Ok(())
 }
 
-fn rules(args: &RunArgs, aggregation: Option<&Aggregation>, reduces: u32) -> [Rule; 17] {
+fn rules(args: &RunArgs, aggregation: Option<&Aggregation>, reduces: u32) -> [OptionRule; 17] {
     let (is_streaming, is_table) = (args.mapper.is_some(), aggregation.is_some());
     let reads_rows = is_streaming && args.table.passes_rows();
     let aggregates = || aggregation.into_iter().flat_map(|aggregation| &aggregation.aggregates);

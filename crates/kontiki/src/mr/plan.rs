@@ -13,7 +13,7 @@ use kontiki_platform::names::FileName;
 use super::RunArgs;
 
 /// A validated job, split into tasks.
-pub(super) struct Plan {
+pub(super) struct JobPlan {
     /// The input of a sequential run.
     pub(super) files: Vec<InputFile>,
     pub(super) description: Description,

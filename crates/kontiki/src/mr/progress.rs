@@ -10,10 +10,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A source of the percentage done and a line of text.
-type Status<'a> = &'a (dyn Fn() -> (u64, String) + Sync);
+type StatusSource<'a> = &'a (dyn Fn() -> (u64, String) + Sync);
 
 /// Runs `work`, and reports `status` meanwhile unless `is_quiet`.
-pub(super) fn with_progress<T>(is_quiet: bool, status: Status<'_>, work: impl FnOnce() -> T) -> T {
+pub(super) fn with_progress<T>(
+    is_quiet: bool,
+    status: StatusSource<'_>,
+    work: impl FnOnce() -> T,
+) -> T {
     std::thread::scope(|scope| {
         let (_running, ended) = mpsc::channel();
         if !is_quiet {
@@ -24,7 +28,7 @@ pub(super) fn with_progress<T>(is_quiet: bool, status: Status<'_>, work: impl Fn
 }
 
 /// Reports progress until the sender of `ended` is dropped.
-fn report(status: Status<'_>, ended: &Receiver<()>) {
+fn report(status: StatusSource<'_>, ended: &Receiver<()>) {
     let mut progress = ProgressLine::new(ProgressLog::Every(LOG_INTERVAL));
     while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let (percent, line) = status();

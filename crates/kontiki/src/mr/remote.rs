@@ -18,14 +18,14 @@ use kontiki_terminal::progress::{ProgressLine, ProgressLog};
 use super::RunArgs;
 use super::cluster::runtime;
 use super::front_end::JobStats;
-use super::plan::{Plan, claim, worker_count};
+use super::plan::{JobPlan, claim, worker_count};
 use super::report::print_counters;
 
 /// How long to retry an unreachable coordinator, which may be restarting.
 pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the job on a coordinator, and reports the result.
-pub(super) fn run(args: &RunArgs, plan: Plan, start: Instant) -> Result<()> {
+pub(super) fn run(args: &RunArgs, plan: JobPlan, start: Instant) -> Result<()> {
     let runtime = runtime()?;
     let client = args.coordinator.as_ref().map(|url| {
         let _context = runtime.enter();

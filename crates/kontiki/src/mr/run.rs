@@ -31,7 +31,7 @@ use kontiki_platform::names::FileName;
 use kontiki_schedule::driver::Ending;
 
 use super::front_end::JobStats;
-use super::plan::{Plan, claim, worker_count};
+use super::plan::{JobPlan, claim, worker_count};
 use super::progress::with_progress;
 use super::report::{RunTotals, format_summary, print_counters, summary_json};
 use super::{App, RunArgs, cat, options, tables};
@@ -111,7 +111,7 @@ pub(super) fn run(args: &RunArgs) -> Result<()> {
 
 /// Validates the arguments, inputs and output, and plans the tasks. No task runs before this
 /// succeeds.
-fn prepare(args: &RunArgs) -> Result<Plan> {
+fn prepare(args: &RunArgs) -> Result<JobPlan> {
     if args.memory < MEMORY_BYTES_MIN {
         bail!("--memory must be at least {} MiB", MEMORY_BYTES_MIN >> 20);
     }
@@ -201,7 +201,7 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
     };
     // A plan may have millions of files.
     let files = if args.sequential { files } else { Vec::new() };
-    Ok(Plan { files, description, views })
+    Ok(JobPlan { files, description, views })
 }
 
 /// Validates a streaming job's commands, and returns its number of reduce tasks.
@@ -313,7 +313,7 @@ fn build_application(
     })
 }
 
-fn run_sequential(args: &RunArgs, plan: Plan, program: &dyn Program) -> Result<()> {
+fn run_sequential(args: &RunArgs, plan: JobPlan, program: &dyn Program) -> Result<()> {
     if is_url(args.output.as_os_str().as_bytes()) {
         bail!("--sequential can only write to a directory, not to {}", args.output.escaped());
     }
@@ -331,7 +331,7 @@ fn run_sequential(args: &RunArgs, plan: Plan, program: &dyn Program) -> Result<(
     result.map_err(|error| interrupt.caught().map_or(error.into(), anyhow::Error::from))
 }
 
-fn run_local(args: &RunArgs, plan: Plan, program: &dyn Program, start: Instant) -> Result<()> {
+fn run_local(args: &RunArgs, plan: JobPlan, program: &dyn Program, start: Instant) -> Result<()> {
     let options = ThreadOptions {
         workers: worker_count(args),
         memory_bytes: args.memory,

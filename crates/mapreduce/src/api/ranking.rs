@@ -13,17 +13,17 @@ use super::output::Output;
 use crate::error::TaskError;
 
 /// The memory of an entry besides its text: its slot in a heap that doubles, and allocator overhead.
-const ENTRY_BYTES: usize = 2 * size_of::<Entry>() + 16;
+const ENTRY_BYTES: usize = 2 * size_of::<RankedEntry>() + 16;
 
 /// A rank, a sequence number and a line in one buffer, and the offset of the line.
-type Entry = (Box<[u8]>, usize);
+type RankedEntry = (Box<[u8]>, usize);
 
 /// The lines with the lowest ranks. Of equal ranks, the earlier line wins.
 #[derive(Debug, Default)]
 pub(crate) struct Ranking {
     limit: u64,
     /// The best lines since the last spill, with the worst on top.
-    heap: BinaryHeap<Entry>,
+    heap: BinaryHeap<RankedEntry>,
     heap_bytes: usize,
     sequence: u64,
     /// The scratch file, which is already unlinked, and its former path.
@@ -99,7 +99,8 @@ impl Ranking {
 
     /// Writes the best lines, in order.
     pub(crate) fn finish(&mut self, out: &mut Output<'_>) -> Result<(), TaskError> {
-        let mut write = |(bytes, start): Entry| out.line(bytes.get(start..).unwrap_or_default());
+        let mut write =
+            |(bytes, start): RankedEntry| out.line(bytes.get(start..).unwrap_or_default());
         if let Some(path) = self.file.as_ref().map(|(_, path)| path.clone()) {
             self.spill(&path).map_err(|error| TaskError::files("write", &path, error))?;
         }
@@ -126,7 +127,7 @@ impl Ranking {
 }
 
 /// Reads the first entry of a run, and advances the run past it.
-fn read_entry(file: &File, run: &mut Range<u64>) -> io::Result<Option<Entry>> {
+fn read_entry(file: &File, run: &mut Range<u64>) -> io::Result<Option<RankedEntry>> {
     if run.is_empty() {
         return Ok(None);
     }

@@ -30,7 +30,7 @@ const BOUNDARY_BYTES_MAX: usize = 1024;
 
 /// A read that contributes to the sample.
 #[derive(Clone, Copy)]
-struct Probe<'a> {
+struct SampleProbe<'a> {
     file: &'a InputFile,
     /// The position to read, or `None` for the whole file.
     offset: Option<u64>,
@@ -48,7 +48,7 @@ pub fn sample(files: &[InputFile], reduces: u32) -> Result<Vec<Vec<u8>>, TaskErr
     }
     let points = (POINTS_PER_RANGE * u64::from(reduces)).clamp(POINTS_MIN, POINTS_MAX);
     let probes = plan_probes(files, points)?;
-    let read = |probe: &Probe<'_>| probe.read(SAMPLES_MAX / points as usize);
+    let read = |probe: &SampleProbe<'_>| probe.read(SAMPLES_MAX / points as usize);
     let mut weighted: Vec<(Vec<u8>, f64)> = Vec::new();
     for (probe, result) in probes.iter().zip(try_map(&probes, read)) {
         let (lines, compression_ratio) = result?;
@@ -67,7 +67,7 @@ pub fn sample(files: &[InputFile], reduces: u32) -> Result<Vec<Vec<u8>>, TaskErr
     Ok(boundaries)
 }
 
-fn plan_probes(files: &[InputFile], points: u64) -> Result<Vec<Probe<'_>>, TaskError> {
+fn plan_probes(files: &[InputFile], points: u64) -> Result<Vec<SampleProbe<'_>>, TaskError> {
     let step = files.iter().map(|file| file.bytes).sum::<u64>().div_ceil(points).max(1);
     // A varying position within each step keeps the points from meeting the same part of equal files.
     let mut random = kontiki_types::SplitMix64::new(0);
@@ -82,12 +82,12 @@ fn plan_probes(files: &[InputFile], points: u64) -> Result<Vec<Probe<'_>>, TaskE
     let (mut probes, mut compressed) = (Vec::new(), Vec::new());
     for ((file, offsets), codec) in hits.iter().zip(try_map(&hits, |(file, _)| detect_codec(file)))
     {
-        let whole = Probe { file, offset: None, points: offsets.len() };
+        let whole = SampleProbe { file, offset: None, points: offsets.len() };
         let codec = codec.map_err(|source| whole.error(source))?;
         if file.keys.is_some() || file.bytes <= 4 * POINT_BYTES * offsets.len() as u64 {
             probes.push(whole);
         } else if codec == Codec::Plain {
-            probes.extend(offsets.iter().map(|offset| Probe {
+            probes.extend(offsets.iter().map(|offset| SampleProbe {
                 file,
                 offset: Some(*offset),
                 points: 1,
@@ -98,8 +98,9 @@ fn plan_probes(files: &[InputFile], points: u64) -> Result<Vec<Probe<'_>>, TaskE
     }
     for neighbours in compressed.chunks(compressed.len().div_ceil(DECODED_FILES_MAX).max(1)) {
         let points = neighbours.iter().map(|it| it.points).sum();
-        probes
-            .extend(neighbours.iter().max_by_key(|it| it.points).map(|it| Probe { points, ..*it }));
+        probes.extend(
+            neighbours.iter().max_by_key(|it| it.points).map(|it| SampleProbe { points, ..*it }),
+        );
     }
     Ok(probes)
 }
@@ -108,7 +109,7 @@ fn truncated(line: &[u8]) -> Vec<u8> {
     line.get(..BOUNDARY_BYTES_MAX).unwrap_or(line).to_vec()
 }
 
-impl Probe<'_> {
+impl SampleProbe<'_> {
     fn error(&self, source: io::Error) -> TaskError {
         TaskError::Input { path: String::from_utf8_lossy(&self.file.name).into_owned(), source }
     }

@@ -27,13 +27,13 @@ const KEY_MASKS: [[u64; 2]; KEY_BYTES + 1] = {
 };
 
 /// A word padded with zeros, and its count. An empty slot is all zeros.
-type Slot = [u64; 3];
+type WordSlot = [u64; 3];
 
 /// A mapper that emits each word with partial counts.
 #[derive(Debug, Default)]
 pub struct CountingWordMapper {
     /// An open-addressing table, which is allocated for the first batch.
-    slots: Vec<Slot>,
+    slots: Vec<WordSlot>,
     used: usize,
 }
 
@@ -56,7 +56,7 @@ impl CountingWordMapper {
 
 /// Counts a word. Returns false if it is too long, or it is new and the table is full.
 #[inline(always)]
-fn count(slots: &mut [Slot; SLOTS], used: &mut usize, window: &[u8], length: usize) -> bool {
+fn count(slots: &mut [WordSlot; SLOTS], used: &mut usize, window: &[u8], length: usize) -> bool {
     let (Some(bytes), Some(mask)) = (window.first_chunk(), KEY_MASKS.get(length)) else {
         return false;
     };
@@ -98,7 +98,7 @@ impl Mapper for CountingWordMapper {
 
     // Words never span lines, so the batch can be scanned as a whole.
     fn map_batch<E: Emit>(&mut self, batch: Batch<'_>, out: &mut E) -> Result<(), UserError> {
-        self.slots.resize(SLOTS, Slot::default());
+        self.slots.resize(SLOTS, WordSlot::default());
         let Some(slots) = self.slots.first_chunk_mut() else { return Ok(()) };
         let (mut counted, mut missed) = (0_usize, 0_usize);
         words(batch.bytes, |window, length| {

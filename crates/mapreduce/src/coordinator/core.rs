@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use super::journal::{AnyJournal, JournalError};
 use super::status;
 use super::timeline::Timeline;
-use crate::job::profile::Profile;
+use crate::job::profile::JobProfile;
 use crate::runtime::clock::now;
 use crate::runtime::spawn_thread;
 
@@ -26,10 +26,10 @@ const QUEUE_CAPACITY: usize = 16 << 10;
 /// The maximum number of queued calls to batch into one journal write.
 const BATCH_CALLS_MAX: usize = 1024;
 
-type Call = Box<dyn FnOnce(&mut Core, Instant) + Send>;
+type CoreCall = Box<dyn FnOnce(&mut CoordinatorCore, Instant) + Send>;
 
 /// The state owned by the scheduler thread.
-pub(super) struct Core {
+pub(super) struct CoordinatorCore {
     pub(super) scheduler: Scheduler,
     journal: AnyJournal,
     history: Option<PathBuf>,
@@ -42,12 +42,12 @@ pub(super) struct Core {
     stopped: bool,
     pub(super) timeline: Timeline,
     /// The profiles of the jobs that the scheduler retains.
-    profiles: BTreeMap<JobId, Profile>,
+    profiles: BTreeMap<JobId, JobProfile>,
 }
 
 /// A handle to the scheduler thread.
 #[derive(Clone)]
-pub(super) struct CoreHandle(SyncSender<Call>);
+pub(super) struct CoreHandle(SyncSender<CoreCall>);
 
 /// A failed call: the scheduler thread is overloaded or has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl CoreHandle {
     /// Runs `call` on the scheduler thread and waits for its result.
     pub(super) async fn call<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&mut Core, Instant) -> T + Send + 'static,
+        call: impl FnOnce(&mut CoordinatorCore, Instant) -> T + Send + 'static,
     ) -> Result<T, CallError> {
         let (sender, receiver) = oneshot::channel();
         self.send(move |core, now| {
@@ -80,7 +80,7 @@ impl CoreHandle {
     /// Queues `call` on the scheduler thread without waiting.
     pub(super) fn send(
         &self,
-        call: impl FnOnce(&mut Core, Instant) + Send + 'static,
+        call: impl FnOnce(&mut CoordinatorCore, Instant) + Send + 'static,
     ) -> Result<(), CallError> {
         self.0.try_send(Box::new(call)).map_err(|error| match error {
             TrySendError::Full(_) => CallError::Busy,
@@ -98,7 +98,7 @@ pub(super) fn start(
 ) -> std::io::Result<(CoreHandle, oneshot::Receiver<JournalError>)> {
     let (sender, calls) = sync_channel(QUEUE_CAPACITY);
     let (failure_sender, failure) = oneshot::channel();
-    let mut core = Core {
+    let mut core = CoordinatorCore {
         scheduler,
         journal,
         history,
@@ -113,7 +113,7 @@ pub(super) fn start(
     };
     let recovered: Vec<JobId> = core.scheduler.jobs(now()).map(|status| status.job).collect();
     for job in recovered {
-        if let Some(profile) = core.scheduler.payload(job).map(Profile::from_payload) {
+        if let Some(profile) = core.scheduler.payload(job).map(JobProfile::from_payload) {
             core.adopt(job, profile);
         }
     }
@@ -125,8 +125,8 @@ pub(super) fn start(
     Ok((CoreHandle(sender), failure))
 }
 
-impl Core {
-    fn run(mut self, calls: &Receiver<Call>) -> Result<(), JournalError> {
+impl CoordinatorCore {
+    fn run(mut self, calls: &Receiver<CoreCall>) -> Result<(), JournalError> {
         loop {
             self.process_outputs(now())?;
             self.journal.compact(|| self.scheduler.checkpoint())?;
@@ -153,7 +153,7 @@ impl Core {
 
     /// Executes a call. Calls send replies, so this first confirms that the coordinator still owns
     /// the journal.
-    fn execute(&mut self, call: Call) -> Result<(), JournalError> {
+    fn execute(&mut self, call: CoreCall) -> Result<(), JournalError> {
         self.journal.confirm(now())?;
         call(self, now());
         Ok(())
@@ -207,7 +207,7 @@ impl Core {
     }
 
     /// Applies a job's profile. Must be called before its tasks are assigned.
-    pub(super) fn adopt(&mut self, job: JobId, profile: Profile) {
+    pub(super) fn adopt(&mut self, job: JobId, profile: JobProfile) {
         self.scheduler.set_limits(job, profile.limits());
         let is_retained =
             |job| self.scheduler.outcome(job).is_some() || self.scheduler.payload(job).is_some();

@@ -30,7 +30,7 @@ use crate::rpc::proto::coordinator_server::CoordinatorServer;
 use crate::runtime::clock::now;
 use crate::runtime::spawn;
 use journal::{AnyJournal, DiskJournal, JournalError, StoreJournal};
-use service::Service;
+use service::CoordinatorService;
 
 /// How long a graceful shutdown waits for the journal to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -216,7 +216,7 @@ impl Listeners {
             RealDisk.create_dir(history).map_err(CoordinatorError::Start)?;
         }
         let core = Arc::<OnceLock<CoreHandle>>::default();
-        let service = Service { core: Arc::clone(&core), lease: config.schedule.lease };
+        let service = CoordinatorService { core: Arc::clone(&core), lease: config.schedule.lease };
         let service = CoordinatorServer::new(service)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);

@@ -12,21 +12,21 @@ use tonic::{Request, Response, Status};
 
 use super::core::{CallError, CoreHandle};
 use crate::job::payload;
-use crate::job::profile::Profile;
+use crate::job::profile::JobProfile;
 use crate::rpc::address::check_advertised;
 use crate::rpc::proto::coordinator_server::Coordinator;
 use crate::rpc::proto::{
-    self, Heard, JobDescription, JobStatus, MapOutputsReply, MapOutputsRequest, PullReply,
-    PullRequest, RegisterRequest, ReportReply, ReportRequest, Sign, StatusReply, StatusRequest,
-    SubmitRequest, WaitRequest, assignment_to_proto, attempt_from_proto, attempt_to_proto,
-    copy_report_from_proto, heartbeat_from_proto, held_output_from_proto, report_from_proto,
-    status_to_proto, verdict_to_proto,
+    self, HeartbeatReply, HeartbeatRequest, JobDescription, JobStatus, MapOutputsReply,
+    MapOutputsRequest, PullReply, PullRequest, RegisterRequest, ReportReply, ReportRequest,
+    StatusReply, StatusRequest, SubmitRequest, WaitRequest, assignment_to_proto,
+    attempt_from_proto, attempt_to_proto, copy_report_from_proto, heartbeat_from_proto,
+    held_output_from_proto, report_from_proto, status_to_proto, verdict_to_proto,
 };
 
 /// The maximum duration of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-pub(super) struct Service {
+pub(super) struct CoordinatorService {
     /// The scheduler thread, set once this coordinator becomes the leader.
     pub(super) core: Arc<OnceLock<CoreHandle>>,
     pub(super) lease: Duration,
@@ -68,7 +68,7 @@ fn map_outputs(scheduler: &Scheduler, job: JobId, since: u64) -> Option<MapOutpu
     Some(MapOutputsReply { outputs: outputs.collect(), next })
 }
 
-impl Service {
+impl CoordinatorService {
     fn core(&self) -> Result<&CoreHandle, Status> {
         let standby_error = || Status::unavailable("this coordinator is a standby");
         self.core.get().ok_or_else(standby_error)
@@ -82,14 +82,14 @@ impl Service {
         Ok(Response::new(status))
     }
 
-    fn heartbeat_reply(&self, reply: &kontiki_schedule::HeartbeatReply) -> Heard {
+    fn heartbeat_reply(&self, reply: &kontiki_schedule::HeartbeatReply) -> HeartbeatReply {
         let cancel = reply.cancel.iter().map(attempt_to_proto).collect();
-        Heard { cancel, lease_milliseconds: self.lease.as_millis() as u64 }
+        HeartbeatReply { cancel, lease_milliseconds: self.lease.as_millis() as u64 }
     }
 }
 
 #[tonic::async_trait]
-impl Coordinator for Service {
+impl Coordinator for CoordinatorService {
     async fn submit(&self, request: Request<SubmitRequest>) -> RpcResult<proto::JobId> {
         let request = request.into_inner();
         proto::check_version("driver", &request.version)?;
@@ -102,7 +102,7 @@ impl Coordinator for Service {
             token: request.token,
             payload: request.payload.to_vec(),
         };
-        let profile = Profile::from_payload(&request.payload);
+        let profile = JobProfile::from_payload(&request.payload);
         let (sender, submitted) = oneshot::channel();
         let result = self.core()?.call(move |core, now| {
             let output = profile.limits().exclusive_output;
@@ -126,7 +126,7 @@ impl Coordinator for Service {
     async fn wait(&self, request: Request<WaitRequest>) -> RpcResult<JobStatus> {
         let request = request.into_inner();
         let (job, (sender, ended)) = (JobId(request.job), oneshot::channel());
-        let job_status = move |core: &mut super::core::Core, now| {
+        let job_status = move |core: &mut super::core::CoordinatorCore, now| {
             let mut status = status_to_proto(&core.scheduler.job(job, now)?);
             if let Some(reason) = core.scheduler.wait_reason(job, now) {
                 status.error = reason.to_string();
@@ -175,7 +175,7 @@ impl Coordinator for Service {
         }))
     }
 
-    async fn register(&self, request: Request<RegisterRequest>) -> RpcResult<Heard> {
+    async fn register(&self, request: Request<RegisterRequest>) -> RpcResult<HeartbeatReply> {
         let caller = kontiki_net::caller_address(&request);
         let request = request.into_inner();
         proto::check_version("worker", &request.version)?;
@@ -186,7 +186,7 @@ impl Coordinator for Service {
         }
         let held: Option<Vec<_>> = request.held.iter().map(held_output_from_proto).collect();
         let registration = Registration {
-            sign: heartbeat,
+            heartbeat,
             address: request.address,
             slots: request.slots,
             held: held.ok_or_else(missing_field)?,
@@ -200,7 +200,7 @@ impl Coordinator for Service {
         Ok(Response::new(self.heartbeat_reply(&reply)))
     }
 
-    async fn heartbeat(&self, request: Request<Sign>) -> RpcResult<Heard> {
+    async fn heartbeat(&self, request: Request<HeartbeatRequest>) -> RpcResult<HeartbeatReply> {
         let heartbeat = heartbeat_from_proto(request.get_ref()).ok_or_else(missing_field)?;
         let reply = self.core()?.call(move |core, now| core.scheduler.heartbeat(&heartbeat, now));
         let reply = reply.await.map_err(call_failed)?.map_err(unknown_worker)?;
@@ -211,7 +211,7 @@ impl Coordinator for Service {
         let request = request.into_inner();
         let heartbeat =
             request.sign.as_ref().and_then(heartbeat_from_proto).ok_or_else(missing_field)?;
-        let (worker, epoch, pull) = (heartbeat.worker, heartbeat.life, heartbeat.sequence);
+        let (worker, epoch, pull) = (heartbeat.worker, heartbeat.epoch, heartbeat.sequence);
         let (sender, receiver) = oneshot::channel();
         let result = self.core()?.call(move |core, now| {
             core.scheduler.pull(&heartbeat, request.free, now)?;
@@ -323,11 +323,11 @@ impl Coordinator for Service {
         Ok(Response::new(proto::Empty {}))
     }
 
-    async fn leave(&self, request: Request<Sign>) -> RpcResult<proto::Left> {
+    async fn leave(&self, request: Request<HeartbeatRequest>) -> RpcResult<proto::LeaveReply> {
         let heartbeat = request.into_inner();
         let (worker, epoch) = (WorkerId(heartbeat.worker), WorkerEpoch(heartbeat.life));
         let result = self.core()?.call(move |core, now| core.scheduler.leave(worker, epoch, now));
         result.await.map_err(call_failed)?;
-        Ok(Response::new(proto::Left {}))
+        Ok(Response::new(proto::LeaveReply {}))
     }
 }

@@ -7,7 +7,7 @@ use kontiki_schedule::{JobId, JobStatus, Outcome, PhaseStatus, Scheduler};
 use kontiki_types::Instant;
 use serde_json::{Value, json};
 
-use crate::job::profile::Profile;
+use crate::job::profile::JobProfile;
 use crate::table::LAYOUT_COUNTER_GROUP;
 
 /// The fields of a job and its attempts that may contain commands, paths or stderr.
@@ -16,7 +16,7 @@ const PRIVATE_FIELDS: [&str; 6] = ["command", "input", "output", "error", "stder
 /// Returns the status of all jobs and workers.
 pub(crate) fn cluster_json(
     scheduler: &Scheduler,
-    profiles: &BTreeMap<JobId, Profile>,
+    profiles: &BTreeMap<JobId, JobProfile>,
     now: Instant,
 ) -> Value {
     let workers: Vec<Value> = scheduler
@@ -45,7 +45,7 @@ pub(crate) fn cluster_json(
 pub(crate) fn job_json(
     scheduler: &Scheduler,
     job: &JobStatus,
-    profile: Option<&Profile>,
+    profile: Option<&JobProfile>,
     now: Instant,
 ) -> Value {
     let failed_items = job.failed_items();
@@ -97,7 +97,7 @@ pub(crate) fn job_json(
         "command": profile.map(|profile| &profile.command),
         "input": profile.map(|profile| &profile.input),
         "output": profile.map(|profile| &profile.output),
-        "started": profile.and_then(Profile::start_time),
+        "started": profile.and_then(JobProfile::start_time),
         "state": state,
         "error": error,
         "seconds": job.age.as_secs_f64(),
@@ -116,7 +116,7 @@ pub(crate) fn job_json(
 }
 
 /// Adds the `item` to each of a wave's `attempts`. Task numbers restart in every wave and run.
-pub(crate) fn number_items(attempts: &mut Value, profile: Option<&Profile>) {
+pub(crate) fn number_items(attempts: &mut Value, profile: Option<&JobProfile>) {
     for attempt in attempts.as_array_mut().into_iter().flatten() {
         let item = |task: &str| profile?.item_of(task.strip_prefix("map ")?.parse().ok()?);
         if let Some(item) = attempt["task"].as_str().and_then(item) {

@@ -21,13 +21,13 @@ const LOST: &str = "lost";
 
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
-    jobs: BTreeMap<JobId, BTreeMap<AttemptId, Entry>>,
+    jobs: BTreeMap<JobId, BTreeMap<AttemptId, TimelineEntry>>,
     /// The recorded attempts that have not ended.
     running: BTreeSet<AttemptRef>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct TimelineEntry {
     id: AttemptRef,
     worker: WorkerId,
     is_probe: bool,
@@ -52,7 +52,7 @@ impl Timeline {
                 let is_probe = matches!(assignment.work, Work::Probe(_));
                 let (ended, stderr) = (None, String::new());
                 // An assignment is resent if the worker missed the reply, so keep the first entry.
-                job.entry(id.attempt).or_insert(Entry {
+                job.entry(id.attempt).or_insert(TimelineEntry {
                     id,
                     worker,
                     is_probe,
@@ -113,7 +113,7 @@ impl Timeline {
         }
     }
 
-    fn entry(&mut self, id: AttemptRef) -> Option<&mut Entry> {
+    fn entry(&mut self, id: AttemptRef) -> Option<&mut TimelineEntry> {
         self.jobs.get_mut(&id.job)?.get_mut(&id.attempt)
     }
 
@@ -129,7 +129,7 @@ impl Timeline {
     pub(super) fn to_json(&self, job: JobId, now: Instant) -> Value {
         let entries = || self.jobs.get(&job).into_iter().flat_map(BTreeMap::values);
         let first = entries().map(|entry| entry.started_at).min().unwrap_or(now);
-        let row = |entry: &Entry| {
+        let row = |entry: &TimelineEntry| {
             let (end, state) = entry.ended.unwrap_or((now, "running"));
             json!({
                 "task": entry.id.task.to_string(),

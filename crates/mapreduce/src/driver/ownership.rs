@@ -64,7 +64,7 @@ impl OwnedOutput {
         let name = &resolve_file_url(name);
         let mut description = description.with_file_url_resolved();
         let destination = description.destination()?;
-        let is_dir = matches!(destination, Destination::Folder(_));
+        let is_dir = matches!(destination, Destination::Directory(_));
         let mut files = description.inventory();
         if options.is_sequential {
             files.parts = 1;
@@ -142,7 +142,7 @@ impl OwnedOutput {
                 }
             }
             // Committing a part syncs the directory, and an empty descriptor also means unfinished.
-            (Destination::Folder(dir), None) => {
+            (Destination::Directory(dir), None) => {
                 fs::write(dir.join(DESCRIPTOR_FILE), first.encode()?).map_err(failed)?;
             }
             _ => first.write(&output).map_err(failed)?,

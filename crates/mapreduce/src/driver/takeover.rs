@@ -28,7 +28,7 @@ use crate::streaming::each::ITEMS_FILE;
 use crate::table::{BAD_ROWS_FILE, SCHEMA_FILE};
 
 /// The complete output that a job replaces.
-pub(super) struct Previous {
+pub(super) struct PreviousOutput {
     pub(super) descriptor: Descriptor,
     /// The descriptor's ETag, in an object store.
     pub(super) etag: Option<String>,
@@ -53,7 +53,7 @@ pub fn check_output(
         let message = format!("the output {output} belongs to `mr each`\nhint: choose another one");
         return Err(io::Error::other(message));
     }
-    if matches!(destination, Destination::Folder(_)) {
+    if matches!(destination, Destination::Directory(_)) {
         recover(output, security)?;
     }
     let previous = inspect(output, &destination, overwrites, &|_| false)?;
@@ -98,7 +98,7 @@ pub(super) fn inspect(
     destination: &Destination,
     overwrites: bool,
     is_own: &dyn Fn(&str) -> bool,
-) -> io::Result<Option<Previous>> {
+) -> io::Result<Option<PreviousOutput>> {
     let failed = |error| in_output(output, &error);
     let not_empty = |reason: &str, hint: &str| {
         let output = output.escaped();
@@ -145,7 +145,9 @@ pub(super) fn inspect(
             "",
             &format!("--overwrite does not delete {KEPT_WORK_DIR}, so remove that first"),
         ),
-        None if overwrites || files.is_empty() => Ok(Some(Previous { descriptor, etag, files })),
+        None if overwrites || files.is_empty() => {
+            Ok(Some(PreviousOutput { descriptor, etag, files }))
+        }
         None => not_empty("", "choose another one, or replace it with --overwrite"),
     }
 }
@@ -186,7 +188,7 @@ pub(super) fn recover(dir: &Path, security: &Security) -> io::Result<()> {
     lock.keep_file(true);
     let found = Descriptor::of(dir).unwrap_or(None);
     let has_begun = found.is_some() || lock.job().is_some();
-    let destination = Destination::Folder(dir.to_owned());
+    let destination = Destination::Directory(dir.to_owned());
     let names = destination.file_names()?;
     if !has_begun && names != [LOCK_FILE] && !names.iter().any(|name| DirectoryFence::is_name(name))
     {
@@ -262,7 +264,9 @@ pub fn end_abandoned(
 pub(super) fn remove_files(destination: &Destination, names: &[String]) -> io::Result<()> {
     for name in names {
         match destination {
-            Destination::Folder(dir) if name == KEPT_WORK_DIR || DirectoryFence::is_name(name) => {
+            Destination::Directory(dir)
+                if name == KEPT_WORK_DIR || DirectoryFence::is_name(name) =>
+            {
                 remove_work_dir(&dir.join(name))?;
             }
             _ => destination.remove_file(name)?,
@@ -288,7 +292,7 @@ mod tests {
     use crate::output::descriptor::Inherited;
 
     fn names(dir: &Path) -> Vec<String> {
-        let mut names = Destination::Folder(dir.to_owned()).file_names().expect("listed");
+        let mut names = Destination::Directory(dir.to_owned()).file_names().expect("listed");
         names.sort();
         names
     }

@@ -28,7 +28,7 @@ pub(super) const WINDOW_MAX: u32 = 27;
 /// The maximum nesting depth of archives.
 const DEPTH_MAX: usize = 3;
 
-enum Event {
+enum DecodeEvent {
     /// The start of an archive member, with its path.
     Member(Vec<u8>),
     Text(Vec<u8>),
@@ -38,7 +38,7 @@ enum Event {
 
 /// A reader of a file's text. The members of an archive are read one by one.
 pub(super) struct DecodedText {
-    events: Receiver<Event>,
+    events: Receiver<DecodeEvent>,
     chunk: Cursor<Vec<u8>>,
     /// The member that starts after the text read so far.
     next_member: Option<Vec<u8>>,
@@ -57,8 +57,10 @@ impl DecodedText {
         let (sender, events) = sync_channel(2);
         let name = name.to_vec();
         spawn_thread("decoder".into(), move || {
-            let mut decoder = Decoder { sender, codec, window, links: Links::default() };
-            let last = decoder.run(&name, &file).map_or_else(Event::Failed, |()| Event::End);
+            let mut decoder =
+                TextDecoder { sender, codec, window, links: DecoderChannels::default() };
+            let last =
+                decoder.run(&name, &file).map_or_else(DecodeEvent::Failed, |()| DecodeEvent::End);
             // The reader may have been dropped.
             let _ = decoder.sender.send(last);
         })?;
@@ -80,10 +82,10 @@ impl Read for DecodedText {
                 return Ok(read);
             }
             match self.events.recv().map_err(|_| io::Error::other("the decoder has failed"))? {
-                Event::Member(path) => self.next_member = Some(path),
-                Event::Text(text) => self.chunk = Cursor::new(text),
-                Event::End => self.has_ended = true,
-                Event::Failed(error) => return Err(error),
+                DecodeEvent::Member(path) => self.next_member = Some(path),
+                DecodeEvent::Text(text) => self.chunk = Cursor::new(text),
+                DecodeEvent::End => self.has_ended = true,
+                DecodeEvent::Failed(error) => return Err(error),
             }
         }
     }
@@ -117,14 +119,14 @@ pub fn open_text(file: &InputFile) -> io::Result<Box<dyn Read>> {
 /// pass reads it. A member that may be an output's metadata waits too, as a link to itself, since the
 /// output's marker may follow it.
 #[derive(Default)]
-struct Links {
+struct DecoderChannels {
     /// The paths of the links that have not been read, by the path of their target.
     by_target: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
     is_resolving: bool,
     outputs: OutputDirs,
 }
 
-impl Links {
+impl DecoderChannels {
     /// Returns the next target to read, and the number of its links that are input.
     fn next_target(&mut self) -> Option<(Vec<u8>, usize)> {
         self.by_target.retain(|_, links| {
@@ -135,14 +137,14 @@ impl Links {
     }
 }
 
-struct Decoder {
-    sender: SyncSender<Event>,
+struct TextDecoder {
+    sender: SyncSender<DecodeEvent>,
     codec: Codec,
     window: u32,
-    links: Links,
+    links: DecoderChannels,
 }
 
-impl Decoder {
+impl TextDecoder {
     fn run(&mut self, name: &[u8], file: &RangeReader) -> io::Result<()> {
         self.read_file(name, file)?;
         self.links.is_resolving = true;
@@ -227,7 +229,7 @@ impl Decoder {
     fn read_member(&mut self, path: &[u8], content: &mut dyn Read, depth: usize) -> io::Result<()> {
         match decode(path, Box::new(content), self.window)? {
             Content::Text(text) => {
-                self.send(Event::Member(path.to_vec()))?;
+                self.send(DecodeEvent::Member(path.to_vec()))?;
                 self.send_text(text, true)
             }
             Content::Tar(mut tar) if depth < DEPTH_MAX => {
@@ -255,10 +257,10 @@ impl Decoder {
                 chunk.drain(..3);
             }
             last_byte = chunk.last().copied().unwrap_or(last_byte);
-            self.send(Event::Text(chunk))?;
+            self.send(DecodeEvent::Text(chunk))?;
         }
         if is_member && last_byte != b'\n' {
-            self.send(Event::Text(b"\n".to_vec()))?;
+            self.send(DecodeEvent::Text(b"\n".to_vec()))?;
         }
         Ok(())
     }
@@ -278,7 +280,7 @@ impl Decoder {
         Ok(text)
     }
 
-    fn send(&self, event: Event) -> io::Result<()> {
+    fn send(&self, event: DecodeEvent) -> io::Result<()> {
         self.sender.send(event).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }

@@ -30,7 +30,7 @@ pub struct Listing {
 }
 
 /// A file, object or directory that an input names, matches or contains.
-struct Entry {
+struct ListedEntry {
     /// The path. That of a directory ends with a slash.
     name: Vec<u8>,
     /// The offset of the first component that may be metadata. The user has spelled out the others.
@@ -57,17 +57,17 @@ fn read_error(name: &[u8]) -> impl Fn(io::Error) -> InputError {
 /// # Errors
 /// Fails if an input is missing, unreadable or empty.
 pub fn find_files(inputs: &[&[u8]], excluded: Option<&Path>) -> Result<Listing, InputError> {
-    let entries: Vec<Vec<Entry>> =
+    let entries: Vec<Vec<ListedEntry>> =
         try_map(inputs, |input| find_entries(input)).collect::<Result<_, _>>()?;
     // A shell expands `DIR/*` to separate inputs, one of which marks the others as an output.
     let mut outputs = OutputDirs::default();
-    let is_named = |entry: &Entry, input: &[u8]| path_of(&entry.name) == path_of(input);
+    let is_named = |entry: &ListedEntry, input: &[u8]| path_of(&entry.name) == path_of(input);
     if !matches!((inputs, entries.first()), ([input], Some(found)) if found.iter().all(|it| is_named(it, input)))
     {
         entries.iter().flatten().for_each(|entry| outputs.add(&entry.name, entry.from));
     }
-    let walk = |(input, entries): &(&&[u8], &Vec<Entry>)| {
-        let mut walk = Walk { excluded, ..Walk::default() };
+    let walk = |(input, entries): &(&&[u8], &Vec<ListedEntry>)| {
+        let mut walk = DirectoryWalk { excluded, ..DirectoryWalk::default() };
         walk.visit_all(entries, &outputs, true)?;
         let is_metadata = walk.visited.is_empty() && entries.iter().all(|it| is_named(it, input));
         match walk.keys.is_empty() && !(walk.has_excluded || is_metadata) {
@@ -79,7 +79,7 @@ pub fn find_files(inputs: &[&[u8]], excluded: Option<&Path>) -> Result<Listing, 
     let inputs_with_entries: Vec<_> = inputs.iter().zip(&entries).collect();
     for (index, (input, walk)) in inputs.iter().zip(try_map(&inputs_with_entries, walk)).enumerate()
     {
-        let Walk { listing: found, keys, .. } = walk?;
+        let DirectoryWalk { listing: found, keys, .. } = walk?;
         // Stores are listed one by one, since their snapshot barriers would compete.
         if is_store(input) && !is_covered(inputs, index, input) {
             listing.files.extend(store::list(input)?);
@@ -118,7 +118,7 @@ fn is_covered(inputs: &[&[u8]], index: usize, input: &[u8]) -> bool {
 }
 
 /// Returns the entries that an input names or matches, and all objects under those.
-fn find_entries(input: &[u8]) -> Result<Vec<Entry>, InputError> {
+fn find_entries(input: &[u8]) -> Result<Vec<ListedEntry>, InputError> {
     if is_store(input) {
         return Ok(Vec::new());
     }
@@ -160,7 +160,7 @@ fn literal_length(name: &[u8], is_pattern: bool) -> usize {
     wildcard.or_else(|| components(name, 0).last()).map_or(0, |(dir, _)| dir.len())
 }
 
-fn find_paths(name: &[u8], is_pattern: bool) -> io::Result<Vec<Entry>> {
+fn find_paths(name: &[u8], is_pattern: bool) -> io::Result<Vec<ListedEntry>> {
     let from = literal_length(name, is_pattern);
     let names = match is_pattern {
         true => glob::expand(name)?,
@@ -173,7 +173,7 @@ fn find_paths(name: &[u8], is_pattern: bool) -> io::Result<Vec<Entry>> {
         if !name.ends_with(b"/") && path_of(&name).is_dir() {
             name.push(b'/');
         }
-        Entry { name, from, is_hidden: false, bytes: None }
+        ListedEntry { name, from, is_hidden: false, bytes: None }
     };
     Ok(names.into_iter().map(entry).collect())
 }
@@ -195,13 +195,13 @@ fn trim_slashes(url: &[u8]) -> Vec<u8> {
 }
 
 /// Returns a single object, or the objects under the prefixes that a URL names or matches.
-fn find_objects(url: &[u8], is_pattern: bool) -> io::Result<Vec<Entry>> {
+fn find_objects(url: &[u8], is_pattern: bool) -> io::Result<Vec<ListedEntry>> {
     let from = literal_length(url, is_pattern);
     if !is_pattern
         && !url.ends_with(b"/")
         && let bytes @ Some(_) = ObjectUrl::parse_verbatim(url)?.length()?
     {
-        return Ok(vec![Entry { name: url.to_vec(), from, is_hidden: false, bytes }]);
+        return Ok(vec![ListedEntry { name: url.to_vec(), from, is_hidden: false, bytes }]);
     }
     let (dir, pattern) = url.split_at(if is_pattern { from } else { url.len() });
     let dir = dir.strip_suffix(b"/").unwrap_or(dir);
@@ -209,14 +209,14 @@ fn find_objects(url: &[u8], is_pattern: bool) -> io::Result<Vec<Entry>> {
         let key = name.strip_prefix(dir)?.strip_prefix(b"/")?;
         let below = if is_pattern { glob::strip_match(pattern, key)? } else { key };
         let is_hidden = components(below, 0).any(|(_, name)| is_hidden(name));
-        Some(Entry { name, from: dir.len() + 1, is_hidden, bytes: Some(bytes) })
+        Some(ListedEntry { name, from: dir.len() + 1, is_hidden, bytes: Some(bytes) })
     };
     Ok(ObjectUrl::parse_verbatim(dir)?.list()?.into_iter().filter_map(entry).collect())
 }
 
 /// The traversal of one input.
 #[derive(Default)]
-struct Walk<'a> {
+struct DirectoryWalk<'a> {
     listing: Listing,
     /// The canonical name of each file.
     keys: Vec<Vec<u8>>,
@@ -228,11 +228,11 @@ struct Walk<'a> {
     has_excluded: bool,
 }
 
-impl Walk<'_> {
+impl DirectoryWalk<'_> {
     /// Visits the entries that are neither hidden nor metadata. With `are_named`, they must exist.
     fn visit_all(
         &mut self,
-        entries: &[Entry],
+        entries: &[ListedEntry],
         outputs: &OutputDirs,
         are_named: bool,
     ) -> Result<(), InputError> {
@@ -303,7 +303,7 @@ impl Walk<'_> {
 }
 
 /// Returns the entries of a directory, in byte order.
-fn read_directory(dir: &[u8]) -> io::Result<Vec<Entry>> {
+fn read_directory(dir: &[u8]) -> io::Result<Vec<ListedEntry>> {
     let mut children = Vec::new();
     for child in fs::read_dir(path_of(dir))? {
         let child = child?;
@@ -312,7 +312,7 @@ fn read_directory(dir: &[u8]) -> io::Result<Vec<Entry>> {
         children.push((child.file_name().into_vec(), is_dir));
     }
     children.sort_unstable();
-    let entry = |(name, is_dir): (Vec<u8>, bool)| Entry {
+    let entry = |(name, is_dir): (Vec<u8>, bool)| ListedEntry {
         is_hidden: name.starts_with(b"."),
         name: [dir, &name, if is_dir { b"/" } else { b"" }].concat(),
         from: dir.len(),

@@ -10,14 +10,14 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use kontiki_objects::replaced;
 
 /// The checksum of each object's ETag, by URL.
-type Record = Mutex<BTreeMap<Vec<u8>, u32>>;
+type PinnedVersions = Mutex<BTreeMap<Vec<u8>, u32>>;
 
-static RECORDS: Mutex<Vec<Weak<Record>>> = Mutex::new(Vec::new());
+static RECORDS: Mutex<Vec<Weak<PinnedVersions>>> = Mutex::new(Vec::new());
 
 /// A guard. While it exists, an input object that has changed since its first read cannot be opened.
 #[derive(Debug)]
 pub struct PinnedObjects {
-    _record: Arc<Record>,
+    _record: Arc<PinnedVersions>,
 }
 
 impl PinnedObjects {
@@ -31,7 +31,7 @@ impl PinnedObjects {
     }
 }
 
-fn records() -> Vec<Arc<Record>> {
+fn records() -> Vec<Arc<PinnedVersions>> {
     RECORDS
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
@@ -53,7 +53,7 @@ pub(super) fn pin(name: &[u8], version: u32) -> io::Result<()> {
 
 /// Returns the version of an object that has been opened.
 pub(super) fn pinned(name: &[u8]) -> Option<u32> {
-    let find = |record: &Arc<Record>| {
+    let find = |record: &Arc<PinnedVersions>| {
         record.lock().unwrap_or_else(PoisonError::into_inner).get(name).copied()
     };
     records().iter().find_map(find)

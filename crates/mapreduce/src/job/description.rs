@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::FenceLost;
 use crate::input::{InputFiles, InputIdentity, MapTask, logical_current_dir};
 use crate::input_plan::KeyRange;
-use crate::job::profile::Profile;
+use crate::job::profile::JobProfile;
 use crate::job::spec::Application;
 use crate::job::{completion, payload};
 use crate::output::descriptor::{Descriptor, Inherited};
@@ -56,7 +56,7 @@ pub struct Description {
     #[serde(default)]
     names: Names,
     #[serde(default)]
-    pub(crate) profile: Profile,
+    pub(crate) profile: JobProfile,
     /// The properties that a job commit records in the output.
     #[serde(default)]
     inherited: Inherited,
@@ -77,7 +77,7 @@ impl Description {
         let output = output.into_os_string().into_vec();
         let identity = InputIdentity::in_current_dir();
         Self {
-            profile: Profile::new(&application, &maps, &output),
+            profile: JobProfile::new(&application, &maps, &output),
             application,
             maps,
             reduces,
@@ -144,8 +144,8 @@ impl Description {
         let names = (0..self.outputs_of(maps)).map(|number| self.names.file_name(number));
         match self.destination()? {
             // A client may name a directory that only the workers have.
-            Destination::Folder(dir) if !self.has_output_dir && !dir.is_dir() => Ok(()),
-            Destination::Folder(dir) => completion::await_parts(&dir, names),
+            Destination::Directory(dir) if !self.has_output_dir && !dir.is_dir() => Ok(()),
+            Destination::Directory(dir) => completion::await_parts(&dir, names),
             Destination::Objects(url) => url
                 .file()
                 .filter(|dir| dir.is_dir())
@@ -414,7 +414,7 @@ mod tests {
         let bytes = description.encode().unwrap();
         assert!(bytes.len() < 30 * files.len() && payload::head(&bytes).len() < 2000);
         assert!(Description::decode(&bytes).unwrap() == description);
-        assert_eq!(Profile::from_payload(&bytes), description.profile);
+        assert_eq!(JobProfile::from_payload(&bytes), description.profile);
         let (task, samples) = payload::decode_task(payload::task(&bytes, 7).unwrap()).unwrap();
         assert_eq!((&task, samples.len()), (&description.maps[7], task.parts.len()));
     }

@@ -19,7 +19,7 @@ const NAMES_MAX: usize = 3;
 /// A job's profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Profile {
+pub(crate) struct JobProfile {
     pub(crate) command: String,
     pub(crate) input: String,
     pub(crate) output: String,
@@ -37,7 +37,7 @@ pub(crate) struct Profile {
     pub(crate) item_runs: Vec<(u32, u64)>,
 }
 
-impl Profile {
+impl JobProfile {
     pub(crate) fn new(application: &Application, maps: &[MapTask], output: &[u8]) -> Self {
         let mut files: Vec<_> = maps.iter().flat_map(|map| &map.parts).collect();
         files.dedup_by_key(|part| part.file);
@@ -59,7 +59,7 @@ impl Profile {
     pub(crate) fn from_payload(payload: &[u8]) -> Self {
         #[derive(Deserialize)]
         struct Description {
-            profile: Profile,
+            profile: JobProfile,
         }
         serde_json::from_slice(super::payload::head(payload))
             .map(|Description { profile }| profile)
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn formats_start_time() {
-        let time = |started| Profile { started, ..Profile::default() }.start_time();
+        let time = |started| JobProfile { started, ..JobProfile::default() }.start_time();
         assert_eq!(time(1_709_251_199).as_deref(), Some("2024-02-29T23:59:59Z"));
         assert_eq!((time(0), time(u64::MAX)), (None, None));
     }

@@ -20,7 +20,7 @@ use crate::storage::store::{Fence, KeysOutput, PreparedKeys, RowFormat, is_store
 #[derive(Clone)]
 pub enum Destination {
     /// A directory.
-    Folder(PathBuf),
+    Directory(PathBuf),
     /// A prefix in an object store.
     Objects(ObjectUrl),
     /// A key prefix in a Kontiki store.
@@ -56,7 +56,7 @@ impl Destination {
         if is_url(bytes) {
             return ObjectUrl::parse(bytes).map(Self::Objects);
         }
-        Ok(Self::Folder(output.to_path_buf()))
+        Ok(Self::Directory(output.to_path_buf()))
     }
 
     /// Returns whether the destination is empty. A missing directory counts as empty, and so does
@@ -99,14 +99,14 @@ impl Destination {
                 prefix.remove_stale_uploads();
                 Ok(())
             }
-            Self::Folder(_) => Ok(()),
+            Self::Directory(_) => Ok(()),
         }
     }
 
     /// Prepares the synced `file` as output `number`, under the file name `name`.
     pub(crate) fn prepare(&self, file: &Path, number: u32, name: String) -> io::Result<Prepared> {
         match self {
-            Self::Folder(dir) => {
+            Self::Directory(dir) => {
                 let (file, dir) = (file.to_path_buf(), dir.clone());
                 Ok(Prepared::File { file, dir, name })
             }
@@ -126,7 +126,7 @@ impl Destination {
     /// Fails if the file cannot be written to the destination.
     pub fn add(&self, file: &Path, name: &str) -> io::Result<()> {
         match self {
-            Self::Folder(dir) => {
+            Self::Directory(dir) => {
                 copy_synced(file, &dir.join(name))?;
                 sync_directory(dir)
             }
@@ -142,7 +142,7 @@ impl Destination {
         let name =
             |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into());
         match self {
-            Self::Folder(dir) => match fs::read_dir(dir) {
+            Self::Directory(dir) => match fs::read_dir(dir) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
                 entries => entries?.map(name).collect(),
             },
@@ -154,7 +154,7 @@ impl Destination {
     /// Reads one of the [`Destination::file_names`].
     pub(crate) fn read_file(&self, name: &str) -> io::Result<Vec<u8>> {
         match self {
-            Self::Folder(dir) => fs::read(dir.join(name)),
+            Self::Directory(dir) => fs::read(dir.join(name)),
             Self::Objects(prefix) => prefix.child(name).read().map(Vec::from),
             Self::Keys(_) => Err(io::ErrorKind::NotFound.into()),
         }
@@ -163,7 +163,7 @@ impl Destination {
     /// Durably writes a small file that describes the output. A Kontiki store gets none.
     pub(crate) fn write_file(&self, name: &str, content: Vec<u8>) -> io::Result<()> {
         match self {
-            Self::Folder(dir) => {
+            Self::Directory(dir) => {
                 // A rename is atomic, and also replaces a file of another user.
                 let staged = dir.join(STAGED_FILE);
                 let mut file = fs::File::create(&staged)?;
@@ -179,7 +179,7 @@ impl Destination {
 
     pub(crate) fn remove_file(&self, name: &str) -> io::Result<()> {
         match self {
-            Self::Folder(dir) => fs::remove_file(dir.join(name)),
+            Self::Directory(dir) => fs::remove_file(dir.join(name)),
             Self::Objects(prefix) => prefix.child(name).remove(),
             Self::Keys(_) => Ok(()),
         }
@@ -203,7 +203,7 @@ impl Destination {
     /// Syncs the output directory, which makes its entries durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
         match self {
-            Self::Folder(dir) => sync_directory(dir),
+            Self::Directory(dir) => sync_directory(dir),
             Self::Objects(_) | Self::Keys(_) => Ok(()),
         }
     }

@@ -135,7 +135,7 @@ fn parse_job(text: &str) -> Option<(String, u64)> {
 
 /// The writer of an unfinished output directory.
 #[derive(Debug)]
-pub enum Writer {
+pub enum LockHolder {
     /// A driver is running.
     Running,
     /// The driver is gone, and its job with it.
@@ -145,14 +145,14 @@ pub enum Writer {
 }
 
 /// Returns the writer of `dir`, if its lock file shows one.
-pub fn writer(dir: &Path) -> Option<Writer> {
+pub fn writer(dir: &Path) -> Option<LockHolder> {
     let text =
         fs::read_to_string(dir.join(LOCK_FILE)).ok().filter(|it| !it.ends_with(LOCK_COMPLETE))?;
     match File::open(dir.join(LOCK_FILE)).ok()?.try_lock_shared() {
-        Ok(()) => {
-            Some(parse_job(&text).map_or(Writer::Gone, |(url, job)| Writer::Remote(url, job)))
-        }
-        Err(TryLockError::WouldBlock) => Some(Writer::Running),
+        Ok(()) => Some(
+            parse_job(&text).map_or(LockHolder::Gone, |(url, job)| LockHolder::Remote(url, job)),
+        ),
+        Err(TryLockError::WouldBlock) => Some(LockHolder::Running),
         Err(TryLockError::Error(_)) => None,
     }
 }

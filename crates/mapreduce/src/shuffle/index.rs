@@ -12,11 +12,11 @@ use super::format::Run;
 #[derive(Debug, Default)]
 pub(super) struct Index {
     /// Sequences of runs, each contiguous in the file and in ascending bucket order.
-    lists: Vec<List>,
+    lists: Vec<IndexList>,
 }
 
 #[derive(Debug, Default)]
-struct List {
+struct IndexList {
     /// The file offset of the first run.
     start: u64,
     /// The bucket of the last run, which ends at `end`.
@@ -28,12 +28,12 @@ struct List {
 impl Index {
     /// Adds a run, which must follow all previous runs in the file.
     pub(super) fn add(&mut self, bucket: u32, run: &Run) {
-        let continues = |list: &List| list.bucket <= bucket && list.end == run.offset;
+        let continues = |list: &IndexList| list.bucket <= bucket && list.end == run.offset;
         if !self.lists.last().is_some_and(continues) {
             if let Some(previous) = self.lists.last_mut() {
                 previous.encoded.shrink_to_fit();
             }
-            self.lists.push(List { start: run.offset, ..List::default() });
+            self.lists.push(IndexList { start: run.offset, ..IndexList::default() });
         }
         let Some(list) = self.lists.last_mut() else { return };
         let bucket_delta = u64::from(bucket - list.bucket);
@@ -47,10 +47,10 @@ impl Index {
     }
 
     /// Returns a cursor for each list, oldest first.
-    pub(super) fn cursors(&self) -> Vec<Cursor<'_>> {
+    pub(super) fn cursors(&self) -> Vec<IndexCursor<'_>> {
         let cursors = self.lists.iter().map(|list| {
             let reader = ByteReader::new(&list.encoded);
-            let mut cursor = Cursor { reader, bucket: 0, offset: list.start, next: None };
+            let mut cursor = IndexCursor { reader, bucket: 0, offset: list.start, next: None };
             cursor.advance();
             cursor
         });
@@ -59,14 +59,14 @@ impl Index {
 }
 
 /// A cursor over the runs of one list.
-pub(super) struct Cursor<'a> {
+pub(super) struct IndexCursor<'a> {
     reader: ByteReader<'a>,
     bucket: u32,
     offset: u64,
     next: Option<Run>,
 }
 
-impl Cursor<'_> {
+impl IndexCursor<'_> {
     /// Returns the next run if it belongs to `bucket`.
     pub(super) fn next_in_bucket(&mut self, bucket: u32) -> Option<Run> {
         if self.bucket != bucket {

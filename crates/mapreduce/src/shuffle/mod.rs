@@ -20,7 +20,7 @@ pub use fetch::{Fetch, LocalFetch};
 pub use format::{Bucket, FileIdentity, Run, ShuffleFile};
 pub use reader::RunReader;
 pub(crate) use reader::decode_lengths;
-pub(crate) use spool::{Segment, Spool, SpooledPartition};
+pub(crate) use spool::{Spool, SpoolSegment, SpooledPartition};
 pub(crate) use verifier::BucketVerifier;
 pub(crate) use writer::put_varint;
 pub use writer::{BLOCK_BYTES, ShuffleTotals, ShuffleWriter};

@@ -19,12 +19,12 @@ pub(crate) struct Spool {
 }
 
 /// The copy of one bucket's concatenated runs.
-pub(crate) struct Segment {
+pub(crate) struct SpoolSegment {
     pub(crate) bucket: Bucket,
-    storage: Storage,
+    storage: SpoolStorage,
 }
 
-enum Storage {
+enum SpoolStorage {
     Memory(Vec<u8>),
     File { start: u64, end: u64 },
 }
@@ -39,26 +39,26 @@ impl Spool {
     }
 
     /// Reserves the space for a bucket.
-    pub(crate) fn allocate(&self, bucket: Bucket) -> Segment {
+    pub(crate) fn allocate(&self, bucket: Bucket) -> SpoolSegment {
         let bytes = bucket.stored_bytes();
         let storage = if self
             .free_memory
             .fetch_update(Relaxed, Relaxed, |free| free.checked_sub(bytes))
             .is_ok()
         {
-            Storage::Memory(Vec::with_capacity(bytes as usize))
+            SpoolStorage::Memory(Vec::with_capacity(bytes as usize))
         } else {
             let start = self.file_bytes.fetch_add(bytes, Relaxed);
-            Storage::File { start, end: start }
+            SpoolStorage::File { start, end: start }
         };
-        Segment { bucket, storage }
+        SpoolSegment { bucket, storage }
     }
 
     /// Appends to a segment. The data must not exceed its bucket.
-    pub(crate) fn append(&self, segment: &mut Segment, data: &[u8]) -> io::Result<()> {
+    pub(crate) fn append(&self, segment: &mut SpoolSegment, data: &[u8]) -> io::Result<()> {
         match &mut segment.storage {
-            Storage::Memory(bytes) => bytes.extend_from_slice(data),
-            Storage::File { end, .. } => {
+            SpoolStorage::Memory(bytes) => bytes.extend_from_slice(data),
+            SpoolStorage::File { end, .. } => {
                 self.file.write_all_at(data, *end)?;
                 *end += data.len() as u64;
             }
@@ -70,7 +70,7 @@ impl Spool {
 /// A complete copy, which is read with the offsets of the original files.
 pub(crate) struct SpooledPartition {
     pub(crate) spool: Arc<Spool>,
-    pub(crate) segments: BTreeMap<u32, Segment>,
+    pub(crate) segments: BTreeMap<u32, SpoolSegment>,
 }
 
 fn not_copied(map: u32) -> ShuffleError {
@@ -84,18 +84,19 @@ impl Fetch for SpooledPartition {
     }
 
     fn read(&self, map: u32, offset: u64, buf: &mut [u8]) -> Result<(), ShuffleError> {
-        let Segment { bucket, storage } = self.segments.get(&map).ok_or_else(|| not_copied(map))?;
+        let SpoolSegment { bucket, storage } =
+            self.segments.get(&map).ok_or_else(|| not_copied(map))?;
         let position: u64 = bucket
             .runs
             .iter()
             .map(|run| offset.saturating_sub(run.offset).min(run.stored_bytes))
             .sum();
         match storage {
-            Storage::Memory(bytes) => {
+            SpoolStorage::Memory(bytes) => {
                 let range = bytes.get(position as usize..position as usize + buf.len());
                 range.map(|range| buf.copy_from_slice(range)).ok_or_else(|| not_copied(map))
             }
-            Storage::File { start, .. } => {
+            SpoolStorage::File { start, .. } => {
                 let result = self.spool.file.read_exact_at(buf, start + position);
                 result.map_err(|error| ShuffleError::Lost { map, reason: error.to_string() })
             }

@@ -66,7 +66,7 @@ impl TaskEnv {
             (["mapreduce_job_reduces", "mapred_reduce_tasks"], attempt.reduces.to_string()),
         ];
         let dir = WorkingDirectory::create(&commands.files, attempt, &format!("{kind}-{number}"));
-        let dir = dir.map_err(|source| TaskError::files("write", &attempt.folder, source))?;
+        let dir = dir.map_err(|source| TaskError::files("write", &attempt.work_dir, source))?;
         let mut env = TaskEnv {
             variables: commands.environment.clone(),
             task_variable_count: 0,
@@ -246,7 +246,7 @@ impl CommandRunner {
                     log,
                     |status| {
                         monitor.advanced(0);
-                        monitor.said(status)
+                        monitor.set_status(status)
                     },
                 )
             });
@@ -265,7 +265,7 @@ impl CommandRunner {
         let status = child.wait();
         let panicked = |_| failed("a command's I/O thread panicked".into());
         let (feed_result, summary) = (feed_result.map_err(panicked)?, summary.map_err(panicked)?);
-        monitor.wrote(&summary.text());
+        monitor.set_stderr(&summary.text());
         match kill_reason.map_err(panicked)? {
             None => {}
             Some(KillReason::Cancelled) => return Err(TaskError::Cancelled),

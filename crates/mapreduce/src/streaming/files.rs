@@ -193,12 +193,12 @@ impl WorkingDirectory {
         if files.is_empty() {
             return Ok(None);
         }
-        let path = if attempt.folder.as_os_str().is_empty() {
+        let path = if attempt.work_dir.as_os_str().is_empty() {
             // A sequential run has no work directory.
             let private = fs::Permissions::from_mode(0o700);
             tempfile::Builder::new().prefix("kontiki-work-").permissions(private).tempdir()?.keep()
         } else {
-            let path = attempt.folder.join(format!("work-{task}-{:016x}", attempt.attempt));
+            let path = attempt.work_dir.join(format!("work-{task}-{:016x}", attempt.attempt));
             // Remove the leftovers of a killed attempt with the same name.
             if path.exists() {
                 fs::remove_dir_all(&path)?;
@@ -311,7 +311,7 @@ mod tests {
             attempt: 2,
             reduces: 1,
             memory_bytes: 4 << 20,
-            folder: dir.path().join("attempts"),
+            work_dir: dir.path().join("attempts"),
             skip: Vec::new(),
         };
         let working_dir =

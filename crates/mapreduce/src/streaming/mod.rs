@@ -337,7 +337,7 @@ impl Streaming {
             for bucket in 0..attempt.reduces.max(1) {
                 let context = MergeContext {
                     fetch: &fetch,
-                    dir: &attempt.folder,
+                    dir: &attempt.work_dir,
                     name: &name,
                     memory_bytes: sort_buffer_bytes(attempt, true) as u64,
                     monitor,
@@ -668,7 +668,7 @@ fn sequential_attempt() -> Attempt {
         attempt: 0,
         reduces: 1,
         memory_bytes: 4 << 30,
-        folder: PathBuf::new(),
+        work_dir: PathBuf::new(),
         skip: Vec::new(),
     }
 }

@@ -42,7 +42,7 @@ const DEPTH_MAX: usize = 200;
 /// Returns a script that runs `command`, and fails if any stage of a pipeline does. A command with
 /// unbalanced syntax is left to the shell.
 pub(super) fn guard(command: &str) -> String {
-    let mut parser = Parser { text: command, ..Parser::default() };
+    let mut parser = PipelineParser { text: command, ..PipelineParser::default() };
     let (greps, end) = parser.list();
     if !end.is_empty() || parser.is_invalid {
         return command.to_owned();
@@ -60,7 +60,7 @@ pub(super) fn guard(command: &str) -> String {
 
 /// A parser of as much POSIX shell syntax as it takes to delimit commands.
 #[derive(Default)]
-struct Parser<'a> {
+struct PipelineParser<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
@@ -73,7 +73,7 @@ struct Parser<'a> {
 
 /// The pipeline stage that is being parsed.
 #[derive(Default)]
-struct Stage {
+struct PipelineStage {
     range: Option<Range<usize>>,
     is_compound: bool,
     /// Whether the program is a `grep`, once it is known.
@@ -84,7 +84,7 @@ struct Stage {
     is_redirecting: bool,
 }
 
-impl Stage {
+impl PipelineStage {
     fn add_word(&mut self, word: &str) {
         let is_target = std::mem::replace(&mut self.is_redirecting, word.ends_with(['<', '>']));
         let program = word.trim_matches(['\'', '"', '\\']).rsplit('/').next().unwrap_or_default();
@@ -96,7 +96,7 @@ impl Stage {
     }
 }
 
-impl<'a> Parser<'a> {
+impl<'a> PipelineParser<'a> {
     /// Wraps a range, outside any earlier wrappers.
     fn wrap(&mut self, range: Range<usize>, [before, after]: [&'static str; 2]) {
         let order = self.insertions.len().cast_signed();
@@ -108,7 +108,7 @@ impl<'a> Parser<'a> {
     fn list(&mut self) -> (Vec<Range<usize>>, &'a str) {
         let (mut greps, mut of_branches) = (Vec::new(), Vec::new());
         // `is_tested` is set if the status is negated, or belongs to a function's callers.
-        let (mut stage, mut is_tested) = (Stage::default(), false);
+        let (mut stage, mut is_tested) = (PipelineStage::default(), false);
         loop {
             let (start, token) = self.token();
             let is_first = stage.range.is_none();
@@ -124,7 +124,7 @@ impl<'a> Parser<'a> {
                     }
                     "(" if !is_first => {
                         self.is_invalid |= self.token().1 != ")";
-                        (stage, is_tested) = (Stage::default(), true);
+                        (stage, is_tested) = (PipelineStage::default(), true);
                         continue;
                     }
                     "(" | "{" | "if" | "while" | "until" | "for" | "case" | "[[" if is_first => {
@@ -136,7 +136,7 @@ impl<'a> Parser<'a> {
                 stage.range.get_or_insert(start..start).end = self.at;
                 continue;
             }
-            let Stage { range, is_compound, is_grep, .. } = std::mem::take(&mut stage);
+            let PipelineStage { range, is_compound, is_grep, .. } = std::mem::take(&mut stage);
             if let Some(range) = range {
                 if !is_compound {
                     greps = is_grep.filter(|is| *is).map(|_| range.clone()).into_iter().collect();

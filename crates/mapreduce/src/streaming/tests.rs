@@ -12,7 +12,14 @@ fn commands(mapper: &str, combiner: Option<&str>, reducer: &str) -> Streaming {
 }
 
 fn attempt(dir: &Path, reduces: u32, memory_bytes: u64) -> Attempt {
-    Attempt { job: 1, attempt: 1, reduces, memory_bytes, folder: dir.to_owned(), skip: Vec::new() }
+    Attempt {
+        job: 1,
+        attempt: 1,
+        reduces,
+        memory_bytes,
+        work_dir: dir.to_owned(),
+        skip: Vec::new(),
+    }
 }
 
 fn run(
@@ -241,7 +248,7 @@ struct StatusRecorder(std::sync::Mutex<Vec<String>>);
 impl Monitor for StatusRecorder {
     fn advanced(&self, _amount: u64) {}
 
-    fn said(&self, status: &str) {
+    fn set_status(&self, status: &str) {
         self.0.lock().unwrap().push(status.to_owned());
     }
 

@@ -4,7 +4,7 @@
 use super::cells::evidence::ColumnEvidence;
 use super::cells::number::{Number, parse_number, separator_in};
 use super::cells::values::{Field, is_typed};
-use super::layout::{Layout, Shape};
+use super::layout::{Layout, RowShape};
 use super::location::TablePart;
 use super::options::{DecimalMark, ReadOptions};
 use super::parser::{PartParser, Projection};
@@ -86,14 +86,14 @@ fn implied_mark(cell: &[u8]) -> Option<DecimalMark> {
 /// with something else.
 pub(super) fn implies_point(layout: &Layout) -> bool {
     match &layout.shape {
-        Shape::Cells(cells) if cells.is_bare => cells.separator != b';',
+        RowShape::Cells(cells) if cells.is_bare => cells.separator != b';',
         // A single column has no delimiter, but may be an exported result.
-        Shape::Cells(cells) if cells.width == 1 => {
+        RowShape::Cells(cells) if cells.width == 1 => {
             cells.header.iter().any(|name| is_result_name(name))
         }
-        Shape::Cells(cells) => cells.separator == b',',
-        Shape::Json => true,
-        Shape::Empty | Shape::Archive => false,
+        RowShape::Cells(cells) => cells.separator == b',',
+        RowShape::Json => true,
+        RowShape::Empty | RowShape::Archive => false,
     }
 }
 
@@ -110,7 +110,7 @@ pub(super) fn withdraw_contradicted_defaults(layouts: &mut [Layout], columns: us
 
 /// Returns the conventions on which all tables agree for a column.
 pub(super) fn common(layouts: &[Layout], column: usize, options: &ReadOptions) -> ColumnEvidence {
-    let tables = layouts.iter().filter(|layout| layout.shape != Shape::Empty);
+    let tables = layouts.iter().filter(|layout| layout.shape != RowShape::Empty);
     let all = tables.map(|layout| layout.evidence.get(column).copied().unwrap_or_default());
     let mark = |evidence: ColumnEvidence| evidence.mark.or(options.basic.decimal);
     ColumnEvidence {

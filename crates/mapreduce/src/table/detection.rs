@@ -6,7 +6,7 @@ use super::cells::evidence::ColumnEvidence;
 use super::cells::number::parse_number;
 use super::conventions::with_evidence;
 use super::header::{Header, Sample, locate_columns};
-use super::layout::{Cells, Layout, Shape};
+use super::layout::{Cells, Layout, RowShape};
 use super::location::{count_lines, line_end};
 use super::options::{Comments, DecimalMark, Escape, Format, ReadOptions};
 use super::origin::Origin;
@@ -44,7 +44,7 @@ pub(super) fn detect(
             if options.basic.has_no_header {
                 cells.names.clear();
             }
-            Layout::new(Shape::Cells(cells), 0)
+            Layout::new(RowShape::Cells(cells), 0)
         }
         Origin::Words(_) | Origin::Lines => detect_output(head, projection)?,
         Origin::Foreign { .. } => detect_shape(head, origin, projection)?,
@@ -67,7 +67,7 @@ fn known_cells(
 fn from_schema(schema: &Schema, head: &[u8], projection: &Projection) -> Result<Layout, String> {
     let cells = known_cells(b',', &schema.columns, projection)?;
     let places = cells.places.clone();
-    let mut layout = with_evidence(Layout::new(Shape::Cells(cells), 0), head, projection);
+    let mut layout = with_evidence(Layout::new(RowShape::Cells(cells), 0), head, projection);
     for (evidence, place) in layout.evidence.iter_mut().zip(places) {
         let recorded = schema.conventions_of(place);
         let value_type = recorded.value_type.or(evidence.value_type);
@@ -95,7 +95,7 @@ fn detect_output(head: &[u8], projection: &Projection) -> Result<Layout, String>
     }
     let mut layout = detect_shape(head, &Origin::Lines, &bare)
         .map_err(|message| format!("{message}\n{OUTPUT_HEADER_HINT}"))?;
-    if let Shape::Cells(cells) = &mut layout.shape {
+    if let RowShape::Cells(cells) = &mut layout.shape {
         cells.is_bare = true;
         if !options.basic.has_no_header
             && sample(head, 1, cells.separator, options).starts_with_header()
@@ -120,7 +120,7 @@ fn detect_shape(head: &[u8], origin: &Origin, projection: &Projection) -> Result
     let offset_of = |text: &[u8]| head.len() - text.len();
     let first = text.trim_ascii_start();
     if first.is_empty() {
-        return Ok(Layout::new(Shape::Empty, 0));
+        return Ok(Layout::new(RowShape::Empty, 0));
     }
     let may_be_json = options.basic.format.is_none() && options.delimiter.is_none();
     if options.basic.format == Some(Format::Jsonl) || may_be_json && is_json(first) {
@@ -129,7 +129,7 @@ fn detect_shape(head: &[u8], origin: &Origin, projection: &Projection) -> Result
                         `jq -c '.[]'` converts it"
                 .into());
         }
-        return Ok(Layout::new(Shape::Json, offset_of(text) as u64));
+        return Ok(Layout::new(RowShape::Json, offset_of(text) as u64));
     }
     let mut separator = options.delimiter;
     let directive = parse_sep_directive(first);
@@ -165,7 +165,7 @@ fn detect_shape(head: &[u8], origin: &Origin, projection: &Projection) -> Result
         && cells.escape == Escape::Doubled
         && text.contains(&b'"')
         && memmem::find(text, b"\\\\").is_some();
-    Ok(Layout::new(Shape::Cells(cells), (start + end) as u64))
+    Ok(Layout::new(RowShape::Cells(cells), (start + end) as u64))
 }
 
 /// Samples `text` with backslash escapes if those resolve errors, and otherwise as standard CSV.

@@ -10,7 +10,7 @@ use super::to_nfc;
 /// The layout of one file or archive member.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Layout {
-    pub(super) shape: Shape,
+    pub(super) shape: RowShape,
     /// The offset of the first data row in the decoded text.
     pub(super) begin: u64,
     /// The evidence in the first rows, by requested column.
@@ -20,7 +20,7 @@ pub struct Layout {
 
 /// The row format.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) enum Shape {
+pub(super) enum RowShape {
     /// One JSON object per line.
     Json,
     /// Delimited cells.
@@ -58,13 +58,13 @@ pub(super) struct Cells {
 }
 
 impl Layout {
-    pub(super) fn new(shape: Shape, begin: u64) -> Self {
+    pub(super) fn new(shape: RowShape, begin: u64) -> Self {
         Self { shape, begin, evidence: Vec::new() }
     }
 
     pub(super) fn cells(&self) -> Option<&Cells> {
         match &self.shape {
-            Shape::Cells(cells) => Some(cells),
+            RowShape::Cells(cells) => Some(cells),
             _ => None,
         }
     }
@@ -88,10 +88,10 @@ impl Layout {
     /// Describes the guesses behind the layout, each with the flag that overrides it.
     pub(super) fn describe(&self, columns: &[String], typed: &[(usize, bool)]) -> Option<String> {
         let mut facts = match &self.shape {
-            Shape::Empty | Shape::Archive => return None,
-            Shape::Json => vec!["JSON Lines (--format)".to_owned()],
-            Shape::Cells(cells) if cells.is_job_output => return Some("a job's output".into()),
-            Shape::Cells(cells) => cells.describe(),
+            RowShape::Empty | RowShape::Archive => return None,
+            RowShape::Json => vec!["JSON Lines (--format)".to_owned()],
+            RowShape::Cells(cells) if cells.is_job_output => return Some("a job's output".into()),
+            RowShape::Cells(cells) => cells.describe(),
         };
         let parsed = typed
             .iter()

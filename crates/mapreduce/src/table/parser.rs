@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::bad_rows::BadRow;
 use super::csv::{Row, RowReader, split_unquoted};
 use super::json::{self, JsonField};
-use super::layout::{Layout, Shape};
+use super::layout::{Layout, RowShape};
 use super::location::{RowLocation, TablePart, after_line_ending, count_lines, line_end};
 use super::options::{Comments, ReadOptions};
 use super::quotes::QuoteTracker;
@@ -156,10 +156,10 @@ impl PartParser {
         // A built-in job's output may hold a NUL byte from a JSON escape, or a file name.
         self.rows.checks_text |= !self.rows.layout.is_job_output() && find_non_text(rest).is_some();
         let (separator, width_max) = match &self.rows.layout.shape {
-            Shape::Cells(cells) if cells.is_words() => (cells.separator, cells.width),
-            Shape::Cells(cells) => (cells.separator, usize::MAX),
-            Shape::Json => return self.feed_json(rest, &mut on_row),
-            Shape::Empty | Shape::Archive => return Ok(()),
+            RowShape::Cells(cells) if cells.is_words() => (cells.separator, cells.width),
+            RowShape::Cells(cells) => (cells.separator, usize::MAX),
+            RowShape::Json => return self.feed_json(rest, &mut on_row),
+            RowShape::Empty | RowShape::Archive => return Ok(()),
         };
         let quote = if self.rows.has_quotes { b'"' } else { b'\n' };
         let comments = self.rows.projection.options.comments;

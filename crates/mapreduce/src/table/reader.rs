@@ -3,7 +3,7 @@
 use super::LAYOUT_COUNTER_GROUP;
 use super::bad_rows::BadRow;
 use super::detection::{HEAD_BYTES, detect};
-use super::layout::{Layout, Shape};
+use super::layout::{Layout, RowShape};
 use super::location::TablePart;
 use super::origin::Origin;
 use super::parser::{OnRow, PartParser, Projection};
@@ -12,7 +12,7 @@ use crate::api::counters::Counters;
 use crate::error::UserError;
 
 /// The part of a table that is being read.
-struct Current {
+struct CurrentPart {
     part: TablePart,
     /// The offset of the next expected batch.
     next: u64,
@@ -24,7 +24,7 @@ struct Current {
 /// A reader that turns batches into rows.
 pub(super) struct TableReader {
     projection: Projection,
-    current: Option<Current>,
+    current: Option<CurrentPart>,
     counters: Counters,
     bad_rows: Vec<BadRow>,
     /// Whether rows are parsed only for evidence, so that bad ones do not matter.
@@ -45,9 +45,9 @@ impl TableReader {
 
     /// Starts a part of a file with the given layout. The previous part must be finished.
     pub(super) fn start(&mut self, part: TablePart, layout: &Layout) {
-        let is_member = layout.shape == Shape::Archive;
+        let is_member = layout.shape == RowShape::Archive;
         let parser = (!is_member).then(|| self.parser(&part, layout.clone()));
-        self.current = Some(Current { next: part.start, part, parser, head: Vec::new() });
+        self.current = Some(CurrentPart { next: part.start, part, parser, head: Vec::new() });
     }
 
     fn parser(&self, part: &TablePart, layout: Layout) -> PartParser {
@@ -91,7 +91,7 @@ impl TableReader {
     /// Finishes the current part, if there is one.
     pub(super) fn finish(&mut self, on_row: &mut impl OnRow) -> Result<(), UserError> {
         self.detect_member(on_row)?;
-        if let Some(Current { parser: Some(parser), .. }) = &mut self.current {
+        if let Some(CurrentPart { parser: Some(parser), .. }) = &mut self.current {
             parser.finish(on_row)?;
             self.counters.add_all(parser.counters());
             self.bad_rows.append(&mut parser.take_bad_rows());

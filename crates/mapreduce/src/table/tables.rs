@@ -11,7 +11,7 @@ use super::bare_parts::{BareParts, FirstLine};
 use super::conventions::{implies_point, withdraw_contradicted_defaults};
 use super::detection::detect;
 use super::json_keys::KeySearch;
-use super::layout::{Layout, Shape};
+use super::layout::{Layout, RowShape};
 use super::location::TablePart;
 use super::options::TableOptions;
 use super::origin::Origin;
@@ -77,7 +77,7 @@ impl Tables {
         let members: Vec<_> = members.collect();
         let mut detected = try_map(&members, |(file, origin)| match whole_part(file) {
             Some(part) => detect_file(&InputFiles::for_heads(), &part, origin, &projection),
-            None => Ok((Layout::new(Shape::Empty, 0), FirstLine::default())),
+            None => Ok((Layout::new(RowShape::Empty, 0), FirstLine::default())),
         });
         for (siblings, &(ref origin, is_localized)) in groups.iter().zip(&origins) {
             let Some(InputFile { name, .. }) = siblings.first() else { continue };
@@ -101,7 +101,7 @@ impl Tables {
         }
         drop(detected);
         // An empty output is a valid result, but an empty export is probably a mistake.
-        if let ([Layout { shape: Shape::Empty, .. }], Some(file)) = (&layouts[..], files.first())
+        if let ([Layout { shape: RowShape::Empty, .. }], Some(file)) = (&layouts[..], files.first())
             && !has_outputs
         {
             return Err(unreadable(&file.name, io::Error::other("the file is empty")));
@@ -140,7 +140,7 @@ impl Tables {
 
     /// Returns whether the format of some file leaves open that `1.250` means 1250.
     pub fn may_be_localized(&self) -> bool {
-        self.layouts.iter().any(|layout| layout.shape != Shape::Empty && !implies_point(layout))
+        self.layouts.iter().any(|layout| layout.shape != RowShape::Empty && !implies_point(layout))
     }
 
     /// Returns the layout of the given file.
@@ -238,7 +238,7 @@ pub(super) fn detect_file(
     let mut reader = open_file(files, whole, projection.options.line_bytes_max)?;
     let batch = reader.next_batch().map_err(io::Error::other)?;
     if batch.is_some_and(|batch| batch.source.name != whole.name) {
-        return Ok((Layout::new(Shape::Archive, 0), FirstLine::default()));
+        return Ok((Layout::new(RowShape::Archive, 0), FirstLine::default()));
     }
     let head = batch.map(|batch| batch.bytes).unwrap_or_default();
     Ok((detect(head, origin, projection).map_err(io::Error::other)?, FirstLine::of(head)))

@@ -29,9 +29,9 @@ fn digest(program: &dyn Program, input: &str, memory_bytes: u64) -> MapDigest {
     let path = dir.path().join("in");
     std::fs::write(&path, input).unwrap();
     let task = plan(&list(&[path.to_str().unwrap()]).unwrap(), 1 << 30).remove(0);
-    let folder = dir.path().to_owned();
+    let work_dir = dir.path().to_owned();
     let attempt =
-        Attempt { job: 1, attempt: 1, reduces: 3, memory_bytes, folder, skip: Vec::new() };
+        Attempt { job: 1, attempt: 1, reduces: 3, memory_bytes, work_dir, skip: Vec::new() };
     let monitor = DigestMonitor::default();
     program.map(&task, &attempt, &monitor).unwrap();
     monitor.0.into_inner().unwrap()

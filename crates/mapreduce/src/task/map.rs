@@ -163,7 +163,7 @@ pub(super) fn probe<J: Job>(
 /// Selects all records except those that the attempt must skip.
 pub(crate) fn select_records<'a>(task: &MapTask, attempt: &'a Attempt) -> Selection<'a> {
     let name = format!("skipped-{}-{:016x}", task.number, attempt.attempt);
-    Selection::all_but(&attempt.skip, attempt.folder.join(name))
+    Selection::all_but(&attempt.skip, attempt.work_dir.join(name))
 }
 
 fn identity(task: &MapTask, attempt: &Attempt) -> FileIdentity {
@@ -173,7 +173,7 @@ fn identity(task: &MapTask, attempt: &Attempt) -> FileIdentity {
 
 /// Returns the path of the attempt's output file.
 fn output_path(task: &MapTask, attempt: &Attempt) -> PathBuf {
-    attempt.folder.join(format!("map-{}-{:016x}", task.number, attempt.attempt))
+    attempt.work_dir.join(format!("map-{}-{:016x}", task.number, attempt.attempt))
 }
 
 /// Creates the attempt's shuffle file.
@@ -380,7 +380,7 @@ fn merge_runs(
         let runs = source.bucket(bucket)?;
         let context = MergeContext {
             fetch: &fetch,
-            dir: &attempt.folder,
+            dir: &attempt.work_dir,
             name: &name,
             memory_bytes: attempt.buffer_bytes(),
             monitor,

@@ -67,7 +67,7 @@ pub struct Attempt {
     /// pair may take up to a quarter of it.
     pub memory_bytes: u64,
     /// An existing directory for the attempt's files.
-    pub folder: PathBuf,
+    pub work_dir: PathBuf,
     /// The records that a map attempt skips, as ascending zero-based numbers within the task's
     /// input.
     pub skip: Vec<u64>,

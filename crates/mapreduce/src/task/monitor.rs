@@ -37,10 +37,10 @@ pub trait Monitor: Send + Sync {
     }
 
     /// Reports a status message from user code, for display.
-    fn said(&self, _status: &str) {}
+    fn set_status(&self, _status: &str) {}
 
     /// Reports the tail of a command's stderr after the command has exited.
-    fn wrote(&self, _stderr: &str) {}
+    fn set_stderr(&self, _stderr: &str) {}
 
     /// Reports the digest of a map attempt's shuffle file.
     fn digested(&self, _digest: MapDigest) {}

@@ -110,7 +110,7 @@ pub(crate) fn reduce_with(
     let name = format!("reduce-{}-{:016x}", task.number, attempt.attempt);
     let context = MergeContext {
         fetch,
-        dir: monitor.scratch_dir().unwrap_or(&attempt.folder),
+        dir: monitor.scratch_dir().unwrap_or(&attempt.work_dir),
         name: &name,
         memory_bytes: attempt.buffer_bytes(),
         monitor,
@@ -121,7 +121,7 @@ pub(crate) fn reduce_with(
     stats.records = sorted.records();
     monitor.expect(stats.records);
     stats.spilled_bytes = sorted.scratch_bytes;
-    let mut file = OutputFile::create(attempt.folder.join(&name))?;
+    let mut file = OutputFile::create(attempt.work_dir.join(&name))?;
     let mut counters = Counters::default();
     let mut sink = |bytes: &[u8]| file.write(bytes);
     let mut output = Output::new(&mut sink, &mut counters);

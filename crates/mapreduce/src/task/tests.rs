@@ -45,7 +45,7 @@ fn run(
         attempt,
         reduces,
         memory_bytes,
-        folder: dir.path().to_owned(),
+        work_dir: dir.path().to_owned(),
         skip: Vec::new(),
     };
     let tasks = plan(&files, split_bytes);
@@ -384,7 +384,7 @@ fn cancelled_attempt_leaves_no_files() {
         attempt: 1,
         reduces: 1,
         memory_bytes: 1 << 20,
-        folder: work.path().to_owned(),
+        work_dir: work.path().to_owned(),
         skip: Vec::new(),
     };
     let error = Compiled(WordCount).map(&tasks[0], &attempt, &Cancelled).unwrap_err();
@@ -426,7 +426,7 @@ fn reduce_reports_progress() {
         attempt: 1,
         reduces: 1,
         memory_bytes: 1 << 16,
-        folder: work.path().to_owned(),
+        work_dir: work.path().to_owned(),
         skip: Vec::new(),
     };
     let program = Compiled(Collect);
@@ -451,7 +451,7 @@ fn corrupt_output_is_blamed_on_its_map() {
         attempt: 1,
         reduces: 1,
         memory_bytes: 1 << 20,
-        folder: work.path().to_owned(),
+        work_dir: work.path().to_owned(),
         skip: Vec::new(),
     };
     let program = Compiled(WordCount);
@@ -482,7 +482,7 @@ fn bad_records_are_skipped_and_saved() {
         attempt: 1,
         reduces: 1,
         memory_bytes: 1 << 20,
-        folder: work.path().to_owned(),
+        work_dir: work.path().to_owned(),
         skip: vec![1],
     };
     let error = program.map(&tasks[0], &attempt, &NoMonitor).unwrap_err();

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::copy::{copy_partition, name_partition_size};
 use super::job_commit;
 use super::state::AttemptMonitor;
-use super::{Shared, WorkerJob};
+use super::{WorkerContext, WorkerJob};
 use crate::error::{FenceLost, TaskError};
 use crate::input::InputFiles;
 use crate::rpc::proto::{VERDICT_COMMIT_JOB, verdict_from_proto};
@@ -31,7 +31,11 @@ const COUNTER_GROUP: &str = "kontiki";
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs an attempt, reports its result and frees its slot.
-pub(super) async fn run(shared: Arc<Shared>, assignment: Assignment, monitor: Arc<AttemptMonitor>) {
+pub(super) async fn run(
+    shared: Arc<WorkerContext>,
+    assignment: Assignment,
+    monitor: Arc<AttemptMonitor>,
+) {
     let id = assignment.attempt;
     let result = run_attempt(&shared, &assignment, &monitor).await;
     match result {
@@ -50,7 +54,7 @@ pub(super) async fn run(shared: Arc<Shared>, assignment: Assignment, monitor: Ar
 }
 
 async fn run_attempt(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     assignment: &Assignment,
     monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
@@ -71,7 +75,7 @@ async fn run_attempt(
 }
 
 fn attempt_context(
-    shared: &Shared,
+    shared: &WorkerContext,
     job: &WorkerJob,
     assignment: &Assignment,
     dir: &Path,
@@ -81,7 +85,7 @@ fn attempt_context(
         attempt: assignment.attempt.attempt.0,
         reduces: job.description.reduces,
         memory_bytes: shared.memory_bytes,
-        folder: dir.to_path_buf(),
+        work_dir: dir.to_path_buf(),
         skip: assignment.skip.clone(),
     }
 }
@@ -120,12 +124,12 @@ impl Monitor for InputMonitor<'_> {
         self.scratch_dir
     }
 
-    fn said(&self, status: &str) {
-        self.inner.said(status);
+    fn set_status(&self, status: &str) {
+        self.inner.set_status(status);
     }
 
-    fn wrote(&self, stderr: &str) {
-        self.inner.wrote(stderr);
+    fn set_stderr(&self, stderr: &str) {
+        self.inner.set_stderr(stderr);
     }
 
     fn digested(&self, digest: MapDigest) {
@@ -138,7 +142,7 @@ impl Monitor for InputMonitor<'_> {
 }
 
 async fn run_probe(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
     records: Range<u64>,
@@ -168,7 +172,7 @@ async fn run_probe(
 }
 
 async fn map_to_shuffle(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
     monitor: &Arc<AttemptMonitor>,
@@ -191,7 +195,7 @@ async fn map_to_shuffle(
 
 /// Runs a task of a map-only job, whose output is committed like a reduce task's.
 async fn map_to_output(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
     monitor: &Arc<AttemptMonitor>,
@@ -206,7 +210,7 @@ async fn map_to_output(
 /// Runs the map function with its files in `dir`. Returns its output, and its user and built-in
 /// counters.
 async fn run_map(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
     monitor: &Arc<AttemptMonitor>,
@@ -249,7 +253,7 @@ async fn run_map(
 }
 
 /// Returns the staging directory for uncommitted output.
-fn staging_directory(shared: &Shared, job: &WorkerJob, id: &AttemptRef) -> PathBuf {
+fn staging_directory(shared: &WorkerContext, job: &WorkerJob, id: &AttemptRef) -> PathBuf {
     match job.description.work() {
         Some(work) => work.join(shared.tracker.worker.to_string()),
         None => shared.dir.job_dir(id.job),
@@ -257,7 +261,7 @@ fn staging_directory(shared: &Shared, job: &WorkerJob, id: &AttemptRef) -> PathB
 }
 
 async fn run_reduce(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
     monitor: &Arc<AttemptMonitor>,
@@ -290,7 +294,7 @@ async fn run_reduce(
 /// Commits an output file under the given name or its default one, or removes it if the commit
 /// fails.
 async fn commit_output(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
     id: AttemptRef,
     (file, name): (&Path, Option<String>),
@@ -310,7 +314,7 @@ async fn commit_output(
 /// Runs the output commit protocol: prepares the output, requests the grant, commits, and reports
 /// the commit.
 async fn commit_with_grant(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
     id: AttemptRef,
     (output, name): (&Path, String),
@@ -347,7 +351,7 @@ async fn commit_with_grant(
 
 /// Waits for the commit grant. Returns the time until which it is valid, or `None` if it is refused.
 async fn request_grant(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     id: AttemptRef,
     monitor: &Arc<AttemptMonitor>,
 ) -> Option<Instant> {
@@ -367,7 +371,7 @@ async fn request_grant(
 /// Reports a commit, and runs the job commit if that falls to this attempt. The verdict does not matter: if
 /// it is `Superseded`, a later attempt will replace this output.
 async fn report_commit(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
     id: AttemptRef,
     report: &Report,
@@ -397,7 +401,7 @@ async fn report_commit(
 /// Retries a report until it gets a verdict. Returns `None` if the attempt is cancelled or the
 /// worker is stopping.
 async fn report_until_verdict(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     id: AttemptRef,
     report: &Report,
     monitor: &Arc<AttemptMonitor>,
@@ -407,7 +411,7 @@ async fn report_until_verdict(
 
 /// Like [`report_until_verdict`], but returns the verdict's number, which may ask for the job commit.
 async fn report_until_reply(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     id: AttemptRef,
     report: &Report,
     monitor: &Arc<AttemptMonitor>,

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::Shared;
+use super::WorkerContext;
 use super::fetch::MapOutputs;
 use super::state::AttemptMonitor;
 use super::transfer::{ChunkReader, ChunkWriter};
@@ -29,7 +29,7 @@ use crate::rpc::proto::{
 };
 use crate::runtime::clock::now;
 use crate::runtime::{blocking_io, spawn_thread};
-use crate::shuffle::{Fetch, Segment, Spool, SpooledPartition};
+use crate::shuffle::{Fetch, Spool, SpoolSegment, SpooledPartition};
 use crate::task::Monitor;
 
 /// The longest time without data. A connection detects a dead worker sooner, so this is for a hung disk.
@@ -50,7 +50,7 @@ const MEMORY_DIVISOR: u64 = 8;
 
 /// Copies the partition of a reduce attempt. Returns it with the number of calls to other workers.
 pub(super) async fn copy_partition(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     assignment: &Assignment,
     maps: u32,
     monitor: &Arc<AttemptMonitor>,
@@ -62,13 +62,13 @@ pub(super) async fn copy_partition(
     let spool = Arc::new(
         blocking_io(move || Spool::create(&spool_path, memory_bytes)).await.map_err(failed)?,
     );
-    let mut copier = Copier::start(shared, assignment, maps, monitor).await?;
+    let mut copier = PartitionCopier::start(shared, assignment, maps, monitor).await?;
     let (sender, mut ended) = mpsc::channel(1);
     let mut calls = 0;
     while !monitor.is_cancelled() {
         while let Some((worker, outputs)) = copier.phase.next_call(now()) {
             calls += u64::from(worker != shared.tracker.worker);
-            let call = Call {
+            let call = CopyCall {
                 shared: Arc::clone(shared),
                 monitor: Arc::clone(monitor),
                 spool: Arc::clone(&spool),
@@ -95,7 +95,7 @@ pub(super) async fn copy_partition(
 
 /// Adds the size of a reduce attempt's partition to the error of a full disk.
 pub(super) async fn name_partition_size(
-    shared: &Shared,
+    shared: &WorkerContext,
     id: AttemptRef,
     maps: u32,
     error: TaskError,
@@ -121,20 +121,20 @@ pub(super) async fn name_partition_size(
 }
 
 /// The state of one attempt's copy phase.
-struct Copier<'a> {
-    shared: &'a Shared,
+struct PartitionCopier<'a> {
+    shared: &'a WorkerContext,
     monitor: &'a AttemptMonitor,
     id: AttemptRef,
     phase: CopyPhase,
     /// The position in the coordinator's list of map outputs.
     position: u64,
     addresses: BTreeMap<WorkerId, String>,
-    segments: BTreeMap<u32, Segment>,
+    segments: BTreeMap<u32, SpoolSegment>,
 }
 
-impl<'a> Copier<'a> {
+impl<'a> PartitionCopier<'a> {
     async fn start(
-        shared: &'a Shared,
+        shared: &'a WorkerContext,
         assignment: &Assignment,
         maps: u32,
         monitor: &'a AttemptMonitor,
@@ -160,7 +160,7 @@ impl<'a> Copier<'a> {
         let (shared, missing) = (self.shared, self.phase.missing());
         let is_waiting = report.stage == CopyStage::Waiting;
         self.monitor.set_waiting(is_waiting);
-        self.monitor.said(&match missing {
+        self.monitor.set_status(&match missing {
             0 => String::new(),
             _ if is_waiting => format!("waiting for {missing} map outputs"),
             _ => format!("copying {missing} map outputs"),
@@ -210,8 +210,8 @@ impl<'a> Copier<'a> {
 }
 
 /// A call to one worker.
-struct Call {
-    shared: Arc<Shared>,
+struct CopyCall {
+    shared: Arc<WorkerContext>,
     monitor: Arc<AttemptMonitor>,
     spool: Arc<Spool>,
     address: String,
@@ -221,7 +221,7 @@ struct Call {
 
 struct EndedCall {
     worker: WorkerId,
-    buckets: Vec<(MapOutput, Result<Segment, String>)>,
+    buckets: Vec<(MapOutput, Result<SpoolSegment, String>)>,
     result: Result<(), String>,
     /// Whether the worker has sent any data meanwhile.
     has_data: bool,
@@ -229,7 +229,7 @@ struct EndedCall {
 
 type Chunks<'a> = Box<dyn Iterator<Item = Result<CopyChunk, Status>> + 'a>;
 
-impl Call {
+impl CopyCall {
     /// Runs the call on its own thread. On the blocking pool, the calls of many slots could leave
     /// no thread to serve those of other workers.
     fn start(self, worker: WorkerId, outputs: Vec<MapOutput>) -> Result<(), TaskError> {

@@ -7,7 +7,7 @@ use kontiki_schedule::AttemptRef;
 use kontiki_types::Instant;
 
 use super::state::AttemptMonitor;
-use super::{Shared, WorkerJob};
+use super::{WorkerContext, WorkerJob};
 use crate::job::completion::remove_work_dir;
 use crate::output::destination::Destination;
 use crate::output::lock;
@@ -19,7 +19,7 @@ use crate::task::Monitor;
 /// Seals the output and marks it as complete, and reports the result. The attempt's grant is valid until
 /// `lease_until`. Returns `None` if it must be repeated.
 pub(super) async fn run(
-    shared: &Arc<Shared>,
+    shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
     (id, lease_until): (AttemptRef, Instant),
     monitor: &Arc<AttemptMonitor>,
@@ -39,7 +39,7 @@ pub(super) async fn run(
         }
         description.complete_at(&description.fenced_output())?;
         let destination = description.fenced_destination()?;
-        if let Destination::Folder(dir) = &destination {
+        if let Destination::Directory(dir) = &destination {
             lock::release(dir)?;
         }
         destination.sync().map(|()| true)

@@ -40,8 +40,8 @@ use crate::rpc::failover::Coordinators;
 use crate::rpc::proto::partitions_server::PartitionsServer;
 use crate::rpc::proto::shuffle_server::ShuffleServer;
 use crate::rpc::proto::{
-    self, Heard, MESSAGE_BYTES_MAX, MapOutputsRequest, PullRequest, RegisterRequest, ReportRequest,
-    assignment_from_proto, attempt_from_proto, attempt_to_proto, heartbeat_to_proto,
+    self, HeartbeatReply, MESSAGE_BYTES_MAX, MapOutputsRequest, PullRequest, RegisterRequest,
+    ReportRequest, assignment_from_proto, attempt_from_proto, attempt_to_proto, heartbeat_to_proto,
     held_output_to_proto, report_to_proto,
 };
 use crate::runtime::clock::now;
@@ -130,7 +130,7 @@ pub enum WorkerError {
 }
 
 /// The state shared by all of a worker's tasks.
-struct Shared {
+struct WorkerContext {
     tracker: AttemptTracker,
     dir: WorkerDirectory,
     peers: PeerConnections,
@@ -168,7 +168,7 @@ fn undecodable(error: serde_json::Error) -> TaskError {
 
 /// A worker that is ready to run.
 pub struct Worker {
-    shared: Arc<Shared>,
+    shared: Arc<WorkerContext>,
     listener: std::net::TcpListener,
     security: Security,
     refused: watch::Receiver<Option<String>>,
@@ -211,7 +211,7 @@ impl Worker {
             Coordinators::connect(&config.coordinator, secret.as_ref(), tls.as_ref())
                 .map_err(WorkerError::Setting)?;
         let (refused, receiver) = watch::channel(None);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(WorkerContext {
             tracker,
             dir,
             peers: PeerConnections::new(config.security.clone()),
@@ -275,8 +275,10 @@ impl Worker {
         tasks.iter().for_each(JoinHandle::abort);
         shared.cancel_attempts().await;
         outcome?;
-        let heartbeat =
-            proto::Sign { running: Vec::new(), ..heartbeat_to_proto(&shared.tracker.heartbeat()) };
+        let heartbeat = proto::HeartbeatRequest {
+            running: Vec::new(),
+            ..heartbeat_to_proto(&shared.tracker.heartbeat())
+        };
         // Best effort: otherwise the lease expires, with the same effect.
         let _ =
             timeout(Duration::from_secs(1), shared.coordinators.current().leave(heartbeat)).await;
@@ -284,7 +286,7 @@ impl Worker {
     }
 }
 
-impl Shared {
+impl WorkerContext {
     /// Starts the shuffle service and the worker's loops. Unlike [`Worker::run`], this is not
     /// generic, so it is compiled once, with this crate's optimisation.
     fn spawn_tasks(
@@ -456,7 +458,7 @@ impl Shared {
         (self.lease() / 3).clamp(Duration::from_millis(500), CALL_TIMEOUT)
     }
 
-    fn apply_heartbeat_reply(&self, reply: &Heard, sent_at: kontiki_types::Instant) {
+    fn apply_heartbeat_reply(&self, reply: &HeartbeatReply, sent_at: kontiki_types::Instant) {
         let lease = Duration::from_millis(reply.lease_milliseconds.clamp(100, 3_600_000));
         self.lease_micros.store(lease.as_micros() as u64, SeqCst);
         self.tracker.renew_lease(sent_at, lease);

@@ -12,7 +12,7 @@ use crate::rpc::proto::shuffle_client::ShuffleClient;
 
 /// The channel to one worker.
 #[derive(Clone)]
-pub(super) struct Peer {
+pub(super) struct PeerChannel {
     pub(super) channel: Authenticated,
     /// The bytes received so far, for all calls.
     pub(super) received: Arc<AtomicU64>,
@@ -21,7 +21,7 @@ pub(super) struct Peer {
 /// The channels by address. Clones share them.
 #[derive(Clone)]
 pub(crate) struct PeerConnections {
-    peers: Arc<Mutex<BTreeMap<String, Peer>>>,
+    peers: Arc<Mutex<BTreeMap<String, PeerChannel>>>,
     security: Security,
 }
 
@@ -35,14 +35,14 @@ impl PeerConnections {
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(super) fn peer(&self, address: &str) -> Result<Peer, Status> {
+    pub(super) fn peer(&self, address: &str) -> Result<PeerChannel, Status> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(peer) = peers.get(address) {
             return Ok(peer.clone());
         }
         let received = Arc::default();
         let channel = connect_peer(address, &self.security, Arc::clone(&received));
-        let peer = Peer { channel: channel.map_err(Status::invalid_argument)?, received };
+        let peer = PeerChannel { channel: channel.map_err(Status::invalid_argument)?, received };
         peers.insert(address.to_owned(), peer.clone());
         Ok(peer)
     }

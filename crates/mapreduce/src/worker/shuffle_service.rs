@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::Shared;
+use super::WorkerContext;
 use super::transfer::{ChunkReader, index_to_proto};
 use crate::rpc::proto::partitions_server::Partitions;
 use crate::rpc::proto::shuffle_server::Shuffle;
@@ -20,7 +20,7 @@ use crate::shuffle::{ShuffleError, ShuffleFile};
 /// The maximum length of one read, in bytes.
 pub(super) const READ_BYTES_MAX: u64 = 4 << 20;
 
-pub(super) struct ShuffleService(pub(super) Arc<Shared>);
+pub(super) struct ShuffleService(pub(super) Arc<WorkerContext>);
 
 impl ShuffleService {
     /// Opens a map output and runs `read` on it, on the blocking pool.

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use kontiki_schedule::{
-    AttemptRef, Counters, Heartbeat, HeldOutput, JobId, MapDigest, Running, STATUS_BYTES_MAX,
-    WorkerEpoch, WorkerId, truncate,
+    AttemptRef, Counters, Heartbeat, HeldOutput, JobId, MapDigest, RunningAttempt,
+    STATUS_BYTES_MAX, WorkerEpoch, WorkerId, truncate,
 };
 use kontiki_types::{CollectBTree, Instant};
 
@@ -68,13 +68,13 @@ impl Monitor for AttemptMonitor {
         let _ = self.digest.set(digest);
     }
 
-    fn said(&self, status: &str) {
+    fn set_status(&self, status: &str) {
         let mut current = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         current.clear();
         current.push_str(truncate(status, STATUS_BYTES_MAX));
     }
 
-    fn wrote(&self, stderr: &str) {
+    fn set_stderr(&self, stderr: &str) {
         let mut tail = self.stderr.lock().unwrap_or_else(PoisonError::into_inner);
         if !tail.is_empty() && !stderr.is_empty() {
             tail.push('\n');
@@ -96,11 +96,11 @@ impl Monitor for AttemptMonitor {
 pub(super) struct AttemptTracker {
     pub(super) worker: WorkerId,
     pub(super) epoch: WorkerEpoch,
-    inner: Mutex<Inner>,
+    inner: Mutex<TrackedAttempts>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct TrackedAttempts {
     sequence: u64,
     running: BTreeMap<AttemptRef, Arc<AttemptMonitor>>,
     held: BTreeMap<AttemptRef, Counters>,
@@ -114,10 +114,14 @@ impl AttemptTracker {
         epoch: WorkerEpoch,
         held: BTreeMap<AttemptRef, Counters>,
     ) -> Self {
-        Self { worker, epoch, inner: Mutex::new(Inner { held, ..Inner::default() }) }
+        Self {
+            worker,
+            epoch,
+            inner: Mutex::new(TrackedAttempts { held, ..TrackedAttempts::default() }),
+        }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, TrackedAttempts> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -127,7 +131,7 @@ impl AttemptTracker {
         inner.sequence += 1;
         let running = inner.running.iter().map(|(attempt, monitor)| {
             let progress = monitor.progress.load(Relaxed);
-            Running {
+            RunningAttempt {
                 attempt: *attempt,
                 progress: monitor.activity.load(Relaxed),
                 permille: monitor.permille(progress),
@@ -137,7 +141,7 @@ impl AttemptTracker {
         });
         Heartbeat {
             worker: self.worker,
-            life: self.epoch,
+            epoch: self.epoch,
             running: running.collect(),
             sequence: inner.sequence,
         }
@@ -271,7 +275,7 @@ mod tests {
         assert_eq!(tracker.heartbeat().running[0].permille, 0);
         monitor.expect(200);
         monitor.advanced(50);
-        monitor.said(&"\u{e9}".repeat(200));
+        monitor.set_status(&"\u{e9}".repeat(200));
         let heartbeat = tracker.heartbeat();
         assert_eq!(
             (heartbeat.sequence, heartbeat.running.len(), heartbeat.running[0].permille),

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use super::directory::output_name;
 use crate::rpc::proto::{self, BucketPiece, BucketReply, CopyChunk, CopyRequest};
 use crate::shuffle::{
-    Bucket, BucketVerifier, FileIdentity, Run, Segment, ShuffleError, ShuffleFile, Spool,
+    Bucket, BucketVerifier, FileIdentity, Run, ShuffleError, ShuffleFile, Spool, SpoolSegment,
 };
 
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -152,9 +152,9 @@ impl Iterator for ChunkReader {
 pub(super) struct ChunkWriter<'a> {
     request: &'a CopyRequest,
     spool: &'a Spool,
-    current: Option<(Segment, BucketVerifier)>,
+    current: Option<(SpoolSegment, BucketVerifier)>,
     /// The verified copy or the error for each bucket so far, in the order of the request.
-    pub(super) buckets: Vec<Result<Segment, String>>,
+    pub(super) buckets: Vec<Result<SpoolSegment, String>>,
 }
 
 impl<'a> ChunkWriter<'a> {
@@ -182,7 +182,7 @@ impl<'a> ChunkWriter<'a> {
         Ok(())
     }
 
-    fn verify(&mut self, piece: &BucketPiece) -> Result<(Segment, BucketVerifier), String> {
+    fn verify(&mut self, piece: &BucketPiece) -> Result<(SpoolSegment, BucketVerifier), String> {
         let (segment, mut verifier) = match (self.current.take(), &piece.error) {
             (_, Some(error)) => return Err(error.clone()),
             (Some(current), None) => current,

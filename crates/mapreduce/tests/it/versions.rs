@@ -2,7 +2,7 @@
 
 use kontiki_mapreduce::client::Client;
 use kontiki_mapreduce::rpc::proto::coordinator_client::CoordinatorClient;
-use kontiki_mapreduce::rpc::proto::{RegisterRequest, Sign, SubmitRequest, VERSION};
+use kontiki_mapreduce::rpc::proto::{HeartbeatRequest, RegisterRequest, SubmitRequest, VERSION};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
@@ -14,7 +14,7 @@ async fn coordinator_admits_only_its_own_version() {
     let coordinator = start_coordinator(dir.path(), any_port());
     let url = format!("http://{}", coordinator.address());
     let rpc = CoordinatorClient::new(Endpoint::new(url.clone()).unwrap().connect_lazy());
-    let sign = Sign { worker: 1, life: 1, ..Sign::default() };
+    let sign = HeartbeatRequest { worker: 1, life: 1, ..HeartbeatRequest::default() };
     let join = async |version: &str| -> [Option<Status>; 2] {
         let worker = RegisterRequest {
             sign: Some(sign.clone()),

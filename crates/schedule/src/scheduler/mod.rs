@@ -22,8 +22,8 @@ use crate::job::Job;
 use crate::worker::{Attempt, Pull, Worker};
 use crate::{
     AttemptId, AttemptRef, Config, CopyStage, Heartbeat, HeartbeatReply, JobId, JobSpec, MapOutput,
-    Outcome, Output, Phase, Receipt, Record, Registration, Running, TaskId, UnknownWorker, Verdict,
-    WorkerEpoch, WorkerId, WriteBatch,
+    Outcome, Output, Phase, Receipt, Record, Registration, RunningAttempt, TaskId, UnknownWorker,
+    Verdict, WorkerEpoch, WorkerId, WriteBatch,
 };
 
 pub use recovery::RecoverError;
@@ -55,12 +55,12 @@ pub struct Scheduler {
     /// Whether a state change may have made work available for pending pulls.
     pub(crate) changed: bool,
     pub(crate) next_tick: Instant,
-    pub(crate) durability: Durability,
+    pub(crate) durability: JournalQueue,
 }
 
 /// The pending journal records, and the outputs that are withheld until they are durable.
 #[derive(Debug)]
-pub(crate) struct Durability {
+pub(crate) struct JournalQueue {
     owner: u64,
     pending: Vec<Record>,
     issued: u64,
@@ -69,7 +69,7 @@ pub(crate) struct Durability {
     withheld: VecDeque<(u64, Output)>,
 }
 
-impl Durability {
+impl JournalQueue {
     pub(crate) fn record(&mut self, record: Record) {
         self.pending.push(record);
     }
@@ -154,7 +154,7 @@ impl Scheduler {
             changed: false,
             next_tick: now + config.tick,
             config,
-            durability: Durability {
+            durability: JournalQueue {
                 owner: 0,
                 pending: Vec::new(),
                 issued: 0,
@@ -293,13 +293,13 @@ impl Scheduler {
         registration: Registration,
         now: Instant,
     ) -> Result<HeartbeatReply, UnknownWorker> {
-        let Registration { sign: heartbeat, address, slots, held } = registration;
+        let Registration { heartbeat, address, slots, held } = registration;
         let (id, lease_until) = (heartbeat.worker, now + self.config.lease);
         let slots = slots.clamp(1, SLOTS_MAX);
         let has_moved = self.workers.get(&id).is_none_or(|existing| existing.address != address);
         match self.workers.get_mut(&id) {
-            Some(existing) if heartbeat.life < existing.epoch => return Err(UnknownWorker),
-            Some(existing) if heartbeat.life == existing.epoch => {
+            Some(existing) if heartbeat.epoch < existing.epoch => return Err(UnknownWorker),
+            Some(existing) if heartbeat.epoch == existing.epoch => {
                 if heartbeat.sequence <= existing.sequence {
                     return Ok(HeartbeatReply::default());
                 }
@@ -311,7 +311,7 @@ impl Scheduler {
                     self.unregister_worker(id, now);
                 }
                 let worker = Worker {
-                    epoch: heartbeat.life,
+                    epoch: heartbeat.epoch,
                     address,
                     slots,
                     sequence: 0,
@@ -428,7 +428,7 @@ impl Scheduler {
     ) -> Result<HeartbeatReply, UnknownWorker> {
         let lease_until = now + self.config.lease;
         let worker = self.workers.get_mut(&heartbeat.worker).ok_or(UnknownWorker)?;
-        if worker.epoch != heartbeat.life {
+        if worker.epoch != heartbeat.epoch {
             return Err(UnknownWorker);
         }
         let mut reply = HeartbeatReply::default();
@@ -448,7 +448,7 @@ impl Scheduler {
 
     /// Renews a running attempt's lease and records its progress. Returns whether it is still
     /// needed.
-    fn renew_attempt(&mut self, worker: WorkerId, running: &Running, now: Instant) -> bool {
+    fn renew_attempt(&mut self, worker: WorkerId, running: &RunningAttempt, now: Instant) -> bool {
         let lease_until = now + self.config.lease;
         let existing = self.attempts.get_mut(&running.attempt.attempt);
         let Some(attempt) = existing else { return self.adopt(worker, running, now) };
@@ -467,7 +467,7 @@ impl Scheduler {
 
     /// Adopts an attempt that the scheduler does not know, because the coordinator restarted or the
     /// attempt's lease expired. Returns whether it is still needed.
-    fn adopt(&mut self, worker: WorkerId, running: &Running, now: Instant) -> bool {
+    fn adopt(&mut self, worker: WorkerId, running: &RunningAttempt, now: Instant) -> bool {
         let attempt_ref = running.attempt;
         let Some(job) = self.jobs.get(&attempt_ref.job).filter(|job| job.is_live()) else {
             return false;

@@ -7,8 +7,8 @@ use kontiki_types::{IndirectSort, Instant};
 use crate::counters::FAILED_ITEMS;
 use crate::job::Job;
 use crate::{
-    AttemptId, Counters, Counts, JobId, Outcome, Phase, Scheduler, TaskError, TaskId, WorkerEpoch,
-    WorkerId,
+    AttemptId, Counters, JobId, Outcome, Phase, PhaseCounts, Scheduler, TaskError, TaskId,
+    WorkerEpoch, WorkerId,
 };
 
 /// The time for which a job must be idle before its wait is reported.
@@ -81,7 +81,7 @@ pub struct PhaseStatus {
     /// The number of completed tasks.
     pub done: u32,
     /// The attempt statistics.
-    pub counts: Counts,
+    pub counts: PhaseCounts,
     /// The median duration of the tasks completed in this coordinator epoch, accurate to a ninth.
     pub median: Duration,
     /// The longest duration of those tasks.
@@ -113,7 +113,7 @@ pub struct WorkerStatus {
     /// The worker's id.
     pub worker: WorkerId,
     /// The worker's epoch.
-    pub life: WorkerEpoch,
+    pub epoch: WorkerEpoch,
     /// The address at which it serves map output.
     pub address: String,
     /// The number of attempts that it can run concurrently.
@@ -186,7 +186,7 @@ impl Scheduler {
     pub fn workers(&self, now: Instant) -> impl Iterator<Item = WorkerStatus> {
         self.workers.iter().map(move |(id, worker)| WorkerStatus {
             worker: *id,
-            life: worker.epoch,
+            epoch: worker.epoch,
             address: worker.address.clone(),
             slots: worker.slots,
             running: worker.running.len() as u32,

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use kontiki_schedule::{
     Assignment, AttemptRef, Cause, Config, Counters, Failure, Heartbeat, HeartbeatReply,
-    HeldOutput, JobId, JobSpec, Journal, Outcome, Output, Record, Registration, Report, Running,
-    Scheduler, TaskId, UnknownWorker, Verdict, Work, WorkerEpoch, WorkerId, persist,
+    HeldOutput, JobId, JobSpec, Journal, Outcome, Output, Record, Registration, Report,
+    RunningAttempt, Scheduler, TaskId, UnknownWorker, Verdict, Work, WorkerEpoch, WorkerId,
+    persist,
 };
 use kontiki_types::Instant;
 
@@ -105,14 +106,14 @@ impl Harness {
     pub fn next_heartbeat(&mut self, id: WorkerId, running: &[AttemptRef]) -> Heartbeat {
         self.sequence += 1;
         let epoch = WorkerEpoch(*self.epochs.entry(id).or_insert(1));
-        let running = running.iter().map(|attempt| Running {
+        let running = running.iter().map(|attempt| RunningAttempt {
             attempt: *attempt,
             progress: self.sequence,
             permille: 0,
             status: String::new(),
             is_probe: false,
         });
-        Heartbeat { worker: id, life: epoch, sequence: self.sequence, running: running.collect() }
+        Heartbeat { worker: id, epoch: epoch, sequence: self.sequence, running: running.collect() }
     }
 
     pub fn register(&mut self, number: u64) -> HeartbeatReply {
@@ -129,7 +130,7 @@ impl Harness {
         let held =
             held.iter().map(|attempt| HeldOutput { attempt: *attempt, counters: counters(1) });
         let registration = Registration {
-            sign: message,
+            heartbeat: message,
             address: self.address.to_owned(),
             slots: 4,
             held: held.collect(),

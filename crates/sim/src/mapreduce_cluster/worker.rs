@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use kontiki_schedule::{
     Assignment, AttemptRef, Cause, CopyPhase, CopyStage, Counters, Failure, Heartbeat,
-    HeartbeatReply, HeldOutput, MapOutput, Phase, Registration, Report, Running, TaskId, Verdict,
-    WorkerEpoch, WorkerId,
+    HeartbeatReply, HeldOutput, MapOutput, Phase, Registration, Report, RunningAttempt, TaskId,
+    Verdict, WorkerEpoch, WorkerId,
 };
 use kontiki_types::Instant;
 
@@ -167,9 +167,9 @@ impl Worker {
         self.is_up = false;
     }
 
-    fn sign(&mut self) -> Heartbeat {
+    fn heartbeat(&mut self) -> Heartbeat {
         self.sequence += 1;
-        let running = self.running.iter().map(|(attempt, (_, progress))| Running {
+        let running = self.running.iter().map(|(attempt, (_, progress))| RunningAttempt {
             attempt: *attempt,
             progress: *progress,
             permille: 0,
@@ -178,7 +178,7 @@ impl Worker {
         });
         Heartbeat {
             worker: self.id,
-            life: self.epoch,
+            epoch: self.epoch,
             sequence: self.sequence,
             running: running.collect(),
         }
@@ -191,21 +191,21 @@ impl Worker {
         if !self.registered {
             if now >= self.next_register {
                 self.next_register = now + RETRY;
-                let sign = self.sign();
+                let heartbeat = self.heartbeat();
                 let held = self.disk.outputs.iter().map(|(attempt, (_, counters, _))| HeldOutput {
                     attempt: *attempt,
                     counters: counters.clone(),
                 });
                 let address = format!("{}", self.id);
                 let held = held.filter(|held| !self.running.contains_key(&held.attempt)).collect();
-                let registration = Registration { sign, address, slots: SLOTS, held };
+                let registration = Registration { heartbeat, address, slots: SLOTS, held };
                 actions.push(WorkerAction::Send(Request::Register(registration, now)));
             }
         } else {
             if now >= self.next_heartbeat {
                 self.next_heartbeat = now + HEARTBEAT;
-                let sign = self.sign();
-                actions.push(WorkerAction::Send(Request::Heartbeat(sign, now)));
+                let heartbeat = self.heartbeat();
+                actions.push(WorkerAction::Send(Request::Heartbeat(heartbeat, now)));
             }
             let busy = self.running.values().filter(|(state, _)| {
                 !matches!(state, AttemptState::Copy(copier) if copier.phase.stage() == CopyStage::Waiting)
@@ -213,9 +213,9 @@ impl Worker {
             let free = SLOTS.saturating_sub(busy.count() as u32);
             let has_pull = self.pull.is_some_and(|(_, since)| now.since(since) < PULL_TIMEOUT);
             if free > 0 && !has_pull {
-                let sign = self.sign();
-                self.pull = Some((sign.sequence, now));
-                actions.push(WorkerAction::Send(Request::Pull(sign, free, now)));
+                let heartbeat = self.heartbeat();
+                self.pull = Some((heartbeat.sequence, now));
+                actions.push(WorkerAction::Send(Request::Pull(heartbeat, free, now)));
             }
         }
         for attempt in self.running.keys().copied().collect::<Vec<_>>() {

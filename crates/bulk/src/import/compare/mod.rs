@@ -18,7 +18,7 @@ use kontiki_values::rdb;
 
 use super::checkpoint::{await_position, ensure_following};
 use super::impact::BACKLOG_HINT;
-use super::replication::{Decoder, Link, Position, Received, Receiver};
+use super::replication::{Position, Received, Receiver, ReplicationLink, StreamDecoder};
 use crate::contents::{self, StoredKey};
 use crate::digest::Digest;
 use crate::loader::describe_key;
@@ -55,7 +55,7 @@ pub(super) async fn run(
         let start = Position::latest(&info)?;
         // A demoted source has no writes, and accepts no replica.
         if info.get("master_link_status") != Some("down") {
-            let link = Link::open(source, Some(&start)).await?;
+            let link = ReplicationLink::open(source, Some(&start)).await?;
             ensure!(
                 !link.has_snapshot,
                 "the source's repl-backlog-size is too small\n{BACKLOG_HINT}"
@@ -153,7 +153,7 @@ async fn mark_written(
     join: &mut Join,
 ) -> Result<bool> {
     let mut has_library_changes = false;
-    let mut decoder = Decoder::new(offsets.start, 0);
+    let mut decoder = StreamDecoder::new(offsets.start, 0);
     while !offsets.is_empty() {
         let Received::Bytes(bytes) = receiver.next().await? else {
             bail!("lost the replication link during the comparison\nhint: compare again");

@@ -59,7 +59,7 @@ pub(crate) struct Transaction {
     pub(crate) database: u64,
 }
 
-pub(crate) struct Decoder {
+pub(crate) struct StreamDecoder {
     parser: RequestParser,
     input: BytesMut,
     /// The offset of the end of `input`.
@@ -72,7 +72,7 @@ pub(crate) struct Decoder {
     commands: Vec<Command>,
 }
 
-impl Decoder {
+impl StreamDecoder {
     pub(crate) fn new(offset: u64, database: u64) -> Self {
         let limits = RequestLimits {
             bulk_bytes_max: TRANSACTION_BYTES_MAX,
@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn multi_is_one_transaction_and_every_byte_counts() {
         let bytes = stream(MIXED);
-        let transactions = Decoder::new(100, 0).decode(&bytes).unwrap();
+        let transactions = StreamDecoder::new(100, 0).decode(&bytes).unwrap();
         let databases = |it: &Transaction| it.commands.iter().map(|it| it.database).collect();
         let databases: Vec<Vec<u64>> = transactions.iter().map(databases).collect();
         assert_eq!(databases, [&[][..], &[2], &[], &[2, 3], &[], &[3]]);
@@ -195,10 +195,10 @@ mod tests {
     #[test]
     fn resumes_from_any_transaction_with_any_fragmentation() {
         let bytes = stream(MIXED);
-        let all = Decoder::new(0, 0).decode(&bytes).unwrap();
+        let all = StreamDecoder::new(0, 0).decode(&bytes).unwrap();
         for (index, checkpoint) in all.iter().enumerate() {
             for size in 1..bytes.len() {
-                let mut decoder = Decoder::new(checkpoint.offset, checkpoint.database);
+                let mut decoder = StreamDecoder::new(checkpoint.offset, checkpoint.database);
                 let chunks = bytes[checkpoint.offset as usize..].chunks(size);
                 let rest: Vec<_> = chunks.flat_map(|it| decoder.decode(it).unwrap()).collect();
                 assert_eq!(rest, all[index + 1..]);
@@ -218,7 +218,7 @@ mod tests {
             ("XADD s MAXLEN 2 7-0 LIMIT 1", "XADD s MAXLEN 2 7-0 LIMIT 1"),
             ("XTRIM s MAXLEN =", "XTRIM s MAXLEN ="),
         ] {
-            let transactions = Decoder::new(0, 0).decode(&stream(sent)).unwrap();
+            let transactions = StreamDecoder::new(0, 0).decode(&stream(sent)).unwrap();
             assert_eq!(transactions[0].commands[0].args, args(applied));
         }
     }
@@ -232,7 +232,7 @@ mod tests {
             ("MULTI; MULTI".to_owned(), "stray MULTI"),
             ("SELECT -1".to_owned(), "malformed SELECT"),
         ] {
-            let error = Decoder::new(0, 4).decode(&stream(&sent)).unwrap_err().to_string();
+            let error = StreamDecoder::new(0, 4).decode(&stream(&sent)).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -17,7 +17,7 @@ const PLAIN_IMPORT_HINT: &str =
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
 /// A connection on which the source has accepted `PSYNC`.
-pub(crate) struct Link {
+pub(crate) struct ReplicationLink {
     pub(super) connection: Connection,
     /// The source, pinned to the server at the other end.
     pub(crate) server: Source,
@@ -27,7 +27,7 @@ pub(crate) struct Link {
     pub(crate) has_snapshot: bool,
 }
 
-impl Link {
+impl ReplicationLink {
     /// Attaches as a replica, asking to continue from `position`.
     pub(crate) async fn open(source: &Source, position: Option<&Position>) -> Result<Self> {
         let mut connection = source.connect().await?;

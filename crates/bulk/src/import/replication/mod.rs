@@ -11,8 +11,8 @@ mod receiver;
 mod shutdown;
 mod spool;
 
-pub(super) use decoder::{Command, Decoder, Transaction};
-pub(super) use handshake::{Link, download_snapshot};
+pub(super) use decoder::{Command, StreamDecoder, Transaction};
+pub(super) use handshake::{ReplicationLink, download_snapshot};
 pub(super) use position::Position;
 pub(super) use receiver::{Received, Receiver};
 pub(super) use spool::scratch_file;

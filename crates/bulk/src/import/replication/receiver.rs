@@ -15,7 +15,7 @@ use kontiki_terminal::progress::notice;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
-use super::handshake::Link;
+use super::handshake::ReplicationLink;
 use super::position::Position;
 use super::shutdown;
 use super::spool::Spool;
@@ -32,21 +32,21 @@ pub(crate) struct Receiver {
     spool: Arc<Mutex<Spool>>,
     received: watch::Receiver<Position>,
     is_connected: Arc<AtomicBool>,
-    task: JoinSet<Result<Link>>,
+    task: JoinSet<Result<ReplicationLink>>,
     /// The link with which the task has ended, until the consumer gets it.
-    resync: Option<Box<Link>>,
+    resync: Option<Box<ReplicationLink>>,
 }
 
 pub(crate) enum Received {
     /// The next bytes of the stream, or none if it is idle.
     Bytes(Vec<u8>),
     /// The stream cannot be continued. This link starts with a snapshot.
-    Resync(Box<Link>),
+    Resync(Box<ReplicationLink>),
 }
 
 impl Receiver {
     /// Starts to receive from a link whose snapshot, if any, has been downloaded.
-    pub(crate) fn spawn(link: Link, spool_dir: &Path) -> Self {
+    pub(crate) fn spawn(link: ReplicationLink, spool_dir: &Path) -> Self {
         let spool = Arc::new(Mutex::new(Spool::new(spool_dir)));
         let (received_sender, received) = watch::channel(link.start);
         let is_connected = Arc::new(AtomicBool::new(true));
@@ -80,8 +80,9 @@ impl Receiver {
         let bytes = self.spool.lock().await.pop(CHUNK_BYTES)?;
         // A snapshot of the same history supersedes the spool. After a restart of the source, the
         // spool may have the only copy of its last writes.
-        let is_due =
-            |link: &mut Box<Link>| bytes.is_empty() || link.start.id == self.received.borrow().id;
+        let is_due = |link: &mut Box<ReplicationLink>| {
+            bytes.is_empty() || link.start.id == self.received.borrow().id
+        };
         if let Some(link) = self.resync.take_if(is_due) {
             return Ok(Received::Resync(link));
         }
@@ -103,7 +104,11 @@ struct Pump {
 
 impl Pump {
     /// Receives until the source demands a full resynchronization.
-    async fn run(mut self, mut source: Source, mut connection: Connection) -> Result<Link> {
+    async fn run(
+        mut self,
+        mut source: Source,
+        mut connection: Connection,
+    ) -> Result<ReplicationLink> {
         loop {
             let shutdown = shutdown::await_start(&source, self.received.subscribe());
             let failure = tokio::select! {
@@ -119,7 +124,7 @@ impl Pump {
                 }
             };
             let position = self.received.borrow().clone();
-            let link = Link::reopen(&source, Some(&position), error).await?;
+            let link = ReplicationLink::reopen(&source, Some(&position), error).await?;
             if link.has_snapshot {
                 return Ok(link);
             }

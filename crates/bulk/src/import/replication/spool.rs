@@ -16,10 +16,10 @@ const SEGMENTS_MAX: usize = 512;
 
 pub(super) struct Spool {
     dir: PathBuf,
-    segments: VecDeque<Segment>,
+    segments: VecDeque<SpoolFile>,
 }
 
-struct Segment {
+struct SpoolFile {
     file: File,
     written: u64,
     read: u64,
@@ -38,7 +38,7 @@ impl Spool {
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<()> {
         if self.segments.back().is_none_or(|last| last.written >= SEGMENT_BYTES) {
             let file = scratch_file(&self.dir)?;
-            self.segments.push_back(Segment { file, written: 0, read: 0 });
+            self.segments.push_back(SpoolFile { file, written: 0, read: 0 });
         }
         let last = self.segments.back_mut().expect("a segment was just added");
         last.file.write_all_at(bytes, last.written).context("cannot write to --spool-dir")?;

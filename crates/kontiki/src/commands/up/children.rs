@@ -22,7 +22,7 @@ use crate::memory;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An event for the main thread.
-pub(super) enum Event {
+pub(super) enum ChildEvent {
     /// A node has started listening.
     Listening(u64),
     /// A node's process has exited, with the last lines of its stderr.
@@ -32,7 +32,7 @@ pub(super) enum Event {
     /// SIGHUP: the nodes should reload their credentials.
     Reload,
     /// The playground asks for an action on a node, and for the reason if that fails.
-    Act(u64, Action, oneshot::Sender<Result<(), String>>),
+    Act(u64, FaultAction, oneshot::Sender<Result<(), String>>),
     /// The playground asks for another node.
     Add(oneshot::Sender<Result<LocalNode, String>>),
 }
@@ -53,7 +53,7 @@ pub(super) struct LocalNode {
 
 /// The state of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NodeState {
+pub(super) enum ChildState {
     Starting,
     Running,
     Paused,
@@ -64,7 +64,7 @@ pub(super) enum NodeState {
 
 /// A fault to inject into a node, or its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum FaultAction {
     Kill,
     Restart,
     Pause,
@@ -81,11 +81,11 @@ pub(super) enum Action {
 /// is not reaped until it is replaced, so its PID stays safe to signal.
 pub(super) struct Children<'a> {
     options: (&'a UpArgs, &'a LogArgs),
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<ChildEvent>,
     pub(super) nodes: Vec<LocalNode>,
     processes: Vec<Child>,
     /// The state of each node, in id order.
-    pub(super) states: watch::Sender<Vec<NodeState>>,
+    pub(super) states: watch::Sender<Vec<ChildState>>,
     /// The HTTP port of each node, in id order. An added node appears here before it has a state.
     pub(super) http_ports: watch::Sender<Vec<u16>>,
 }
@@ -94,9 +94,9 @@ impl<'a> Children<'a> {
     pub(super) fn start(
         nodes: Vec<LocalNode>,
         options: (&'a UpArgs, &'a LogArgs),
-        events: mpsc::Sender<Event>,
+        events: mpsc::Sender<ChildEvent>,
     ) -> Result<Self> {
-        let states = watch::Sender::new(vec![NodeState::Starting; nodes.len()]);
+        let states = watch::Sender::new(vec![ChildState::Starting; nodes.len()]);
         let http_ports = watch::Sender::new(nodes.iter().map(|node| node.http).collect());
         let mut children =
             Self { options, events, nodes, processes: Vec::new(), states, http_ports };
@@ -114,36 +114,36 @@ impl<'a> Children<'a> {
         Ok(process)
     }
 
-    pub(super) fn set_state(&self, id: u64, state: NodeState) {
+    pub(super) fn set_state(&self, id: u64, state: ChildState) {
         self.states.send_modify(|states| states[id as usize - 1] = state);
     }
 
     pub(super) fn first_running(&self) -> Option<&LocalNode> {
-        let running = self.states.borrow().iter().position(|state| *state == NodeState::Running);
+        let running = self.states.borrow().iter().position(|state| *state == ChildState::Running);
         running.map(|index| &self.nodes[index])
     }
 
     /// Supervises the nodes until Ctrl-C. If a node exits, reports it and leaves the others running.
     pub(super) fn supervise(
         &mut self,
-        inbox: &mpsc::Receiver<Event>,
+        inbox: &mpsc::Receiver<ChildEvent>,
         plan_node: impl Fn(u64) -> Result<LocalNode>,
     ) {
         for event in inbox {
             match event {
-                Event::Stop => return,
-                Event::Exited(id, _) => {
-                    self.set_state(id, NodeState::Stopped);
+                ChildEvent::Stop => return,
+                ChildEvent::Exited(id, _) => {
+                    self.set_state(id, ChildState::Stopped);
                     print_stderr(format_args!(
                         "node {id} has exited; the other nodes keep running"
                     ));
                 }
-                Event::Add(done) => {
+                ChildEvent::Add(done) => {
                     let _ = done.send(self.add(&plan_node).map_err(|error| format!("{error:#}")));
                 }
-                Event::Reload => self.signal(Signal::HUP),
-                Event::Listening(id) => self.set_state(id, NodeState::Running),
-                Event::Act(id, action, done) => {
+                ChildEvent::Reload => self.signal(Signal::HUP),
+                ChildEvent::Listening(id) => self.set_state(id, ChildState::Running),
+                ChildEvent::Act(id, action, done) => {
                     let _ = done.send(self.act(id, action).map_err(|error| format!("{error:#}")));
                 }
             }
@@ -160,25 +160,29 @@ impl<'a> Children<'a> {
         let process = self.spawn(index).inspect_err(|_| self.nodes.truncate(index))?;
         self.processes.push(process);
         self.http_ports.send_modify(|ports| ports.push(self.nodes[index].http));
-        self.states.send_modify(|states| states.push(NodeState::Starting));
+        self.states.send_modify(|states| states.push(ChildState::Starting));
         Ok(self.nodes[index].clone())
     }
 
-    fn act(&mut self, id: u64, action: Action) -> Result<()> {
-        use NodeState::{Isolated, Paused, Running, Slow, Starting, Stopped};
+    fn act(&mut self, id: u64, action: FaultAction) -> Result<()> {
+        use ChildState::{Isolated, Paused, Running, Slow, Starting, Stopped};
         let index = self.nodes.iter().position(|node| node.id == id);
         let index = index.with_context(|| format!("There is no node {id}."))?;
         let state = self.states.borrow()[index];
         let (signal, next) = match (state, action) {
             // The state changes when the process has exited.
-            (Starting | Running | Paused | Isolated | Slow, Action::Kill) => (Signal::KILL, state),
-            (Running, Action::Pause) => (Signal::STOP, Paused),
-            (Paused, Action::Resume) => (Signal::CONT, Running),
-            (Running, Action::Isolate) => (Signal::USR1, Isolated),
-            (Isolated, Action::Reconnect) => (Signal::USR2, Running),
-            (Running, Action::Slow) => return self.set_disk(index, DiskState::Slow, Slow),
-            (Slow, Action::Repair) => return self.set_disk(index, DiskState::Healthy, Running),
-            (Stopped, Action::Restart) => {
+            (Starting | Running | Paused | Isolated | Slow, FaultAction::Kill) => {
+                (Signal::KILL, state)
+            }
+            (Running, FaultAction::Pause) => (Signal::STOP, Paused),
+            (Paused, FaultAction::Resume) => (Signal::CONT, Running),
+            (Running, FaultAction::Isolate) => (Signal::USR1, Isolated),
+            (Isolated, FaultAction::Reconnect) => (Signal::USR2, Running),
+            (Running, FaultAction::Slow) => return self.set_disk(index, DiskState::Slow, Slow),
+            (Slow, FaultAction::Repair) => {
+                return self.set_disk(index, DiskState::Healthy, Running);
+            }
+            (Stopped, FaultAction::Restart) => {
                 let process = self.spawn(index)?;
                 std::mem::replace(&mut self.processes[index], process).wait()?;
                 self.set_state(id, Starting);
@@ -191,7 +195,7 @@ impl<'a> Children<'a> {
         Ok(())
     }
 
-    fn set_disk(&mut self, index: usize, disk: DiskState, state: NodeState) -> Result<()> {
+    fn set_disk(&mut self, index: usize, disk: DiskState, state: ChildState) -> Result<()> {
         let input = self.processes[index].stdin.as_mut().context("The node has exited.")?;
         writeln!(input, "{}", disk.name())?;
         self.set_state(self.nodes[index].id, state);
@@ -239,7 +243,7 @@ fn spawn_node(
     nodes: &[LocalNode],
     args: &UpArgs,
     log: &LogArgs,
-    events: &mpsc::Sender<Event>,
+    events: &mpsc::Sender<ChildEvent>,
 ) -> Result<Child> {
     let binary = std::env::current_exe().context("cannot locate the kontiki executable")?;
     let mut command = Command::new(binary);
@@ -293,12 +297,12 @@ fn spawn_node(
         let errors = thread::spawn(move || forward_stderr(id, stderr));
         for line in stdout.into_iter().flat_map(|out| BufReader::new(out).lines()) {
             if line.is_ok_and(|line| line.starts_with("listening")) {
-                let _ = events.send(Event::Listening(id));
+                let _ = events.send(ChildEvent::Listening(id));
             }
         }
         // Both pipes are closed, so the process has exited.
         let last = errors.join().unwrap_or_default();
-        let _ = events.send(Event::Exited(id, last));
+        let _ = events.send(ChildEvent::Exited(id, last));
     });
     Ok(child)
 }

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_stream::StreamExt;
 
-use super::children::{Children, Event, NodeState};
+use super::children::{ChildEvent, ChildState, Children};
 use super::playground::Playground;
 use super::topology::has_auto_groups;
 use crate::cli::UpArgs;
@@ -39,7 +39,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) fn start(
     args: &UpArgs,
     children: &Children<'_>,
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<ChildEvent>,
 ) -> Result<Option<SocketAddr>> {
     let config = Config::load(args.config.as_deref(), std::env::vars(), &ConfigArgs::default());
     let Some(config) = config.ok().filter(|it| it.console && it.tls_listen_console.is_none())
@@ -72,7 +72,7 @@ pub(super) fn start(
 #[derive(Clone)]
 struct Proxy {
     ports: watch::Receiver<Vec<u16>>,
-    states: watch::Receiver<Vec<NodeState>>,
+    states: watch::Receiver<Vec<ChildState>>,
 }
 
 /// Forwards a request to the first node that responds, preferring those without a fault.
@@ -81,8 +81,8 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Result<Respons
     let target = request.uri.path_and_query().map_or("/", |it| it.as_str());
     let states = proxy.states.borrow().clone();
     let mut order: Vec<usize> =
-        (0..states.len()).filter(|it| states[*it] != NodeState::Paused).collect();
-    order.sort_by_key(|index| states[*index] != NodeState::Running);
+        (0..states.len()).filter(|it| states[*it] != ChildState::Paused).collect();
+    order.sort_by_key(|index| states[*index] != ChildState::Running);
     for index in order {
         let (mut changes, state) = (proxy.states.clone(), states[index]);
         // A stream from a node that has since been paused or isolated must move to another.

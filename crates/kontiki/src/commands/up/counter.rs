@@ -35,14 +35,14 @@ pub(super) fn owner(slots: &Slots) -> Option<u32> {
 
 /// The rate of the increments.
 #[derive(Clone, Copy, Default)]
-pub(super) enum Pace {
+pub(super) enum CounterPace {
     #[default]
     Fast,
     Slow,
     Stopped,
 }
 
-impl Pace {
+impl CounterPace {
     pub(super) const ALL: [Self; 3] = [Self::Fast, Self::Slow, Self::Stopped];
 
     pub(super) fn name(self) -> &'static str {
@@ -55,10 +55,10 @@ impl Pace {
 }
 
 #[derive(Default)]
-pub(super) struct Counter(Mutex<Tally>);
+pub(super) struct Counter(Mutex<CounterTally>);
 
 #[derive(Default)]
-struct Tally {
+struct CounterTally {
     /// The time at which the client stops, or `None` if it is not running.
     run_until: Option<Instant>,
     /// The key's group, if the store is sharded.
@@ -67,19 +67,19 @@ struct Tally {
     last: Option<(i64, Instant)>,
     /// The time of the first attempt of the increment that is not yet acknowledged.
     waiting_since: Option<Instant>,
-    pace: Pace,
+    pace: CounterPace,
     acknowledged: u64,
     lost: u64,
     longest_gap: Duration,
 }
 
-impl Tally {
+impl CounterTally {
     /// Starts an increment if one is due. Returns whether one is waiting to be sent.
     fn start_if_due(&mut self, now: Instant) -> bool {
         let is_due = match self.pace {
-            Pace::Fast => true,
-            Pace::Slow => self.last.is_none_or(|(_, at)| now - at >= SLOW_PAUSE),
-            Pace::Stopped => false,
+            CounterPace::Fast => true,
+            CounterPace::Slow => self.last.is_none_or(|(_, at)| now - at >= SLOW_PAUSE),
+            CounterPace::Stopped => false,
         };
         self.waiting_since = self.waiting_since.or(is_due.then_some(now));
         self.waiting_since.is_some()
@@ -125,7 +125,7 @@ impl Counter {
         });
     }
 
-    pub(super) fn set_pace(&self, pace: Pace) {
+    pub(super) fn set_pace(&self, pace: CounterPace) {
         self.tally().pace = pace;
     }
 
@@ -166,7 +166,7 @@ impl Counter {
         })
     }
 
-    fn tally(&self) -> MutexGuard<'_, Tally> {
+    fn tally(&self) -> MutexGuard<'_, CounterTally> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn counts_the_writes_that_a_lower_value_reveals_as_lost() {
-        let (mut tally, start) = (Tally::default(), Instant::now());
+        let (mut tally, start) = (CounterTally::default(), Instant::now());
         for value in [7, 8, 10, 9, 10] {
             tally.acknowledge(value, start);
         }
@@ -188,11 +188,15 @@ mod tests {
     fn gap_spans_an_unwatched_outage_but_no_pause() {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
-        let mut tally = Tally { pace: Pace::Slow, run_until: Some(at(3000)), ..Tally::default() };
+        let mut tally = CounterTally {
+            pace: CounterPace::Slow,
+            run_until: Some(at(3000)),
+            ..CounterTally::default()
+        };
         tally.acknowledge(1, at(0));
         assert!(!tally.start_if_due(at(500)));
         assert!(tally.start_if_due(at(1000)));
-        tally.pace = Pace::Stopped;
+        tally.pace = CounterPace::Stopped;
         assert!(tally.is_needed(at(20_000)) && tally.start_if_due(at(20_000)));
         tally.acknowledge(2, at(31_000));
         assert_eq!(tally.longest_gap, Duration::from_secs(30));

@@ -14,8 +14,8 @@ use kontiki_console::{ApiError, Credentials, respond};
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
-use super::children::{Action, Children, Event, LocalNode, NodeState};
-use super::counter::{self, Counter, Pace};
+use super::children::{ChildEvent, ChildState, Children, FaultAction, LocalNode};
+use super::counter::{self, Counter, CounterPace};
 use super::direct_write;
 use crate::commands::reload::security;
 use crate::config::Config;
@@ -28,15 +28,15 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
 /// The number of slots that one migration moves.
 const MIGRATED_SLOTS: u32 = 512;
 
-const ACTIONS: [(&str, Action); 8] = [
-    ("kill", Action::Kill),
-    ("restart", Action::Restart),
-    ("pause", Action::Pause),
-    ("resume", Action::Resume),
-    ("isolate", Action::Isolate),
-    ("reconnect", Action::Reconnect),
-    ("slow", Action::Slow),
-    ("repair", Action::Repair),
+const ACTIONS: [(&str, FaultAction); 8] = [
+    ("kill", FaultAction::Kill),
+    ("restart", FaultAction::Restart),
+    ("pause", FaultAction::Pause),
+    ("resume", FaultAction::Resume),
+    ("isolate", FaultAction::Isolate),
+    ("reconnect", FaultAction::Reconnect),
+    ("slow", FaultAction::Slow),
+    ("repair", FaultAction::Repair),
 ];
 
 pub(super) struct Playground {
@@ -47,8 +47,8 @@ pub(super) struct Playground {
     has_grown: AtomicBool,
     /// The nodes' gRPC addresses.
     addresses: watch::Sender<Vec<String>>,
-    states: watch::Receiver<Vec<NodeState>>,
-    events: mpsc::Sender<Event>,
+    states: watch::Receiver<Vec<ChildState>>,
+    events: mpsc::Sender<ChildEvent>,
     counter: Arc<Counter>,
 }
 
@@ -57,7 +57,7 @@ impl Playground {
         config: Config,
         has_auto_groups: bool,
         children: &Children<'_>,
-        events: mpsc::Sender<Event>,
+        events: mpsc::Sender<ChildEvent>,
     ) -> Router {
         let addresses =
             children.nodes.iter().map(|node| format!("127.0.0.1:{}", node.grpc)).collect();
@@ -122,7 +122,7 @@ impl Playground {
     async fn add_node(&self, options: Options) -> Result<String, String> {
         let client = self.connect(options).await.map_err(|error| error.to_string())?;
         let (done, result) = oneshot::channel();
-        let _ = self.events.send(Event::Add(done));
+        let _ = self.events.send(ChildEvent::Add(done));
         let LocalNode { id, resp, grpc, .. } =
             result.await.map_err(|_| "The cluster is stopping.")??;
         self.has_grown.store(true, Ordering::Relaxed);
@@ -130,7 +130,7 @@ impl Playground {
         let _ = self
             .states
             .clone()
-            .wait_for(|states| states[id as usize - 1] != NodeState::Starting)
+            .wait_for(|states| states[id as usize - 1] != ChildState::Starting)
             .await;
         Ok(match client.reshape(Change::AddNode(AddNode { node: id })).await {
             Ok(_) if self.has_auto_groups => format!(
@@ -185,7 +185,7 @@ async fn status(State(playground): State<Arc<Playground>>, headers: HeaderMap) -
             if is_stream {
                 counter.keep_running(&addresses.borrow(), options);
             }
-            let node = |(id, state): (u64, &NodeState)| json!({ "id": id, "state": format!("{state:?}").to_lowercase() });
+            let node = |(id, state): (u64, &ChildState)| json!({ "id": id, "state": format!("{state:?}").to_lowercase() });
             let nodes: Vec<Value> = (1..).zip(&*states.borrow()).map(node).collect();
             json!({ "nodes": nodes, "counter": counter.to_json(), "auto_groups": has_auto_groups })
         }))
@@ -214,7 +214,7 @@ async fn act(
         return Ok(Json(json!({ "message": message })));
     }
     if request["action"] == "pace" {
-        let pace = Pace::ALL.into_iter().find(|pace| request["pace"] == pace.name());
+        let pace = CounterPace::ALL.into_iter().find(|pace| request["pace"] == pace.name());
         let pace = pace.ok_or_else(|| ApiError::invalid("pace must be fast, slow or stopped."))?;
         playground.counter.set_pace(pace);
         return Ok(Json(json!({ "message": null })));
@@ -224,7 +224,7 @@ async fn act(
         return Err(ApiError::invalid("The request needs a known action, and a node."));
     };
     let (done, result) = oneshot::channel();
-    let _ = playground.events.send(Event::Act(id, action, done));
+    let _ = playground.events.send(ChildEvent::Act(id, action, done));
     result
         .await
         .map_err(|_| ApiError::unavailable("The cluster is stopping."))?

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, anyhow, bail};
 
 use super::paths::split_list;
-use super::settings::Settings;
+use super::settings::HadoopSettings;
 
 /// A parsed command line.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub(super) struct CommandLine {
     /// `-file`: local paths.
     pub(super) local_files: Vec<String>,
     pub(super) environment: Vec<(String, String)>,
-    pub(super) settings: Settings,
+    pub(super) settings: HadoopSettings,
     /// Whether paths without a scheme are local.
     pub(super) is_local: bool,
     /// The coordinator's URL, or `None` to run the job locally.

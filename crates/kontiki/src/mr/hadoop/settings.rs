@@ -48,9 +48,9 @@ const UNSUPPORTED: [(&str, &[&str], &str); 6] = [
 
 /// Job properties, keyed by their current names.
 #[derive(Debug, Default)]
-pub(super) struct Settings(BTreeMap<String, String>);
+pub(super) struct HadoopSettings(BTreeMap<String, String>);
 
-impl Settings {
+impl HadoopSettings {
     /// Parses and sets `NAME=VALUE`.
     pub(super) fn add(&mut self, text: &str) -> Result<()> {
         match text.split_once('=') {
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn deprecated_names_are_aliases() {
-        let mut settings = Settings::default();
+        let mut settings = HadoopSettings::default();
         settings.add("mapred.reduce.tasks=3").expect("a setting");
         settings.add("my.own-one=a=b").expect("a setting");
         assert_eq!(settings.number::<u32>("mapreduce.job.reduces").expect("a number"), Some(3));

@@ -45,7 +45,7 @@ const COMPACT_BYTES_MIN: usize = 64 << 10;
 
 /// The value of the seat key, stored as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Seat {
+struct LeaderLease {
     /// The format version.
     format: u32,
     /// A random id for the coordinator that holds the seat, or empty if the seat is free.
@@ -93,26 +93,26 @@ impl JournalLocation {
     async fn read_seat(
         &self,
         client: &Client,
-    ) -> Result<Option<(Seat, Bytes, Version)>, SeatReadError> {
+    ) -> Result<Option<(LeaderLease, Bytes, Version)>, LeaseReadError> {
         let entry = match client.get(self.seat_key()).await {
             Ok(entry) => entry,
             Err(error) if is_transient(&error) => {
-                return Err(SeatReadError::Transient(to_io_error(&error)));
+                return Err(LeaseReadError::Transient(to_io_error(&error)));
             }
-            Err(error) => return Err(SeatReadError::Fatal(self.error(to_io_error(&error)))),
+            Err(error) => return Err(LeaseReadError::Fatal(self.error(to_io_error(&error)))),
         };
         let Some(entry) = entry else { return Ok(None) };
-        let seat: Seat = serde_json::from_slice(&entry.value)
-            .map_err(|error| SeatReadError::Fatal(self.error(error.into())))?;
+        let seat: LeaderLease = serde_json::from_slice(&entry.value)
+            .map_err(|error| LeaseReadError::Fatal(self.error(error.into())))?;
         if seat.format != FORMAT {
             let message = format!("unsupported journal format {}, expected {FORMAT}", seat.format);
-            return Err(SeatReadError::Fatal(self.error(std::io::Error::other(message))));
+            return Err(LeaseReadError::Fatal(self.error(std::io::Error::other(message))));
         }
         Ok(Some((seat, entry.value, entry.version)))
     }
 }
 
-enum SeatReadError {
+enum LeaseReadError {
     Transient(std::io::Error),
     Fatal(JournalError),
 }
@@ -121,7 +121,7 @@ enum SeatReadError {
 pub(crate) struct StoreJournal {
     location: JournalLocation,
     client: Client,
-    seat: Seat,
+    seat: LeaderLease,
     version: Version,
     /// The start time of the last successful write.
     confirmed_at: Instant,
@@ -153,14 +153,14 @@ impl StoreJournal {
         loop {
             let current = match location.read_seat(&client).await {
                 Ok(current) => current,
-                Err(SeatReadError::Transient(error)) => {
+                Err(LeaseReadError::Transient(error)) => {
                     tracing::warn!(%error, journal = name, "cannot read the leader election key");
                     // The leader may have renewed the seat unobserved, so restart the timer.
                     last_change.1 = now();
                     sleep(POLL_INTERVAL).await;
                     continue;
                 }
-                Err(SeatReadError::Fatal(error)) => return Err(error),
+                Err(LeaseReadError::Fatal(error)) => return Err(error),
             };
             let version = current.as_ref().map_or(Version::ABSENT, |(_, _, version)| *version);
             if version != last_change.0 {
@@ -183,7 +183,8 @@ impl StoreJournal {
             };
             let takeover_ms = takeover.as_millis() as u64;
             let (owner, address) = (owner.clone(), address.to_owned());
-            let seat = Seat { format: FORMAT, owner, address, takeover_ms, beat: 0, first, next };
+            let seat =
+                LeaderLease { format: FORMAT, owner, address, takeover_ms, beat: 0, first, next };
             let (location, client) = (location.clone(), client.clone());
             let mut journal = Self {
                 location,
@@ -323,8 +324,8 @@ impl StoreJournal {
 
     /// Atomically executes `ops` and sets the seat to `new_seat` with the next beat, provided that
     /// this coordinator still holds the seat.
-    async fn write(&mut self, new_seat: Seat, ops: Vec<Op>) -> Result<(), JournalError> {
-        let new_seat = Seat { beat: self.seat.beat + 1, ..new_seat };
+    async fn write(&mut self, new_seat: LeaderLease, ops: Vec<Op>) -> Result<(), JournalError> {
+        let new_seat = LeaderLease { beat: self.seat.beat + 1, ..new_seat };
         let value: Bytes = serde_json::to_vec(&new_seat)
             .map_err(|error| self.location.error(error.into()))?
             .into();
@@ -357,13 +358,13 @@ impl StoreJournal {
                 Ok(None) if self.version == Version::ABSENT => {}
                 Ok(Some((seat, _, _))) => return Err(JournalError::Deposed { by: seat.address }),
                 Ok(None) => return Err(JournalError::Deposed { by: "unknown".to_owned() }),
-                Err(SeatReadError::Transient(error))
+                Err(LeaseReadError::Transient(error))
                     if now().since(first_try) > UNAVAILABLE_TIMEOUT =>
                 {
                     return Err(self.location.error(error));
                 }
-                Err(SeatReadError::Transient(_)) => {}
-                Err(SeatReadError::Fatal(error)) => return Err(error),
+                Err(LeaseReadError::Transient(_)) => {}
+                Err(LeaseReadError::Fatal(error)) => return Err(error),
             }
             if let Some(error) = retry_error {
                 tracing::warn!(%error, journal = self.location.url, "journal write failed, retrying");
@@ -384,7 +385,7 @@ impl StoreJournal {
 
     /// Releases the seat.
     pub(crate) fn release(&mut self) {
-        let seat = Seat { owner: String::new(), ..self.seat.clone() };
+        let seat = LeaderLease { owner: String::new(), ..self.seat.clone() };
         // If this fails, the standby has to wait for the takeover interval.
         let _ = run_sync(self, async |journal| journal.write(seat, Vec::new()).await);
     }

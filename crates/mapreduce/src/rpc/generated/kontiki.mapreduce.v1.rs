@@ -100,7 +100,7 @@ pub struct Attempt {
     pub attempt: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Running {
+pub struct RunningAttempt {
     #[prost(message, optional, tag = "1")]
     pub attempt: ::core::option::Option<Attempt>,
     #[prost(uint64, tag = "2")]
@@ -114,7 +114,7 @@ pub struct Running {
     pub status: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Sign {
+pub struct HeartbeatRequest {
     #[prost(uint64, tag = "1")]
     pub worker: u64,
     #[prost(uint64, tag = "2")]
@@ -122,10 +122,10 @@ pub struct Sign {
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
     #[prost(message, repeated, tag = "4")]
-    pub running: ::prost::alloc::vec::Vec<Running>,
+    pub running: ::prost::alloc::vec::Vec<RunningAttempt>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Held {
+pub struct HeldOutput {
     #[prost(message, optional, tag = "1")]
     pub attempt: ::core::option::Option<Attempt>,
     #[prost(message, repeated, tag = "2")]
@@ -134,19 +134,19 @@ pub struct Held {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterRequest {
     #[prost(message, optional, tag = "1")]
-    pub sign: ::core::option::Option<Sign>,
+    pub sign: ::core::option::Option<HeartbeatRequest>,
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
     pub slots: u32,
     #[prost(message, repeated, tag = "4")]
-    pub held: ::prost::alloc::vec::Vec<Held>,
+    pub held: ::prost::alloc::vec::Vec<HeldOutput>,
     /// The worker's protocol version, which must be the coordinator's.
     #[prost(string, tag = "5")]
     pub version: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Heard {
+pub struct HeartbeatReply {
     #[prost(message, repeated, tag = "1")]
     pub cancel: ::prost::alloc::vec::Vec<Attempt>,
     #[prost(uint64, tag = "2")]
@@ -155,7 +155,7 @@ pub struct Heard {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PullRequest {
     #[prost(message, optional, tag = "1")]
-    pub sign: ::core::option::Option<Sign>,
+    pub sign: ::core::option::Option<HeartbeatRequest>,
     #[prost(uint32, tag = "2")]
     pub free: u32,
 }
@@ -295,7 +295,7 @@ pub struct MapOutput {
     pub address: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Left {}
+pub struct LeaveReply {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BucketRequest {
     #[prost(uint64, tag = "1")]
@@ -559,14 +559,14 @@ pub mod coordinator_client {
         pub async fn register(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterRequest>,
-        ) -> std::result::Result<tonic::Response<super::Heard>, tonic::Status> {
+        ) -> std::result::Result<tonic::Response<super::HeartbeatReply>, tonic::Status> {
             kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Register", request.into_request()).await
         }
         /// Renews the leases of a worker and its running attempts.
         pub async fn heartbeat(
             &mut self,
-            request: impl tonic::IntoRequest<super::Sign>,
-        ) -> std::result::Result<tonic::Response<super::Heard>, tonic::Status> {
+            request: impl tonic::IntoRequest<super::HeartbeatRequest>,
+        ) -> std::result::Result<tonic::Response<super::HeartbeatReply>, tonic::Status> {
             kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Heartbeat", request.into_request()).await
         }
         /// Long-polls for assignments. The reply is empty if there are none within a few seconds.
@@ -603,8 +603,8 @@ pub mod coordinator_client {
         /// Deregisters a worker that is shutting down.
         pub async fn leave(
             &mut self,
-            request: impl tonic::IntoRequest<super::Sign>,
-        ) -> std::result::Result<tonic::Response<super::Left>, tonic::Status> {
+            request: impl tonic::IntoRequest<super::HeartbeatRequest>,
+        ) -> std::result::Result<tonic::Response<super::LeaveReply>, tonic::Status> {
             kontiki_net::unary::call(&mut self.inner, "/kontiki.mapreduce.v1.Coordinator/Leave", request.into_request()).await
         }
         /// Returns the input of a map task, if the job's description lacks it.
@@ -673,12 +673,12 @@ pub mod coordinator_server {
         async fn register(
             &self,
             request: tonic::Request<super::RegisterRequest>,
-        ) -> std::result::Result<tonic::Response<super::Heard>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::HeartbeatReply>, tonic::Status>;
         /// Renews the leases of a worker and its running attempts.
         async fn heartbeat(
             &self,
-            request: tonic::Request<super::Sign>,
-        ) -> std::result::Result<tonic::Response<super::Heard>, tonic::Status>;
+            request: tonic::Request<super::HeartbeatRequest>,
+        ) -> std::result::Result<tonic::Response<super::HeartbeatReply>, tonic::Status>;
         /// Long-polls for assignments. The reply is empty if there are none within a few seconds.
         async fn pull(
             &self,
@@ -702,8 +702,8 @@ pub mod coordinator_server {
         /// Deregisters a worker that is shutting down.
         async fn leave(
             &self,
-            request: tonic::Request<super::Sign>,
-        ) -> std::result::Result<tonic::Response<super::Left>, tonic::Status>;
+            request: tonic::Request<super::HeartbeatRequest>,
+        ) -> std::result::Result<tonic::Response<super::LeaveReply>, tonic::Status>;
         /// Returns the input of a map task, if the job's description lacks it.
         async fn describe_task(
             &self,

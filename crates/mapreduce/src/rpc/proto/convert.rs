@@ -43,25 +43,27 @@ pub(crate) fn counters_from_proto(list: &[wire::Counter]) -> schedule::Counters 
     counters
 }
 
-pub(crate) fn heartbeat_to_proto(heartbeat: &schedule::Heartbeat) -> wire::Sign {
-    let running = heartbeat.running.iter().map(|running| wire::Running {
+pub(crate) fn heartbeat_to_proto(heartbeat: &schedule::Heartbeat) -> wire::HeartbeatRequest {
+    let running = heartbeat.running.iter().map(|running| wire::RunningAttempt {
         attempt: Some(attempt_to_proto(&running.attempt)),
         progress: running.progress,
         permille: u32::from(running.permille),
         probe: running.is_probe,
         status: running.status.clone(),
     });
-    wire::Sign {
+    wire::HeartbeatRequest {
         worker: heartbeat.worker.0,
-        life: heartbeat.life.0,
+        life: heartbeat.epoch.0,
         sequence: heartbeat.sequence,
         running: running.collect(),
     }
 }
 
-pub(crate) fn heartbeat_from_proto(heartbeat: &wire::Sign) -> Option<schedule::Heartbeat> {
+pub(crate) fn heartbeat_from_proto(
+    heartbeat: &wire::HeartbeatRequest,
+) -> Option<schedule::Heartbeat> {
     let running = heartbeat.running.iter().map(|running| {
-        Some(schedule::Running {
+        Some(schedule::RunningAttempt {
             attempt: attempt_from_proto(running.attempt.as_ref()?),
             progress: running.progress,
             permille: u16::try_from(running.permille).unwrap_or(1000),
@@ -71,20 +73,20 @@ pub(crate) fn heartbeat_from_proto(heartbeat: &wire::Sign) -> Option<schedule::H
     });
     Some(schedule::Heartbeat {
         worker: WorkerId(heartbeat.worker),
-        life: WorkerEpoch(heartbeat.life),
+        epoch: WorkerEpoch(heartbeat.life),
         sequence: heartbeat.sequence,
         running: running.collect::<Option<_>>()?,
     })
 }
 
-pub(crate) fn held_output_to_proto(output: &schedule::HeldOutput) -> wire::Held {
-    wire::Held {
+pub(crate) fn held_output_to_proto(output: &schedule::HeldOutput) -> wire::HeldOutput {
+    wire::HeldOutput {
         attempt: Some(attempt_to_proto(&output.attempt)),
         counters: counters_to_proto(&output.counters),
     }
 }
 
-pub(crate) fn held_output_from_proto(output: &wire::Held) -> Option<schedule::HeldOutput> {
+pub(crate) fn held_output_from_proto(output: &wire::HeldOutput) -> Option<schedule::HeldOutput> {
     Some(schedule::HeldOutput {
         attempt: attempt_from_proto(output.attempt.as_ref()?),
         counters: counters_from_proto(&output.counters),

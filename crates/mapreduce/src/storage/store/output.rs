@@ -23,7 +23,7 @@ use kontiki_platform::random_u64;
 use super::fence::Fence;
 use super::lines::RowFormat;
 use super::mark::CommitMark;
-use super::writer::Writer;
+use super::writer::KeysWriter;
 use super::{RETRY_TIMEOUT, StoreUrl, WriteOutcome, block_on, client, owner, to_io_error};
 
 /// The number of bytes to buffer before writing to their slots. Larger batches need fewer writes.
@@ -46,7 +46,7 @@ pub(crate) struct PreparedKeys {
     file: PathBuf,
     number: u32,
     /// The writer, unless another attempt has written the output.
-    writer: Option<Writer>,
+    writer: Option<KeysWriter>,
 }
 
 impl KeysOutput {
@@ -148,12 +148,12 @@ impl KeysOutput {
             if mark.as_ref().is_some_and(|mark| CommitMark::decode(&mark.value).is_done) {
                 return Ok(None);
             }
-            Writer::prepare(&client, fence, number, mark.as_ref(), slots).await.map(Some)
+            KeysWriter::prepare(&client, fence, number, mark.as_ref(), slots).await.map(Some)
         })?;
         Ok(PreparedKeys { output: self.clone(), file: file.to_path_buf(), number, writer })
     }
 
-    async fn write_all(&self, file: &Path, mut writer: Writer) -> io::Result<WriteOutcome> {
+    async fn write_all(&self, file: &Path, mut writer: KeysWriter) -> io::Result<WriteOutcome> {
         let client = self.client().await?;
         let mut rows = BufReader::new(File::open(file)?);
         let mut outcome = writer.claim(&client).await?;

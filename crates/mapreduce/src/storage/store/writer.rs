@@ -26,7 +26,7 @@ use super::{WriteOutcome, is_transient, to_io_error};
 
 /// The key versions that an attempt read before requesting the commit grant.
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(super) struct KeysWriter {
     fence: Fence,
     number: u32,
     mark: CommitMark,
@@ -36,7 +36,7 @@ pub(super) struct Writer {
     logs: BTreeMap<Slot, UndoLog>,
 }
 
-impl Writer {
+impl KeysWriter {
     /// Reads the versions on which writes to `slots` will be conditional. `found` is the output's
     /// current mark, if any.
     pub(super) async fn prepare(

@@ -41,7 +41,7 @@ pub(super) fn unpack(
     attempt: &Attempt,
 ) -> io::Result<PathBuf> {
     // The attempt's directory is named after the worker.
-    let name = [lease_file, &attempt.folder].map(|path| path.file_name().unwrap_or_default());
+    let name = [lease_file, &attempt.work_dir].map(|path| path.file_name().unwrap_or_default());
     let copy = output.join(COPIES_DIR).join(name.join("-".as_ref()));
     if !copy.is_dir()
         && let Some(staged) =

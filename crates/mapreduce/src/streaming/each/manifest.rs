@@ -133,7 +133,7 @@ impl Manifest {
     ) -> io::Result<Self> {
         let (mut manifest, recorded_bytes) = Self::read(dir, template, options)?;
         if manifest.recorded_template().as_ref() != Some(&manifest.template) {
-            Destination::Folder(dir.to_owned())
+            Destination::Directory(dir.to_owned())
                 .write_file(COMMAND_FILE, serde_json::to_vec(template)?)?;
         }
         let file = File::options().create(true).append(true).open(dir.join(ITEMS_FILE))?;
@@ -208,7 +208,7 @@ impl Manifest {
     pub(super) fn record_code(&mut self) -> io::Result<()> {
         match (std::mem::take(&mut self.has_new_code), self.options.code) {
             (false, _) => Ok(()),
-            (true, Some(checksum)) => Destination::Folder(self.dir.clone())
+            (true, Some(checksum)) => Destination::Directory(self.dir.clone())
                 .write_file(CODE_FILE, checksum.to_string().into_bytes()),
             (true, None) => {
                 fs::remove_file(self.dir.join(CODE_FILE)).and_then(|()| sync_directory(&self.dir))

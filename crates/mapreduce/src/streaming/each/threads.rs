@@ -55,7 +55,7 @@ impl EachJob {
                 attempt: item.number,
                 reduces: 0,
                 memory_bytes: MEMORY_BYTES_MIN,
-                folder: self.lease_file.with_file_name(""),
+                work_dir: self.lease_file.with_file_name(""),
                 skip: Vec::new(),
             };
             let task = MapTask { number: 0, parts: Vec::new() };

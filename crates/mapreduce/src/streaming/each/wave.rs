@@ -154,7 +154,7 @@ impl Wave {
     /// Returns the directory for copies of the code and version logs. It is temporary if the driver
     /// would not read them.
     fn state_dir(&self, attempt: &Attempt) -> PathBuf {
-        self.spec.state_dir.as_deref().map_or_else(|| attempt.folder.clone(), to_path)
+        self.spec.state_dir.as_deref().map_or_else(|| attempt.work_dir.clone(), to_path)
     }
 
     fn code_dir(&self, attempt: &Attempt) -> Result<Option<PathBuf>, TaskError> {
@@ -222,7 +222,7 @@ impl Wave {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<MapOutput, TaskError> {
-        monitor.said(&item.line);
+        monitor.set_status(&item.line);
         let run = || self.run(item, task, attempt, monitor);
         let error = match run_with_retries(self.spec.retries, attempt, monitor, run)? {
             Ok(output) => return Ok(output),
@@ -333,13 +333,13 @@ impl Monitor for TimedMonitor<'_> {
         self.inner.advanced(amount);
     }
 
-    fn said(&self, status: &str) {
-        self.inner.said(status);
+    fn set_status(&self, status: &str) {
+        self.inner.set_status(status);
     }
 
-    fn wrote(&self, stderr: &str) {
+    fn set_stderr(&self, stderr: &str) {
         stderr.clone_into(&mut self.stderr.lock().unwrap_or_else(PoisonError::into_inner));
-        self.inner.wrote(stderr);
+        self.inner.set_stderr(stderr);
     }
 
     fn is_cancelled(&self) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::keys::{BAD_ROWS_KEY, GROUP_TAG, add_cell};
 use super::query::{Aggregate, Aggregation, Function};
 use super::rescan::Rescanner;
-use super::tally::{Tally, Value};
+use super::tally::{GroupTally, Value};
 use crate::api::Emit;
 use crate::error::UserError;
 use crate::table::bad_rows::BadRowFile;
@@ -74,23 +74,25 @@ impl MapRow for GroupMapper<'_> {
         let mut nulls = 0;
         for (number, (aggregate, column)) in self.aggregation.with_indexes().enumerate() {
             let tally = match aggregate {
-                Aggregate::Rows => Some(Tally::one(Value::None)),
+                Aggregate::Rows => Some(GroupTally::one(Value::None)),
                 Aggregate::Of(Function::Count, name) | Aggregate::Distinct(name)
                     if self.values.is_uncounted(row, column, name)? =>
                 {
                     None
                 }
-                Aggregate::Of(Function::Count, _) => Some(Tally::one(Value::None)),
+                Aggregate::Of(Function::Count, _) => Some(GroupTally::one(Value::None)),
                 Aggregate::Distinct(_) => {
                     let mut suffix = (number as u32).to_be_bytes().to_vec();
                     add_cell(&mut suffix, row.cell(column)?).map_err(|reason| row.error(reason))?;
                     self.distinct.push(suffix);
-                    Some(Tally::default())
+                    Some(GroupTally::default())
                 }
                 Aggregate::Of(function, name) => {
                     let field = row.field(column)?;
                     let value = self.values.parse(row, column, field, *function);
-                    value.map_err(|reason| bad_value(row, field, name, &reason))?.map(Tally::one)
+                    value
+                        .map_err(|reason| bad_value(row, field, name, &reason))?
+                        .map(GroupTally::one)
                 }
             };
             nulls += i64::from(tally.is_none());
@@ -114,7 +116,7 @@ impl MapRow for GroupMapper<'_> {
             self.aggregation
                 .aggregates
                 .iter()
-                .for_each(|_| Tally::default().encode(&mut self.tallies));
+                .for_each(|_| GroupTally::default().encode(&mut self.tallies));
             out.emit(&[GROUP_TAG], &self.tallies);
         }
         if self.nulls > 0 {
@@ -124,7 +126,7 @@ impl MapRow for GroupMapper<'_> {
         if count > 0 {
             // A reducer checks the limit for the whole job.
             self.tallies.clear();
-            Tally { count, value: Value::None }.encode(&mut self.tallies);
+            GroupTally { count, value: Value::None }.encode(&mut self.tallies);
             out.emit(BAD_ROWS_KEY, &self.tallies);
             out.count(COUNTER_GROUP, BAD_ROWS_COUNTER, count.cast_signed());
         }

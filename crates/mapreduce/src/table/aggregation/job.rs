@@ -230,7 +230,8 @@ impl Program for QueryJob {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<MapOutput, TaskError> {
-        let path = attempt.folder.join(format!("skipped-{}-{:016x}", task.number, attempt.attempt));
+        let path =
+            attempt.work_dir.join(format!("skipped-{}-{:016x}", task.number, attempt.attempt));
         let bad_rows = Arc::new(BadRowFile::new(path, self.tables.projection.options.bad_rows_max));
         let result = self.with_program(monitor.input_files(), &task.parts, &bad_rows, |program| {
             program.map(task, attempt, monitor)

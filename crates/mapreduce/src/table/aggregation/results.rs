@@ -2,7 +2,7 @@
 
 use super::keys::{BAD_ROWS_KEY, split_group, write_cells};
 use super::query::{Aggregate, Aggregation, Function};
-use super::tally::Tally;
+use super::tally::GroupTally;
 use crate::api::{Accumulator, Combiner, Output, Ranking, Reducer, Values};
 use crate::error::TaskError;
 use crate::table::bad_rows::limit_error;
@@ -28,7 +28,7 @@ impl Combiner for TallyCombiner {
         let mut totals = accumulator.bytes();
         for function in &self.functions {
             let (Some(mut total), Some(other)) =
-                (Tally::decode(&mut totals), Tally::decode(&mut value))
+                (GroupTally::decode(&mut totals), GroupTally::decode(&mut value))
             else {
                 break;
             };
@@ -44,7 +44,7 @@ pub(super) struct ResultReducer<'a> {
     aggregation: &'a Aggregation,
     bad_rows_max: u64,
     /// The current group's tallies. They are complete once its distinct values have been counted.
-    tallies: Vec<Tally>,
+    tallies: Vec<GroupTally>,
     /// The current group's cells, as the start of its row.
     row: Vec<u8>,
     /// The rows with the largest first aggregate, if the query ranks them.
@@ -92,15 +92,15 @@ impl<'a> ResultReducer<'a> {
 fn merge(
     values: &mut Values<'_>,
     functions: impl Iterator<Item = Function> + Clone,
-    tallies: &mut Vec<Tally>,
+    tallies: &mut Vec<GroupTally>,
 ) -> Result<(), TaskError> {
     let invalid = || {
         TaskError::user("the map output: it comes from another version\nhint: run the job again")
     };
-    tallies.extend(functions.clone().map(|_| Tally::default()));
+    tallies.extend(functions.clone().map(|_| GroupTally::default()));
     while let Some(mut value) = values.next()? {
         for (tally, function) in tallies.iter_mut().zip(functions.clone()) {
-            tally.add(Tally::decode(&mut value).ok_or_else(invalid)?, function);
+            tally.add(GroupTally::decode(&mut value).ok_or_else(invalid)?, function);
         }
         if !value.is_empty() {
             return Err(invalid());

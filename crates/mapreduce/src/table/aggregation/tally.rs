@@ -72,20 +72,20 @@ impl Value {
 
 /// A count of values, and their aggregate.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Tally {
+pub(super) struct GroupTally {
     pub(super) count: u64,
     pub(super) value: Value,
 }
 
-impl Tally {
+impl GroupTally {
     #[inline]
-    pub(super) fn one(value: Value) -> Tally {
-        Tally { count: 1, value }
+    pub(super) fn one(value: Value) -> GroupTally {
+        GroupTally { count: 1, value }
     }
 
     /// Merges another tally of the same group.
     #[inline]
-    pub(super) fn add(&mut self, other: Tally, function: Function) {
+    pub(super) fn add(&mut self, other: GroupTally, function: Function) {
         self.count = self.count.saturating_add(other.count);
         match (&mut self.value, other.value) {
             (Value::Number(a), Value::Number(b))
@@ -131,7 +131,7 @@ impl Tally {
 
     /// Decodes a tally from the start of `bytes`, and advances past it.
     #[inline]
-    pub(super) fn decode(bytes: &mut &[u8]) -> Option<Tally> {
+    pub(super) fn decode(bytes: &mut &[u8]) -> Option<GroupTally> {
         let (&[count @ .., tag], rest) = bytes.split_first_chunk::<9>()?;
         *bytes = rest;
         let value = match tag {
@@ -146,6 +146,6 @@ impl Tally {
             4 => Value::Mixed,
             _ => return None,
         };
-        Some(Tally { count: u64::from_le_bytes(count), value })
+        Some(GroupTally { count: u64::from_le_bytes(count), value })
     }
 }

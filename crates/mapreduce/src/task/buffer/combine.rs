@@ -10,7 +10,7 @@ use crate::api::{Accumulator, Combiner, Emit, Partition};
 
 /// A hash table slot. Keys of up to eight bytes are identified by prefix and length alone.
 #[derive(Clone, Copy, Default)]
-struct Slot {
+struct CombineSlot {
     prefix: u64,
     /// The key's hash while buffering, and its bucket while spilling.
     hash: u32,
@@ -19,7 +19,7 @@ struct Slot {
     offset: u32,
 }
 
-impl SortEntry for Slot {
+impl SortEntry for CombineSlot {
     #[inline]
     fn bucket(&self) -> u32 {
         self.hash
@@ -46,7 +46,7 @@ impl SortEntry for Slot {
     }
 }
 
-const SLOT_BYTES: usize = size_of::<Slot>();
+const SLOT_BYTES: usize = size_of::<CombineSlot>();
 const SLOTS_MIN: usize = 1024;
 const ARENA_BYTES_MAX: usize = 1 << 31;
 
@@ -59,7 +59,7 @@ pub(crate) struct CombineBuffer<C, P> {
     combiner: C,
     partition: P,
     pub(crate) spiller: Spiller,
-    slots: Vec<Slot>,
+    slots: Vec<CombineSlot>,
     used: usize,
     arena: Vec<u8>,
     /// The overflow buffer for a value that outgrew its arena entry.
@@ -105,7 +105,7 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
             combiner,
             partition,
             spiller,
-            slots: vec![Slot::default(); SLOTS_MIN],
+            slots: vec![CombineSlot::default(); SLOTS_MIN],
             used: 0,
             // Only reserves address space until it is written to, and avoids copying on growth.
             arena: Vec::with_capacity(limit),
@@ -140,7 +140,7 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         let mut index = hash as usize & mask;
         while let Some(slot) = self.slots.get_mut(index) {
             if slot.offset == 0 {
-                *slot = Slot { prefix, hash, key_length: key.len() as u32, offset };
+                *slot = CombineSlot { prefix, hash, key_length: key.len() as u32, offset };
                 self.used += 1;
                 return;
             }
@@ -150,7 +150,7 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
 
     fn grow(&mut self) {
         let size = self.slots.len() * 2;
-        let old = std::mem::replace(&mut self.slots, vec![Slot::default(); size]);
+        let old = std::mem::replace(&mut self.slots, vec![CombineSlot::default(); size]);
         let mask = size - 1;
         for slot in old.iter().filter(|slot| slot.offset != 0) {
             let mut index = slot.hash as usize & mask;
@@ -166,7 +166,7 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
 
     /// Folds `value` into the entry of `slot`, relocating the entry if the value outgrows it.
     #[inline(always)]
-    fn fold(&mut self, index: usize, slot: Slot, key: &[u8], value: &[u8]) {
+    fn fold(&mut self, index: usize, slot: CombineSlot, key: &[u8], value: &[u8]) {
         let start = slot.offset as usize - 1;
         let Some((header, rest)) =
             self.arena.get_mut(start..).and_then(|entry| entry.split_first_chunk_mut::<8>())
@@ -186,7 +186,7 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
 
     /// Moves a value that outgrew its entry to a new entry with 50% spare capacity.
     #[cold]
-    fn relocate(&mut self, index: usize, slot: Slot, key: &[u8]) {
+    fn relocate(&mut self, index: usize, slot: CombineSlot, key: &[u8]) {
         let value = std::mem::take(&mut self.overflow);
         let capacity = value.len() + value.len() / 2;
         let entry = ENTRY_HEADER_BYTES + capacity + key.len();
@@ -227,7 +227,7 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         self.slots.retain(|slot| slot.offset != 0 && slot.key_length != DROPPED);
         let ok = self.write_run();
         self.slots.clear();
-        self.slots.resize(capacity, Slot::default());
+        self.slots.resize(capacity, CombineSlot::default());
         self.used = 0;
         self.arena.clear();
         ok
@@ -274,7 +274,7 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
 }
 
 /// Sorts slots by bucket and key. It is not a method, so that it is compiled once for all jobs.
-fn sort_slots(slots: &mut [Slot], arena: &[u8]) {
+fn sort_slots(slots: &mut [CombineSlot], arena: &[u8]) {
     order::sort(slots, arena);
 }
 
@@ -289,7 +289,7 @@ fn header_fields(header: &[u8; 8]) -> [usize; 2] {
 
 /// Returns the key and value of a slot.
 #[inline]
-fn entry<'a>(arena: &'a [u8], slot: &Slot) -> (&'a [u8], &'a [u8]) {
+fn entry<'a>(arena: &'a [u8], slot: &CombineSlot) -> (&'a [u8], &'a [u8]) {
     let rest = arena.get(slot.offset as usize - 1..).unwrap_or_default();
     let Some((header, rest)) = rest.split_first_chunk::<8>() else { return (&[], &[]) };
     let [capacity, length] = header_fields(header);

@@ -10,13 +10,13 @@ use crate::shuffle::{ShuffleWriter, decode_lengths, put_varint};
 
 /// The sort entry for one pair, whose bytes are in the arena.
 #[derive(Clone, Copy)]
-struct Entry {
+struct BufferedPair {
     prefix: u64,
     bucket: u32,
     offset: u32,
 }
 
-impl SortEntry for Entry {
+impl SortEntry for BufferedPair {
     #[inline]
     fn bucket(&self) -> u32 {
         self.bucket
@@ -43,7 +43,7 @@ impl SortEntry for Entry {
     }
 }
 
-const ENTRY_BYTES: usize = size_of::<Entry>();
+const ENTRY_BYTES: usize = size_of::<BufferedPair>();
 
 /// Offsets in the arena are 32 bits.
 const ARENA_BYTES_MAX: usize = 1 << 31;
@@ -52,7 +52,7 @@ const ARENA_BYTES_MAX: usize = 1 << 31;
 pub(crate) struct SortBuffer<P> {
     partition: P,
     pub(crate) spiller: Spiller,
-    entries: Vec<Entry>,
+    entries: Vec<BufferedPair>,
     /// The pairs, encoded as in a run: lengths, key, value.
     arena: Vec<u8>,
     limit: usize,
@@ -98,7 +98,7 @@ impl<P: Partition> SortBuffer<P> {
 }
 
 /// Sorts entries by bucket and key. It is not a method, so that it is compiled once for all jobs.
-fn sort_entries(entries: &mut [Entry], arena: &[u8]) {
+fn sort_entries(entries: &mut [BufferedPair], arena: &[u8]) {
     // Ties are broken by arena offset, which makes the sort stable.
     order::sort(entries, arena);
 }
@@ -115,7 +115,11 @@ fn decode_record(arena: &[u8], offset: u32) -> (&[u8], &[u8], &[u8]) {
 }
 
 #[inline]
-fn write_entry(writer: &mut ShuffleWriter, arena: &[u8], entry: &Entry) -> std::io::Result<()> {
+fn write_entry(
+    writer: &mut ShuffleWriter,
+    arena: &[u8],
+    entry: &BufferedPair,
+) -> std::io::Result<()> {
     let (encoded, key, value) = decode_record(arena, entry.offset);
     if ShuffleWriter::is_large(encoded.len()) {
         writer.push(entry.bucket, key, value)
@@ -146,7 +150,7 @@ impl<P: Partition> Emit for SortBuffer<P> {
                 return;
             }
         }
-        self.entries.push(Entry {
+        self.entries.push(BufferedPair {
             prefix: sort_prefix(key),
             bucket,
             offset: self.arena.len() as u32,

@@ -8,7 +8,7 @@ use crate::task::buffer::sort_prefix;
 
 /// The cached key prefix of a run's current record, which decides most comparisons.
 #[derive(Clone, Copy)]
-struct Head {
+struct RunHead {
     exhausted: bool,
     prefix: u64,
 }
@@ -16,7 +16,7 @@ struct Head {
 /// A loser tree. `losers[n]` is the run that lost the match at node n, and `winner` won overall.
 pub(super) struct LoserTree<'a> {
     readers: Vec<(RunReader<'a>, bool)>,
-    heads: Vec<Head>,
+    heads: Vec<RunHead>,
     losers: Vec<u32>,
     winner: usize,
     scratch: &'a Scratch,
@@ -30,7 +30,7 @@ impl<'a> LoserTree<'a> {
         scratch: &'a Scratch,
     ) -> Result<LoserTree<'a>, TaskError> {
         let count = readers.len();
-        let heads = vec![Head { exhausted: true, prefix: 0 }; count];
+        let heads = vec![RunHead { exhausted: true, prefix: 0 }; count];
         let mut tree =
             LoserTree { readers, heads, losers: vec![0; count.max(1)], winner: 0, scratch };
         for run in 0..count {
@@ -89,7 +89,7 @@ impl<'a> LoserTree<'a> {
             return Ok(());
         };
         match reader.advance() {
-            Ok(true) => *head = Head { exhausted: false, prefix: sort_prefix(reader.key()) },
+            Ok(true) => *head = RunHead { exhausted: false, prefix: sort_prefix(reader.key()) },
             Ok(false) => head.exhausted = true,
             Err(error) => return Err(attribute_error(error, *in_scratch, self.scratch)),
         }

@@ -507,20 +507,20 @@ impl World {
         let (worker, answer) = match request {
             Request::Call(run, call) => return self.on_call(run, call),
             Request::Register(registration, sent_at) => {
-                let worker = registration.sign.worker;
+                let worker = registration.heartbeat.worker;
                 // A stale registration gets no response.
                 let Ok(ack) = scheduler.register(registration, now) else { return };
                 (worker, Response::Registered(ack, sent_at))
             }
-            Request::Heartbeat(sign, sent_at) => {
-                let ack = scheduler.heartbeat(&sign, now);
+            Request::Heartbeat(heartbeat, sent_at) => {
+                let ack = scheduler.heartbeat(&heartbeat, now);
                 let ack = ack.map(|ack| Response::Ack(ack, sent_at));
-                (sign.worker, ack.unwrap_or(Response::Unknown))
+                (heartbeat.worker, ack.unwrap_or(Response::Unknown))
             }
-            Request::Pull(sign, free, sent_at) => {
-                let ack = scheduler.pull(&sign, free, now);
+            Request::Pull(heartbeat, free, sent_at) => {
+                let ack = scheduler.pull(&heartbeat, free, now);
                 let ack = ack.map(|ack| Response::Ack(ack, sent_at));
-                (sign.worker, ack.unwrap_or(Response::Unknown))
+                (heartbeat.worker, ack.unwrap_or(Response::Unknown))
             }
             Request::Report(worker, _, attempt, Report::Committed(_))
                 if scheduler.awaits_job_commit(attempt) =>
