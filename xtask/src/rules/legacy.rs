@@ -23,7 +23,7 @@ const ENTRY_POINTS: &[&str] = &[
     "kv/src/machine/write.rs",
     // Old locks, and their recovery.
     "kv/src/locks/mod.rs",
-    "node/src/offline/transactions.rs",
+    "bulk/src/offline/transactions.rs",
     "replica/src/core/mod.rs",
     "replica/src/core/routing.rs",
     "replica/src/core/txn.rs",
