@@ -6,9 +6,11 @@
 //!
 //! Invariant: a group gets no other work while its state machine is offloaded.
 
+use std::mem::take;
+
 use bytes::Bytes;
 use kontiki_commands::Proposal;
-use kontiki_kv::{Machine, MachineError, Outcome};
+use kontiki_kv::{Applied, Machine, MachineError};
 use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_storage::engine::{Engine, GroupStore, Persist as _};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId};
@@ -42,7 +44,7 @@ pub struct Offloaded<S: GroupStore> {
     machine: Machine<S>,
     before: StateBefore,
     entry: [(LogId, Option<Bytes>); 1],
-    outcomes: Result<Vec<Outcome>, MachineError>,
+    applied: Result<Applied, MachineError>,
 }
 
 impl<S: GroupStore> Offloaded<S> {
@@ -59,8 +61,7 @@ impl<S: GroupStore> Offloaded<S> {
     /// Applies the entry. The result must be passed to [`Stage::finish_offload`].
     #[must_use]
     pub fn run(mut self) -> Self {
-        let mut outcomes = Vec::new();
-        self.outcomes = self.machine.apply(&self.entry, &mut outcomes).map(|()| outcomes);
+        self.applied = self.machine.apply(&self.entry);
         self
     }
 }
@@ -110,15 +111,15 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     ) -> Result<&'a [(LogId, Option<Bytes>)], StageError> {
         let Some(machine) = self.machines().get(group) else { return Ok(&[]) };
         let applied = machine.applied().index;
-        let mut count = self.apply_prefix(group, batch, outputs)?;
+        let mut count = self.apply_prefix(group, batch, outputs)?.count;
         while count < batch.len() {
-            count += self.apply_prefix(group, &batch[count..], outputs)?;
+            count += self.apply_prefix(group, &batch[count..], outputs)?.count;
         }
         Ok(&batch[batch.partition_point(|(id, _)| id.index <= applied)..])
     }
 
-    /// Applies the prefix of a batch that fits in one commit, and returns the number of entries
-    /// consumed.
+    /// Applies the prefix of a batch that fits in one commit. Returns the number of entries
+    /// consumed, with the results that have not become events in `outputs`.
     ///
     /// # Errors
     /// See [`Stage::apply`].
@@ -127,11 +128,13 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         group: GroupId,
         batch: &[(LogId, Option<Bytes>)],
         outputs: &mut Outputs<E, D>,
-    ) -> Result<usize, StageError> {
+    ) -> Result<Applied, StageError> {
         self.prepare(group);
         let waits_for_disk = self.waits_for_disk();
         // Discard entries that arrive after the replica was removed.
-        let Some(machine) = self.machines_mut().get_mut(group) else { return Ok(batch.len()) };
+        let Some(machine) = self.machines_mut().get_mut(group) else {
+            return Ok(Applied { count: batch.len(), ..Applied::default() });
+        };
         let before = StateBefore::capture(machine);
         // Skip entries that were queued before a snapshot superseded them.
         let skipped = batch.iter().take_while(|(id, _)| id.index <= before.applied).count();
@@ -144,12 +147,12 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             // Prefetch the rows together instead of reading them one at a time.
             machine.prefetch_replaced(new);
         }
-        let mut outcomes = Vec::new();
-        let count = machine
-            .apply_prefix(new, &mut outcomes)
+        let mut applied = machine
+            .apply_prefix(new)
             .map_err(|error| StageError::from_machine_error(group, &error))?;
-        self.emit_apply_events(group, &before, outcomes, outputs);
-        Ok(skipped + count)
+        self.emit_apply_events(group, &before, &mut applied, outputs);
+        applied.count += skipped;
+        Ok(applied)
     }
 
     /// Takes a group's state machine out of the stage, to apply a slow entry on another thread.
@@ -161,10 +164,11 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         self.prepare(group);
         let machine = self.machines_mut().remove(group)?;
         let before = StateBefore::capture(&machine);
-        Some(Offloaded { group, machine, before, entry: [entry], outcomes: Ok(Vec::new()) })
+        Some(Offloaded { group, machine, before, entry: [entry], applied: Ok(Applied::default()) })
     }
 
-    /// Returns an offloaded state machine to the stage.
+    /// Returns an offloaded state machine to the stage. The result is as for
+    /// [`Stage::apply_prefix`].
     ///
     /// # Errors
     /// See [`Stage::apply`].
@@ -172,25 +176,25 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         &mut self,
         offloaded: Offloaded<E::Store>,
         outputs: &mut Outputs<E, D>,
-    ) -> Result<(), StageError> {
-        let Offloaded { group, machine, before, outcomes, .. } = offloaded;
+    ) -> Result<Applied, StageError> {
+        let Offloaded { group, machine, before, applied, .. } = offloaded;
         self.machines_mut().insert(group, machine);
-        let outcomes = outcomes.map_err(|error| StageError::from_machine_error(group, &error))?;
-        self.emit_apply_events(group, &before, outcomes, outputs);
-        Ok(())
+        let mut applied = applied.map_err(|error| StageError::from_machine_error(group, &error))?;
+        self.emit_apply_events(group, &before, &mut applied, outputs);
+        Ok(applied)
     }
 
-    /// Emits the events for the entries applied since `before`.
+    /// Emits the events for the entries applied since `before`, and moves their parts out of `applied`.
     fn emit_apply_events(
         &mut self,
         group: GroupId,
         before: &StateBefore,
-        outcomes: Vec<Outcome>,
+        applied: &mut Applied,
         outputs: &mut Outputs<E, D>,
     ) {
         let Some(machine) = self.machines_mut().get_mut(group) else { return };
-        if !machine.effective_scripts().is_empty() {
-            let entries = machine.effective_scripts().to_vec();
+        if !applied.effective_scripts.is_empty() {
+            let entries = take(&mut applied.effective_scripts);
             outputs.events.push(Event::ScriptsTookEffect { group, entries });
         }
         outputs.events.push(Event::Applied {
@@ -198,11 +202,11 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             applied: machine.applied(),
             log_time: machine.log_time(),
             next_due: machine.next_due(),
-            outcomes,
-            events: machine.take_events(),
+            outcomes: take(&mut applied.outcomes),
+            events: take(&mut applied.events),
         });
         outputs.events.extend(machine.size_to_report().map(|size| Event::Sized { group, size }));
-        let keys = machine.changed();
+        let keys = take(&mut applied.ready_keys);
         if !keys.is_empty() {
             outputs.events.push(Event::Changed { group, keys });
         }

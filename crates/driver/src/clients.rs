@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kontiki_apply::Stage;
 use kontiki_commands::{EventFlags, TxnId};
-use kontiki_kv::{ChangedKeys, Machine};
+use kontiki_kv::{Applied, ChangedKeys};
 use kontiki_replica::FeedOutput;
 use kontiki_routing::{Message, RoutingTable, Unserved};
 use kontiki_session::cluster_view::ClusterView;
@@ -19,7 +19,6 @@ use kontiki_session::{Invalidations, Push, Subscriptions, Tracking};
 use kontiki_storage::engine::Engine;
 use kontiki_types::injection::ServerBug;
 use kontiki_types::{ClientId, GroupId, Incarnation, Index, Instant, LogTime, NodeId, Slot};
-use kontiki_values::Store;
 use kontiki_wal::disk::Disk;
 use tracing::info;
 
@@ -209,18 +208,18 @@ impl ClientTables {
     }
 
     /// Invalidates the keys that a batch has changed. Returns the report for the peers, which must
-    /// reach the driver before the batch's results. `published_after` is from [`Self::begin_batch`].
-    pub fn finish_batch<S: Store>(
+    /// reach the driver before the batch's results. `published` is the range from the index that
+    /// [`Self::begin_batch`] has returned to the batch's last one.
+    pub fn finish_batch(
         &self,
-        (group, machine): (GroupId, &mut Machine<S>),
-        published_after: Option<Index>,
+        group: GroupId,
+        applied: &mut Applied,
+        published: Option<(Index, Index)>,
         act: Actions<'_>,
     ) -> Option<Input> {
-        let (txn, changed) = (machine.changing_txn(), machine.take_changed_keys());
-        let report = published_after.map(|after| {
-            let (range, keys) = ((after, machine.applied().index), changed.clone());
-            Input::KeysChanged { group, range, txn, keys }
-        });
+        let (txn, changed) = (applied.changing_txn, std::mem::take(&mut applied.changed_keys));
+        let report =
+            published.map(|range| Input::KeysChanged { group, range, txn, keys: changed.clone() });
         self.invalidate_keys(txn, changed, act);
         report
     }

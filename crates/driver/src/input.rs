@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kontiki_apply::{Event, LostReplica, StageError};
 use kontiki_commands::{EventFlags, Execution, TxnId};
-use kontiki_kv::{ChangedKeys, KeyCounts, Limit, Machine};
+use kontiki_kv::{Applied, ChangedKeys, KeyCounts, Limit};
 use kontiki_net::PeerEvent;
 use kontiki_net::proto::{NodeProfile, Resting};
 use kontiki_raft::SnapshotMeta;
@@ -14,7 +14,6 @@ use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{InspectionResult, ScriptTrace};
 use kontiki_routing::{Ask, Caller, ChangeKind, Message, NodeInfo, PendingRead, Request, Target};
 use kontiki_types::{ClientId, GroupId, Index, Member, NodeId, Seq, Slot, Term};
-use kontiki_values::Store;
 
 use crate::metadata::MetadataView;
 use crate::views::PendingView;
@@ -166,9 +165,9 @@ impl Input {
             || matches!(self, Self::NoEffect(..))
     }
 
-    /// Returns the report on the writes without effect that a machine has just applied, if any.
-    pub fn no_effect<S: Store>(group: GroupId, machine: &mut Machine<S>) -> Option<Self> {
-        let writes = machine.take_writes_without_effect();
+    /// Returns the report on the writes without effect that a batch has applied, if any.
+    pub fn no_effect(group: GroupId, applied: &mut Applied) -> Option<Self> {
+        let writes = std::mem::take(&mut applied.without_effect);
         (!writes.is_empty()).then(|| Self::NoEffect(group, writes))
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::command::{self, Parsed};
 use kontiki_commands::{Proposal, WriteRequest};
-use kontiki_kv::{Machine, Outcome, QueryAnswer, Verdict};
+use kontiki_kv::{Machine, QueryAnswer, Verdict};
 use kontiki_platform::clock::thread_cpu_time;
 use kontiki_types::{ClientId, Incarnation, Index, LogId, LogTime, Seq, Slot, Term};
 use kontiki_values::{MemStore, Store, WriteSet};
@@ -50,7 +50,7 @@ fn run(name: &str, batch: usize, request: impl Fn(Vec<u8>, u64) -> Vec<Vec<u8>>)
     }
     let mut machine = Machine::open(MemStore::new()).expect("an empty store opens");
     let mut entries = Vec::with_capacity(batch);
-    let mut outcomes: Vec<Outcome> = Vec::new();
+
     let mut elapsed = Duration::ZERO;
     for number in 0..KEYS + ENTRIES {
         let key = if number < KEYS { number } else { scatter(number) % KEYS };
@@ -60,12 +60,12 @@ fn run(name: &str, batch: usize, request: impl Fn(Vec<u8>, u64) -> Vec<Vec<u8>>)
             continue;
         }
         let start = thread_cpu_time();
-        machine.apply(&entries, &mut outcomes).expect("entries apply");
+        let outcomes = machine.apply(&entries).expect("entries apply").outcomes;
         if number >= KEYS {
             elapsed += thread_cpu_time() - start;
         }
         assert!(outcomes.iter().all(|outcome| matches!(outcome.verdict, Verdict::Done(_))));
-        outcomes.clear();
+
         entries.clear();
     }
     let per_entry = elapsed.as_nanos() as f64 / ENTRIES as f64;

@@ -55,6 +55,7 @@ pub use locks::TxnCounts;
 pub use lookup_stats::LookupCounts;
 pub use machine::{Asked, Machine, OffloadedRead, Register};
 pub use migration::{SizeEstimate, SizeEstimator, SlotChanges, SlotPiece, SlotSizes};
+pub use outbox::Applied;
 pub use outcome::{MachineError, Outcome, QueryAnswer, Verdict};
 pub use ownership::{Gate, OwnershipFactory, SlotOwnership, SlotRows, SlotSums};
 pub use sessions::RETRY_WINDOW_MAX_MS;

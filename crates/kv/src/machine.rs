@@ -44,7 +44,7 @@ use kontiki_commands::command::txn::encoding::encode_field;
 use kontiki_commands::command::txn::staged_write::StagedWrite;
 use kontiki_commands::command::{Read, Write, not_sharded_error};
 use kontiki_commands::proposal::consistency_check::ChecksumHistory;
-use kontiki_commands::{Access, Body, EventFlags, KeyEvent, Meter, Proposal, TxnId, WriteRequest};
+use kontiki_commands::{Access, Body, EventFlags, Meter, Proposal, TxnId, WriteRequest};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, Index, LogId, LogTime, Slot};
 use kontiki_values::layout::{self, read_cluster_version};
@@ -62,7 +62,7 @@ use crate::state::expiry_sweep::ExpirySweep;
 use crate::state::export_cache::ExportCache;
 use crate::state::overlay::{Merged, Overlay, Stored};
 use crate::{
-    ChangedKeys, Gate, LookupCounts, MachineError, Outcome, OwnershipFactory, QueryAnswer,
+    Applied, ChangedKeys, Gate, LookupCounts, MachineError, Outcome, OwnershipFactory, QueryAnswer,
     SlotOwnership, SlotRows,
 };
 
@@ -94,7 +94,7 @@ pub struct Machine<S> {
     scratch: Vec<u8>,
 
     // What this replica reports to its driver.
-    outbox: Outbox,
+    pub(crate) outbox: Outbox,
     /// This replica's results of recent consistency checks.
     consistency_checks: ChecksumHistory,
     /// The index of the last ownership entry applied since the machine was opened.
@@ -233,8 +233,7 @@ impl<S: Store> Machine<S> {
         self
     }
 
-    /// Applies committed entries, usually as a single batch, and appends an outcome for each
-    /// write.
+    /// Applies committed entries, usually as a single batch.
     ///
     /// A `None` payload is a no-op or a membership change. The entries must be contiguous, and the
     /// first must directly follow [`Machine::applied`].
@@ -242,22 +241,15 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// After a [`MachineError`], it is unknown what was committed. No outcomes are returned, and
     /// the machine rejects all further calls.
-    pub fn apply(
-        &mut self,
-        entries: &[(LogId, Option<Bytes>)],
-        outcomes: &mut Vec<Outcome>,
-    ) -> Result<(), MachineError> {
-        self.outbox.effective_scripts.clear();
-        self.outbox.without_effect.clear();
-        let (outcome_count, mut applied_count) = (outcomes.len(), 0);
-        while applied_count < entries.len() {
-            let applied = self.apply_batch(&entries[applied_count..], outcomes);
-            applied_count += applied.inspect_err(|_| outcomes.truncate(outcome_count))?;
+    pub fn apply(&mut self, entries: &[(LogId, Option<Bytes>)]) -> Result<Applied, MachineError> {
+        let mut count = 0;
+        while count < entries.len() {
+            count += self.apply_batch(&entries[count..])?;
         }
-        Ok(())
+        Ok(self.outbox.take(count))
     }
 
-    /// Applies as many entries as fit into one batch, at least one, and returns their number. This
+    /// Applies as many entries as fit into one batch, and at least one. This
     /// lets a driver deliver the outcomes and serve other groups before it continues.
     ///
     /// # Errors
@@ -265,22 +257,15 @@ impl<S: Store> Machine<S> {
     pub fn apply_prefix(
         &mut self,
         entries: &[(LogId, Option<Bytes>)],
-        outcomes: &mut Vec<Outcome>,
-    ) -> Result<usize, MachineError> {
-        self.outbox.effective_scripts.clear();
-        self.outbox.without_effect.clear();
-        self.apply_batch(entries, outcomes)
+    ) -> Result<Applied, MachineError> {
+        let count = self.apply_batch(entries)?;
+        Ok(self.outbox.take(count))
     }
 
-    fn apply_batch(
-        &mut self,
-        entries: &[(LogId, Option<Bytes>)],
-        outcomes: &mut Vec<Outcome>,
-    ) -> Result<usize, MachineError> {
+    fn apply_batch(&mut self, entries: &[(LogId, Option<Bytes>)]) -> Result<usize, MachineError> {
         if entries.is_empty() {
             return Ok(0);
         }
-        let outcome_count = outcomes.len();
         let gc_limit = gc::PER_COMMIT + gc::PER_ENTRY * entries.len();
         self.poison_on_error(|machine| {
             if let Some(key_usage) = &mut machine.eviction.key_usage {
@@ -291,10 +276,9 @@ impl<S: Store> Machine<S> {
                 machine.count_expiry_rows(counts::PER_COMMIT)?;
                 machine.count_sizes(counts::PER_COMMIT)?;
             }
-            let count = machine.apply_entries(entries, outcomes)?;
+            let count = machine.apply_entries(entries)?;
             machine.end_batch(entries[count - 1].0).map(|()| count)
         })
-        .inspect_err(|_| outcomes.truncate(outcome_count))
     }
 
     /// Raises the read budget to allow replies of `bytes` on the wire. Does not affect writes.
@@ -497,11 +481,6 @@ impl<S: Store> Machine<S> {
         (self.query_lookups.counts(), self.applied_lookups.counts())
     }
 
-    /// Takes the keys watched by [`Read::Ready`] that have since changed. Each is reported once.
-    pub fn changed(&mut self) -> Vec<Bytes> {
-        self.outbox.watched_keys.take()
-    }
-
     /// Returns the number of keys deleted by expiry since the machine was opened.
     pub fn expired(&self) -> u64 {
         self.sweep.expired_keys
@@ -514,25 +493,10 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    /// Takes the keys modified since the last call.
-    pub fn take_changed_keys(&mut self) -> ChangedKeys {
-        self.outbox.watched_keys.modified.as_mut().map(std::mem::take).unwrap_or_default()
-    }
-
     /// Enables the keyspace notifications selected by `flags`, for entries from log time `since`
     /// on. Replicas need not agree on this setting.
     pub fn set_events(&mut self, flags: EventFlags, since: LogTime) {
         (self.outbox.events.flags, self.outbox.events.since) = (flags, since);
-    }
-
-    /// Takes the keyspace notifications emitted since the last call, in order.
-    pub fn take_events(&mut self) -> Vec<KeyEvent> {
-        std::mem::take(&mut self.outbox.events.queue)
-    }
-
-    /// Takes the descriptions of the first 64 contradictions found since the last call.
-    pub fn take_contradictions(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.outbox.contradictions)
     }
 
     /// Reports a contradiction that the current entry has revealed in a transaction.
@@ -628,11 +592,7 @@ impl<S: Store> Machine<S> {
         result
     }
 
-    fn apply_entries(
-        &mut self,
-        entries: &[(LogId, Option<Bytes>)],
-        outcomes: &mut Vec<Outcome>,
-    ) -> Result<usize, MachineError> {
+    fn apply_entries(&mut self, entries: &[(LogId, Option<Bytes>)]) -> Result<usize, MachineError> {
         self.progress.begin_batch(self.state.applied);
         for (count, (id, payload)) in entries.iter().enumerate() {
             // End the batch early once it is large, so that a pipeline cannot accumulate many
@@ -647,7 +607,7 @@ impl<S: Store> Machine<S> {
             }
             if let Some(payload) = payload {
                 let before = cfg!(debug_assertions).then(|| self.monotonic());
-                self.apply_entry(id.index, payload, outcomes)?;
+                self.apply_entry(id.index, payload)?;
                 if let Some(before) = before {
                     self.check_invariants(*id, before);
                 }
@@ -657,12 +617,7 @@ impl<S: Store> Machine<S> {
         Ok(entries.len())
     }
 
-    fn apply_entry(
-        &mut self,
-        index: Index,
-        payload: &Bytes,
-        outcomes: &mut Vec<Outcome>,
-    ) -> Result<(), MachineError> {
+    fn apply_entry(&mut self, index: Index, payload: &Bytes) -> Result<(), MachineError> {
         let Proposal { stamp: timestamp, body } =
             Proposal::decode(payload).map_err(|source| MachineError::Entry { index, source })?;
         self.state.advance_time(timestamp);
@@ -680,8 +635,8 @@ impl<S: Store> Machine<S> {
             Body::Slots(payload) => self.apply_slots(index, &payload),
             Body::Check(check) => self.apply_consistency_check(index, check),
             Body::Evict(victims) => self.evict(&victims),
-            Body::Rehearsed(effects) => self.apply_effects(index, *effects, outcomes),
-            Body::Commit(commit) => self.apply_commit(index, *commit, outcomes),
+            Body::Rehearsed(effects) => self.apply_effects(index, *effects),
+            Body::Commit(commit) => self.apply_commit(index, *commit),
             Body::Level(cluster_version) => {
                 self.state.upgrade(cluster_version);
                 self.put_cluster_version();
@@ -694,7 +649,7 @@ impl<S: Store> Machine<S> {
                     true => self.write_staged(index, request, budget)?,
                     false => self.write(index, request, budget)?,
                 };
-                outcomes.push(Outcome { client, seq, slot, index, verdict });
+                self.outbox.outcomes.push(Outcome { client, seq, slot, index, verdict });
                 Ok(())
             }
         }

@@ -399,7 +399,7 @@ impl Metrics {
         }
     }
 
-    /// Logs and counts a report from [`kontiki_kv::Machine::take_contradictions`].
+    /// Logs and counts a report from [`kontiki_kv::Applied::contradictions`].
     pub(crate) fn record_contradiction(&self, group: GroupId, what: &str) {
         error!(%group, what, "commit protocol contradiction; a transaction may be partly applied");
         self.contradictions.inc();

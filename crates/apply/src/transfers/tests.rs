@@ -39,7 +39,7 @@ fn set(machine: &mut Machine<MemoryStore>, index: u64) {
     let (client, deadline, command) = (ClientId::default(), LogTime(100), command.into());
     let request = WriteRequest { client, seq, low: seq, deadline, after: None, slot, command };
     let entry = Proposal::write(LogTime(1), request).to_bytes();
-    machine.apply(&[(LogId::new(Term(1), Index(index)), Some(entry))], &mut Vec::new()).unwrap();
+    machine.apply(&[(LogId::new(Term(1), Index(index)), Some(entry))]).unwrap();
 }
 
 fn build(transfers: &Transfers<SimDisk>, machine: &Machine<MemoryStore>) -> SnapshotMeta {

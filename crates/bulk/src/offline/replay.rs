@@ -100,8 +100,8 @@ impl<S: Store> ReplayedGroup<S> {
             command: command.into(),
         };
         let entry = (id, Some(Proposal::write(LogTime(0), request).to_bytes()));
-        let mut outcomes = Vec::new();
-        self.machine.apply(&[entry], &mut outcomes).map_err(|error| error.to_string())?;
+        let mut outcomes =
+            self.machine.apply(&[entry]).map_err(|error| error.to_string())?.outcomes;
         match outcomes.pop() {
             Some(Outcome { verdict: Verdict::Done(reply), .. })
                 if !matches!(reply, Reply::Error(_)) =>
@@ -159,10 +159,8 @@ pub(super) fn replay<S: Store>(
             EntryData::Noop | EntryData::Membership(_) => (entry.id, None),
         })
         .collect();
-    let mut outcomes = Vec::new();
     for batch in entries.chunks(BATCH_ENTRIES) {
-        outcomes.clear();
-        machine.apply(batch, &mut outcomes).map_err(|error| error.to_string())?;
+        machine.apply(batch).map_err(|error| error.to_string())?;
     }
     Ok(())
 }

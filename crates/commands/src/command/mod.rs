@@ -241,7 +241,7 @@ pub enum Read {
     Ready {
         /// The commands.
         attempts: Vec<Parsed>,
-        /// Whether to report the next change to each command's first key (`Machine::changed`).
+        /// Whether to report the next change to each command's first key (`Applied::ready_keys`).
         /// Without commands, it cancels all such watches instead.
         watches: bool,
     },

@@ -11,7 +11,7 @@ use kontiki_values::{BadBytes, Store};
 
 use super::{Machine, names_keys};
 use crate::ownership::first_closed;
-use crate::{MachineError, Outcome, expiry};
+use crate::{MachineError, expiry};
 
 impl<S: Store> Machine<S> {
     /// Commits a batch if the coordinator's read set is valid. Each request gets an outcome, unless
@@ -20,7 +20,6 @@ impl<S: Store> Machine<S> {
         &mut self,
         index: Index,
         Commit { record, keyspace, valid_until, effects, .. }: Commit,
-        outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
         let txn = record.txn;
         let payload = self.load_payload(txn.id, &effects)?;
@@ -38,7 +37,7 @@ impl<S: Store> Machine<S> {
             || !effects.keys.is_empty()
             || effects.runs.iter().flat_map(|run| &run.commands).any(names_keys);
         if let Some(completed) = self.progress.completed_commands(index) {
-            self.resume_effects(index, effects, completed, outcomes)?;
+            self.resume_effects(index, effects, completed)?;
         } else {
             if self.state.locks.prepared.is_committed(txn.id) {
                 self.report_contradiction(txn.id, "second commit");
@@ -58,7 +57,7 @@ impl<S: Store> Machine<S> {
                 self.state.locks.prepared.commit(record, &mut self.overlay);
             }
             self.outbox.watched_keys.txn = Some(txn.id);
-            self.finish_runs(index, effects, rejections, is_valid, outcomes)?;
+            self.finish_runs(index, effects, rejections, is_valid)?;
             self.outbox.watched_keys.txn = None;
         }
         self.state.locks.prepared.release(txn.id, &mut self.overlay);

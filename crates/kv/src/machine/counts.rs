@@ -111,7 +111,7 @@ mod tests {
         };
         let payload = Proposal::write(LogTime(NOW), request).to_bytes();
         let entry = (LogId::new(Term(1), index), Some(payload));
-        machine.apply(&[entry], &mut Vec::new()).unwrap();
+        machine.apply(&[entry]).unwrap();
     }
 
     #[test]

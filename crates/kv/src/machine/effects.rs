@@ -14,18 +14,6 @@ use crate::ownership::Closed;
 use crate::{MachineError, Outcome, Verdict};
 
 impl<S: Store> Machine<S> {
-    /// Returns the indexes of the script entries that took effect in the last [`Machine::apply`].
-    /// An entry that was answered from completion records is not among them, although its verdicts
-    /// are [`Verdict::Done`].
-    pub fn effective_scripts(&self) -> &[Index] {
-        &self.outbox.effective_scripts
-    }
-
-    /// Takes the ids of the writes that have changed nothing in the last [`Machine::apply`].
-    pub fn take_writes_without_effect(&mut self) -> Vec<(ClientId, Seq)> {
-        std::mem::take(&mut self.outbox.without_effect)
-    }
-
     /// Executes the writes if the entry `is_valid`, and reports each one's outcome.
     pub(crate) fn finish_runs(
         &mut self,
@@ -33,7 +21,6 @@ impl<S: Store> Machine<S> {
         effects: ScriptEffects,
         rejections: Vec<Option<Verdict>>,
         is_valid: bool,
-        outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
         if is_valid {
             self.outbox.effective_scripts.push(index);
@@ -60,7 +47,7 @@ impl<S: Store> Machine<S> {
                     Verdict::Stale
                 }
             };
-            outcomes.push(Outcome { client, seq, slot, index, verdict });
+            self.outbox.outcomes.push(Outcome { client, seq, slot, index, verdict });
         }
         Ok(())
     }

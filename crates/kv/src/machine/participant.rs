@@ -21,12 +21,6 @@ use crate::expiry::{first_expiry, has_live_expiry};
 use crate::locks::prepared::Prepared;
 
 impl<S: Store> Machine<S> {
-    /// Returns the transaction that has made all the changes which [`Machine::take_changed_keys`]
-    /// returns next, if a single one has.
-    pub fn changing_txn(&self) -> Option<TxnId> {
-        self.outbox.watched_keys.sole_txn
-    }
-
     /// Executes a step. Replies OK, or nil for a vote to abort.
     pub(super) fn participate(&mut self, step: Step) -> Result<Reply, MachineError> {
         match step {

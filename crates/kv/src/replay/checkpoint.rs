@@ -70,7 +70,6 @@ impl<S: Store> Machine<S> {
         index: Index,
         effects: ScriptEffects,
         completed: u64,
-        outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
         let mut before = 0;
         for run in effects.runs {
@@ -83,7 +82,13 @@ impl<S: Store> Machine<S> {
                 true => run.reply,
                 false => self.replay_commands(run, effects.now, first, completed)?,
             };
-            outcomes.push(Outcome { client, seq, slot, index, verdict: Verdict::Done(reply) });
+            self.outbox.outcomes.push(Outcome {
+                client,
+                seq,
+                slot,
+                index,
+                verdict: Verdict::Done(reply),
+            });
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use kontiki_values::Store;
 
 use super::txn_view::TxnView;
 use crate::ownership::{Closed, first_closed};
-use crate::{Machine, MachineError, Outcome};
+use crate::{Machine, MachineError};
 
 impl<S: Store> Machine<S> {
     /// Validates the read set, and applies either all writes or none. Each write gets an outcome.
@@ -18,10 +18,9 @@ impl<S: Store> Machine<S> {
         &mut self,
         index: Index,
         effects: ScriptEffects,
-        outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
         if let Some(completed) = self.progress.completed_commands(index) {
-            return self.resume_effects(index, effects, completed, outcomes);
+            return self.resume_effects(index, effects, completed);
         }
         let blocking_slot = |machine: &Self, run: &Run| machine.blocking_slot(run, &effects);
         let rejections = self.admit_runs(&effects.runs, blocking_slot)?;
@@ -32,7 +31,7 @@ impl<S: Store> Machine<S> {
                 .state
                 .import_allows(effects.runs.iter().flat_map(|run| &run.commands), effects.now)
             && !self.writes_oversized_key(&effects)?;
-        self.finish_runs(index, effects, rejections, is_valid, outcomes)
+        self.finish_runs(index, effects, rejections, is_valid)
     }
 
     fn blocking_slot(&self, run: &Run, effects: &ScriptEffects) -> Option<Closed> {

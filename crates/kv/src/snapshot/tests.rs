@@ -24,7 +24,7 @@ fn machine() -> Machine<MemStore> {
         };
         let payload = proposal(number, &write);
         let id = LogId::new(Term(1), Index(number));
-        machine.apply(&[(id, Some(payload))], &mut Vec::new()).unwrap();
+        machine.apply(&[(id, Some(payload))]).unwrap();
     }
     machine
 }

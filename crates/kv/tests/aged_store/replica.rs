@@ -60,8 +60,7 @@ impl Replica {
             Proposal::for_log(&proposal.to_bytes(), self.machine.cluster_version()).into();
         self.was_inline =
             !self.machine.takes_long(&payload) && !self.machine.expires_many(&payload);
-        let mut outcomes = Vec::new();
-        self.machine.apply(&[(id, Some(payload))], &mut outcomes).unwrap();
+        let mut outcomes = self.machine.apply(&[(id, Some(payload))]).unwrap().outcomes;
         outcomes.pop().map(|outcome| outcome.verdict)
     }
 

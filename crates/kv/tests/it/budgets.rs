@@ -51,8 +51,8 @@ fn entries(
 
 /// Applies the writes as one batch, and returns their replies.
 fn apply(group: &mut Group, writes: &[command::Write], logged: LoggedBudget) -> Vec<Reply> {
-    let (entries, mut outcomes) = (entries(group, writes, logged), Vec::new());
-    group.machine.apply(&entries, &mut outcomes).unwrap();
+    let entries = entries(group, writes, logged);
+    let outcomes = group.machine.apply(&entries).unwrap().outcomes;
     let reply = |verdict| match verdict {
         Verdict::Done(reply) => reply,
         other => panic!("{other:?}"),
@@ -219,10 +219,11 @@ fn batch_ends_on_large_effects() {
     let writes: Vec<_> = (0..20)
         .map(|nth| crate::support::group::write(&format!("SETRANGE k{nth} 4194303 x")))
         .collect();
-    let (entries, mut outcomes) = (entries(&group, &writes, LoggedBudget::Standard), Vec::new());
-    let count = group.machine.apply_prefix(&entries, &mut outcomes).unwrap();
+    let entries = entries(&group, &writes, LoggedBudget::Standard);
+    let kontiki_kv::Applied { count, mut outcomes, .. } =
+        group.machine.apply_prefix(&entries).unwrap();
     assert_eq!((count, outcomes.len(), group.machine.applied().index), (4, 4, Index(4)));
-    group.machine.apply(&entries[count..], &mut outcomes).unwrap();
+    outcomes.extend(group.machine.apply(&entries[count..]).unwrap().outcomes);
     assert_eq!(group.query("DBSIZE"), Reply::Integer(20));
 }
 
@@ -271,10 +272,9 @@ fn rollback_leaves_no_trace() {
             let batch = [before, exec(rolled_back), after];
             let mut log = entries(&tested, &batch, LoggedBudget::Standard);
             log[1].1 = Some(payload(log[1].0.index.0, &batch[1], LoggedBudget::Small));
-            let (mut outcomes, mut expected) = (Vec::new(), Vec::new());
-            tested.machine.apply(&log, &mut outcomes).unwrap();
+            let outcomes = tested.machine.apply(&log).unwrap().outcomes;
             log[1].1 = Some(payload(log[1].0.index.0, &exec([]), LoggedBudget::Small));
-            model.machine.apply(&log, &mut expected).unwrap();
+            let expected = model.machine.apply(&log).unwrap().outcomes;
 
             let case = format!("seed {seed}, round {round}");
             assert!(matches!(outcomes[1].verdict, Verdict::Done(Reply::Error(_))), "{case}");
@@ -383,11 +383,11 @@ fn huge_unbudgeted_entry_resumes_after_crash() {
     for payload in [transaction, scripts.to_bytes()] {
         let log = [(LogId::new(Term(1), Index(1)), Some(payload))];
         let mut machine = Machine::open(CrashingStore(MemStore::new(), 1)).unwrap();
-        assert!(machine.apply(&log, &mut Vec::new()).is_err());
+        assert!(machine.apply(&log).is_err());
         let mut group = Group::with_store(machine.into_store().0);
         assert_eq!(group.machine.applied(), LogId::ZERO);
         assert_eq!(group.query("GET n"), bulk("21"));
-        group.machine.apply(&log, &mut Vec::new()).unwrap();
+        group.machine.apply(&log).unwrap();
         assert_eq!((group.query("GET n"), group.query("DBSIZE")), (bulk("28"), Reply::Integer(29)));
         assert_eq!(group.rows(), 29, "the checkpoint is gone");
     }
@@ -401,8 +401,8 @@ fn batch_ends_on_large_recorded_replies() {
         payload(1, &crate::support::group::write("GETEX k PERSIST"), LoggedBudget::Standard);
     let copies: Vec<_> =
         (2..22).map(|index| (LogId::new(Term(1), Index(index)), Some(write.clone()))).collect();
-    group.machine.apply(&copies[..1], &mut Vec::new()).unwrap();
-    assert_eq!(group.machine.apply_prefix(&copies[1..], &mut Vec::new()).unwrap(), 4);
+    group.machine.apply(&copies[..1]).unwrap();
+    assert_eq!(group.machine.apply_prefix(&copies[1..]).unwrap().count, 4);
 }
 
 /// An in-place update defers its page writes, and a copy of the tree shares its nodes.

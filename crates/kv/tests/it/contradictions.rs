@@ -37,11 +37,14 @@ fn prepare_with(payload: Payload) -> Step {
     step
 }
 
-fn commit(group: &mut Group, effects: Payload) {
+fn commit_entry(effects: Payload) -> Proposal {
     let record = CommitRecord { txn: txn(), participants: vec![GroupId(2)], epoch: 1 };
     let commit = Commit { record, keyspace: None, valid_until: None, frees: false, effects };
-    let proposal = Proposal { stamp: LogTime(0), body: Body::Commit(Box::new(commit)) };
-    assert_eq!(group.apply(&[proposal]), []);
+    Proposal { stamp: LogTime(0), body: Body::Commit(Box::new(commit)) }
+}
+
+fn commit(group: &mut Group, effects: Payload) {
+    assert_eq!(group.apply(&[commit_entry(effects)]), []);
 }
 
 fn no_effects() -> Payload {
@@ -53,7 +56,7 @@ fn no_effects() -> Payload {
 
 #[track_caller]
 fn assert_reported(group: &mut Group, what: &str) {
-    let reports = group.machine.take_contradictions();
+    let reports = group.take_contradictions();
     assert!(matches!(&reports[..], [report] if report.contains(what)), "{reports:?}");
 }
 
@@ -116,7 +119,7 @@ fn duplicates_and_overtaken_steps_are_not_reported() {
     // The answer to a stale query, after the commit record was deleted.
     submit(&mut group, 4, resolve(1, false));
     assert_eq!(group.query("GET k"), bulk("1"));
-    assert_eq!(group.machine.take_contradictions(), [""; 0]);
+    assert_eq!(group.take_contradictions(), [""; 0]);
 
     let mut group = Group::new();
     let Txn { id, home, deadline } = txn();
@@ -126,12 +129,12 @@ fn duplicates_and_overtaken_steps_are_not_reported() {
         submit(&mut group, seq, step);
     }
     commit(&mut group, chunks(2));
-    assert_eq!(group.machine.take_contradictions(), [""; 0]);
+    assert_eq!(group.take_contradictions(), [""; 0]);
 }
 
 #[test]
 fn reports_are_bounded() {
     let mut group = Group::new();
-    (0..100).for_each(|_| commit(&mut group, garbage()));
-    assert_eq!(group.machine.take_contradictions().len(), 64);
+    group.apply(&vec![commit_entry(garbage()); 100]);
+    assert_eq!(group.take_contradictions().len(), 64);
 }

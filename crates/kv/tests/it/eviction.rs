@@ -20,7 +20,7 @@ fn filled(bytes: u64, policy: &str) -> Group {
         group.run(&format!("SET k{key} {}{expiry}", "x".repeat(100)));
     }
     while group.machine.count_expiring().unwrap() {}
-    group.machine.take_events();
+    group.take_events();
     group
 }
 
@@ -51,7 +51,7 @@ fn evicts_just_enough_keys() {
         let after = group.machine.size().unwrap();
         assert!(after <= 20_000 && after > 19_000, "{policy}: {after} of {before} bytes are left");
         let evicted = group.machine.evicted();
-        let events = group.machine.take_events();
+        let events = group.take_events();
         assert_eq!(events.len() as u64, evicted);
         assert!(events.iter().all(|event| event.name == "evicted"));
         let remaining = (0..200).filter(|key| exists(&group, *key)).count() as u64;

@@ -59,7 +59,7 @@ fn low_mark_spans_slots_and_restarts() {
     let incr = Write::new(1, 1, "INCR {a}n");
     group.write(incr.clone().proposal());
     group.write(Write::new(1, 2, "INCR {b}n").proposal());
-    let mut group = Group { machine: group.reopened(), log: Vec::new() };
+    let mut group = Group::of(group.reopened());
     assert_eq!(group.write(incr.proposal()), Verdict::Unknown);
     assert_eq!(group.query("GET {a}n"), bulk("1"));
 }
@@ -183,7 +183,7 @@ fn long_reply_is_recorded_and_freed() {
     let swap = Write::new(1, 1, "SET k short GET");
     let both = [swap.clone().proposal(), swap.clone().proposal()];
     assert_eq!(group.apply(&both), [done(bulk(long)), done(bulk(long))]);
-    let mut group = Group { machine: group.reopened(), log: Vec::new() };
+    let mut group = Group::of(group.reopened());
     assert_eq!(group.write(swap.proposal()), done(bulk(long)));
     let bytes_before = stored_bytes(&group);
     group.write(Write::new(1, 2, "SET other v").proposal());

@@ -84,7 +84,7 @@ fn sample() -> Group {
 }
 
 fn events(group: &mut Group) -> Vec<&'static str> {
-    group.machine.take_events().into_iter().map(|event| event.name).collect()
+    group.take_events().into_iter().map(|event| event.name).collect()
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn version_changes_at_expiry_and_not_at_reclamation() {
     let version = group.version("k");
     drain(&mut group);
     assert_eq!((group.version("k"), events(&mut group)), (version, vec!["hexpired"]));
-    assert!(!group.machine.take_changed_keys().is_empty(), "caches are invalidated");
+    assert!(group.take_has_changed_keys(), "caches are invalidated");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn field_expiry_invalidates_a_read_set() {
 #[test]
 fn prepared_hash_keeps_its_fields() {
     let machine = ImportingOwnership::open_machine(sample().machine.into_store());
-    let mut group = Group { machine, log: Vec::new() };
+    let mut group = Group::of(machine);
     group.machine.set_events(EventFlags::parse("EA").unwrap(), LogTime(0));
     let waiting = read("HGET k a").waiting_since(group.machine.applied().index);
     assert_eq!(submit(&mut group, 1, prepare(1, Reads::default())), done(Reply::Ok));

@@ -71,8 +71,8 @@ impl Replica {
         let write = |(client, it)| Write::from_command(client, 1, Slot::default(), &exec(it));
         let writes: Vec<Write> = (first..).zip(transactions).map(write).collect();
         let entry: Proposal = entry_on(self, 0, &writes);
-        let (id, mut outcomes) = (LogId::new(Term(1), self.0.applied().index.next()), Vec::new());
-        self.0.apply(&[(id, Some(entry.to_bytes()))], &mut outcomes).unwrap();
+        let id = LogId::new(Term(1), self.0.applied().index.next());
+        let outcomes = self.0.apply(&[(id, Some(entry.to_bytes()))]).unwrap().outcomes;
         let reply = |verdict| match verdict {
             Verdict::Done(reply) => reply,
             other => panic!("{other:?}"),

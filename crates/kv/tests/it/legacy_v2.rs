@@ -195,8 +195,7 @@ fn participant_stores_completion_record() {
 
 #[test]
 fn barrier_blocks_only_new_transactions() {
-    let mut group =
-        Group { machine: ImportingOwnership::open_machine(MemStore::new()), log: Vec::new() };
+    let mut group = Group::of(ImportingOwnership::open_machine(MemStore::new()));
     let prepare = |seq: u64, key: Bytes| {
         let (home, deadline) = (Slot::of(&key), LogTime(WINDOW));
         let (id, keys) = (id(seq), vec![key]);

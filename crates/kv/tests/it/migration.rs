@@ -164,9 +164,7 @@ impl Group {
 
     fn apply(&mut self, proposal: &Proposal) -> Vec<Outcome> {
         let id = LogId::new(Term(self.term), self.machine.applied().index.next());
-        let mut outcomes = Vec::new();
-        self.machine.apply(&[(id, Some(proposal.to_bytes()))], &mut outcomes).unwrap();
-        outcomes
+        self.machine.apply(&[(id, Some(proposal.to_bytes()))]).unwrap().outcomes
     }
 
     fn command(&mut self, command: &GroupCommand) {

@@ -199,7 +199,7 @@ fn frozen_slot_defers_expiry() {
     let mut restarted = open_with_ownership(group.machine.store().clone());
     group.tick(7_000);
     let last = group.log.last().unwrap().clone();
-    restarted.apply(&[last], &mut Vec::new()).unwrap();
+    restarted.apply(&[last]).unwrap();
     assert_eq!(restarted.state_hash().unwrap(), group.hash());
     // After the slot is unfrozen, the next ticks delete its expired keys.
     group.apply(&[gate(0, "k", 7_000)]);

@@ -45,8 +45,7 @@ pub fn resolve(number: u64, is_committed: bool) -> Step {
 
 #[test]
 fn prepared_key_excludes_everything_until_resolved() {
-    let sharded =
-        |store| Group { machine: ImportingOwnership::open_machine(store), log: Vec::new() };
+    let sharded = |store| Group::of(ImportingOwnership::open_machine(store));
     let mut group = sharded(MemStore::new());
     assert_eq!(submit(&mut group, 1, prepare(1, Reads::default())), done(Reply::Ok));
     group.machine = sharded(group.machine.into_store()).machine;
@@ -69,7 +68,7 @@ fn prepared_key_excludes_everything_until_resolved() {
 #[test]
 fn waiting_read_does_not_combine_a_locked_key_with_a_later_write() {
     let machine = ImportingOwnership::open_machine(MemStore::new());
-    let mut group = Group { machine, log: Vec::new() };
+    let mut group = Group::of(machine);
     let since = group.machine.applied().index;
     submit(&mut group, 1, prepare(1, Reads::default()));
     group.run("SET other later");
@@ -82,7 +81,7 @@ fn waiting_read_does_not_combine_a_locked_key_with_a_later_write() {
 fn sort_patterns_wait_for_any_lock_in_their_slot() {
     for version in [ClusterVersion::THIRD, ClusterVersion::FOURTH] {
         let machine = ImportingOwnership::open_machine(MemStore::new());
-        let mut group = Group { machine, log: Vec::new() };
+        let mut group = Group::of(machine);
         group.apply(&[Proposal::upgrade(LogTime(0), version)]);
         submit(&mut group, 1, prepare(1, Reads::default()));
         let sort = "SORT {k}list GET {k}*";

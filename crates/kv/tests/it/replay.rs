@@ -36,7 +36,7 @@ fn apply_in_batches(
     let mut rest = entries;
     while !rest.is_empty() {
         let (batch, others) = rest.split_at(1 + random.below(rest.len().min(40) as u64) as usize);
-        machine.apply(batch, &mut outcomes).unwrap();
+        outcomes.extend(machine.apply(batch).unwrap().outcomes);
         rest = others;
     }
     outcomes
@@ -92,7 +92,7 @@ fn state_is_independent_of_batching() {
         let mut unbatched = Machine::open(MemStore::new()).unwrap();
         let mut expected = Vec::new();
         for entry in &entries {
-            unbatched.apply(std::slice::from_ref(entry), &mut expected).unwrap();
+            expected.extend(unbatched.apply(std::slice::from_ref(entry)).unwrap().outcomes);
         }
         for _ in 0..3 {
             let mut batched = open(MemStore::new(), &mut random);
@@ -235,10 +235,8 @@ fn rejects_non_contiguous_entries() {
     let entries = entries(&log(1, 10));
     for wrong in [&entries[1..3], &[entries[0].clone(), entries[2].clone()]] {
         let mut machine = Machine::open(MemStore::new()).unwrap();
-        let mut outcomes = Vec::new();
-        assert!(machine.apply(wrong, &mut outcomes).is_err());
-        assert!(outcomes.is_empty());
-        assert!(machine.apply(&entries[..1], &mut outcomes).is_err(), "the machine stays failed");
+        assert!(machine.apply(wrong).is_err());
+        assert!(machine.apply(&entries[..1]).is_err(), "the machine stays failed");
     }
 }
 
@@ -259,14 +257,13 @@ fn undecodable_entry_stops_machine() {
         }
         let mut machine = Machine::open(MemStore::new()).unwrap();
         let entry = (LogId::new(Term(1), Index(1)), Some(bytes.into()));
-        let mut outcomes = Vec::new();
-        match machine.apply(std::slice::from_ref(&entry), &mut outcomes) {
-            Ok(()) => assert_eq!(outcomes.len(), 1),
+        match machine.apply(std::slice::from_ref(&entry)) {
+            Ok(applied) => assert_eq!(applied.outcomes.len(), 1),
             Err(error) => {
                 rejected += 1;
                 assert!(error.to_string().contains("log entry 1"), "{error}");
-                assert!(outcomes.is_empty() && machine.applied() == LogId::ZERO);
-                assert!(machine.apply(&[entry], &mut outcomes).is_err());
+                assert_eq!(machine.applied(), LogId::ZERO);
+                assert!(machine.apply(&[entry]).is_err());
             }
         }
     }

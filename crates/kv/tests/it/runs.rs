@@ -40,7 +40,7 @@ fn runs_match_separate_entries() {
         while !rest.is_empty() {
             let run = &rest[..rest.len().min(20)];
             // A restarted replica holds its values in another representation.
-            let mut restarted = Group { machine: batched.reopened(), log: Vec::new() };
+            let mut restarted = Group::of(batched.reopened());
             let mut replies = execute(&mut batched, run);
             assert_eq!(execute(&mut restarted, run), replies, "seed {seed}");
             assert_eq!(restarted.hash(), batched.hash(), "seed {seed}");

@@ -210,8 +210,7 @@ fn watch_is_checked_after_an_earlier_flush_of_the_same_batch() {
 
 #[test]
 fn watch_waits_for_txn_lock() {
-    let mut group =
-        Group { machine: ImportingOwnership::open_machine(MemStore::new()), log: Vec::new() };
+    let mut group = Group::of(ImportingOwnership::open_machine(MemStore::new()));
     group.run("SET w 1");
     let watching = exec(2, &[("w", group.version("w"))], &[script(&[args("INCR a")])]);
     let id = TxnId { client: watching.request.client, seq: Seq(9) };
@@ -232,7 +231,7 @@ fn watch_waits_for_txn_lock() {
     group.write(step(3, lock));
     let early = entry(&group, 0, std::slice::from_ref(&watching));
     assert!(matches!(group.write(early), Verdict::Closed { .. }));
-    assert!(group.machine.effective_scripts().is_empty());
+    assert!(group.last.effective_scripts.is_empty());
     let keys = vec![("w".into(), Some(None))];
     group.write(step(4, TxnStep::Release { id, keys, record: None }));
     assert_eq!(group.write(entry(&group, 0, &[watching])), done(Reply::NilArray));
@@ -246,9 +245,9 @@ fn only_executing_entry_is_effective() {
         group.apply(&[first.clone(), stale, first.clone()]),
         [numbers([1]), Verdict::Stale, numbers([1])]
     );
-    assert_eq!(group.machine.effective_scripts(), [Index(1)]);
+    assert_eq!(group.last.effective_scripts, [Index(1)]);
     assert_eq!(group.write(first), numbers([1]));
-    assert!(group.machine.effective_scripts().is_empty());
+    assert!(group.last.effective_scripts.is_empty());
 }
 
 #[test]

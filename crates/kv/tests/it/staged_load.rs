@@ -154,14 +154,14 @@ fn staged_copy_is_invisible_and_is_not_evicted() {
     earlier.iter().for_each(|part| drop(send(&mut group, part.clone())));
     assert_eq!(group.query("DBSIZE"), Reply::Integer(0));
     assert_eq!(group.query("KEYS *"), Reply::Array(Vec::new()));
-    assert!(group.machine.take_events().is_empty() && group.machine.take_changed_keys().is_empty());
+    assert!(group.take_events().is_empty() && !group.take_has_changed_keys());
     assert!(group.machine.victims().unwrap().is_empty());
     let view = KeyView::open(group.machine.store().view().unwrap(), group.machine.applied());
     let view = view.unwrap();
     assert_eq!((view.keys(), view.page(b"", 0, u64::MAX, None, 1).unwrap().rows), (0, Vec::new()));
 
     send(&mut group, last.clone());
-    let events: Vec<_> = group.machine.take_events().into_iter().map(|it| it.name).collect();
+    let events: Vec<_> = group.take_events().into_iter().map(|it| it.name).collect();
     assert_eq!(events, ["new", "restore"]);
 }
 

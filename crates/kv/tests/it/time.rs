@@ -23,7 +23,7 @@ fn no_op_entry_keeps_log_time() {
     let mut group = Group::new();
     group.tick(5);
     let id = kontiki_types::LogId::new(kontiki_types::Term(2), kontiki_types::Index(2));
-    group.machine.apply(&[(id, None)], &mut Vec::new()).unwrap();
+    group.machine.apply(&[(id, None)]).unwrap();
     assert_eq!((group.now(), group.machine.applied()), (5, id));
     assert_eq!(group.reopened().log_time(), LogTime(5));
 }
@@ -197,7 +197,7 @@ fn expired_key_cannot_be_modified() {
     for request in ["DEL {tag}50", "PERSIST {tag}50", "PEXPIRE {tag}50 900", "EXPIRE {tag}50 9 XX"]
     {
         let write = Write::new(200, 1, request).at(100);
-        let mut group = Group { machine: group.reopened(), log: Vec::new() };
+        let mut group = Group::of(group.reopened());
         assert_eq!(group.write(write.proposal()), done(Reply::Integer(0)), "{request}");
         assert!(group.machine.next_due().is_some());
         group.tick(101);

@@ -100,7 +100,7 @@ fn watch_detects_expiry() {
     group.tick(99);
     let unexpired = group.reopened();
     assert!(watch_passes(&mut group, "k", version));
-    let mut group = Group { machine: unexpired, log: Vec::new() };
+    let mut group = Group::of(unexpired);
     group.tick(100);
     assert!(!watch_passes(&mut group, "k", version));
 }

@@ -136,7 +136,7 @@ fn refreshing_a_consumer_is_no_write_from_version_6() {
                 group.run(request);
                 let is_write = !is_refresh || version == ClusterVersion::FIFTH;
                 let case = format!("{request} at {version:?} with {entries} entries");
-                assert_eq!(!group.machine.take_changed_keys().is_empty(), is_write, "{case}");
+                assert_eq!(group.take_has_changed_keys(), is_write, "{case}");
                 group.machine = group.reopened();
                 assert_ne!(group.query("XINFO STREAM k FULL"), before, "{case}");
                 assert_eq!(aborts(&mut group, "k", watched), is_write, "{case}");

@@ -22,7 +22,7 @@ use kontiki_apply::{
 };
 use kontiki_commands::Access;
 use kontiki_commands::command::Read;
-use kontiki_kv::{KeyCounts, LookupCounts, TxnCounts};
+use kontiki_kv::{Applied, KeyCounts, LookupCounts, TxnCounts};
 use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_routing::PendingRead;
 use kontiki_storage::engine::{Engine, EngineMeter, GroupStore};
@@ -236,8 +236,9 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
     fn finish_job(&mut self, group: GroupId) -> Result<(), StageError> {
         if let Some(start) = self.offloaded.remove(&group) {
             self.returned.notify_all();
-            self.stage.finish_offload(self.long_writes.result(group), &mut self.outputs)?;
-            return self.publish_stats(group, &start);
+            let applied =
+                self.stage.finish_offload(self.long_writes.result(group), &mut self.outputs)?;
+            return self.publish_stats(group, &start, applied);
         }
         self.published.remove(group);
         self.stage.finish_install(self.installer.result(group), &mut self.outputs)
@@ -373,11 +374,12 @@ impl<E: Engine> ApplyStage<E> {
             return Ok(0);
         }
         let mut start = self.begin_batch(group, batch);
-        let count = self.stage.apply_prefix(group, batch, &mut self.outputs)?;
+        let applied = self.stage.apply_prefix(group, batch, &mut self.outputs)?;
+        let count = applied.count;
         if count < batch.len() {
             (start.entries, start.bytes) = (count, payload_bytes(&batch[..count]));
         }
-        self.publish_stats(group, &start).map(|()| count)
+        self.publish_stats(group, &start, applied).map(|()| count)
     }
 
     /// Prepares a state machine to apply a batch.
@@ -397,20 +399,27 @@ impl<E: Engine> ApplyStage<E> {
     }
 
     /// Publishes a group's statistics after a batch, and schedules a flush if needed.
-    fn publish_stats(&mut self, group: GroupId, start: &BatchStart) -> Result<(), StageError> {
+    fn publish_stats(
+        &mut self,
+        group: GroupId,
+        start: &BatchStart,
+        mut applied: Applied,
+    ) -> Result<(), StageError> {
         let Some(machine) = self.stage.machines_mut().get_mut(group) else { return Ok(()) };
         let garbage_before = start.garbage;
-        for contradiction in machine.take_contradictions() {
-            self.node.local.metrics.record_contradiction(group, &contradiction);
+        for contradiction in &applied.contradictions {
+            self.node.local.metrics.record_contradiction(group, contradiction);
         }
         // The reports precede the batch's results, which are still among the stage's outputs.
-        self.pending_inputs.extend(Input::no_effect(group, machine));
+        self.pending_inputs.extend(Input::no_effect(group, &mut applied));
         let act = &mut |action| self.node.execute(action);
-        if let Some(report) =
-            self.node.pubsub.finish_batch((group, machine), start.published_after, act)
-        {
-            self.pending_inputs.push(report);
-        }
+        let published = start.published_after.map(|after| (after, machine.applied().index));
+        self.pending_inputs.extend(self.node.pubsub.finish_batch(
+            group,
+            &mut applied,
+            published,
+            act,
+        ));
         let keys =
             machine.key_counts().map_err(|error| StageError::from_machine_error(group, &error))?;
         let (removed, (_, lookups)) = ((machine.expired(), machine.evicted()), machine.lookups());

@@ -212,7 +212,7 @@ impl Core {
     }
 
     /// Releases the messages of the [script entries that took
-    /// effect](kontiki_kv::Machine::effective_scripts). Call it before [`Core::applied`] reports
+    /// effect](kontiki_kv::Applied::effective_scripts). Call it before [`Core::applied`] reports
     /// these entries.
     pub fn scripts_took_effect(&mut self, group: GroupId, entries: &[Index]) {
         self.with_group_clean(group, |group, node| group.scripts_took_effect(entries, node));

@@ -108,9 +108,7 @@ impl World {
         let term = Term(self.terms[&group]);
         let machine = self.machines.get_mut(&group).expect("a group");
         let id = LogId::new(term, machine.applied().index.next());
-        let mut outcomes = Vec::new();
-        machine.apply(&[(id, payload)], &mut outcomes).expect("apply succeeds");
-        outcomes
+        machine.apply(&[(id, payload)]).expect("apply succeeds").outcomes
     }
 
     fn write(&mut self, group: GroupId, proposal: &bytes::Bytes) -> WriteVerdict {

@@ -1,6 +1,6 @@
 use kontiki_commands::command::strings::SetNx;
 use kontiki_commands::{Proposal, WriteRequest};
-use kontiki_kv::{Machine, Outcome, QueryAnswer, Verdict};
+use kontiki_kv::{Machine, QueryAnswer, Verdict};
 use kontiki_shard::{MoveAnswer, Phase, Reply as Decision, SlotSet};
 use kontiki_types::{ClientId, Epoch, Incarnation, Seq};
 use kontiki_values::MemStore;
@@ -44,8 +44,8 @@ impl Group {
         };
         let payload = Proposal::write(LogTime(5), request).to_bytes();
         let id = LogId::new(Term(1), self.machine.applied().index.next());
-        let mut outcomes: Vec<Outcome> = Vec::new();
-        self.machine.apply(&[(id, Some(payload))], &mut outcomes).expect("apply succeeds");
+        let mut outcomes =
+            self.machine.apply(&[(id, Some(payload))]).expect("apply succeeds").outcomes;
         outcomes.remove(0).verdict
     }
 

@@ -35,8 +35,7 @@ fn only_watches_of_departed_clients_are_dropped() {
         let ticket = world.request(1, TO, Ask::Write(write));
         world.answer(1, ticket);
     }
-    let machine = world.node(1).machines.get_mut(&FIRST_GROUP).expect("a replica");
-    assert_eq!(machine.changed(), [Bytes::from("live")]);
+    assert_eq!(world.ready_keys, [Bytes::from("live")]);
 }
 
 fn send(world: &mut World, node: u64, (from, seq): (u64, u64), line: &'static str) -> u64 {

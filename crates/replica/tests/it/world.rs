@@ -95,6 +95,8 @@ pub struct World {
     pub duplicate_interval: u64,
     /// Whether the apply stages omit the results of the commits that take effect.
     pub omits_verdicts: bool,
+    /// The changed keys that replicas have reported for blocked clients.
+    pub ready_keys: Vec<Bytes>,
     pub frames: u64,
     pub frame_bytes: u64,
     /// Entries applied at each node, by group.
@@ -135,6 +137,7 @@ impl World {
             loss_interval: 0,
             duplicate_interval: 0,
             omits_verdicts: false,
+            ready_keys: Vec::new(),
             frames: 0,
             frame_bytes: 0,
             applied: BTreeMap::new(),
@@ -437,23 +440,24 @@ impl World {
                     })
                     .collect();
                 *self.applied.entry((id, group)).or_default() += batch.len() as u64;
-                let mut outcomes = Vec::new();
                 machine.set_events(node.events, LogTime(0));
                 let (version, txn_changes) = (machine.cluster_version(), machine.txn_changes());
                 let (after, is_fed) = (machine.applied().index, node.core.has_change_subscribers());
                 machine.track_changed_keys(is_fed);
-                machine.apply(&batch, &mut outcomes).expect("entries of this version");
+                let applied = machine.apply(&batch).expect("entries of this version");
+                let mut outcomes = applied.outcomes;
+                self.ready_keys.extend(applied.ready_keys);
                 if is_fed {
-                    let (range, txn) = ((after, machine.applied().index), machine.changing_txn());
-                    node.core.keys_changed(group, range, txn, machine.take_changed_keys());
+                    let (range, txn) = ((after, machine.applied().index), applied.changing_txn);
+                    node.core.keys_changed(group, range, txn, applied.changed_keys);
                 }
-                if self.omits_verdicts && !machine.effective_scripts().is_empty() {
+                if self.omits_verdicts && !applied.effective_scripts.is_empty() {
                     outcomes.clear();
                 } else {
-                    node.core.scripts_took_effect(group, machine.effective_scripts());
+                    node.core.scripts_took_effect(group, &applied.effective_scripts);
                 }
                 let (at, time, due) = (machine.applied(), machine.log_time(), machine.next_due());
-                node.core.publish_key_events(group, machine.take_events());
+                node.core.publish_key_events(group, applied.events);
                 node.core.applied(group, at, time, due, outcomes);
                 if machine.cluster_version() != version {
                     node.core.group_upgraded(group, machine.cluster_version());

@@ -26,7 +26,7 @@ pub fn run(texts: Vec<Vec<u8>>) -> Vec<Reply> {
         let mut engine = Engine::new(1, ()).unwrap();
         let mut state = MemoryState(Machine::open(MemStore::new()).unwrap());
         let upgrade = Proposal::upgrade(NOW, ClusterVersion::NEWEST).to_bytes();
-        state.0.apply(&[(LogId::new(Term(1), Index(1)), Some(upgrade))], &mut Vec::new()).unwrap();
+        state.0.apply(&[(LogId::new(Term(1), Index(1)), Some(upgrade))]).unwrap();
         let run = |text: Vec<u8>| {
             let mut speculation = Speculation::new(&state, &mut engine, NOW);
             let source = Source::Text(Bytes::from(text));

@@ -317,8 +317,8 @@ impl SerialMachine {
 
     fn apply(&mut self, proposal: Bytes) -> Option<Verdict> {
         let id = LogId::new(Term(1), self.machine.applied().index.next());
-        let mut outcomes = Vec::new();
-        self.machine.apply(&[(id, Some(proposal))], &mut outcomes).expect("memory does not fail");
+        let mut outcomes =
+            self.machine.apply(&[(id, Some(proposal))]).expect("memory does not fail").outcomes;
         outcomes.pop().map(|outcome| outcome.verdict)
     }
 }

@@ -14,7 +14,7 @@ use kontiki_commands::command::functions::LibraryCache;
 use kontiki_commands::command::txn::fetch::Fetch;
 use kontiki_commands::execute_batch;
 use kontiki_driver::{ClientAction, ClientTables, Input, ScriptBatch, StageRequest};
-use kontiki_kv::Machine;
+use kontiki_kv::{Applied, Machine};
 use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_replica::ownership::owned_slots_of;
 use kontiki_replica::{ScriptTrace, required_version};
@@ -225,6 +225,7 @@ impl ApplyStage {
         group: GroupId,
         (mut before, published_after): (LogId, Option<Index>),
         entries: impl IntoIterator<Item = Payload>,
+        mut applied: Applied,
     ) -> Result<(), StageError> {
         for entry in entries {
             if entry.0.index > before.index {
@@ -232,14 +233,11 @@ impl ApplyStage {
             }
         }
         let Some(machine) = self.stage.machines_mut().get_mut(group) else { return Ok(()) };
-        self.output.results.extend(Input::no_effect(group, machine));
+        self.output.results.extend(Input::no_effect(group, &mut applied));
         let act = &mut |action| self.output.clients.push(action);
-        self.output.results.extend(self.clients.finish_batch(
-            (group, machine),
-            published_after,
-            act,
-        ));
-        match machine.take_contradictions().pop() {
+        let published = published_after.map(|after| (after, machine.applied().index));
+        self.output.results.extend(self.clients.finish_batch(group, &mut applied, published, act));
+        match applied.contradictions.pop() {
             Some(reason) => Err(StageError { group, reason, kind: StageErrorKind::Failure }),
             None => Ok(()),
         }
@@ -345,8 +343,9 @@ impl Executor<StageRequest> for ApplyStage {
             batch.truncate(batch.partition_point(|(id, _)| id.index <= before.index) + 1);
         }
         let before = (before, self.clients.begin_batch(&mut self.stage, group));
-        let count = self.stage.apply_prefix(group, &batch, &mut self.outputs)?;
-        self.record_applied(group, before, batch.into_iter().take(count)).map(|()| count)
+        let applied = self.stage.apply_prefix(group, &batch, &mut self.outputs)?;
+        let count = applied.count;
+        self.record_applied(group, before, batch.into_iter().take(count), applied).map(|()| count)
     }
 
     fn offload(&mut self, group: GroupId, entry: &Entries<Bytes>) -> bool {
@@ -368,8 +367,8 @@ impl Executor<StageRequest> for ApplyStage {
             self.offloaded.remove(&group).expect("a blocked group has a job");
         self.check_supported(group, std::slice::from_ref(&entry))?;
         let before = offloaded.machine().applied();
-        self.stage.finish_offload(offloaded.run(), &mut self.outputs)?;
-        self.record_applied(group, (before, published_after), [entry])
+        let applied = self.stage.finish_offload(offloaded.run(), &mut self.outputs)?;
+        self.record_applied(group, (before, published_after), [entry], applied)
     }
 
     fn query(

@@ -93,7 +93,7 @@ fn expiry_notifies_once_and_replay_never() {
     let mut notified = |flags: &str, since: u64, entries: &dyn Fn(&mut Group)| {
         group.machine.set_events(EventFlags::parse(flags).expect("valid flags"), LogTime(since));
         entries(&mut group);
-        let events = group.machine.take_events().into_iter();
+        let events = group.take_events().into_iter();
         events.map(|KeyEvent { name, key, .. }| format_event(name, &key)).collect::<Vec<_>>()
     };
     let set = |group: &mut Group| drop(group.run("SET k v PX 10"));
@@ -159,7 +159,7 @@ impl Pair {
         let slot = request.get(1).map_or(Slot::default(), |key| Slot::of(key));
         let write = Write::from_command(self.commands, 1, slot, &write).at(now);
         self.group.write(write.proposal());
-        let events = self.group.machine.take_events().into_iter();
+        let events = self.group.take_events().into_iter();
         let events = events.filter(|event| event.name != "expired");
         let event =
             |KeyEvent { name, database, key }| format_event(&format!("{database}__:{name}"), &key);

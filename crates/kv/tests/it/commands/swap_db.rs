@@ -72,7 +72,7 @@ const CLIENT: u64 = 1;
 fn group(serves: Range) -> Group {
     let machine = Machine::open(MemStore::new()).unwrap();
     let machine = machine.with_ownership(|_| Ok(Box::new(serves))).unwrap();
-    Group { machine, log: Vec::new() }
+    Group::of(machine)
 }
 
 /// Returns the two groups, each with its group-wide lock key.

@@ -63,7 +63,7 @@ fn gc_keeps_new_keys() {
         for number in 0..200 {
             group.run(&format!("SET key{number} round{round} PX 900000"));
         }
-        group = Group { machine: group.reopened(), log: Vec::new() };
+        group = Group::of(group.reopened());
         assert_eq!(group.query("DBSIZE"), Reply::Integer(200));
     }
     while group.machine.run_gc_step().unwrap() {}

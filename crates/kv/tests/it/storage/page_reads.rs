@@ -87,8 +87,7 @@ impl ColdReplica {
 
     fn apply(&mut self, proposal: &Proposal) -> Verdict {
         let id = LogId::new(Term(1), self.0.applied().index.next());
-        let mut outcomes = Vec::new();
-        self.0.apply(&[(id, Some(proposal.to_bytes()))], &mut outcomes).unwrap();
+        let mut outcomes = self.0.apply(&[(id, Some(proposal.to_bytes()))]).unwrap().outcomes;
         outcomes.remove(0).verdict
     }
 }

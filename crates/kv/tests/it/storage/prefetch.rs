@@ -76,7 +76,7 @@ fn prefetched_rows_match_reads() {
         take();
         machine.prefetch_replaced(&entries);
         assert!(accesses.lock().unwrap().read.is_empty(), "prefetching must not read");
-        machine.apply(&entries, &mut Vec::new()).unwrap();
+        machine.apply(&entries).unwrap();
         let Accesses { prefetched, read } = take();
         assert_eq!(prefetched, read, "{requests:?}");
         assert!(prefetched.len() >= 3);

@@ -77,7 +77,7 @@ fn apply(machine: &mut Machine<TombstoneStore>, proposals: impl Iterator<Item = 
     let first = machine.applied().index.0 + 1;
     let ids = (first..).map(|index| LogId::new(Term(1), Index(index)));
     let entries: Vec<_> = ids.zip(proposals.map(|proposal| Some(proposal.to_bytes()))).collect();
-    machine.apply(&entries, &mut Vec::new()).unwrap();
+    machine.apply(&entries).unwrap();
 }
 
 #[test]

@@ -66,7 +66,7 @@ fn open(store: MemStore, random: &mut Random) -> Machine<PatientStore> {
 
 /// Applies the rest of the reference's log.
 fn catch_up(machine: &mut Machine<PatientStore>, reference: &Group) {
-    machine.apply(&reference.log[machine.applied().index.0 as usize..], &mut Vec::new()).unwrap();
+    machine.apply(&reference.log[machine.applied().index.0 as usize..]).unwrap();
 }
 
 /// Sometimes commits or crashes.
@@ -93,8 +93,7 @@ fn strings_and_sessions_match_write_through() {
         for (index, step) in (1..).zip(log(seed, 400)) {
             catch_up(&mut machine, &reference);
             let entry = (LogId::new(Term(1), Index(index)), Some(step.proposal().to_bytes()));
-            let mut outcomes = Vec::new();
-            machine.apply(&[entry], &mut outcomes).unwrap();
+            let outcomes = machine.apply(&[entry]).unwrap().outcomes;
             assert_eq!(outcomes, reference.try_apply(&[step.proposal()]).unwrap(), "seed {seed}");
             machine = disturb(machine, &mut random);
         }

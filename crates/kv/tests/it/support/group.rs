@@ -1,9 +1,12 @@
 //! A single-replica test group, which applies proposals and returns their verdicts.
 
+use std::mem::take;
+
 use bytes::Bytes;
+use kontiki_commands::KeyEvent;
 use kontiki_commands::command::{self, Parsed, Read};
 use kontiki_commands::{Proposal, WriteRequest};
-use kontiki_kv::{Asked, Machine, MachineError, Outcome, QueryAnswer, Verdict};
+use kontiki_kv::{Applied, Asked, Machine, MachineError, Outcome, QueryAnswer, Verdict};
 use kontiki_types::{
     ClientId, ClusterVersion, Incarnation, Index, LogId, LogTime, Seq, Slot, Term,
 };
@@ -16,6 +19,11 @@ pub const WINDOW: u64 = 10_000;
 pub struct Group {
     pub machine: Machine<MemStore>,
     pub log: Vec<(LogId, Option<Bytes>)>,
+    /// The results of the last batch, without those that are accumulated below.
+    pub last: Applied,
+    events: Vec<KeyEvent>,
+    contradictions: Vec<String>,
+    has_changed_keys: bool,
 }
 
 impl Group {
@@ -31,7 +39,12 @@ impl Group {
     }
 
     pub fn with_store(store: MemStore) -> Self {
-        Self { machine: Machine::open(store).unwrap(), log: Vec::new() }
+        Self::of(Machine::open(store).unwrap())
+    }
+
+    pub fn of(machine: Machine<MemStore>) -> Self {
+        let (log, last, events, contradictions, has_changed_keys) = Default::default();
+        Self { machine, log, last, events, contradictions, has_changed_keys }
     }
 
     /// Appends proposals to the log and applies them as one batch.
@@ -40,10 +53,32 @@ impl Group {
         let ids = (first..).map(|index| LogId::new(Term(1), Index(index)));
         let entries: Vec<_> =
             ids.zip(proposals.iter().map(|proposal| Some(proposal.to_bytes()))).collect();
-        let mut outcomes = Vec::new();
-        self.machine.apply(&entries, &mut outcomes)?;
+        self.append(entries)
+    }
+
+    fn append(
+        &mut self,
+        entries: Vec<(LogId, Option<Bytes>)>,
+    ) -> Result<Vec<Outcome>, MachineError> {
+        self.last = self.machine.apply(&entries)?;
         self.log.extend(entries);
-        Ok(outcomes)
+        self.events.append(&mut self.last.events);
+        self.contradictions.append(&mut self.last.contradictions);
+        self.has_changed_keys |= !self.last.changed_keys.is_empty();
+        Ok(take(&mut self.last.outcomes))
+    }
+
+    pub fn take_events(&mut self) -> Vec<KeyEvent> {
+        take(&mut self.events)
+    }
+
+    pub fn take_contradictions(&mut self) -> Vec<String> {
+        take(&mut self.contradictions)
+    }
+
+    /// Returns whether an entry has reported a changed key since the last call.
+    pub fn take_has_changed_keys(&mut self) -> bool {
+        take(&mut self.has_changed_keys)
     }
 
     pub fn apply(&mut self, proposals: &[Proposal]) -> Vec<Verdict> {
@@ -74,10 +109,7 @@ impl Group {
         let write = Write::from_command(2_000_000 + id.index.0, 1, Slot::default(), write);
         let proposal = write.at(self.now()).proposal().to_bytes();
         let entry = (id, Some(Proposal::for_log(&proposal, ClusterVersion::NEWEST).into()));
-        let mut outcomes = Vec::new();
-        self.machine.apply(std::slice::from_ref(&entry), &mut outcomes).unwrap();
-        self.log.push(entry);
-        match outcomes.remove(0).verdict {
+        match self.append(vec![entry]).unwrap().remove(0).verdict {
             Verdict::Done(reply) => reply,
             other => panic!("{other:?}"),
         }

@@ -89,13 +89,12 @@ impl Kontiki {
                 Ask::Write(write) => {
                     self.index += 1;
                     let id = LogId { term: Term(1), index: Index(self.index) };
-                    let mut outcomes = Vec::new();
                     let mut proposal = write.proposal.to_vec();
                     Proposal::restamp(&mut proposal, self.client.host.log_time())
                         .expect("well-formed");
                     let entry = (id, Some(proposal.into()));
-                    self.machine.apply(&[entry], &mut outcomes).expect("an entry");
-                    let changed = self.machine.take_changed_keys();
+                    let kontiki_kv::Applied { mut outcomes, changed_keys: changed, .. } =
+                        self.machine.apply(&[entry]).expect("an entry");
                     self.client.host.with_tracking(&mut |table| {
                         table.invalidate_changed(changed.clone(), |client| Some(client.connection))
                     });
