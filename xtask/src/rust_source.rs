@@ -1,10 +1,12 @@
-//! Minimal Rust lexer for the project lints: words, punctuation, literals and comments.
+//! Rust source as a flat list of tokens, for the project lints. `proc-macro2` does the lexing.
 //!
 //! A grep-based lint would match inside comments and strings, and miss `use std::{fs, io}`.
 //! Matching tokens avoids both problems.
 
 #[cfg(test)]
 mod tests;
+
+use proc_macro2::{Span, TokenStream, TokenTree};
 
 /// A token's kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,8 +17,6 @@ pub enum Kind {
     Punctuation,
     /// A string, character or number, with its quotes.
     Literal,
-    /// A lifetime, with its quote.
-    Lifetime,
 }
 
 /// A token and its location.
@@ -28,7 +28,7 @@ pub struct Token<'a> {
     pub line: usize,
 }
 
-/// A comment and the line that it starts on.
+/// One line of a comment.
 #[derive(Clone, Copy, Debug)]
 pub struct Comment<'a> {
     pub text: &'a str,
@@ -51,14 +51,13 @@ pub struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Tokenizes `text`. Accepts invalid Rust, leaving syntax errors to the compiler.
+    /// Tokenizes `text`. A file that does not lex has no tokens, and is left to the compiler.
     pub fn scan(text: &'a str) -> Source<'a> {
-        let mut scanner =
-            Scanner { text, at: 0, line: 1, tokens: Vec::new(), comments: Vec::new() };
-        while scanner.at < text.len() {
-            scanner.step();
-        }
-        Source { tokens: scanner.tokens, comments: scanner.comments }
+        let source = Source { tokens: Vec::new(), comments: Vec::new() };
+        let mut flattener = Flattener { text, end: 0, line: 1, source };
+        flattener.stream(text.parse().unwrap_or_default());
+        flattener.skip_to(text.len());
+        flattener.source
     }
 
     /// Returns a copy without the `#[cfg(test)]` items.
@@ -259,128 +258,55 @@ fn join(prefix: &str, name: &str) -> String {
     if prefix.is_empty() { name.to_string() } else { format!("{prefix}::{name}") }
 }
 
-struct Scanner<'a> {
+/// Converts token trees to a [`Source`]. The lexer drops comments, so they are the gaps between tokens.
+struct Flattener<'a> {
     text: &'a str,
-    at: usize,
+    /// The offset and the line at which the latest token ends.
+    end: usize,
     line: usize,
-    tokens: Vec<Token<'a>>,
-    comments: Vec<Comment<'a>>,
+    source: Source<'a>,
 }
 
-impl<'a> Scanner<'a> {
-    fn rest(&self) -> &'a str {
-        &self.text[self.at..]
-    }
-
-    fn step(&mut self) {
-        let rest = self.rest();
-        let Some(first) = rest.chars().next() else { return };
-        if first.is_whitespace() {
-            self.skip(first.len_utf8());
-        } else if rest.starts_with("//") {
-            self.comment(rest.find('\n').unwrap_or(rest.len()));
-        } else if rest.starts_with("/*") {
-            self.comment(block_comment_length(rest));
-        } else if let Some(length) = string_length(rest) {
-            self.token(Kind::Literal, length);
-        } else if first == '\'' {
-            let (kind, length) = classify_quote(rest);
-            self.token(kind, length);
-        } else if first.is_alphanumeric() || first == '_' {
-            let kind = if first.is_ascii_digit() { Kind::Literal } else { Kind::Word };
-            self.token(kind, word_length(rest));
-        } else if rest.starts_with("::") {
-            self.token(Kind::Punctuation, 2);
-        } else {
-            self.token(Kind::Punctuation, first.len_utf8());
-        }
-    }
-
-    fn token(&mut self, kind: Kind, length: usize) {
-        self.tokens.push(Token { kind, text: &self.rest()[..length], line: self.line });
-        self.skip(length);
-    }
-
-    fn comment(&mut self, length: usize) {
-        self.comments.push(Comment { text: &self.rest()[..length], line: self.line });
-        self.skip(length);
-    }
-
-    fn skip(&mut self, length: usize) {
-        self.line += self.rest()[..length].matches('\n').count();
-        self.at += length;
-    }
-}
-
-fn word_length(rest: &str) -> usize {
-    rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len())
-}
-
-/// Returns the length of the possibly nested block comment at the start of `rest`.
-fn block_comment_length(rest: &str) -> usize {
-    let mut depth = 0usize;
-    let mut at = 0;
-    while at < rest.len() {
-        let positions = &rest.as_bytes()[at..];
-        if positions.starts_with(b"/*") {
-            depth += 1;
-            at += 2;
-        } else if positions.starts_with(b"*/") {
-            depth -= 1;
-            at += 2;
-            if depth == 0 {
-                return at;
+impl Flattener<'_> {
+    fn stream(&mut self, stream: TokenStream) {
+        for tree in stream {
+            // A doc comment becomes an attribute, whose tokens have the comment's span.
+            let text = &self.text[tree.span().byte_range()];
+            if text.starts_with("//") || text.starts_with("/*") {
+                continue;
             }
-        } else {
-            at += 1;
+            match tree {
+                TokenTree::Group(group) => {
+                    self.token(Kind::Punctuation, group.span_open());
+                    self.stream(group.stream());
+                    self.token(Kind::Punctuation, group.span_close());
+                }
+                TokenTree::Ident(word) => self.token(Kind::Word, word.span()),
+                TokenTree::Punct(mark) => self.token(Kind::Punctuation, mark.span()),
+                TokenTree::Literal(literal) => self.token(Kind::Literal, literal.span()),
+            }
         }
     }
-    rest.len()
-}
 
-/// Returns the length of the string literal at the start of `rest`, including its prefix (`b`, `c`,
-/// `r`) and hashes.
-fn string_length(rest: &str) -> Option<usize> {
-    let prefix = ["br", "cr", "b", "c", "r", ""].into_iter().find(|prefix| {
-        rest.strip_prefix(prefix).is_some_and(|after| after.starts_with(['"', '#']))
-    })?;
-    let after = &rest[prefix.len()..];
-    if !prefix.ends_with('r') {
-        return after.starts_with('"').then(|| prefix.len() + plain_string_length(after));
-    }
-    let hashes = after.len() - after.trim_start_matches('#').len();
-    // `r#name` is a raw identifier.
-    if !after[hashes..].starts_with('"') {
-        return None;
-    }
-    let closing = format!("\"{}", "#".repeat(hashes));
-    let inside = &after[hashes + 1..];
-    let length = inside.find(&closing).map_or(inside.len(), |end| end + closing.len());
-    Some(prefix.len() + hashes + 1 + length)
-}
-
-fn plain_string_length(after: &str) -> usize {
-    let mut escaped = false;
-    for (at, c) in after.char_indices().skip(1) {
-        match c {
-            _ if escaped => escaped = false,
-            '\\' => escaped = true,
-            '"' => return at + 1,
-            _ => {}
+    fn token(&mut self, kind: Kind, span: Span) {
+        let range = span.byte_range();
+        let (text, is_adjacent) = (&self.text[range.clone()], range.start == self.end);
+        self.skip_to(range.start);
+        match self.source.tokens.last_mut() {
+            Some(last) if is_adjacent && (last.text, text) == (":", ":") => last.text = "::",
+            _ => self.source.tokens.push(Token { kind, text, line: self.line }),
         }
+        self.line += text.matches('\n').count();
+        self.end = range.end;
     }
-    after.len()
-}
 
-/// Returns the kind and length of the character literal or lifetime at the start of `rest`.
-fn classify_quote(rest: &str) -> (Kind, usize) {
-    let mut inside = rest.char_indices().skip(1);
-    match (inside.next(), inside.next()) {
-        (Some((_, '\\')), Some(_)) => {
-            let end = rest[3.min(rest.len())..].find('\'').map_or(rest.len(), |end| end + 4);
-            (Kind::Literal, end)
+    /// Collects the comments between the latest token and `offset`.
+    fn skip_to(&mut self, offset: usize) {
+        for (text, line) in self.text[self.end..offset].split('\n').zip(self.line..) {
+            self.source
+                .comments
+                .extend((!text.trim().is_empty()).then_some(Comment { text, line }));
+            self.line = line;
         }
-        (Some(_), Some((at, '\''))) => (Kind::Literal, at + 1),
-        _ => (Kind::Lifetime, 1 + word_length(&rest[1..])),
     }
 }

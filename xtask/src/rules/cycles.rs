@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Finding;
-use crate::rust_source::{Import, Source};
+use crate::rust_source::Import;
 use crate::tree::Tree;
 
 const HINT: &str = "move the shared concept to the parent module, or to a sibling that both import";
@@ -51,9 +51,10 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
 impl<'a> Crate<'a> {
     fn read(tree: &'a Tree, src: &str) -> Self {
         let mut modules: BTreeMap<ModulePath, Module> = BTreeMap::new();
-        for (file, text) in tree.rust() {
+        for (file, _) in tree.rust() {
             let Some(path) = module_path(file, src) else { continue };
-            let (imports, body) = Source::scan(strip_inline_tests(text)).split_imports();
+            let Some(source) = tree.source(file) else { continue };
+            let (imports, body) = source.without_tests().split_imports();
             let module = modules.entry(path).or_default();
             module.imports.extend(imports);
             module.inline_paths.extend(body.relative_paths());
@@ -122,15 +123,6 @@ fn module_path<'a>(file: &'a str, src: &str) -> Option<ModulePath<'a>> {
     let path: ModulePath = relative.split('/').collect();
     let is_exempt = relative.ends_with("_tests") || path.iter().any(|name| EXEMPT.contains(name));
     (!is_exempt).then_some(path)
-}
-
-/// Cuts a file off at its first inline test module.
-fn strip_inline_tests(text: &str) -> &str {
-    let is_inline = |(start, marker): &(usize, &str)| {
-        text[start + marker.len()..].split_whitespace().nth(1).is_some_and(|t| t.starts_with('{'))
-    };
-    let module = text.match_indices("#[cfg(test)]\nmod ").find(is_inline);
-    module.map_or(text, |(start, _)| &text[..start])
 }
 
 /// Returns the maximal sets of modules that all reach each other.

@@ -31,12 +31,8 @@ fn inspect_file(path: &str, text: &str, source: &Source<'_>) -> Vec<Finding> {
     let skipped = ignored.filter(|line| !has_tier(*line));
     found.extend(skipped.map(|line| (line, "an ignored test".to_string())));
     for comment in &source.comments {
-        for (offset, line) in comment.text.lines().enumerate() {
-            let marker = MARKERS.iter().find(|marker| words(line).any(|word| word == **marker));
-            found.extend(
-                marker.map(|marker| (comment.line + offset, format!("a to-do marker: {marker}"))),
-            );
-        }
+        let marker = MARKERS.iter().find(|marker| words(comment.text).any(|word| word == **marker));
+        found.extend(marker.map(|marker| (comment.line, format!("a to-do marker: {marker}"))));
     }
     found.sort();
     found.into_iter().map(|(line, message)| Finding::at(path, line, message, HINT)).collect()

@@ -20,15 +20,10 @@ fn skips_strings_and_comments() {
 }
 
 #[test]
-fn distinguishes_lifetimes_from_chars() {
-    let source = Source::scan("fn f<'a>(x: &'a str) -> &'static str { 'b' }");
-    let lifetimes: Vec<&str> = source
-        .tokens
-        .iter()
-        .filter(|token| token.kind == Kind::Lifetime)
-        .map(|token| token.text)
-        .collect();
-    assert_eq!(lifetimes, ["'a", "'a", "'static"]);
+fn doc_comments_are_comments() {
+    let source = Source::scan("//! ä\n/// b\nfn f() {} // c\n/* d\ne */");
+    let lines: Vec<usize> = source.comments.iter().map(|comment| comment.line).collect();
+    assert_eq!((lines, source.tokens.len()), (vec![1, 2, 3, 4, 5], 6));
 }
 
 #[test]
