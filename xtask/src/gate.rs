@@ -22,11 +22,12 @@ struct Step {
 const DOCS_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// All steps, fastest first.
-const STEPS: [Step; 9] = [
+const STEPS: [Step; 10] = [
     Step { name: "format", run: format, hint: "cargo xtask fix" },
     Step { name: "rules", run: check_rules, hint: "each finding has its hint above" },
     Step { name: "tables", run: |root| tables::run(root, true), hint: "cargo xtask tables" },
     Step { name: "dependencies", run: dependencies, hint: "deny.toml lists what is allowed" },
+    Step { name: "unused", run: unused_dependencies, hint: "remove them from the manifest" },
     Step { name: "python", run: python::check, hint: "fix what ruff and mypy report above" },
     Step {
         name: "lints",
@@ -166,6 +167,17 @@ pub fn dependencies(root: &Path) -> Result<bool> {
         return Ok(true);
     }
     Ok(cargo(root).args(["deny", "--locked", "check", "licenses", "sources"]).succeeds()?)
+}
+
+/// Checks that each package uses its dependencies. `--with-metadata` includes those of tests.
+fn unused_dependencies(root: &Path) -> Result<bool> {
+    if !is_installed("cargo-machete") {
+        report_skip(
+            "the check for unused dependencies needs `cargo install --locked cargo-machete`",
+        );
+        return Ok(true);
+    }
+    Ok(Program::new("cargo-machete").args(["--with-metadata"]).current_dir(root).succeeds()?)
 }
 
 /// Runs the project's lints, and checks the Markdown links to local files and headings.

@@ -27,8 +27,8 @@ Kontiki's CI gate and acceptance suites.
 Usage: cargo xtask COMMAND
 
   check [--only STEP[,STEP]] [--skip STEP[,STEP]]
-        the read-only gate; steps: format, rules, tables, dependencies, python, lints, docs,
-        package, tests
+        the read-only gate; steps: format, rules, tables, dependencies, unused, python, lints,
+        docs, package, tests
   fix   rewrites: rustfmt, clippy's suggestions, the tables of the docs
   acceptance SUITE [--item ITEM]... [--small]
         tests target/release/kontiki and writes bench/results/SUITE.json (with --small:

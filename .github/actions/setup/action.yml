@@ -9,7 +9,7 @@ inputs:
 runs:
   using: composite
   steps:
-    # The scripts install Redis 8, Valkey, Helm and cargo-deny with it.
+    # The scripts install Redis 8, Valkey, Helm, cargo-deny and cargo-machete with it.
     - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none

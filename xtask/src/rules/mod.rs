@@ -15,7 +15,6 @@ mod machine_paths;
 mod modules;
 mod placeholders;
 mod unreachable_files;
-mod unused_dependencies;
 
 use crate::tree::Tree;
 use std::fmt;
@@ -53,7 +52,6 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
         determinism::inspect,
         placeholders::inspect,
         machine_paths::inspect,
-        unused_dependencies::inspect,
         unreachable_files::inspect,
         file_size::inspect,
         doc_commands::inspect,
