@@ -1,12 +1,11 @@
-//! Shared fixtures for tests that run real processes: process guards, a cluster launcher, and
-//! blocking RESP and HTTP clients.
+//! Shared fixtures for tests that run real processes: process guards, a cluster launcher, and a
+//! blocking RESP client.
 //!
-//! The crate uses only `std`. Its clients are therefore independent of the code under test, and
+//! The crate uses only `std`. Its client is therefore independent of the code under test, and
 //! `xtask` builds without waiting for the product crates.
 
 pub mod cluster;
 pub mod form;
-pub mod http;
 pub mod ports;
 pub mod process;
 pub mod procfs;

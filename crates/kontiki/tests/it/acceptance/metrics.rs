@@ -1,11 +1,11 @@
 //! Scraping of the nodes' Prometheus metrics.
 
 use anyhow::{Context as _, Result, ensure};
-use kontiki_testkit::http;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::support::Cluster;
+use crate::support::http;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

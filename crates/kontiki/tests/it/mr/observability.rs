@@ -6,12 +6,12 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output};
 
-use kontiki_testkit::http::{self, Response};
 use kontiki_testkit::process::Process;
 
 use super::support::cluster::TIMEOUT;
 use super::support::directory::Directory;
 use super::{kontiki, until};
+use crate::support::http::{self, Response};
 
 fn mr(dir: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(kontiki());

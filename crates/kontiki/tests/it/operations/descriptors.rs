@@ -4,9 +4,8 @@
 use std::net::TcpStream;
 
 use kontiki_testkit::cluster::Node;
-use kontiki_testkit::http;
 
-use crate::support::{Client, Cluster, TIMEOUT, scaled, temp_dir, until};
+use crate::support::{Client, Cluster, TIMEOUT, http, scaled, temp_dir, until};
 
 const VALUE_BYTES: usize = 20_000;
 

@@ -3,9 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use kontiki_testkit::http;
-
-use crate::support::{Cluster, TIMEOUT, temp_dir, until};
+use crate::support::{Cluster, TIMEOUT, http, temp_dir, until};
 
 /// Returns whether `/readyz` succeeds, and its text.
 fn ready(cluster: &Cluster, node: usize) -> (bool, String) {

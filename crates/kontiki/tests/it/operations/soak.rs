@@ -8,10 +8,10 @@ use std::{fs, io, thread};
 
 use kontiki_testkit::form::parameter;
 use kontiki_testkit::procfs::rss_bytes;
+use kontiki_testkit::resp;
 use kontiki_testkit::skip::lacks_procfs;
-use kontiki_testkit::{http, resp};
 
-use crate::support::{Cluster, TIMEOUT, figure, temp_dir};
+use crate::support::{Cluster, TIMEOUT, figure, http, temp_dir};
 
 const NODES: usize = 3;
 const CLIENTS: usize = 6;
@@ -128,7 +128,10 @@ fn run_round(redis: &str, console: &str, round: u64) -> io::Result<()> {
         let should_fail = line.contains("EXPECTED") || line.starts_with("AUTH");
         assert_eq!(reply.is_error(), should_fail, "{line}: {}", reply.header());
     }
-    assert_eq!(http::get(console, &format!("/api/key?name={name}"), TIMEOUT)?.status, 404);
+    assert_eq!(
+        http::get(console, &format!("/api/key?name={name}"), TIMEOUT).expect("a response").status,
+        404
+    );
     Ok(())
 }
 

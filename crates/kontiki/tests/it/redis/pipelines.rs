@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use kontiki_testkit::form::parameter;
 use kontiki_testkit::skip::skipped;
-use kontiki_testkit::{http, procfs, resp};
+use kontiki_testkit::{procfs, resp};
 
 use crate::support::libraries::{Store, install_dir, lock_installations, redis_py, scripts_dir};
-use crate::support::{Client, Cluster, Redis, TIMEOUT, run, scaled, temp_dir, until};
+use crate::support::{Client, Cluster, Redis, TIMEOUT, http, run, scaled, temp_dir, until};
 
 /// Returns the command line of client.js, or `None` if its libraries cannot be installed.
 fn node() -> Option<Vec<String>> {

@@ -3,6 +3,7 @@
 mod client;
 mod cluster;
 mod harness;
+pub(crate) mod http;
 pub(crate) mod libraries;
 mod nodes;
 pub(crate) mod page;

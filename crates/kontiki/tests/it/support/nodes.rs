@@ -8,11 +8,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use kontiki_testkit::process::{Logs, Process};
-use kontiki_testkit::{http, ports, wait};
+use kontiki_testkit::{ports, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Client, TIMEOUT, kontiki, temp_dir};
+use super::{Client, TIMEOUT, http, kontiki, temp_dir};
 
 /// The offsets of the gRPC, HTTP and Sentinel ports from the Redis port.
 const GRPC: u16 = 100;

@@ -1,12 +1,11 @@
 //! Quick start: `cargo run -- up`, a key read from all three nodes, Ctrl-C, and a restart.
 
 use anyhow::{Result, ensure};
-use kontiki_testkit::http;
 use std::time::{Duration, Instant};
 
 use crate::acceptance::free_base_port;
 use crate::acceptance::{Context, Measurements, require_programs};
-use crate::support::{Cluster, TIMEOUT};
+use crate::support::{Cluster, TIMEOUT, http};
 use kontiki_testkit::program::Program;
 
 #[test]
