@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn parses_node_table() {
-        let scratch = Scratch::new("table");
+        let scratch = Scratch::new();
         let row = "node 2  pid 41  resp 127.0.0.1:7002  grpc 127.0.0.1:7102  http 127.0.0.1:7202";
         let script = format!("echo {row}; echo ready: redis-cli -p 7002; exec sleep 600");
         let cluster = LocalCluster::launch(scratch.start(&script));
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn early_exit_reports_log() {
-        let scratch = Scratch::new("early-exit");
+        let scratch = Scratch::new();
         let error = await_ready(&mut scratch.start("echo port in use >&2; exit 1"), TIMEOUT);
         assert!(error.unwrap_err().to_string().ends_with("port in use"));
     }

@@ -222,31 +222,23 @@ pub(crate) mod tests {
     pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// A temporary directory for shell scripts, removed on drop.
-    pub(crate) struct Scratch(PathBuf);
+    pub(crate) struct Scratch(tempfile::TempDir);
 
     impl Scratch {
-        pub(crate) fn new(name: &str) -> Self {
-            let dir = std::env::temp_dir().join(format!("testkit-{name}-{}", std::process::id()));
-            fs::create_dir_all(&dir).unwrap();
-            Self(dir)
+        pub(crate) fn new() -> Self {
+            Self(tempfile::tempdir().unwrap())
         }
 
         pub(crate) fn start(&self, script: &str) -> Process {
             let mut command = Command::new("sh");
             command.args(["-c", script]).current_dir(&self.0);
-            Process::start(command, &self.0.join("log"))
-        }
-    }
-
-    impl Drop for Scratch {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
+            Process::start(command, &self.0.path().join("log"))
         }
     }
 
     #[test]
     fn output_excludes_earlier_processes() {
-        let scratch = Scratch::new("output");
+        let scratch = Scratch::new();
         for word in ["first", "second"] {
             let mut process = scratch.start(&format!("printf {word}; printf error >&2; exit 3"));
             assert_eq!(process.wait(TIMEOUT).code(), Some(3));
@@ -265,20 +257,20 @@ pub(crate) mod tests {
 
     #[test]
     fn drop_awaits_graceful_shutdown() {
-        let scratch = Scratch::new("graceful");
+        let scratch = Scratch::new();
         let script = "trap ': >stopped; exit' TERM; echo ready; while :; do sleep 0.05; done";
         let process = scratch.start(script).with_drop_signal("TERM");
         wait::until("the trap", TIMEOUT, || process.stdout().contains("ready").then_some(()));
         drop(process);
-        assert!(scratch.0.join("stopped").exists());
+        assert!(scratch.0.path().join("stopped").exists());
     }
 
     #[test]
     fn drop_kills_group_after_leader_exits() {
-        let scratch = Scratch::new("group");
+        let scratch = Scratch::new();
         let mut command = Command::new("sh");
         command.args(["-c", "sleep 600 & echo $!"]);
-        let logs = Logs::redirect(&mut command, &scratch.0.join("log")).unwrap();
+        let logs = Logs::redirect(&mut command, &scratch.0.path().join("log")).unwrap();
         let mut process = Process::spawn_group(&mut command).unwrap().with_logs(logs);
         process.wait(TIMEOUT);
         let orphan: u32 = process.stdout().trim().parse().unwrap();

@@ -80,9 +80,8 @@ impl Script {
     /// Runs the script, and returns its comparisons. Only a full run keeps the result file.
     pub(super) fn run(&self, root: &Path, small: bool, timeout: Duration) -> Result<Measurements> {
         let target = crate::target_directory(root);
-        let scratch = target.join(format!("acceptance/script-{}", std::process::id()));
-        let scratch = scratch.with_extension(self.results.trim_end_matches(".json"));
-        std::fs::create_dir_all(&scratch)?;
+        let dir = tempfile::tempdir_in(&target)?;
+        let scratch = dir.path();
         let (out, flags) = match small {
             true => (scratch.join(&self.results), self.small.as_str()),
             false => (root.join("bench/results").join(&self.results), ""),
@@ -91,12 +90,11 @@ impl Script {
             .args([root.join("bench").join(&self.file)])
             .args(flags.split_whitespace())
             .args([Path::new("--kontiki"), &target.join("release/kontiki")])
-            .args([Path::new("--dir"), &scratch, Path::new("--out"), &out])
+            .args([Path::new("--dir"), scratch, Path::new("--out"), &out])
             .current_dir(root)
             .output_with_timeout(timeout)?;
         print!("{output}");
         let results: Value = serde_json::from_str(&std::fs::read_to_string(&out)?)?;
-        std::fs::remove_dir_all(&scratch)?;
         results["comparisons"].as_object().cloned().context("the results have no comparisons")
     }
 }

@@ -39,11 +39,7 @@ pub(super) fn run_debian_package(package: &Path) -> Result<()> {
 }
 
 fn in_temporary_dir(work: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
-    let dir = std::env::temp_dir().join(format!("kontiki-package-{}", std::process::id()));
-    fs::create_dir(&dir)?;
-    let result = work(&dir);
-    let removed = fs::remove_dir_all(&dir);
-    result.and(Ok(removed?))
+    work(tempfile::tempdir()?.path())
 }
 
 fn run_example(binary: &Path, dir: &Path) -> Result<()> {
