@@ -209,21 +209,20 @@ mod tests {
     #[test]
     fn stale_read_fails_and_writes_timeline() {
         let args = ChaosArgs::parse_from(["chaos"]);
-        let dir = std::env::temp_dir().join(format!("kontiki-judge-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("create temp dir");
+        let root = tempfile::tempdir().expect("create temp dir");
+        let dir = root.path();
         let known = |reply, at| Outcome::Known { reply, at };
         let mut history = History::default();
         let ok = || Reply::Simple("OK".into());
         history.push(Operation::command(1, &["SET", "k", "old"], 1, known(ok(), 2)));
         history.push(Operation::command(1, &["SET", "k", "new"], 3, known(ok(), 4)));
-        assert!(check_history(&args, &history, &dir).is_ok());
+        assert!(check_history(&args, &history, dir).is_ok());
         let read = known(Reply::Bulk("old".into()), 6);
         history.push(Operation::command(2, &["GET", "k"], 5, read));
-        let error = check_history(&args, &history, &dir).expect_err("a stale read");
+        let error = check_history(&args, &history, dir).expect_err("a stale read");
         assert!(error.to_string().starts_with("not linearizable: k: "), "{error}");
         let page = fs::read_to_string(dir.join("violation.html")).expect("the page");
         assert!(page.contains("No order explains this answer"));
         assert!(dir.join("history.jsonl").exists());
-        fs::remove_dir_all(&dir).expect("remove temp dir");
     }
 }

@@ -43,7 +43,7 @@ pub(super) fn run(
     if let Some(moves) = testbed.cluster.shape.moves {
         operator = operator.expecting(moves);
     }
-    let mut fleet = RealFleet { testbed, clients, dir, images: 0, started: Instant::now() };
+    let mut fleet = RealFleet { testbed, clients, dir, started: Instant::now() };
     let result = operate(&mut operator, &mut fleet, period);
     // The clients are still writing, so that transactions are in every phase.
     fleet.testbed.cluster.nodes.iter().for_each(|node| node.freeze());
@@ -76,17 +76,15 @@ struct RealFleet<'a, 'b> {
     testbed: &'a mut Testbed<'b>,
     clients: JoinSet<Result<()>>,
     dir: &'a Path,
-    /// The number of disk images so far.
-    images: u64,
     started: Instant,
 }
 
 /// A copy of a data directory, which is deleted on drop.
-struct Image(PathBuf);
+struct Image(tempfile::TempDir);
 
-impl Drop for Image {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+impl Image {
+    fn path(&self) -> PathBuf {
+        self.0.path().join("image")
     }
 }
 
@@ -98,12 +96,11 @@ impl RealFleet<'_, '_> {
     }
 
     fn copy(&mut self, id: NodeId) -> Result<Image> {
-        self.images += 1;
-        let image = Image(self.dir.join(format!("image-{}", self.images)));
+        let image = Image(tempfile::tempdir_in(self.dir)?);
         let node = self.testbed.cluster.node(id.0);
         fs::create_dir_all(&node.dir)?;
         node.suspend()?;
-        let status = Command::new("cp").arg("-R").args([&node.dir, &image.0]).status();
+        let status = Command::new("cp").arg("-R").args([&node.dir, &image.path()]).status();
         node.thaw();
         ensure!(status.context("cannot run cp")?.success(), "cannot copy {}", node.dir.display());
         Ok(image)
@@ -140,7 +137,7 @@ impl Fleet for RealFleet<'_, '_> {
     fn replace_disk(&mut self, node: NodeId, image: Option<Image>) -> Checked {
         let dir = &self.testbed.cluster.node(node.0).dir;
         let emptied = if dir.exists() { fs::remove_dir_all(dir) } else { Ok(()) };
-        let replaced = emptied.and_then(|()| image.map_or(Ok(()), |it| fs::rename(&it.0, dir)));
+        let replaced = emptied.and_then(|()| image.map_or(Ok(()), |it| fs::rename(it.path(), dir)));
         replaced.with_context(|| format!("cannot replace {}", dir.display())).map_err(violation)
     }
 
