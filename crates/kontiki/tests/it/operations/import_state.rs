@@ -8,7 +8,7 @@ use kontiki_commands::command::import::COPYING_PHASE;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::support::{Cluster, Nodes, WireClient, scaled, temp_dir, until};
+use crate::support::{Cluster, WireClient, scaled, temp_dir, until};
 
 const LIBRARY: &str = "#!lua\tname=lib\nredis.register_function('f',function()return(7)end)";
 
@@ -271,17 +271,4 @@ fn importer_spans_groups_even_if_clients_may_not() {
     importer.end();
     check(&mut WireClient::new(&cluster.nodes[0].resp), "RENAME b a", "CROSSSLOT");
     assert_eq!(cluster.client(0).text(&["INCR", "b"]), "3");
-}
-
-#[test]
-fn import_needs_cluster_version_4() {
-    let mut nodes = Nodes::new();
-    nodes.start(1, 1, &["--cluster-version-max", "3"]);
-    nodes.await_ready();
-    Runtime::new().unwrap().block_on(async {
-        let client = Client::connect([nodes.grpc(1)], Options::default()).await.unwrap();
-        assert_eq!(client.import_state().await, Ok(None));
-        let error = client.begin_import(None, checkpoint(0)).await.unwrap_err().to_string();
-        assert!(error.contains("needs cluster version 4"), "{error}");
-    });
 }

@@ -52,12 +52,11 @@ fn write(
 /// Runs a cluster in `dir`, and kills it. Returns each writer's acknowledged transactions.
 fn crash(dir: &Path, seed: u64) -> [u64; WRITERS] {
     let stage = STAGES[seed as usize % STAGES.len()];
-    let version = if seed % 5 == 1 { "2" } else { "3" };
     fs::write(dir.join(stage), "").expect("a failpoint");
     let mut nodes = Nodes::new();
     nodes.dir = dir.to_owned();
     for id in 1..=3 {
-        let mut node = nodes.command(id, 3, &["--groups", "3", "--cluster-version-max", version]);
+        let mut node = nodes.command(id, 3, &["--groups", "3"]);
         node.env("KONTIKI_MOVE_STOPS", dir);
         nodes.spawn(id, node);
     }
@@ -76,7 +75,7 @@ fn crash(dir: &Path, seed: u64) -> [u64; WRITERS] {
                 // A participant stages this value in chunks.
                 0 => vec!["SET", "{a}large", &large],
                 // This locks all groups, which is impossible during a cutover.
-                1 if stage == "none" && version == "3" => vec!["SWAPDB", "1", "2"],
+                1 if stage == "none" => vec!["SWAPDB", "1", "2"],
                 _ => vec!["PING"],
             };
             let client = nodes.client(writer as u64 % 3 + 1);

@@ -9,7 +9,9 @@ use kontiki_types::SplitMix64;
 use kontiki_values::Value;
 use kontiki_values::rdb::{self, FileWriter};
 
-use crate::support::{Cluster, Nodes, Redis, TIMEOUT, kontiki, run, scaled, temp_dir};
+use crate::support::{
+    Cluster, Nodes, Redis, TIMEOUT, kontiki, previous_release, run, scaled, temp_dir,
+};
 
 struct Connection(resp::Client);
 
@@ -141,18 +143,25 @@ fn generate(key: &str, random: &mut SplitMix64) -> Vec<String> {
 #[test]
 fn import_reads_whatever_export_writes() {
     let (_root, dir) = temp_dir();
-    check_export_and_import(&Cluster::any(1, &dir, 3), &dir);
+    let cluster = Cluster::any(1, &dir, 3);
+    let keys = write_random_values(&cluster);
+    check_export_and_import(&cluster, &keys, &dir);
 }
 
 /// Up to version 4, `XSETID` can lower a stream's last id below a deleted one.
 #[test]
-fn import_reads_an_export_of_version_4() {
+#[ignore = "slow"]
+fn import_reads_an_export_of_data_from_version_4() {
+    let Some(release) = previous_release() else { return };
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_settings(1, &dir, 3, &[("KONTIKI_CLUSTER_VERSION_MAX", "4")]);
-    check_export_and_import(&cluster, &dir);
+    let (mut held, data) = (Command::new(release), dir.join("data"));
+    held.env("KONTIKI_CLUSTER_VERSION_MAX", "4");
+    let keys = write_random_values(&Cluster::with_program(held, 1, &data, &dir, 3));
+    check_export_and_import(&Cluster::with_nodes(1, &data, &dir, 3), &keys, &dir);
 }
 
-fn check_export_and_import(cluster: &Cluster, dir: &Path) {
+/// Writes values of all types to database 15, and returns their keys.
+fn write_random_values(cluster: &Cluster) -> Vec<String> {
     let mut store = Connection::new(&cluster.nodes[0].resp);
     let keys: Vec<String> = (0..scaled(600, 150)).map(|number| format!("key:{number}")).collect();
     let mut random = SplitMix64::new(1);
@@ -164,13 +173,19 @@ fn check_export_and_import(cluster: &Cluster, dir: &Path) {
         };
         store.pipeline(&lines, &[b'x'; 5000]);
     }
+    keys
+}
+
+fn check_export_and_import(cluster: &Cluster, keys: &[String], dir: &Path) {
+    let mut store = Connection::new(&cluster.nodes[0].resp);
+    store.headers("SELECT 15", b"");
     let library = b"#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
     store.headers("FUNCTION LOAD BLOB", library);
-    let expected = store.describe(&keys);
+    let expected = store.describe(keys);
     tool(cluster, dir, "export all.rdb");
     store.headers("FLUSHALL; FUNCTION FLUSH", b"");
     tool(cluster, dir, "import all.rdb");
-    for (actual, expected) in store.describe(&keys).iter().zip(&expected) {
+    for (actual, expected) in store.describe(keys).iter().zip(&expected) {
         assert_eq!(actual, expected);
     }
     assert_eq!(store.headers("FCALL seven 0", b""), ":7");

@@ -1,5 +1,4 @@
-//! Commands that are newer than Redis 7.0, on real nodes: across groups, on connections, and before
-//! cluster version 4.
+//! Commands that are newer than Redis 7.0, on real nodes: across groups, and on connections.
 
 use kontiki_testkit::redis::Reference;
 
@@ -88,25 +87,6 @@ fn no_touch_covers_every_path() {
     run("TOUCH a; LUA TOUCH b; RESET; GET c");
     let times = idle_times();
     assert!(times[..3].iter().max() < times[3..].iter().min(), "{times:?}");
-}
-
-#[test]
-#[ignore = "slow"]
-fn version_3_refuses_later_commands() {
-    let (_guard, dir) = temp_dir();
-    let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_CLUSTER_VERSION_MAX", "3")]);
-    let mut client = WireClient::new(&cluster.nodes[0].resp);
-    for line in commands("XADD s KEEPREF 1 f v; XGROUP CREATE s g 0; XGROUP CREATECONSUMER s g c") {
-        client.run(&line);
-    }
-    let refused = "SET k v IFNE w; LUA MSETEX 1 k v; ZRANK k m WITHSCORE; XREAD STREAMS s +;
-        XREAD BLOCK 1 STREAMS s +; CLIENT NO-TOUCH ON";
-    for line in commands(refused) {
-        let reply = client.run(&line);
-        assert!(reply[0].contains("needs cluster version 4"), "{line}: {reply:?}");
-    }
-    assert!(client.run("ACL SETUSER ann +hexpire")[0].contains("Unknown command"));
-    assert_eq!(client.run("XINFO CONSUMERS s g")[..2], ["*1", "*6"]);
 }
 
 #[test]
