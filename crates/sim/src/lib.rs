@@ -42,6 +42,7 @@ pub mod reference;
 pub mod scenarios;
 pub mod schedule;
 pub mod seeds;
+mod serial_order;
 pub mod store_cluster;
 pub mod swarm;
 pub mod timeline;

@@ -1,26 +1,23 @@
-//! Depth-first search for a serial order that explains a history (Wing and Gong's algorithm, with
-//! Lowe's memoization of visited states).
+//! The oracle's search for a [serial order](crate::serial_order), and its heuristics.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
-
-use kontiki_types::Instant;
 
 use super::history::{Action, History, Operation, Outcome};
 use super::model::{Model, RowValue, State};
 use super::program::{Command, Container};
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
+use crate::serial_order::{self, Interval, Prefix, Search as _};
 
 /// The limit on visited states. Episodes are short, so that a search ends far below it.
-const STATES_MAX: usize = 200_000;
+const STATES_MAX: u64 = 200_000;
 
 /// The number of states after which the search restarts.
-const STATES_PER_ATTEMPT: usize = 2000;
+const STATES_PER_ATTEMPT: u64 = 2000;
 
-const ATTEMPTS: u64 = (STATES_MAX / STATES_PER_ATTEMPT) as u64;
+const ATTEMPTS: u64 = STATES_MAX / STATES_PER_ATTEMPT;
 
 /// Checks that the history is strictly serializable.
 ///
@@ -34,7 +31,7 @@ pub(super) fn check(history: &History) -> Checked {
         if is_exhausted && search.run(attempts.clone()) {
             return Ok(());
         }
-        is_exhausted &= search.states_left == 0;
+        is_exhausted &= search.prefix.budget == 0;
         if is_exhausted && (search.look_ahead(&attempts) || search.avoid_dead_ends(&attempts)) {
             return Ok(());
         }
@@ -49,18 +46,12 @@ pub(super) fn check(history: &History) -> Checked {
 struct Search<'a> {
     history: &'a History,
     model: Model<'a>,
-    /// The operations in the order of their replies, which is usually close to the serial order.
-    by_reply: Vec<usize>,
-    is_placed: Vec<bool>,
-    order: Vec<usize>,
-    /// The hashes of the (placed operations, state) pairs that cannot be completed.
-    visited: BTreeSet<u64>,
+    /// Its budget is the number of states that this attempt may still visit.
+    prefix: Prefix,
     /// The order in which this attempt tries the operations: that of their replies, with jitter.
     ranks: Vec<u64>,
     /// Whether this attempt prefers that keys expire as soon as their time has come.
     expires_eagerly: bool,
-    /// The number of states that this attempt may still visit.
-    states_left: usize,
     longest: Option<DeadEnd>,
     /// The number of further unlikely choices that the order may have; see [`Search::deepen`].
     discrepancies_left: usize,
@@ -81,18 +72,13 @@ struct DeadEnd {
 
 impl<'a> Search<'a> {
     fn new(history: &'a History) -> Self {
-        let mut by_reply: Vec<_> = (0..history.operations.len()).collect();
-        by_reply.sort_by_key(|&id| history.operations[id].returned);
+        let interval = |it: &Operation| Interval { invoked: it.invoked.0, returned: it.returned.0 };
         Self {
             history,
             model: Model::new(history),
-            is_placed: vec![false; by_reply.len()],
-            by_reply,
-            order: Vec::new(),
-            visited: BTreeSet::new(),
+            prefix: Prefix::new(history.operations.iter().map(interval).collect(), 0),
             ranks: vec![0; history.operations.len()],
             expires_eagerly: false,
-            states_left: 0,
             longest: None,
             discrepancies_left: usize::MAX,
             tabu: BTreeSet::new(),
@@ -105,15 +91,15 @@ impl<'a> Search<'a> {
     fn run(&mut self, attempts: Range<u64>) -> bool {
         for attempt in attempts {
             let mut random = Random::new(attempt);
-            for (rank, &id) in (0..).zip(&self.by_reply) {
+            for (rank, &id) in (0..).zip(&self.prefix.by_reply) {
                 self.ranks[id] = rank + random.between(0, attempt % 16);
             }
             self.expires_eagerly = attempt % 2 == 1 && self.history.deadline.is_some();
-            self.states_left = STATES_PER_ATTEMPT;
+            self.prefix.budget = STATES_PER_ATTEMPT;
             if self.extend(&State::default()) {
                 return true;
             }
-            if self.states_left > 0 {
+            if self.prefix.budget > 0 {
                 break;
             }
         }
@@ -130,15 +116,15 @@ impl<'a> Search<'a> {
         let reads = operations.iter().enumerate().filter(|(_, it)| is_answered_read(it));
         self.lookahead = reads.map(|(id, read)| (id, visible_writes(read))).collect();
         // Only the plain search may refute a history, since it also finds the longest order.
-        let visited = self.visited.clone();
+        let refuted = self.prefix.refuted.clone();
         let is_complete = self.run(attempts.clone());
-        (self.visited, self.lookahead) = (visited, Vec::new());
+        (self.prefix.refuted, self.lookahead) = (refuted, Vec::new());
         is_complete
     }
 
     /// Returns whether `state` fits the pending reads that can see no write after `last`.
     fn fits_later_reads(&mut self, last: usize, state: &State) -> bool {
-        let Self { history, model, lookahead, is_placed, .. } = self;
+        let Self { history, model, lookahead, prefix: Prefix { is_placed, .. }, .. } = self;
         let mut due = lookahead.iter().filter(|(read, writes)| {
             !is_placed[*read] && writes.contains(&last) && writes.iter().all(|&id| is_placed[id])
         });
@@ -162,7 +148,7 @@ impl<'a> Search<'a> {
     /// Bans these values, and those of each deeper dead end.
     fn run_without(&mut self, banned: &[RowValue], attempts: &Range<u64>) -> bool {
         // A banned value may be right at another time, so states that are refuted here may be viable.
-        let visited = self.visited.clone();
+        let refuted = self.prefix.refuted.clone();
         self.tabu.extend(banned);
         loop {
             let depth = self.longest.as_ref().map_or(0, |it| it.order.len());
@@ -174,7 +160,7 @@ impl<'a> Search<'a> {
                 None => break,
             }
         }
-        (self.visited, self.tabu) = (visited, BTreeSet::new());
+        (self.prefix.refuted, self.tabu) = (refuted, BTreeSet::new());
         false
     }
 
@@ -183,53 +169,61 @@ impl<'a> Search<'a> {
     /// depth-first search tries all their combinations before it revises an earlier choice.
     fn deepen(&mut self) -> bool {
         for count in 0..self.history.operations.len() {
-            (self.discrepancies_left, self.visited) = (count, BTreeSet::new());
+            (self.discrepancies_left, self.prefix.refuted) = (count, BTreeSet::new());
             if self.run(0..ATTEMPTS) {
                 return true;
             }
-            if self.states_left == 0 {
+            if self.prefix.budget == 0 {
                 break;
             }
         }
         false
     }
 
-    /// Returns whether the current order, which leads to `state`, can be completed.
-    fn extend(&mut self, state: &State) -> bool {
-        if !self.tabu.is_empty() && state.row_values().any(|value| self.tabu.contains(&value)) {
+    /// Tries a write after the deadline first, if that gives the same reply but other data than
+    /// `unexpired`. Only a much later read may tell which is right.
+    fn try_after_expiry(&mut self, state: &State, id: usize, unexpired: &State) -> bool {
+        let operation = &self.history.operations[id];
+        let is_due = operation.returned >= self.history.expected_expiry;
+        if !self.expires_eagerly || !is_due || operation.is_optional() || is_observer(operation) {
             return false;
         }
-        let operations = &self.history.operations;
-        let first_pending = self.by_reply.iter().find(|&&id| !self.is_placed[id]);
-        // An operation can come next only if it was invoked before every pending one returned.
-        let horizon = first_pending.map_or(Instant::MAX, |&id| operations[id].returned);
-        if horizon == Instant::MAX {
-            return true;
-        }
-        let mut hasher = DefaultHasher::new();
-        (&self.is_placed, state).hash(&mut hasher);
-        if self.states_left == 0 || self.visited.contains(&hasher.finish()) {
-            return false;
-        }
-        self.states_left -= 1;
-        let is_complete = self.try_choices(state, horizon);
-        if !is_complete && self.states_left > 0 {
-            self.visited.insert(hasher.finish());
-        }
-        is_complete
+        self.model.step(state, id, true).is_some_and(|(outcome, next)| {
+            outcome == operation.outcome
+                && !next.differs_only_in_time(unexpired)
+                && self.choose(id, &next, 0)
+        })
     }
 
-    /// Tries each operation that was invoked by `horizon` as the next one.
-    fn try_choices(&mut self, state: &State, horizon: Instant) -> bool {
+    /// Places an operation, at the cost of some unlikely choices.
+    fn choose(&mut self, id: usize, next: &State, discrepancies: usize) -> bool {
+        self.discrepancies_left -= discrepancies;
+        let is_complete = self.place(id, next);
+        self.discrepancies_left += discrepancies;
+        is_complete
+    }
+}
+
+impl serial_order::Search for Search<'_> {
+    type State = State;
+
+    fn prefix(&mut self) -> &mut Prefix {
+        &mut self.prefix
+    }
+
+    fn is_promising(&mut self, last: usize, state: &State) -> bool {
+        self.fits_later_reads(last, state)
+            && (self.tabu.is_empty() || !state.row_values().any(|value| self.tabu.contains(&value)))
+    }
+
+    fn try_choices(&mut self, state: &State, mut candidates: Vec<usize>) -> bool {
+        self.prefix.budget -= 1;
         let operations = &self.history.operations;
-        let pending = self.by_reply.iter().copied().filter(|&id| !self.is_placed[id]);
-        let is_enabled = |id: &usize| {
-            let operation = &operations[*id];
-            operation.invoked <= horizon
-                && !(operation.is_blocked_attempt && self.is_placed[id + 1])
-                && operation.predecessors.iter().all(|&earlier| self.is_placed[earlier])
-        };
-        let mut candidates: Vec<_> = pending.filter(is_enabled).collect();
+        candidates.retain(|&id| {
+            let operation = &operations[id];
+            !(operation.is_blocked_attempt && self.prefix.is_placed[id + 1])
+                && operation.predecessors.iter().all(|&earlier| self.prefix.is_placed[earlier])
+        });
         candidates.sort_by_key(|&id| self.ranks[id]);
         candidates.sort_by_key(|&id| !is_observer(&operations[id]));
         let times: &[bool] =
@@ -270,51 +264,26 @@ impl<'a> Search<'a> {
                     continue;
                 }
                 if !is_late && self.try_after_expiry(state, id, &next)
-                    || self.place(id, &next, discrepancies)
+                    || self.choose(id, &next, discrepancies)
                 {
                     return true;
                 }
                 // An observer that fits now constrains nothing, so deferring it cannot help.
-                if is_observer(operation) && next.has_same_data(state) || self.states_left == 0 {
+                if is_observer(operation) && next.has_same_data(state) || self.prefix.budget == 0 {
                     return false;
                 }
                 tried.push((id, next));
             }
         }
-        if self.longest.as_ref().is_none_or(|longest| longest.order.len() < self.order.len()) {
+        if self.longest.as_ref().is_none_or(|longest| longest.order.len() < self.prefix.order.len())
+        {
             let is_read = |value: &RowValue| {
                 mismatches.iter().any(|(id, _)| value.is_accessed_by(&operations[*id]))
             };
             let suspects = state.row_values().filter(is_read).collect();
-            self.longest = Some(DeadEnd { order: self.order.clone(), mismatches, suspects });
+            self.longest = Some(DeadEnd { order: self.prefix.order.clone(), mismatches, suspects });
         }
         false
-    }
-
-    /// Tries a write after the deadline first, if that gives the same reply but other data than
-    /// `unexpired`. Only a much later read may tell which is right.
-    fn try_after_expiry(&mut self, state: &State, id: usize, unexpired: &State) -> bool {
-        let operation = &self.history.operations[id];
-        let is_due = operation.returned >= self.history.expected_expiry;
-        if !self.expires_eagerly || !is_due || operation.is_optional() || is_observer(operation) {
-            return false;
-        }
-        self.model.step(state, id, true).is_some_and(|(outcome, next)| {
-            outcome == operation.outcome
-                && !next.differs_only_in_time(unexpired)
-                && self.place(id, &next, 0)
-        })
-    }
-
-    fn place(&mut self, id: usize, next: &State, discrepancies: usize) -> bool {
-        self.is_placed[id] = true;
-        self.order.push(id);
-        self.discrepancies_left -= discrepancies;
-        let is_complete = self.fits_later_reads(id, next) && self.extend(next);
-        self.discrepancies_left += discrepancies;
-        self.order.pop();
-        self.is_placed[id] = false;
-        is_complete
     }
 }
 
@@ -373,6 +342,7 @@ impl DeadEnd {
 #[cfg(test)]
 mod tests {
     use kontiki_resp::Reply;
+    use kontiki_types::Instant;
 
     use super::super::keyspace::Keyspace;
     use super::super::program::Unit;

@@ -1,19 +1,13 @@
-//! Linearizability checking against the reference model (Wing and Gong 1993).
+//! Linearizability checking against the reference model, by a search for a serial order.
 //!
 //! The search is meant for short histories, so workloads switch to fresh keys periodically. A read
-//! that matches the state is placed immediately, since it changes nothing. Each configuration (the
-//! placed operations and the state) is visited once. An operation with an unknown outcome may take
-//! effect at any time after its invocation, or never.
-
-use std::collections::HashSet;
+//! that matches the state is placed immediately, since it changes nothing.
 
 use kontiki_resp::Reply;
 
 use super::{Choice, Store, is_read_only, matches_reply};
 use crate::history::{Operation, Outcome, Request};
-
-/// The maximum number of operations in one search.
-pub const OPERATIONS_MAX: usize = 128;
+use crate::serial_order::{self, Interval, NEVER, Prefix, Search as _};
 
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,15 +25,11 @@ struct Search<'a> {
     operations: Vec<&'a Operation>,
     /// The cutoff time. Later replies are treated as unknown.
     until: u64,
-    visited: HashSet<(u128, Store)>,
-    steps: u64,
-    steps_max: u64,
+    /// Its budget is the number of writes that the model may still execute, plus one.
+    prefix: Prefix,
 }
 
 /// Searches for a linearization, starting from an empty store.
-///
-/// # Panics
-/// There are more than [`OPERATIONS_MAX`] operations.
 pub fn search(operations: &[Operation], steps_max: u64) -> Found {
     search_until(operations, u64::MAX, steps_max)
 }
@@ -54,11 +44,12 @@ fn search_until(operations: &[Operation], until: u64, steps_max: u64) -> Found {
         }
     };
     let operations: Vec<_> = operations.iter().filter(is_relevant).collect();
-    assert!(operations.len() <= OPERATIONS_MAX, "{} operations", operations.len());
-    let mut search = Search { operations, until, visited: HashSet::new(), steps: 0, steps_max };
-    match search.extend(0, &Store::default()) {
+    let interval = |it: &&Operation| Interval { invoked: it.call, returned: returned(it, until) };
+    let prefix = Prefix::new(operations.iter().map(interval).collect(), steps_max + 1);
+    let mut search = Search { operations, until, prefix };
+    match search.extend(&Store::default()) {
         true => Found::Order,
-        false if search.steps > steps_max => Found::Open,
+        false if search.prefix.budget == 0 => Found::Open,
         false => Found::None,
     }
 }
@@ -96,45 +87,40 @@ fn abbreviate(word: &[u8]) -> String {
     text.chars().take(40).collect::<String>().replace('\n', " ")
 }
 
-impl Search<'_> {
-    /// Returns whether the partial linearization can be completed. `placed` is the bitset of its
-    /// operations, and `store` the resulting state.
-    fn extend(&mut self, placed: u128, store: &Store) -> bool {
-        let is_unplaced = |index: usize| placed & 1 << index == 0;
-        let until = self.until;
-        let returned = |operation: &Operation| match operation.outcome {
-            Outcome::Known { at, .. } if at <= until => at,
-            _ => u64::MAX,
+/// Returns the time of an operation's reply, if it had one by `until`.
+fn returned(operation: &Operation, until: u64) -> u64 {
+    match operation.outcome {
+        Outcome::Known { at, .. } if at <= until => at,
+        _ => NEVER,
+    }
+}
+
+impl serial_order::Search for Search<'_> {
+    type State = Store;
+
+    fn prefix(&mut self) -> &mut Prefix {
+        &mut self.prefix
+    }
+
+    fn try_choices(&mut self, store: &Store, candidates: Vec<usize>) -> bool {
+        // The only reads among the operations have known replies.
+        let is_matching_read = |operation: &Operation| {
+            operation.request.commands().iter().all(|item| is_read_only(item))
+                && successor_states(operation, store, true).next().is_some()
         };
-        let unplaced = || (0..self.operations.len()).filter(|&index| is_unplaced(index));
-        let first_return = unplaced().map(|index| returned(self.operations[index])).min();
-        let Some(first_return) = first_return.filter(|at| *at < u64::MAX) else { return true };
-        let mut next: Vec<usize> =
-            unplaced().filter(|&index| self.operations[index].call <= first_return).collect();
-        // Heuristic: the operation that returned first most likely took effect first.
-        next.sort_by_key(|&index| returned(self.operations[index]));
-        let is_known_read = |index: usize| {
-            returned(self.operations[index]) < u64::MAX
-                && self.operations[index].request.commands().iter().all(|item| is_read_only(item))
-        };
-        for &index in next.iter().filter(|&&index| is_known_read(index)) {
-            if successor_states(self.operations[index], store, true).next().is_some() {
-                return self.extend(placed | 1 << index, store);
-            }
+        if let Some(&read) = candidates.iter().find(|&&id| is_matching_read(self.operations[id])) {
+            return self.place(read, store);
         }
-        if !self.visited.insert((placed, store.clone())) {
-            return false;
-        }
-        for index in next {
-            let operation = self.operations[index];
-            let is_known = returned(operation) < u64::MAX;
+        for id in candidates {
+            let operation = self.operations[id];
+            let is_known = returned(operation, self.until) != NEVER;
             for after in successor_states(operation, store, is_known) {
-                self.steps += 1;
-                if self.steps > self.steps_max {
+                self.prefix.budget = self.prefix.budget.saturating_sub(1);
+                if self.prefix.budget == 0 {
                     return false;
                 }
                 // An unknown operation that changes nothing need not be placed.
-                if (is_known || after != *store) && self.extend(placed | 1 << index, &after) {
+                if (is_known || after != *store) && self.place(id, &after) {
                     return true;
                 }
             }
