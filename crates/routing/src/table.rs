@@ -149,12 +149,6 @@ impl RoutingTable {
         self.configuration.is_some()
     }
 
-    /// Returns whether the store is sharded, and its leaders coordinate cross-group transactions.
-    /// Before cluster version 3, gateways do.
-    pub fn has_coordinators(&self) -> bool {
-        self.is_sharded() && self.cluster_version() >= ClusterVersion::THIRD
-    }
-
     /// Returns the cluster version that all nodes support.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.laggard.map_or(ClusterVersion::NEWEST, |laggard| laggard.level)

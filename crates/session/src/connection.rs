@@ -17,7 +17,6 @@ mod client;
 mod cluster;
 mod data_command;
 mod dispatch;
-mod legacy_v2;
 mod multi;
 mod native;
 mod operation;
@@ -61,7 +60,6 @@ use redis::sync::SyncState;
 use reply::queue::ReplyQueue;
 
 pub use client::COMPATIBLE_WITH;
-pub use legacy_v2::NativeTxn;
 pub use multi::queue_budget::QueueBudget;
 pub use native::native_command;
 pub use redis::audit::audited_args;

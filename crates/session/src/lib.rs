@@ -25,7 +25,7 @@ pub mod subscriptions;
 pub mod tracking;
 
 pub use connection::{
-    COMPATIBLE_WITH, Connection, ConnectionLimits, NativeTxn, QueueBudget, native_command, quoted,
+    COMPATIBLE_WITH, Connection, ConnectionLimits, QueueBudget, native_command, quoted,
     reply_bytes, reply_too_large,
 };
 pub use host::{

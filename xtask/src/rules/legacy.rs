@@ -27,10 +27,6 @@ const ENTRY_POINTS: &[&str] = &[
     "replica/src/core/mod.rs",
     "replica/src/core/routing.rs",
     "replica/src/core/txn.rs",
-    // Gateways during a rolling upgrade.
-    "session/src/connection.rs",
-    "session/src/connection/operation/coordinated.rs",
-    "session/src/connection/plan/mod.rs",
 ];
 
 pub fn inspect(tree: &Tree) -> Vec<Finding> {

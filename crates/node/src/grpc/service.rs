@@ -7,16 +7,15 @@ use kontiki_commands::command::import::{ImportFence, is_import};
 use kontiki_commands::command::keys::{Del, Exists};
 use kontiki_commands::command::strings::Append;
 use kontiki_commands::command::{MAX_VALUE_BYTES, Parsed, Read, Write};
-use kontiki_commands::legacy_v2::RequestId;
 use kontiki_commands::{Proposal, WriteRequest, check_client_key, check_existing_key};
 use kontiki_driver::{Call, Completion, answer_to_reply, to_net_failure};
 use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure as NetFailure, FailureCode, KeyForm};
 use kontiki_routing::{
-    Answer, Ask, Caller, FIRST_GROUP, RETENTION_MILLIS, Request, RoutingTable, SessionWrite, Target,
+    Answer, Ask, Caller, FIRST_GROUP, RETENTION_MILLIS, RoutingTable, SessionWrite, Target,
 };
-use kontiki_session::{CrossSlot, NativeTxn};
+use kontiki_session::CrossSlot;
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 use tokio::sync::oneshot;
@@ -49,30 +48,6 @@ impl KvService {
         let caller = Caller { connection: 0, ticket };
         self.0.local.events.send(Input::Ask { to, caller, ask });
         receiver.await.map_err(|_| shutting_down())
-    }
-
-    /// Drives a transaction of cluster version 2 to completion.
-    async fn run_cross_group_txn(
-        self,
-        write: Write,
-        request_id: RequestId,
-    ) -> Result<Reply, Status> {
-        let log_time = self.0.local.log_time();
-        let session = self.0.local.client_id(1 << 63 | self.0.local.registry.next_id());
-        let limits = self.0.local.settings.connection_limits();
-        let mut requests = Vec::new();
-        let write = (write, request_id);
-        let mut txn = NativeTxn::begin(session, write, limits, &*self.0, &mut requests);
-        loop {
-            if let Some(answer) = txn.result() {
-                return Ok(answer_to_reply(answer, log_time)?);
-            }
-            let Some(Request { ticket, to, ask }) = requests.pop() else {
-                return Err(unexpected());
-            };
-            let answer = self.submit(to, ask).await?;
-            txn.answer(ticket, answer, &*self.0, &mut requests);
-        }
     }
 
     pub(crate) async fn read(&self, read: Read) -> Result<Reply, Status> {
@@ -129,7 +104,8 @@ impl KvService {
             return Err(NetFailure::not_applied(FailureCode::TooLarge, message).into());
         }
         let routing = self.0.local.routing_table();
-        let to = NativeTxn::target(&write, &routing);
+        // Every gateway must choose the same slot, since it stores the completion record.
+        let to = routing.target(write.slot().unwrap_or_else(|| write.home_slot()));
         let spans_slots = routing.is_sharded()
             && write.slot().is_none()
             && !Parsed::Write(write.clone()).keys().is_empty();
@@ -150,13 +126,6 @@ impl KvService {
             // slot.
             slot: if spans_slots { write.home_slot() } else { write.slot().unwrap_or_default() },
             command: command.into(),
-        };
-        let Some(to) = to else {
-            let (request_id, service) = (RequestId::of(&request), Self(Arc::clone(&self.0)));
-            // Spawn a task, so that the transaction releases its locks even if the client
-            // disconnects.
-            let task = tokio::spawn(service.run_cross_group_txn(write, request_id));
-            return task.await.unwrap_or_else(|_| Err(unexpected()));
         };
         let proposal = Proposal::write(LogTime(0), request).to_bytes();
         self.ask(to, Ask::Write(SessionWrite { client, seq, proposal })).await

@@ -291,7 +291,7 @@ impl Connection {
         if routing.is_sharded() && host.cross_slot() == CrossSlot::Refuse && spans() {
             return Step::Reply(error(CROSS_SLOT));
         }
-        let may_span = routing.has_coordinators() && host.cross_slot() == CrossSlot::Allow;
+        let may_span = routing.is_sharded() && host.cross_slot() == CrossSlot::Allow;
         let blocked = Blocked::new(self.client(), blocking, &routing, may_span);
         if blocked.attempts.iter().any(|attempt| matches!(attempt, Parsed::Write(_))) {
             slots.into_iter().for_each(|slot| self.cluster.record_write(&routing, slot));

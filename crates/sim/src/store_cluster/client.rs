@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_commands::{Body, Proposal};
+use kontiki_driver::Input;
 use kontiki_resp::Reply;
-use kontiki_routing::{Answer, Ask, Failure, Target};
+use kontiki_routing::{Answer, Ask, Caller, Failure, Target};
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
 
 use super::{Delivery, Event, GROUP, StoreCluster, StreamEvent, describe};
@@ -396,7 +397,8 @@ impl StoreCluster {
             let ask = Box::new(ask);
             return self.schedule.add(at, Event::Request { node, ticket, to, ask });
         }
-        self.with_node(node, |node| node.on_native_request(ticket, to, ask));
+        let caller = Caller { connection: 0, ticket };
+        self.input(node, Input::Ask { to, caller, ask });
     }
 
     pub(super) fn send_response(&mut self, node: NodeId, ticket: u64, answer: Answer) {

@@ -2,7 +2,6 @@
 //! a real node's threads and sockets.
 
 mod connections;
-mod native;
 mod step;
 mod threads;
 
@@ -18,7 +17,6 @@ use kontiki_net::PeerEvent;
 use kontiki_replica::Core;
 use kontiki_replica::health::SyncTotals;
 use kontiki_routing::{Answer, Caller};
-use kontiki_session::NativeTxn;
 use kontiki_session::host::ClientRegistry;
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
@@ -35,8 +33,6 @@ use connections::ClientConnection;
 pub(super) use step::{NodeOutput, Step};
 use threads::Threads;
 
-/// The pseudo connection id of native clients' transactions.
-const NATIVE_TXN: u64 = u64::MAX - 2;
 /// The pseudo connection id of the reads of suspended batches.
 const FETCHER: u64 = u64::MAX - 3;
 /// The number of rounds of inline work in one iteration that counts as a livelock.
@@ -70,8 +66,6 @@ pub(super) struct Running {
     persisting: BTreeSet<GroupId>,
     connections: BTreeMap<u64, ClientConnection>,
     last_connection: u64,
-    /// The cross-group transactions of native clients, by ticket.
-    native_txns: BTreeMap<u64, NativeTxn>,
     /// The batches that wait for an answer from another node, by ticket.
     suspended: BTreeMap<u64, (Job, GroupId, Fetch)>,
     /// A reusable buffer, empty between iterations.
@@ -129,7 +123,6 @@ impl Running {
             persisting: BTreeSet::new(),
             connections: BTreeMap::new(),
             last_connection: 0,
-            native_txns: BTreeMap::new(),
             suspended: BTreeMap::new(),
             output: Output::default(),
             outputs: Vec::new(),
@@ -402,7 +395,6 @@ impl Running {
     fn answer(&mut self, Caller { connection, ticket }: Caller, answer: Answer) {
         match connection {
             FETCHER => self.resume_execution(ticket, answer),
-            NATIVE_TXN => self.on_txn_answer(ticket, answer),
             0 => self
                 .outputs
                 .push(NodeOutput::Answer { ticket, answer: answer.with_logged_failure() }),

@@ -13,7 +13,7 @@ use kontiki_routing::{Answer, Ask, Failure, Request, RoutingTable, Target};
 use kontiki_types::{ClusterVersion, GroupId, Instant, Seq, Slot};
 use kontiki_values::Reply;
 
-use super::{Context, Operation, Progress, TxnAction, legacy_v2};
+use super::{Context, Operation, Progress};
 use crate::connection::cluster::CROSS_SLOT;
 use crate::connection::data_command::transaction;
 use crate::connection::{error, into_reply};
@@ -31,7 +31,7 @@ pub(crate) const SCRIPT_SEARCH_GROUPS_MAX: usize = 8;
 pub(crate) struct CoordinatedTxn {
     pub(crate) write: Write,
     /// Whether it wraps a single command, whose reply must be unwrapped from the result array.
-    pub(crate) unwraps_reply: bool,
+    unwraps_reply: bool,
     /// The read of the function libraries, until it is sent.
     libraries: Option<Read>,
     /// The libraries, as long as the write has only references to them.
@@ -48,8 +48,6 @@ pub(crate) struct CoordinatedTxn {
     /// The ticket of the last request, and its sequence number if it is a write.
     ticket: u64,
     seq: Option<Seq>,
-    /// The stand-in for the coordinator in a store that is not fully upgraded.
-    pub(crate) legacy_v2: Option<Box<legacy_v2::Gateway>>,
 }
 
 #[derive(Debug)]
@@ -59,6 +57,12 @@ enum Stage {
     /// Fetching the script with this SHA-1 from a group. The listed groups are tried next.
     FetchingScript(Bytes, Vec<GroupId>),
     Executing,
+}
+
+/// A transaction's next step.
+enum TxnAction {
+    Send(Target, Ask),
+    Done(Reply),
 }
 
 impl CoordinatedTxn {
@@ -75,8 +79,6 @@ impl CoordinatedTxn {
             retry_until: Instant(0),
             ticket: 0,
             seq: None,
-            // The only place that selects the protocol of cluster version 2.
-            legacy_v2: (!routing.has_coordinators()).then(|| legacy_v2::Gateway::new(&write, None)),
             write,
         }
     }
@@ -101,17 +103,12 @@ impl CoordinatedTxn {
 
     /// Returns whether the gateway has nothing to do before the write, or on its reply.
     pub(crate) fn is_one_request(&self) -> bool {
-        self.legacy_v2.is_none() && !scripts::needs_leader(&self.write) && !self.is_read()
-    }
-
-    /// Returns the commands that the write wraps, if it is an `EXEC`.
-    pub(crate) fn commands(&self) -> Option<&[Parsed]> {
-        transaction(&self.write)
+        !scripts::needs_leader(&self.write) && !self.is_read()
     }
 
     fn is_read(&self) -> bool {
         let is_read = |command| matches!(command, &Parsed::Read(_));
-        self.commands().is_some_and(|commands| commands.iter().all(is_read))
+        transaction(&self.write).is_some_and(|commands| commands.iter().all(is_read))
     }
 
     /// Converts the write's final reply into the client's.
@@ -190,20 +187,6 @@ impl CoordinatedTxn {
         }
     }
 
-    /// Returns the driver of the protocol of cluster version 2, if the transaction uses that.
-    fn legacy_v2<'a>(&'a mut self, context: &'a mut Context<'_>) -> Option<legacy_v2::Driver<'a>> {
-        let state = self.legacy_v2.as_deref_mut()?;
-        state.keys.append(&mut self.missing.keys);
-        Some(legacy_v2::Driver {
-            state,
-            write: &self.write,
-            record_slot: &mut self.record_slot,
-            may_retry: context.now < self.retry_until,
-            ids: context.ids,
-            host: context.host,
-        })
-    }
-
     /// Fetches the next missing library or script, or else submits the write.
     fn next_action(&mut self, context: &mut Context<'_>) -> TxnAction {
         if !self.missing.keys.is_empty() && context.host.cross_slot() == CrossSlot::Refuse {
@@ -221,9 +204,6 @@ impl CoordinatedTxn {
             let others = others.take(SCRIPT_SEARCH_GROUPS_MAX).collect();
             return self.fetch_script(sha1, others, context);
         }
-        if let Some(mut driver) = self.legacy_v2(context) {
-            return driver.begin_attempt();
-        }
         self.record_slot = self.home.unwrap_or_else(|| routing.coordinator_slot(&self.write));
         match context.ids.assign(&self.write, self.record_slot, context.host) {
             Ok(write) => TxnAction::Send(Target::Slot(self.record_slot), Ask::Write(write)),
@@ -234,7 +214,6 @@ impl CoordinatedTxn {
     /// Requests a script's source from the next group.
     fn fetch_script(
         &mut self,
-
         sha1: Bytes,
         mut groups_left: Vec<GroupId>,
         context: &mut Context<'_>,
@@ -253,15 +232,9 @@ impl CoordinatedTxn {
 
     /// Handles the write's answer, and retries if keys or scripts were missing.
     fn on_write_answer(&mut self, answer: Answer, context: &mut Context<'_>) -> TxnAction {
-        let seq = self.seq;
-        let next = if let Some(mut driver) = self.legacy_v2(context) {
-            driver.on_answer(seq, answer)
-        } else {
-            seq.into_iter().for_each(|seq| context.ids.complete(seq));
-            TxnAction::Done(into_reply(answer))
-        };
-        let TxnAction::Done(reply) = &next else { return next };
-        let Some(missing) = Lacked::read(reply) else { return next };
+        self.seq.into_iter().for_each(|seq| context.ids.complete(seq));
+        let reply = into_reply(answer);
+        let Some(missing) = Lacked::read(&reply) else { return TxnAction::Done(reply) };
         if let Some(libraries) = self.unsent_libraries.take() {
             self.write = functions::with_libraries(&self.write, libraries);
             return self.next_action(context);

@@ -3,7 +3,6 @@
 //! An operation knows nothing of its connection or of other commands. Its caller keeps the order.
 
 pub(crate) mod coordinated;
-pub(crate) mod legacy_v2;
 pub(crate) mod probe;
 pub(crate) mod reads;
 pub(crate) mod request_ids;
@@ -52,12 +51,6 @@ pub(crate) enum Operation {
 #[derive(Debug)]
 pub(crate) enum Progress {
     Running(Operation),
-    Done(Reply),
-}
-
-/// A transaction's next step.
-pub(crate) enum TxnAction {
-    Send(Target, Ask),
     Done(Reply),
 }
 

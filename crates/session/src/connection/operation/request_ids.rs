@@ -81,24 +81,6 @@ impl RequestIds {
         Ok(self.session_write((seq, None), retry_deadline(host), slot))
     }
 
-    /// Reserves a sequence number for [`Self::assign_reserved`].
-    pub(crate) fn next_seq(&mut self) -> Seq {
-        self.sequence.next()
-    }
-
-    /// Builds a write with a reserved sequence number.
-    pub(crate) fn assign_reserved(
-        &mut self,
-        write: &Write,
-        seq: Seq,
-        deadline: LogTime,
-        slot: Slot,
-    ) -> Result<SessionWrite, Reply> {
-        write.encode(&mut self.command);
-        self.check_size(|| ClusterVersion::SECOND)?;
-        Ok(self.session_write((seq, None), deadline, slot))
-    }
-
     /// Marks a write as answered, so that the low-water mark can pass it.
     pub(crate) fn complete(&mut self, seq: Seq) {
         self.sequence.complete(seq);

@@ -3,7 +3,6 @@
 //! A plan is a pure function of the request, the routing table and the settings.
 
 mod coordinator;
-mod legacy_v2;
 pub(crate) mod run;
 
 use bytes::Bytes;
@@ -182,18 +181,6 @@ impl Planner<'_> {
             .any(|command| is_whole_keyspace(command) || may_span && has_key_patterns(command))
     }
 
-    /// Plans a native client's write, which is one request under the client's own request id.
-    /// Returns its target, or `None` if the store's leaders cannot coordinate it.
-    pub(crate) fn native(&self, write: &Write) -> Option<Target> {
-        self.single_group(write.slot()).or_else(|| {
-            match CoordinatedTxn::from_write(write.clone(), self.routing).legacy_v2 {
-                // Every gateway must choose the same slot, since it stores the completion record.
-                None => Some(Target::Slot(write.home_slot())),
-                Some(gateway) => gateway.single_owner(self.routing),
-            }
-        })
-    }
-
     /// Returns the target of a request if one group is sure to own all its keys. `slot` is the
     /// slot that they share, if any.
     pub(crate) fn single_group(&self, slot: Option<Slot>) -> Option<Target> {
@@ -204,19 +191,15 @@ impl Planner<'_> {
     }
 
     fn coordinate(&self, txn: CoordinatedTxn) -> Plan {
-        match txn.legacy_v2 {
-            None if txn.is_one_request() => {
-                let mut involved = Involved::default();
-                if self.coordinator.is_some() {
-                    txn.write.each_key(&mut |key| involved.add(Slot::of(key), self.routing));
-                }
-                let home =
-                    involved.home_slot(self.coordinator, self.routing).unwrap_or(txn.record_slot);
-                Plan::SingleGroup(Parsed::Write(txn.write), Target::Slot(home))
-            }
-            None => Plan::Coordinated(Box::new(txn)),
-            Some(_) => legacy_v2::replan(self, txn),
+        if !txn.is_one_request() {
+            return Plan::Coordinated(Box::new(txn));
         }
+        let mut involved = Involved::default();
+        if self.coordinator.is_some() {
+            txn.write.each_key(&mut |key| involved.add(Slot::of(key), self.routing));
+        }
+        let home = involved.home_slot(self.coordinator, self.routing).unwrap_or(txn.record_slot);
+        Plan::SingleGroup(Parsed::Write(txn.write), Target::Slot(home))
     }
 
     /// Splits a command by slot or by group, or rejects it if it must be atomic.

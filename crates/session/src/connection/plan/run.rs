@@ -151,7 +151,7 @@ impl Planner<'_> {
         let first = commands.clone().next().and_then(|first| first.owner(routing));
         let Some((group, slot)) = first else { return RunPlan::Alone };
         // Only a coordinator can finish a chain whose slots migrate apart, or whose scripts stray.
-        let may_mix_slots = !routing.is_sharded() || self.may_span && routing.has_coordinators();
+        let may_mix_slots = !routing.is_sharded() || self.may_span;
         let joins = |waiting: &&DataCommand| match &waiting.command {
             Parsed::Read(_) => false,
             Parsed::Write(_) if may_mix_slots => waiting.group(routing) == Some(group),

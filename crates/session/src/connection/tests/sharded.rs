@@ -11,7 +11,6 @@ use kontiki_types::{ClusterVersion, GroupId, Index, NodeId};
 use super::*;
 
 mod coordinator;
-mod legacy_v2;
 mod mode;
 mod plan;
 mod runs;
@@ -88,18 +87,6 @@ fn host() -> FakeHost {
 /// Returns a client that is not cluster-aware.
 pub(super) fn plain_client() -> Client {
     Client::with(host())
-}
-
-/// Returns a host in a cluster that still has a node of version 2.
-fn version_2_host() -> FakeHost {
-    let laggard =
-        Some(Laggard { level: ClusterVersion::SECOND, node: NodeId(2), is_silent: false });
-    let routing_table = Arc::new(RoutingTable { laggard, ..routing_table([1, 2, 3]) });
-    FakeHost { routing_table, ..FakeHost::default() }
-}
-
-fn version_2_client() -> Client {
-    Client::with(version_2_host())
 }
 
 /// Returns a client whose multi-slot commands are split by slot.
@@ -360,20 +347,6 @@ fn parts_in_flight_are_bounded() {
 }
 
 #[test]
-fn version_2_rejects_whole_keyspace_commands_in_exec() {
-    let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-    for second in ["DBSIZE", "FLUSHALL", "SWAPDB 0 1"] {
-        let mut client = version_2_client();
-        for command in ["MULTI", "SET a 1", second] {
-            client.send(command);
-        }
-        client.output();
-        assert_eq!(client.reply("EXEC"), cross_slot, "{second}");
-        assert_eq!(client.reply("EXEC"), "-ERR EXEC without MULTI\r\n");
-    }
-}
-
-#[test]
 fn single_slot_exec_targets_its_slot() {
     let mut client = plain_client();
     for command in ["MULTI", "INCR {a}n", "GET a", "PING", "EXEC"] {
@@ -433,7 +406,7 @@ fn dbsize_retries_migrated_slots() {
 
 #[test]
 fn keys_and_flushall_go_to_every_group() {
-    let mut client = version_2_client();
+    let mut client = splitting_client();
     client.send("KEYS x*");
     for (index, (ticket, _, parsed)) in client.take_requests().into_iter().enumerate() {
         assert!(matches!(parsed, Parsed::Read(Read::KeysOfSlots { limit: u64::MAX, .. })));

@@ -1,6 +1,9 @@
 //! Tests of the requests that a gateway sends to a coordinator.
 
+use kontiki_commands::command::scripts::Lacked;
+
 use super::*;
+use crate::connection::cluster::CROSS_SLOT;
 
 #[test]
 fn lowest_group_receives_the_whole_command() {
@@ -80,4 +83,34 @@ fn woken_xread_reads_a_repeated_stream_twice() {
     let (registration, ..) = client.single_request();
     client.answer(registration, Reply::Integer(0));
     assert_eq!(client.single_request().2, xread("a a 1 2"));
+}
+
+#[test]
+fn cross_slot_refuse_rejects_commands() {
+    for commands in [
+        &["MSET a 1 b 2"][..],
+        &["RENAME a b"],
+        &["SUNION a b"],
+        &["MULTI", "SET a 1", "SET b 2", "EXEC"],
+        &["EVAL x 2 a b"],
+        &["FCALL f 2 a b"],
+        &["BLMOVE a b LEFT LEFT 0"],
+    ] {
+        let mut client = splitting_client();
+        for command in commands {
+            client.output();
+            client.send(command);
+        }
+        assert_eq!(client.output(), format!("-{CROSS_SLOT}\r\n"), "{commands:?}");
+        assert!(client.requests.is_empty(), "{commands:?}");
+    }
+}
+
+#[test]
+fn cross_slot_refuse_rejects_undeclared_keys() {
+    let mut client = splitting_client();
+    client.send("EVAL x 1 a");
+    client.writes();
+    client.answer(0, Lacked { keys: ["b".into()].into(), ..Lacked::default() }.reply());
+    assert_eq!(client.output(), format!("-{CROSS_SLOT}\r\n"));
 }

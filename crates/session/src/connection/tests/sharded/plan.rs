@@ -1,4 +1,4 @@
-//! The planner's choice for each kind of request, cluster version and setting.
+//! The planner's choice for each kind of request and setting.
 
 use kontiki_commands::command::scripts::{exec, needs_leader};
 use kontiki_commands::command::{Parsed, parse};
@@ -31,46 +31,44 @@ fn strategy(request: &str, routing: &RoutingTable, may_span: bool) -> &'static s
         Plan::SingleGroup(..) => "single",
         Plan::SnapshotRead(_) => "snapshot",
         Plan::Scatter(_) => "scatter",
-        Plan::Coordinated(txn) if txn.legacy_v2.is_some() => "gateway",
         Plan::Coordinated(_) => "coordinated",
     }
 }
 
 #[test]
-fn strategy_follows_request_version_and_setting() {
-    // By default, at cluster version 2, and with `cross-slot = "refuse"`.
+fn strategy_follows_request_and_setting() {
+    // By default, and with `cross-slot = "refuse"`.
     let cases = [
-        ("SET a 1", ["single", "single", "single"]),
-        ("MGET {a}1 {a}2", ["single", "single", "single"]),
-        ("EVAL return 0", ["coordinated", "gateway", "coordinated"]),
-        ("MGET a b", ["snapshot", "snapshot", "scatter"]),
-        ("SUNION a b", ["snapshot", "snapshot", "refused"]),
-        ("DEL a b", ["single", "gateway", "scatter"]),
-        ("MSET a 1 b 2", ["single", "gateway", "refused"]),
+        ("SET a 1", ["single", "single"]),
+        ("MGET {a}1 {a}2", ["single", "single"]),
+        ("EVAL return 0", ["coordinated", "coordinated"]),
+        ("MGET a b", ["snapshot", "scatter"]),
+        ("SUNION a b", ["snapshot", "refused"]),
+        ("DEL a b", ["single", "scatter"]),
+        ("MSET a 1 b 2", ["single", "refused"]),
         // Four keys do not fit into an entry of this planner.
-        ("DEL a b c d", ["scatter", "scatter", "scatter"]),
-        ("SUNION a b c d", ["coordinated", "gateway", "refused"]),
-        ("SORT a BY w*", ["coordinated", "gateway", "single"]),
-        ("SORT a BY {a}*", ["coordinated", "gateway", "single"]),
-        ("SORT a GET {a}* STORE {a}b", ["coordinated", "gateway", "single"]),
-        ("SORT a BY {a}*;", ["coordinated", "gateway", "single"]),
-        ("SORT a BY nosort GET #", ["single", "single", "single"]),
-        ("FCALL f 1 a", ["coordinated", "gateway", "coordinated"]),
-        ("FCALL f 2 a b", ["coordinated", "gateway", "refused"]),
-        ("DBSIZE", ["scatter", "scatter", "scatter"]),
-        ("FLUSHALL", ["coordinated", "scatter", "scatter"]),
-        ("SCRIPT FLUSH", ["coordinated", "scatter", "scatter"]),
-        ("SWAPDB 0 1", ["coordinated", "gateway", "refused"]),
-        ("INCR a; GET a;", ["single", "single", "single"]),
-        ("GET a; GET b;", ["snapshot", "snapshot", "refused"]),
-        ("INCR a; GET b;", ["single", "gateway", "refused"]),
-        ("EVAL return 1 a;", ["coordinated", "gateway", "coordinated"]),
-        ("DBSIZE;", ["coordinated", "refused", "refused"]),
+        ("DEL a b c d", ["scatter", "scatter"]),
+        ("SUNION a b c d", ["coordinated", "refused"]),
+        ("SORT a BY w*", ["coordinated", "single"]),
+        ("SORT a BY {a}*", ["coordinated", "single"]),
+        ("SORT a GET {a}* STORE {a}b", ["coordinated", "single"]),
+        ("SORT a BY {a}*;", ["coordinated", "single"]),
+        ("SORT a BY nosort GET #", ["single", "single"]),
+        ("FCALL f 1 a", ["coordinated", "coordinated"]),
+        ("FCALL f 2 a b", ["coordinated", "refused"]),
+        ("DBSIZE", ["scatter", "scatter"]),
+        ("FLUSHALL", ["coordinated", "scatter"]),
+        ("SCRIPT FLUSH", ["coordinated", "scatter"]),
+        ("SWAPDB 0 1", ["coordinated", "refused"]),
+        ("INCR a; GET a;", ["single", "single"]),
+        ("GET a; GET b;", ["snapshot", "refused"]),
+        ("INCR a; GET b;", ["single", "refused"]),
+        ("EVAL return 1 a;", ["coordinated", "coordinated"]),
+        ("DBSIZE;", ["coordinated", "refused"]),
     ];
-    let (current, version_2) = (host().routing_table, version_2_host().routing_table);
+    let routing = routing_table([1, 2, 3]);
     for (request, expected) in cases {
-        let stores = [(&current, true), (&version_2, true), (&current, false)];
-        let found = stores.map(|(routing, may_span)| strategy(request, routing, may_span));
+        let found = [true, false].map(|may_span| strategy(request, &routing, may_span));
         assert_eq!(found, expected, "{request}");
         assert_eq!(strategy(request, &RoutingTable::default(), true), "single", "{request}");
     }

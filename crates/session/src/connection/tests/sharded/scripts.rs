@@ -1,14 +1,8 @@
-//! Tests of scripts in a sharded store of version 2, whose gateways find scripts and undeclared keys.
+//! Tests of scripts in a sharded store, whose gateways fetch missing scripts from other groups.
 
-use kontiki_commands::Values;
 use kontiki_commands::command::scripts::{Eval, ExecScripts, Lacked, NO_SCRIPT, Source, UNKNOWN};
-use kontiki_commands::legacy_v2::TxnStep;
 
 use super::*;
-
-fn missing_key(key: &'static str) -> Reply {
-    Lacked { keys: [key.into()].into(), ..Lacked::default() }.reply()
-}
 
 fn missing_script(sha1: &str) -> Reply {
     Lacked { scripts: [sha1.to_owned().into()].into(), ..Lacked::default() }.reply()
@@ -16,7 +10,7 @@ fn missing_script(sha1: &str) -> Reply {
 
 #[test]
 fn script_commands_reach_all_groups() {
-    let mut client = version_2_client();
+    let mut client = splitting_client();
     for (command, replies, expected) in [
         ("SCRIPT LOAD x", [bulk("sum"), bulk("sum"), bulk("sum")], "$3\r\nsum\r\n"),
         ("SCRIPT FLUSH", [Reply::Ok, Reply::Ok, Reply::Ok], "+OK\r\n"),
@@ -47,39 +41,6 @@ fn script_commands_reach_all_groups() {
 }
 
 #[test]
-fn keyless_script_moves_to_the_key_owner() {
-    let mut client = version_2_client();
-    client.send("EVAL x 0");
-    let first = client.writes().remove(0);
-    client.answer(0, missing_key("a"));
-    assert_eq!(client.requests[0].to, Target::Slot(slot(A)));
-    let (ticket, retry) = (client.requests[0].ticket, client.writes().remove(0));
-    assert_eq!((retry.slot, retry.seq), (slot(A), first.seq.next()));
-    assert_eq!(client.output(), "");
-    client.answer(ticket, Reply::Integer(5));
-    assert_eq!(client.output(), ":5\r\n");
-}
-
-#[test]
-fn undeclared_key_triggers_two_phase_commit() {
-    let mut client = version_2_client();
-    client.send("EVAL x 1 a");
-    client.writes();
-    client.answer(0, missing_key("b"));
-    let (ticket, to, prepare) = client.single_request();
-    assert_eq!(to, Target::Slot(slot(B)));
-    let Parsed::Write(Write::Joint { step }) = prepare else { panic!("{prepare:?}") };
-    assert!(matches!(*step, TxnStep::Hold { keys, .. } if keys == ["b"]));
-    client.answer(ticket, Values(vec![None]).reply());
-    let (ticket, to, commit) = client.single_request();
-    assert_eq!(to, Target::Group(GroupId(3)));
-    let Parsed::Write(Write::Joint { step }) = commit else { panic!("{commit:?}") };
-    assert!(matches!(*step, TxnStep::Rehearse(_)));
-    client.answer(ticket, Reply::Integer(5));
-    assert_eq!(client.output(), ":5\r\n");
-}
-
-#[test]
 fn missing_script_is_fetched_from_another_group() {
     let sha1 = "a".repeat(40);
     for (texts, expected) in [
@@ -87,7 +48,7 @@ fn missing_script_is_fetched_from_another_group() {
         (&[Reply::Nil, bulk("text")], "+OK\r\n".to_owned()),
         (&[Reply::Nil, Reply::Nil], format!("-{NO_SCRIPT}\r\n")),
     ] {
-        let mut client = version_2_client();
+        let mut client = plain_client();
         client.send(&format!("EVALSHA {sha1} 1 a"));
         client.writes();
         client.answer(0, missing_script(&sha1));
@@ -107,7 +68,7 @@ fn missing_script_is_fetched_from_another_group() {
 
 #[test]
 fn pipelined_script_is_retried_before_later_commands() {
-    let mut client = version_2_client();
+    let mut client = plain_client();
     client.send(&format!("EVALSHA {} 1 a", "a".repeat(40)));
     client.send("SET a 1");
     for reply in [missing_script(&"a".repeat(40)), bulk("text"), Reply::Integer(5), Reply::Ok] {
@@ -119,7 +80,7 @@ fn pipelined_script_is_retried_before_later_commands() {
 
 #[test]
 fn script_error_is_not_retried() {
-    let mut client = version_2_client();
+    let mut client = plain_client();
     client.send(&format!("EVALSHA {} 1 a", "a".repeat(40)));
     client.writes();
     client.answer(0, Reply::Error(NO_SCRIPT.into()));
@@ -131,7 +92,7 @@ fn script_error_is_not_retried() {
 #[test]
 fn exec_fetches_only_missing_scripts() {
     let [known, elsewhere, nowhere] = ["a", "b", "c"].map(|digit| digit.repeat(40));
-    let mut client = version_2_client();
+    let mut client = plain_client();
     client.send("MULTI");
     for sha1 in [&known, &elsewhere, &nowhere] {
         client.send(&format!("EVALSHA {sha1} 1 a"));

@@ -39,8 +39,9 @@ fn unavailable_group_does_not_delay_the_others() {
 }
 
 #[test]
-fn older_cluster_version_gets_chains() {
-    let mut client = version_2_client();
+fn small_reply_limit_gets_chains() {
+    let mut client = plain_client();
+    client.connection = client.connection.with_reply_max(512 << 10);
     client.pipeline("SET a 1; SET b 1; SET a 2");
     let writes = client.writes();
     assert_eq!(

@@ -19,7 +19,7 @@ fn flushall_waits_and_then_reaches_every_group() {
     assert_eq!(client.reply("FLUSHALL"), "");
     tick(&mut client);
     assert!(client.take_requests().is_empty());
-    client.host = version_2_host();
+    client.host = FakeHost { cross_slot: CrossSlot::Refuse, ..host() };
     tick(&mut client);
     assert_eq!(client.take_requests().len(), 3);
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use kontiki_commands::command::{Parsed, Write, parse};
-use kontiki_routing::{Answer, Ask, Failure, SessionWrite, Target};
+use kontiki_routing::{Answer, Ask, Failure, SessionWrite};
 use kontiki_types::{ClientId, Incarnation, Instant, LogTime, Seq};
 
 use super::{LEDGERS, THINK, Transfer, violation};
@@ -125,7 +125,7 @@ impl Swarm {
         let Some(node) = native_client.random.pick(&nodes).copied() else { return };
         let Some(sent) = &mut native_client.in_flight else { return };
         let ask = Ask::Write(sent.write.clone());
-        sent.ticket = self.cluster.request_to(Target::Slot(Default::default()), node, ask);
+        sent.ticket = self.cluster.request_to(self.cluster.target_of(&ask), node, ask);
         let wait = if sent.ticket.is_some() { ATTEMPT_TIMEOUT } else { ATTEMPT_TIMEOUT / 16 };
         self.schedule_native_transfer(index, (wait, wait + wait / 8));
     }
