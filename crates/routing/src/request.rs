@@ -114,7 +114,7 @@ pub struct SessionWrite {
 }
 
 impl SessionWrite {
-    /// Encodes a write that need not follow any other. `low` is the client's low-water mark, `slot`
+    /// Encodes a write. `low` is the client's low-water mark, `slot`
     /// stores the completion record, and the retry window starts at `now`.
     pub fn new(
         write: &Write,

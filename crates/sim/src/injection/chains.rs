@@ -1,7 +1,8 @@
 //! A chain of pipelined writes that travel separately, over a lossy network.
 //!
-//! A current gateway submits a whole chain at once, so random faults do not separate its writes. An
-//! older one submits each write as it arrives, which matters during a rolling upgrade.
+//! A gateway of 0.6.0 sends such chains if `output-bytes-max` is too small for runs. Each write names
+//! its predecessor, and the state machine must defer it until that one is applied. No current
+//! gateway sends chains, so this scenario builds them itself.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ const LENGTH: u64 = 8;
 
 /// Increments a counter in a chain. Each reply must be the position of its write.
 pub(super) fn keeps_its_order(seed: u64) -> Checked {
-    let config = StoreConfig { newest: ClusterVersion::THIRD, ..StoreConfig::default() };
+    let config = StoreConfig { newest: ClusterVersion::SIXTH, ..StoreConfig::default() };
     let mut cluster = StoreCluster::new(config, seed);
     cluster.run(Duration::from_secs(1))?;
     cluster.network().set_quality(Quality::unreliable());

@@ -180,7 +180,7 @@ impl Connection {
             };
             self.fail_backlog(index, group, failure, host);
         }
-        self.backlogs.all[index].operations -= 1;
+        self.backlogs.all[index].has_operation = false;
         self.set_progress(index, ticket, progress);
     }
 

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - The unanswered commands on one slot are all in the same backlog.
-//! - A backlog starts a run only when its earlier commands are answered.
+//! - A backlog has at most one run or command in flight.
 //! - Each command in a backlog has a [`Waiting`](super::CommandState::Waiting) item in the reply queue.
 //! - A command of a run is sent again only after an answer which proves that it had no effect.
 
@@ -62,9 +62,9 @@ struct Backlog {
     scope: Scope,
     commands: Commands,
     run: Option<Run>,
-    /// The number of commands in flight outside a run: one that is alone, or those of a chain.
-    operations: usize,
-    /// A slot of these commands, unless they may span groups.
+    /// Whether a command is in flight alone, outside a run.
+    has_operation: bool,
+    /// A slot of that command, unless it may span groups.
     slot: Option<Slot>,
     /// The write in flight, if it is alone and of a kind that may be probed.
     probed: Option<ProbedWrite>,
@@ -93,7 +93,7 @@ enum RunKind {
 
 impl Backlog {
     fn has_requests(&self) -> bool {
-        self.run.is_some() || self.operations > 0
+        self.run.is_some() || self.has_operation
     }
 
     fn is_idle(&self) -> bool {

@@ -6,10 +6,9 @@ use kontiki_types::Slot;
 
 use super::{Backlog, RunKind};
 use crate::connection::args::is_whole_keyspace;
-use crate::connection::data_command::DataCommand;
+use crate::connection::operation::Progress;
 use crate::connection::operation::reads::Reads;
 use crate::connection::operation::waiters::WaiterCheck;
-use crate::connection::operation::{Operation, Progress};
 use crate::connection::plan::Planner;
 use crate::connection::plan::run::RunPlan;
 use crate::connection::{CommandState, Connection};
@@ -45,9 +44,8 @@ impl Connection {
         let Backlog { commands, read_path, .. } = &mut self.backlogs.all[index];
         match planner.run(commands.candidates(), std::mem::take(read_path)) {
             RunPlan::Alone => self.start_alone(index, &planner, host, requests),
-            RunPlan::Chain(length, slot) => self.start_chain(index, (length, slot), host, requests),
             RunPlan::Reads(length) => {
-                let reads = Reads::new(commands.iter().take(length), &routing, planner.has_runs());
+                let reads = Reads::new(commands.iter().take(length), &routing);
                 if reads.len() > 1 {
                     return self.backlogs.send_reads(index, reads, routing.is_sharded(), requests);
                 }
@@ -120,43 +118,11 @@ impl Connection {
         self.set_progress(index, first.ticket, progress);
     }
 
-    /// Sends writes as separate requests, each of which names its predecessor.
-    fn start_chain(
-        &mut self,
-        index: usize,
-        (length, slot): (usize, Slot),
-        host: &dyn Host,
-        requests: &mut Vec<Request>,
-    ) {
-        let (routing, mut after) = (host.routing_table(), None);
-        self.record_writes(index, length, &routing);
-        self.backlogs.all[index].commands.adapt_length(length, length);
-        self.backlogs.all[index].slot = Some(slot);
-        for _ in 0..length {
-            let DataCommand { command, ticket, .. } = self.backlogs.all[index].commands.pop();
-            let Parsed::Write(write) = command else { unreachable!("a chain has only writes") };
-            let progress = match self.request_ids.assign_after(&write, (slot, after), host) {
-                Ok(write) => {
-                    after = Some(write.seq);
-                    requests.push(Request {
-                        ticket,
-                        to: routing.target(slot),
-                        ask: Ask::Write(write),
-                    });
-                    Progress::Running(Operation::Single(after))
-                }
-                Err(refusal) => Progress::Done(refusal),
-            };
-            self.set_progress(index, ticket, progress);
-        }
-        self.flush(Some(host));
-    }
-
     /// Puts an operation, or its reply, into the reply queue.
     pub(super) fn set_progress(&mut self, index: usize, ticket: u64, progress: Progress) {
         let state = match progress {
             Progress::Running(operation) => {
-                self.backlogs.all[index].operations += 1;
+                self.backlogs.all[index].has_operation = true;
                 CommandState::Running(index, operation)
             }
             Progress::Done(reply) => CommandState::Ready(reply),

@@ -21,8 +21,6 @@ pub(crate) struct Reads {
     length: usize,
     /// The source of each command's reply, if the run is validated.
     sources: Vec<Source>,
-    /// Whether the store has the requests for runs. Otherwise those of a snapshot read are used.
-    has_runs: bool,
     /// Whether a read of hash fields is validated without the other fields' deadlines.
     validates_fields: bool,
     is_validated: bool,
@@ -70,19 +68,16 @@ impl Reads {
     pub(crate) fn new<'a>(
         commands: impl ExactSizeIterator<Item = &'a DataCommand> + Clone,
         routing: &RoutingTable,
-        has_runs: bool,
     ) -> Self {
         let mut run = Self {
             parts: Vec::new(),
             length: commands.len(),
             sources: Vec::new(),
-            has_runs,
             validates_fields: routing.cluster_version() >= ClusterVersion::SIXTH,
             is_validated: false,
             is_first_round: false,
         };
-        if has_runs
-            && let Some(owner) = commands.clone().next().and_then(|first| first.owner(routing))
+        if let Some(owner) = commands.clone().next().and_then(|first| first.owner(routing))
             && (!routing.is_sharded()
                 || commands.clone().all(|it| it.group(routing) == Some(owner.0)))
         {
@@ -95,7 +90,7 @@ impl Reads {
             run.sources.push(source);
         }
         run.length = run.sources.len();
-        run.is_validated = run.parts.len() > 1 || !has_runs && routing.is_sharded();
+        run.is_validated = run.parts.len() > 1;
         run.is_first_round = run.is_validated;
         run
     }
@@ -132,7 +127,7 @@ impl Reads {
 
     /// Returns the current round's request for each part.
     pub(crate) fn requests(&mut self, is_sharded: bool) -> impl Iterator<Item = (Target, Read)> {
-        let Self { has_runs, is_first_round, validates_fields, .. } = *self;
+        let Self { is_first_round, validates_fields, .. } = *self;
         let with_versions = self.is_validated;
         self.parts.iter_mut().map(move |part| {
             let reads_fields =
@@ -143,16 +138,11 @@ impl Reads {
             } else if is_first_round {
                 let mut keys = Vec::with_capacity(part.reads.len());
                 part.reads.iter().for_each(|read| read.each_key(&mut |key| keys.push(key.clone())));
-                if has_runs { StaleVersions { keys }.into() } else { Read::Versions { keys } }
+                StaleVersions { keys }.into()
             } else {
-                let reads = std::mem::take(&mut part.reads);
-                match has_runs {
-                    true => ReadRun { reads, with_versions }.into(),
-                    false => Read::Dated { reads, watched: Vec::new() },
-                }
+                ReadRun { reads: std::mem::take(&mut part.reads), with_versions }.into()
             };
-            // A request that cannot end early would wait forever at a slot that its others have left.
-            let to = match has_runs && is_sharded {
+            let to = match is_sharded {
                 true => Target::Slot(part.slot),
                 false => Target::Group(part.group),
             };

@@ -1,4 +1,4 @@
-//! Request ids: the sequence number, predecessor and deadline that make a write safe to retry.
+//! Request ids: the sequence number and deadline that make a write safe to retry.
 
 use std::collections::VecDeque;
 
@@ -45,27 +45,16 @@ impl RequestIds {
         self.client
     }
 
-    /// Assigns a request id to a write that must follow `after`, whose completion record is in `slot` too.
-    pub(crate) fn assign_after(
-        &mut self,
-        write: &Write,
-        (slot, after): (Slot, Option<Seq>),
-        host: &dyn Host,
-    ) -> Result<SessionWrite, Reply> {
-        write.encode(&mut self.command);
-        self.check_size(|| host.routing_table().cluster_version())?;
-        let seq = self.sequence.next();
-        Ok(self.session_write((seq, after), retry_deadline(host), slot))
-    }
-
-    /// Assigns a request id to a write that has no predecessor.
+    /// Assigns a request id to a write whose completion record is in `slot`.
     pub(crate) fn assign(
         &mut self,
         write: &Write,
         slot: Slot,
         host: &dyn Host,
     ) -> Result<SessionWrite, Reply> {
-        self.assign_after(write, (slot, None), host)
+        write.encode(&mut self.command);
+        self.check_size(|| host.routing_table().cluster_version())?;
+        Ok(self.session_write(slot, host))
     }
 
     /// Like [`Self::assign`], for the run of these commands.
@@ -77,8 +66,7 @@ impl RequestIds {
     ) -> Result<SessionWrite, Reply> {
         WriteRun::encode(commands, &mut self.command);
         self.check_size(|| host.routing_table().cluster_version())?;
-        let seq = self.sequence.next();
-        Ok(self.session_write((seq, None), retry_deadline(host), slot))
+        Ok(self.session_write(slot, host))
     }
 
     /// Marks a write as answered, so that the low-water mark can pass it.
@@ -106,15 +94,12 @@ impl RequestIds {
         Ok(())
     }
 
-    /// Wraps the encoded write in a proposal, and empties the buffer.
-    fn session_write(
-        &mut self,
-        (seq, after): (Seq, Option<Seq>),
-        deadline: LogTime,
-        slot: Slot,
-    ) -> SessionWrite {
+    /// Wraps the encoded write in a proposal with the next sequence number, and empties the buffer.
+    fn session_write(&mut self, slot: Slot, clock: &dyn Clock) -> SessionWrite {
+        let seq = self.sequence.next();
+        let deadline = LogTime(clock.log_time().0.saturating_add(RETENTION_MILLIS));
         let (client, low, command) = (self.client, self.sequence.low(), Bytes::new());
-        let header = WriteRequest { client, seq, low, deadline, after, slot, command };
+        let header = WriteRequest { client, seq, low, deadline, after: None, slot, command };
         // The proposal keeps the buffer's spare capacity, which nothing accounts for.
         let (bytes, spare) = (self.command.len(), self.command.capacity() - self.command.len());
         let proposal = match bytes > BUFFER_BYTES_KEPT && spare <= BUFFER_BYTES_KEPT {
@@ -125,11 +110,6 @@ impl RequestIds {
         self.command.shrink_to(BUFFER_BYTES_KEPT);
         SessionWrite { client, seq, proposal }
     }
-}
-
-/// Returns the log time until which a new write may be retried.
-pub(crate) fn retry_deadline(clock: &dyn Clock) -> LogTime {
-    LogTime(clock.log_time().0.saturating_add(RETENTION_MILLIS))
 }
 
 /// A connection's write sequence numbers and low-water mark.

@@ -6,7 +6,7 @@ use kontiki_commands::command::functions::{accesses_system_key, libraries_of};
 use kontiki_commands::command::scripts::{self, Eval};
 use kontiki_commands::command::{Parsed, run};
 use kontiki_routing::Coordination;
-use kontiki_types::{ClusterVersion, Slot};
+use kontiki_types::Slot;
 
 use super::Planner;
 use super::coordinator::Involved;
@@ -22,9 +22,6 @@ const PIECES_MAX: usize = 2;
 /// The number of leading reads that are worth a round of their own, to stay out of the log.
 const UNLOGGED_READS_MIN: usize = 32;
 
-/// The most reads in a request of an older cluster version, which cannot end early.
-const OLD_READS_MAX: usize = 16;
-
 /// The next request, with the number of commands that it takes from the backlog.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RunPlan {
@@ -33,8 +30,6 @@ pub(crate) enum RunPlan {
     Reads(usize),
     /// One write, whose completion record is in this slot.
     Logged(usize, Slot),
-    /// A chain of writes, whose completion records are in this slot.
-    Chain(usize, Slot),
 }
 
 /// The way to execute reads at the front of the backlog, as earlier runs suggest.
@@ -80,45 +75,33 @@ impl Planner<'_> {
             waiting.may_join_run && bytes <= bytes_max && weight <= run::WEIGHT_MAX
         };
         let length = commands.clone().take_while(fits).count();
-        if length < 2 {
+        if length < 2 || !self.has_runs() {
             return RunPlan::Alone;
         }
         let commands = commands.take(length);
         let reads = commands.clone().take_while(|waiting| waiting.is_read()).count();
-        let plan = if !self.has_runs() {
-            match reads {
-                0 => self.chain(commands),
-                _ if self.routing.cluster_version() == ClusterVersion::FIRST => RunPlan::Alone,
-                _ => RunPlan::Reads(reads.min(OLD_READS_MAX)),
+        let unlogged_min = match path {
+            ReadPath::Any => UNLOGGED_READS_MIN.min(length),
+            ReadPath::Unlogged => 1,
+            ReadPath::Logged => usize::MAX,
+        };
+        let loggable = commands.take_while(|waiting| run::may_be_logged(&waiting.command));
+        let plan = match (reads < unlogged_min).then(|| self.logged(loggable)).flatten() {
+            Some((length, slot, spans)) if length > reads || spans && path == ReadPath::Logged => {
+                RunPlan::Logged(length, slot)
             }
-        } else {
-            let unlogged_min = match path {
-                ReadPath::Any => UNLOGGED_READS_MIN.min(length),
-                ReadPath::Unlogged => 1,
-                ReadPath::Logged => usize::MAX,
-            };
-            let loggable = commands.take_while(|waiting| run::may_be_logged(&waiting.command));
-            match (reads < unlogged_min).then(|| self.logged(loggable)).flatten() {
-                Some((length, slot, spans))
-                    if length > reads || spans && path == ReadPath::Logged =>
-                {
-                    RunPlan::Logged(length, slot)
-                }
-                _ => RunPlan::Reads(reads),
-            }
+            _ => RunPlan::Reads(reads),
         };
         match plan {
-            RunPlan::Reads(..2) | RunPlan::Logged(..2, _) | RunPlan::Chain(..2, _) => {
-                RunPlan::Alone
-            }
+            RunPlan::Reads(..2) | RunPlan::Logged(..2, _) => RunPlan::Alone,
             plan => plan,
         }
     }
 
-    /// Returns whether the store can execute runs, and the connection can receive their replies.
+    /// Returns whether the connection can receive the replies of a run. If not, its commands are
+    /// sent one by one.
     pub(crate) fn has_runs(&self) -> bool {
-        self.routing.cluster_version() >= ClusterVersion::FOURTH
-            && self.reply_bytes >= run::REPLY_BYTES_MAX
+        self.reply_bytes >= run::REPLY_BYTES_MAX
     }
 
     /// Returns the length of a logged run, its slot, and whether it spans groups.
@@ -144,22 +127,5 @@ impl Planner<'_> {
         }
         let (group, slot) = commands.clone().next()?.owner(routing)?;
         Some((commands.take_while(|it| it.group(routing) == Some(group)).count(), slot, false))
-    }
-
-    fn chain<'a>(&self, commands: impl Iterator<Item = &'a DataCommand> + Clone) -> RunPlan {
-        let routing = self.routing;
-        let first = commands.clone().next().and_then(|first| first.owner(routing));
-        let Some((group, slot)) = first else { return RunPlan::Alone };
-        // Only a coordinator can finish a chain whose slots migrate apart, or whose scripts stray.
-        let may_mix_slots = !routing.is_sharded() || self.may_span;
-        let joins = |waiting: &&DataCommand| match &waiting.command {
-            Parsed::Read(_) => false,
-            Parsed::Write(_) if may_mix_slots => waiting.group(routing) == Some(group),
-            Parsed::Write(write) => waiting.slot == Some(slot) && !scripts::needs_leader(write),
-        };
-        RunPlan::Chain(
-            commands.take_while(joins).count(),
-            if routing.is_sharded() { slot } else { Slot::default() },
-        )
     }
 }

@@ -80,11 +80,9 @@ fn first_request_of_a_pipeline() {
 #[test]
 fn run_avoids_coordinator_that_cannot_commit() {
     let with = |routing_table| FakeHost { routing_table: Arc::new(routing_table), ..host() };
-    let laggard = Some(Laggard { level: ClusterVersion::THIRD, node: NodeId(2), is_silent: false });
     for (host, expected) in [
         (FakeHost { cross_slot: CrossSlot::Refuse, ..host() }, "run aa"),
         (with(routing_table([1, 0, 3])), "run aa"),
-        (with(RoutingTable { laggard, ..routing_table([1, 2, 3]) }), "one a, one a"),
     ] {
         client_of(host, "INCR a; INCR a; INCR b; INCR c").expect(expected);
     }

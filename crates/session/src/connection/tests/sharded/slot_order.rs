@@ -39,17 +39,15 @@ fn unavailable_group_does_not_delay_the_others() {
 }
 
 #[test]
-fn small_reply_limit_gets_chains() {
+fn small_reply_limit_sends_one_command_at_a_time() {
     let mut client = plain_client();
     client.connection = client.connection.with_reply_max(512 << 10);
-    client.pipeline("SET a 1; SET b 1; SET a 2");
-    let writes = client.writes();
-    assert_eq!(
-        writes.iter().map(|write| write.after).collect::<Vec<_>>(),
-        [None, Some(Seq(1)), None]
-    );
-    assert!(writes.iter().all(|write| write.low == Seq(1)));
-    assert_eq!(writes[0].deadline, LogTime(1_000_000 + RETENTION_MILLIS));
+    client.pipeline("SET a 1; SET b 1; SET a 2; GET a; GET a");
+    client.serve("one a, one b", [Reply::Ok, Reply::Ok]);
+    client.serve("one a", [Reply::Ok]);
+    client.serve("one a", [Reply::Integer(2)]);
+    client.serve("one a", [Reply::Integer(2)]);
+    assert_eq!(client.output(), "+OK\r\n+OK\r\n+OK\r\n:2\r\n:2\r\n");
 }
 
 /// Replies with the numbers of the earlier writes to the command's keys.
