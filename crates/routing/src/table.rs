@@ -11,7 +11,6 @@ use kontiki_commands::command::{Parsed, Write, scripts};
 use kontiki_shard::Configuration;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, CollectBTree, Epoch, GroupId, NodeId, Slot};
-use kontiki_values::Reply;
 
 use crate::node_info::NodeInfo;
 use crate::request::{CONTROLLER, FIRST_GROUP, Target};
@@ -93,28 +92,6 @@ pub struct Laggard {
     pub is_silent: bool,
 }
 
-impl Laggard {
-    /// Returns the error for a command that needs cluster version `needed`, or `None` if the store
-    /// has it.
-    pub fn refusal(&self, needed: ClusterVersion) -> Option<String> {
-        let Self { level, node, is_silent } = self;
-        if needed <= *level {
-            return None;
-        }
-        let reason = match is_silent {
-            true => format!("node {node} is down. Start it, or remove it from the cluster"),
-            false => format!(
-                "node {node} runs an older version, or its setting cluster-version-max prevents it. Upgrade the \
-                 node, or remove the setting"
-            ),
-        };
-        Some(format!(
-            "ERR the command needs cluster version {needed}, but the cluster is at version {level}: \
-             {reason}"
-        ))
-    }
-}
-
 /// The encoded slot map replies, by port, command and protocol. Each is computed once per routing
 /// table.
 #[derive(Debug, Default)]
@@ -128,18 +105,15 @@ impl Clone for SlotMapCache {
 }
 
 impl RoutingTable {
-    /// Rewrites a command for the store's cluster version.
-    ///
-    /// # Errors
-    /// Returns the error reply if the command needs a higher version.
-    pub fn adapt_to_cluster_version(&self, command: Parsed) -> Result<Parsed, Reply> {
-        let Some(laggard) = self.laggard.filter(|_| !injected(InjectedBug::LevelIgnored)) else {
-            return Ok(command);
-        };
-        let command = command.downgrade_to(laggard.level);
-        match laggard.refusal(command.min_cluster_version()) {
-            Some(refusal) => Err(Reply::Error(refusal.into())),
-            None => Ok(command),
+    /// Rewrites a command for the store's cluster version. Nodes at version 6 cannot decode a
+    /// script's seed.
+    #[must_use]
+    pub fn adapt_to_cluster_version(&self, command: Parsed) -> Parsed {
+        match self.cluster_version() < ClusterVersion::SEVENTH
+            && !injected(InjectedBug::LevelIgnored)
+        {
+            true => command.without_seed(),
+            false => command,
         }
     }
 
@@ -149,9 +123,11 @@ impl RoutingTable {
         self.configuration.is_some()
     }
 
-    /// Returns the cluster version that all nodes support.
+    /// Returns the cluster version whose protocol the gateway uses. A group that is still below the
+    /// oldest served version delays its requests until it has upgraded.
     pub fn cluster_version(&self) -> ClusterVersion {
-        self.laggard.map_or(ClusterVersion::NEWEST, |laggard| laggard.level)
+        let version = self.laggard.map_or(ClusterVersion::NEWEST, |laggard| laggard.level);
+        version.max(ClusterVersion::OLDEST_SERVED)
     }
 
     /// Returns the slot whose owner should coordinate a write. Writes that involve the same groups

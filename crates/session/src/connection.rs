@@ -303,7 +303,7 @@ impl Connection {
         self
     }
 
-    /// Accepts requests as large as a reply of `bytes_max`, from cluster version 6.
+    /// Accepts requests as large as a reply of `bytes_max`.
     #[doc(hidden)]
     #[must_use]
     pub fn with_large_requests(mut self, bytes_max: usize) -> Self {
@@ -315,10 +315,6 @@ impl Connection {
     #[doc(hidden)]
     pub fn set_eager_probes(&mut self, is_eager: bool) {
         self.probe_policy.is_eager = is_eager;
-    }
-
-    fn request_limit(&self, host: &dyn Host) -> crate::RequestLimit {
-        self.request_ids.limit(host.routing_table().cluster_version())
     }
 
     /// Returns the connection's id, as reported by `CLIENT ID`.

@@ -3,9 +3,8 @@
 use std::fmt;
 
 use kontiki_commands::command::REQUEST_BYTES_MAX;
-use kontiki_types::ClusterVersion;
 
-/// The limit at one cluster version. It displays as its name and value.
+/// The limit in force. It displays as its name and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestLimit {
     /// The limit in bytes.
@@ -15,12 +14,18 @@ pub struct RequestLimit {
 }
 
 impl RequestLimit {
-    /// Returns the limit of a gateway with these limits on entries and on replies. From cluster
-    /// version 6, a write may span entries, and shares the limit on replies.
-    pub fn new(entry_bytes: usize, reply_bytes: usize, version: ClusterVersion) -> Self {
-        let staged = reply_bytes.min(REQUEST_BYTES_MAX);
-        let is_entry = version < ClusterVersion::SIXTH || staged <= entry_bytes;
-        Self { bytes: if is_entry { entry_bytes } else { staged }, is_entry }
+    /// Returns the limit of a gateway with these limits on entries and on replies. A write may span
+    /// entries, and shares the limit on replies.
+    pub fn new(entry_bytes: usize, reply_bytes: usize) -> Self {
+        match reply_bytes.min(REQUEST_BYTES_MAX) {
+            bytes if bytes > entry_bytes => Self { bytes, is_entry: false },
+            _ => Self::of_entry(entry_bytes),
+        }
+    }
+
+    /// Returns the limit on a request that must fit into one entry.
+    pub(crate) fn of_entry(bytes: usize) -> Self {
+        Self { bytes, is_entry: true }
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kontiki_net::{Failure, FailureCode};
 use kontiki_replica::membership::{NodeState, Planner, RosterChange};
-use kontiki_types::{ClusterVersion, NodeId};
+use kontiki_types::NodeId;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
@@ -73,7 +73,6 @@ pub(super) async fn cordon(node: &LocalNode, id: NodeId, is_cordoned: bool) -> R
             Failure::not_applied(FailureCode::NotFound, format!("there is no node {id}")).into()
         );
     }
-    require_version_5(node)?;
     let change = if is_cordoned { RosterChange::Cordon } else { RosterChange::Uncordon };
     while planner(node).await?.roster().is_cordoned(id) != is_cordoned {
         request(node, (id, change), deadline)?;
@@ -88,7 +87,6 @@ pub(super) async fn cordon(node: &LocalNode, id: NodeId, is_cordoned: bool) -> R
 
 /// Sets whether automatic moves are paused, and waits until the roster shows that.
 pub(super) async fn pause_moves(node: &LocalNode, is_paused: bool) -> Result<(), Status> {
-    require_version_5(node)?;
     let (change, deadline) = (
         if is_paused { RosterChange::Pause } else { RosterChange::Resume },
         Instant::now() + WAIT_MAX,
@@ -98,13 +96,6 @@ pub(super) async fn pause_moves(node: &LocalNode, is_paused: bool) -> Result<(),
         sleep(RETRY_INTERVAL).await;
     }
     Ok(())
-}
-
-fn require_version_5(node: &LocalNode) -> Result<(), Failure> {
-    let refusal = node.routing_table().laggard.and_then(|it| it.refusal(ClusterVersion::FIFTH));
-    refusal.map_or(Ok(()), |it| {
-        Err(Failure::not_applied(FailureCode::Conflict, it.trim_start_matches("ERR ")))
-    })
 }
 
 fn request(

@@ -19,7 +19,7 @@ use kontiki_shard::{
     Answer, Call, Configuration, GroupRef, Move, Observed, Op, Phase, Query, Refusal, Reply,
     SlotSet, Then, Told, Why,
 };
-use kontiki_types::{ClusterVersion, CollectBTree, Epoch, GroupId, NodeId, Seq, Slot};
+use kontiki_types::{CollectBTree, Epoch, GroupId, NodeId, Seq, Slot};
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -339,12 +339,11 @@ pub(crate) async fn set_replica(
     Err(Failure::unknown(FailureCode::Timeout, message).into())
 }
 
-/// Removes a node from the cluster. Without a roster, it must have been drained.
+/// Removes a node from the cluster.
 async fn remove_node(node: &ControlPlane, id: NodeId) -> Result<proto::ReshapeResponse, Status> {
     let routing = node.local.routing_table();
     let is_listed = planner(&node.local).await?.roster().state(id).is_some();
-    let has_roster = routing.cluster_version() >= ClusterVersion::FOURTH;
-    if is_listed || has_roster && routing.nodes.contains_key(&id) {
+    if is_listed || routing.nodes.contains_key(&id) {
         decommission(&node.local, id).await?;
         let groups = routing.data_groups().filter(|(_, group)| group.nodes.contains(&id));
         return Ok(reshape_response(
@@ -353,21 +352,11 @@ async fn remove_node(node: &ControlPlane, id: NodeId) -> Result<proto::ReshapeRe
             groups.map(|(id, _)| id),
         ));
     }
-    let Some((info, _)) = routing.nodes.get(&id) else {
-        if routing.configuration.iter().flat_map(|it| it.gone()).any(|(gone, _)| *gone == id) {
-            return Ok(reshape_response(routing.epoch(), [], []));
-        }
-        return Err(no_such_node(id));
-    };
-    if !routing.is_sharded() {
-        return Err(not_sharded());
+    // Stores that once had no roster list their removed nodes in the configuration.
+    match routing.configuration.iter().flat_map(|it| it.gone()).any(|(gone, _)| *gone == id) {
+        true => Ok(reshape_response(routing.epoch(), [], [])),
+        false => Err(no_such_node(id)),
     }
-    if routing.groups.get(&CONTROLLER).is_some_and(|placement| placement.nodes.contains(&id)) {
-        let message = format!("node {id} has a replica of the controller: drain it first");
-        return Err(Failure::may_retry(FailureCode::Conflict, message).into());
-    }
-    let op = Op::Forget { node: id, incarnation: info.incarnation };
-    Ok(reshape_response(epoch_or_error(submit_op(&node.local, op).await?)?, [], []))
 }
 
 /// Bootstraps a controller on this node unless one exists, and waits for its first configuration.

@@ -368,8 +368,8 @@ impl LiveSettings {
         self.tcp_keepalive_seconds.store(seconds, Ordering::Relaxed);
     }
 
-    pub(crate) fn request_limit(&self, version: ClusterVersion) -> RequestLimit {
-        RequestLimit::new(self.entry_bytes_max, self.output_bytes_max, version)
+    pub(crate) fn request_limit(&self) -> RequestLimit {
+        RequestLimit::new(self.entry_bytes_max, self.output_bytes_max)
     }
 
     pub(crate) fn entry_bytes_max(&self) -> usize {

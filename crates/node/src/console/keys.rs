@@ -198,10 +198,7 @@ async fn execute(view: &View, args: &[Bytes], slot: Slot) -> Result<Reply, ApiEr
     }
     node.control.loading().map(ApiError::unavailable).map_or(Ok(()), Err)?;
     let to_error = |reply| ApiError::invalid(escape(&flatten(reply).concat()));
-    let command = parse_in(params.database, args, 0).map_err(to_error)?;
-    let Parsed::Read(read) =
-        node.local.routing_table().adapt_to_cluster_version(command).map_err(to_error)?
-    else {
+    let Parsed::Read(read) = parse_in(params.database, args, 0).map_err(to_error)? else {
         unreachable!("the key browser runs only reads")
     };
     match tokio::time::timeout(READ_TIMEOUT, node.local.read(Target::Slot(slot), read)).await {

@@ -14,7 +14,7 @@ use kontiki_commands::table;
 use kontiki_net::proto::import_request::Action;
 use kontiki_net::proto::import_response::Verdict;
 use kontiki_net::proto::{self, ImportCommand, ImportRequest, ImportResponse};
-use kontiki_types::{ClusterVersion, DATABASES, LogTime};
+use kontiki_types::{DATABASES, LogTime};
 use kontiki_values::Reply;
 use tonic::Status;
 
@@ -27,11 +27,6 @@ const CHECKPOINT_BYTES_MAX: usize = 4096;
 impl KvService {
     /// Returns the state of the live import, if there is one. Linearizable.
     pub(crate) async fn import_state(&self) -> Result<Option<proto::ImportState>, Status> {
-        // Cluster version 1 has no system keys.
-        if self.0.local.routing_table().laggard.is_some_and(|it| it.level == ClusterVersion::FIRST)
-        {
-            return Ok(None);
-        }
         Ok(match self.read(Get { key: IMPORT_KEY.clone() }.into()).await? {
             Reply::Bulk(bytes) => decode_field(&bytes).ok().map(state_to_proto),
             _ => None,
@@ -51,10 +46,6 @@ impl KvService {
             Action::Begin => (ImportAction::Begin, Some(b"begin")),
             Action::End => (ImportAction::End, Some(b"end")),
         };
-        let laggard = self.0.local.routing_table().laggard;
-        if let Some(error) = laggard.and_then(|laggard| laggard.refusal(ClusterVersion::FOURTH)) {
-            return Err(invalid(&error));
-        }
         let checkpoint = checkpoint_from_proto(request.checkpoint.unwrap_or_default())?;
         if let Some(name) = audited {
             self.0.local.audit.record(Actor::Grpc(caller), &[&b"import"[..], name]);

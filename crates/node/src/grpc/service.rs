@@ -90,12 +90,6 @@ impl KvService {
             return Err(invalid("seq must be at least 1 and low at most seq"));
         }
         self.0.local.await_topology().await.map_err(to_net_failure)?;
-        let laggard = self.0.local.routing_table().laggard;
-        if let Some(error) =
-            laggard.and_then(|laggard| laggard.refusal(write.min_cluster_version()))
-        {
-            return Err(invalid(&error));
-        }
         let mut command = Vec::new();
         write.encode(&mut command);
         if command.len() > self.request_bytes_max().saturating_add(load::allowance(&write)) {
@@ -122,8 +116,7 @@ impl KvService {
             low: Seq(session.low),
             deadline: LogTime(session.deadline_ms),
             after: None,
-            // In a single-group store, older releases may look for the completion record in that
-            // slot.
+            // A retry through a node of 0.6.0 must find the completion record in the same slot.
             slot: if spans_slots { write.home_slot() } else { write.slot().unwrap_or_default() },
             command: command.into(),
         };
@@ -205,8 +198,8 @@ impl Kv for KvService {
         self.check_loaded()?;
         let proto::SetRequest { session, key, value } = request.into_inner();
         check_client_key(&key).map_err(error_reply_status)?;
-        // Reading the value back would store it again, in the completion record. Older releases do,
-        // and a retry through one of them must log the same command.
+        // Reading the value back would store it again, in the completion record. 0.6.0 does so up
+        // to this size, and a retry through one of its nodes must log the same command.
         let version = match value.len() > MAX_VALUE_BYTES {
             true => Parsed::Read(Read::Versions { keys: vec![key.clone()] }),
             false => read_version(key.clone()),

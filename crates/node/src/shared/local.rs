@@ -159,7 +159,7 @@ impl LocalNode {
     }
 
     pub(crate) fn request_limit(&self) -> RequestLimit {
-        self.settings.request_limit(self.routing_table().cluster_version())
+        self.settings.request_limit()
     }
 
     pub(crate) fn health(&self) -> Arc<ClusterHealth> {

@@ -51,7 +51,7 @@ pub(super) enum StreamItem {
     },
     /// A notice that a `REDIRECT` target on the sender has closed.
     TargetClosed(u64),
-    // The steps of a lease, each with its id. They need cluster version 5.
+    // The steps of a lease, each with its id.
     LeaseRequest(u64),
     LeaseGrant(u64),
     LeaseRevocation(u64),

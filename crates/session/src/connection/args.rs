@@ -76,8 +76,8 @@ pub(crate) fn is_whole_keyspace(command: &Parsed) -> bool {
         || command.data::<SwapDb>().is_some()
 }
 
-/// Returns whether a command derives keys from stored data. Even within one slot, it needs a
-/// coordinator, since replicas before cluster version 4 check only the locks of declared keys.
+/// Returns whether a command derives keys from stored data. Those may belong to any group, so it
+/// needs a coordinator.
 pub(crate) fn has_key_patterns(command: &Parsed) -> bool {
     let stored = || command.data::<SortStore>().map(|sort| &sort.how);
     let how = command.data::<Sort>().map(|sort| &sort.how).or_else(stored);

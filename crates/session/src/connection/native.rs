@@ -32,5 +32,5 @@ pub fn native_command(
     if routing.is_sharded() && is_whole_keyspace(&command) {
         return Err(error("ERR in a sharded store, only Redis clients can use this command"));
     }
-    routing.adapt_to_cluster_version(command)
+    Ok(command)
 }

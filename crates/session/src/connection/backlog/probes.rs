@@ -1,8 +1,7 @@
 //! The probes of the writes that a backlog sends alone.
 
 use kontiki_commands::command::Parsed;
-use kontiki_routing::{Answer, Request, RoutingTable};
-use kontiki_types::ClusterVersion;
+use kontiki_routing::{Answer, Request};
 
 use crate::connection::operation::probe::{ProbedWrite, WriteKind};
 use crate::connection::operation::{Operation, Progress};
@@ -10,13 +9,9 @@ use crate::connection::{CommandState, Connection};
 
 impl Connection {
     /// Decides whether a backlog probes the command that it is about to send alone.
-    pub(super) fn plan_probe(&mut self, index: usize, command: &Parsed, routing: &RoutingTable) {
+    pub(super) fn plan_probe(&mut self, index: usize, command: &Parsed) {
         let Parsed::Write(write) = command else { return };
-        let probed = |kind| {
-            let should_probe = self.probe_policy.should_probe(kind)
-                && routing.cluster_version() >= ClusterVersion::SIXTH;
-            ProbedWrite::new(kind, should_probe)
-        };
+        let probed = |kind| ProbedWrite::new(kind, self.probe_policy.should_probe(kind));
         self.backlogs.all[index].probed = WriteKind::of(write).map(probed);
     }
 

@@ -111,7 +111,7 @@ impl Connection {
             .slot
             .or_else(|| Some(first.owner(planner.routing)?.1))
             .filter(|_| first.may_join_run);
-        self.plan_probe(index, &first.command, planner.routing);
+        self.plan_probe(index, &first.command);
         let (plan, before) = (planner.alone(first.command, first.slot), requests.len());
         let progress = plan.start(first.ticket, &mut self.context(host, requests));
         self.advance_probe(index, &progress, &mut requests[before..]);

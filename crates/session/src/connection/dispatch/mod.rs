@@ -220,7 +220,7 @@ impl Connection {
                 Ok(command) => {
                     let mut command =
                         self.client.attach_rules(command).with_no_touch(self.client.is_no_touch());
-                    self.tracking.collect_keys(std::slice::from_mut(&mut command), host);
+                    self.tracking.collect_keys(std::slice::from_mut(&mut command));
                     self.route_parsed(entry, command, args, host)
                 }
                 Err(reply) => Step::Reply(reply),
@@ -238,11 +238,6 @@ impl Connection {
         if !entry.is(Flag::Blocking) {
             return self.route(command, host);
         }
-        // The attempts need the same cluster version as the whole command.
-        let command = match host.routing_table().adapt_to_cluster_version(command) {
-            Ok(command) => command,
-            Err(refusal) => return Step::Reply(refusal),
-        };
         match command::blocking(
             &table::with_stored_keys(self.client.database(), entry, args),
             host.random(),

@@ -8,7 +8,6 @@
 use bytes::Bytes;
 use kontiki_commands::command::Parsed;
 use kontiki_commands::table::{self, Entry};
-use kontiki_types::ClusterVersion;
 
 use crate::connection::data_command::DataCommand;
 use crate::connection::{Connection, Step};
@@ -45,8 +44,7 @@ impl Connection {
         let routing = host.routing_table();
         self.choose_order(&routing, host);
         self.may_redirect = self.cluster.may_redirect(&routing, host);
-        // Older versions lack commands, or allow only smaller bit offsets.
-        routing.cluster_version() >= ClusterVersion::SIXTH
+        true
     }
 
     /// Adds a plain command to the backlog. Returns the next step instead if the command fails, or
@@ -66,7 +64,7 @@ impl Connection {
                 Ok(command) => command,
                 Err(reply) => return Some(Step::Reply(reply)),
             };
-        self.tracking.collect_keys(std::slice::from_mut(&mut command), host);
+        self.tracking.collect_keys(std::slice::from_mut(&mut command));
         let (slot, weight) = command.slot_and_weight();
         if slot.is_none() {
             return Some(self.route(command, host));

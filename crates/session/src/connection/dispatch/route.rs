@@ -17,10 +17,7 @@ impl Connection {
     /// Routes a data command.
     pub(crate) fn route(&mut self, command: Parsed, host: &dyn Host) -> Step {
         let routing = host.routing_table();
-        let command = match routing.adapt_to_cluster_version(command) {
-            Ok(command) => command,
-            Err(refusal) => return Step::Reply(refusal),
-        };
+        let command = routing.adapt_to_cluster_version(command);
         let planner = self.planner(&routing, host);
         let command = if planner.node.is_some() { mark_broadcast(command) } else { command };
         let (slot, is_read) = (command.slot(), matches!(command, Parsed::Read(_)));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kontiki_commands::command::scripts::{self, ExecScripts, Lacked, ScriptText};
 use kontiki_commands::command::{Parsed, Read, Write, functions};
 use kontiki_routing::{Answer, Ask, Failure, Request, RoutingTable, Target};
-use kontiki_types::{ClusterVersion, GroupId, Instant, Seq, Slot};
+use kontiki_types::{GroupId, Instant, Seq, Slot};
 use kontiki_values::Reply;
 
 use super::{Context, Operation, Progress};
@@ -148,10 +148,7 @@ impl CoordinatedTxn {
         let next = match (std::mem::replace(&mut self.stage, Stage::Executing), answer) {
             (Stage::FetchingLibraries(calls), Answer::Reply(Reply::Array(mut libraries))) => {
                 let references = libraries.split_off(calls.min(libraries.len()));
-                if !references.is_empty()
-                    && references != libraries
-                    && context.host.routing_table().cluster_version() >= ClusterVersion::FIFTH
-                {
+                if !references.is_empty() && references != libraries {
                     self.unsent_libraries = Some(std::mem::replace(&mut libraries, references));
                 }
                 self.write = functions::with_libraries(&self.write, libraries);

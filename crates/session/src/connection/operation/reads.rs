@@ -8,7 +8,7 @@ use std::vec::IntoIter;
 use kontiki_commands::command::run::{ReadRun, StaleReadVersions, StaleVersions};
 use kontiki_commands::command::{Parsed, Read, Spread};
 use kontiki_routing::{Answer, Failure, RoutingTable, Target};
-use kontiki_types::{ClusterVersion, GroupId, Slot};
+use kontiki_types::{GroupId, Slot};
 use kontiki_values::Reply;
 
 use super::validator::{Validator, initial_reply, merge, split_keys};
@@ -21,8 +21,6 @@ pub(crate) struct Reads {
     length: usize,
     /// The source of each command's reply, if the run is validated.
     sources: Vec<Source>,
-    /// Whether a read of hash fields is validated without the other fields' deadlines.
-    validates_fields: bool,
     is_validated: bool,
     is_first_round: bool,
 }
@@ -73,7 +71,6 @@ impl Reads {
             parts: Vec::new(),
             length: commands.len(),
             sources: Vec::new(),
-            validates_fields: routing.cluster_version() >= ClusterVersion::SIXTH,
             is_validated: false,
             is_first_round: false,
         };
@@ -127,13 +124,12 @@ impl Reads {
 
     /// Returns the current round's request for each part.
     pub(crate) fn requests(&mut self, is_sharded: bool) -> impl Iterator<Item = (Target, Read)> {
-        let Self { is_first_round, validates_fields, .. } = *self;
-        let with_versions = self.is_validated;
+        let (is_first_round, with_versions) = (self.is_first_round, self.is_validated);
         self.parts.iter_mut().map(move |part| {
             let reads_fields =
                 |it: &Parsed| matches!(it, Parsed::Read(it) if it.hash_fields().is_some());
-            let read = if is_first_round && validates_fields && part.reads.iter().any(reads_fields)
-            {
+            // A read of hash fields is validated without the deadlines of the other fields.
+            let read = if is_first_round && part.reads.iter().any(reads_fields) {
                 StaleReadVersions { reads: part.reads.clone() }.into()
             } else if is_first_round {
                 let mut keys = Vec::with_capacity(part.reads.len());

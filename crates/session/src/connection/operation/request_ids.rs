@@ -8,7 +8,7 @@ use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::{Parsed, Write};
 use kontiki_commands::{Proposal, WriteRequest};
 use kontiki_routing::{RETENTION_MILLIS, SessionWrite};
-use kontiki_types::{ClientId, ClusterVersion, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 
 use crate::connection::error;
@@ -53,7 +53,7 @@ impl RequestIds {
         host: &dyn Host,
     ) -> Result<SessionWrite, Reply> {
         write.encode(&mut self.command);
-        self.check_size(|| host.routing_table().cluster_version())?;
+        self.check_size()?;
         Ok(self.session_write(slot, host))
     }
 
@@ -65,7 +65,7 @@ impl RequestIds {
         host: &dyn Host,
     ) -> Result<SessionWrite, Reply> {
         WriteRun::encode(commands, &mut self.command);
-        self.check_size(|| host.routing_table().cluster_version())?;
+        self.check_size()?;
         Ok(self.session_write(slot, host))
     }
 
@@ -74,17 +74,17 @@ impl RequestIds {
         self.sequence.complete(seq);
     }
 
-    pub(crate) fn limit(&self, version: ClusterVersion) -> RequestLimit {
-        RequestLimit::new(self.entry_bytes_max, self.reply_bytes_max, version)
+    pub(crate) fn limit(&self) -> RequestLimit {
+        RequestLimit::new(self.entry_bytes_max, self.reply_bytes_max)
     }
 
     /// Fails if the encoded write exceeds the limit.
     #[inline]
-    fn check_size(&mut self, version: impl FnOnce() -> ClusterVersion) -> Result<(), Reply> {
+    fn check_size(&mut self) -> Result<(), Reply> {
         if self.command.len() <= self.entry_bytes_max || LargeRestore::is_encoded(&self.command) {
             return Ok(());
         }
-        let (bytes, limit) = (self.command.len(), self.limit(version()));
+        let (bytes, limit) = (self.command.len(), self.limit());
         if bytes > limit.bytes {
             self.command = Vec::new();
             return Err(error(&format!(

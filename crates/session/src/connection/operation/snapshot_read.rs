@@ -103,8 +103,6 @@ impl SnapshotRead {
         watched: Option<Vec<(Bytes, u64)>>,
         routing: &RoutingTable,
     ) -> Option<Self> {
-        // Older releases do not support these reads.
-        routing.adapt_to_cluster_version(Parsed::Read(Read::Unsettled {})).ok()?;
         // A fetch of values counts as an access, unless a coordinator makes it.
         let may_fetch = |it: &Parsed| matches!(it.spread(), Spread::One) && it.slot().is_none();
         if commands.iter().any(|command| command.is_no_touch() && may_fetch(command)) {

@@ -28,7 +28,6 @@ pub(super) struct Validator {
 impl Validator {
     /// Records the evidence in an answer, and returns its replies, or `None` if it is malformed.
     pub(super) fn take_replies(&mut self, mut answer: Vec<Reply>) -> Option<Vec<Reply>> {
-        // Answers have a window from cluster version 4 on.
         if let [_, _, Reply::Integer(from), Reply::Integer(until)] = answer[..] {
             let known = self.window.take().unwrap_or(0..u64::MAX);
             self.window =

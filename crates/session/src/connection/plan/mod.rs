@@ -11,7 +11,7 @@ use kontiki_commands::command::keyspace::SwapDb;
 use kontiki_commands::command::scripts::{self, ExecScripts};
 use kontiki_commands::command::{Parsed, Read, Spread, Write};
 use kontiki_routing::{FIRST_GROUP, RoutingTable, Target};
-use kontiki_types::{ClusterVersion, NodeId, Slot};
+use kontiki_types::{NodeId, Slot};
 use kontiki_values::Reply;
 
 use crate::connection::args::{has_key_patterns, is_whole_keyspace};
@@ -141,12 +141,10 @@ impl Planner<'_> {
         let txn = |write| CoordinatedTxn::from_write(write, routing);
         if let Some(to) = self.single_group(slot) {
             // Only the leader caches whole-keyspace reads, and can limit them by their actual work.
-            // Before version 4, the effects of its execution would have to fit in one entry.
-            let write =
-                match has_dynamic_keys && routing.cluster_version() >= ClusterVersion::FOURTH {
-                    true => ExecScripts { watched, commands }.into(),
-                    false => scripts::exec(watched, commands),
-                };
+            let write = match has_dynamic_keys {
+                true => ExecScripts { watched, commands }.into(),
+                false => scripts::exec(watched, commands),
+            };
             // The sources of scripts may have to come from other groups.
             match routing.is_sharded() && scripts::needs_leader(&write) {
                 true => self.coordinate(txn(write)),

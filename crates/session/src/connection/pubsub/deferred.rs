@@ -4,15 +4,14 @@
 //! connection are answered. A subscriber can therefore read any write that preceded a message, and
 //! never gets a channel's message before the subscription's confirmation.
 //!
-//! The messages of a transaction that writes are part of its log entry. Those of any other, and all
-//! before cluster version 4, are published once `EXEC` has succeeded. A `PUBLISH` behind pipelined
-//! writes is logged with them too.
+//! The messages of a transaction that writes are part of its log entry. Those of any other are
+//! published once `EXEC` has succeeded. A `PUBLISH` behind pipelined writes is logged with them too.
 
 use bytes::Bytes;
 use kontiki_commands::command::scripts::needs_leader;
 use kontiki_commands::command::{Parsed, Read};
 use kontiki_routing::Message;
-use kontiki_types::{ClusterVersion, Slot};
+use kontiki_types::Slot;
 use kontiki_values::Reply;
 
 use super::subscriber::{Change, apply_changes, encode_confirmations};
@@ -40,9 +39,7 @@ impl Connection {
         if !self.multi.has_messages() {
             return;
         }
-        if host.routing_table().cluster_version() >= ClusterVersion::FOURTH
-            && commands.iter().any(|command| matches!(command, Parsed::Write(_)))
-        {
+        if commands.iter().any(|command| matches!(command, Parsed::Write(_))) {
             self.multi
                 .log_messages(commands, |message| count_receivers(message, &self.cluster, host));
         } else {

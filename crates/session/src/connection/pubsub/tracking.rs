@@ -11,7 +11,7 @@ use kontiki_commands::command::functions::Fcall;
 use kontiki_commands::command::scripting::read_report;
 use kontiki_commands::command::scripts::{Eval, Source};
 use kontiki_commands::table::{self, Flag};
-use kontiki_types::{ClusterVersion, split_key};
+use kontiki_types::split_key;
 use kontiki_values::Reply;
 
 use super::quota::NameQuota;
@@ -202,7 +202,7 @@ impl ClientTracking {
 
     /// Collects the keys that `commands` read, if the client may cache them.
     #[inline(always)]
-    pub(crate) fn collect_keys(&mut self, commands: &mut [Parsed], host: &dyn Host) {
+    pub(crate) fn collect_keys(&mut self, commands: &mut [Parsed]) {
         let Some(TrackingOptions { prefixes: None, .. }) = self.options else { return };
         let caches = match self.mode {
             CacheMode::All => true,
@@ -210,17 +210,17 @@ impl ClientTracking {
             CacheMode::OptOut => !self.is_overridden,
         };
         if caches {
-            commands.iter_mut().for_each(|command| self.collect_keys_of(command, host));
+            commands.iter_mut().for_each(|command| self.collect_keys_of(command));
         }
     }
 
-    fn collect_keys_of(&mut self, command: &mut Parsed, host: &dyn Host) {
+    fn collect_keys_of(&mut self, command: &mut Parsed) {
         // Until a script's report arrives, its declared keys stand in for those that it reads.
         let is_script = command.data().is_some_and(may_read) || command.data::<Fcall>().is_some();
         if is_script || matches!(command, Parsed::Read(_)) {
             command.each_key(&mut |key| self.keys.push(Bytes::copy_from_slice(split_key(key).1)));
         }
-        if is_script && host.routing_table().cluster_version() >= ClusterVersion::FIFTH {
+        if is_script {
             self.expects_report |= read_report::request(command);
         }
     }

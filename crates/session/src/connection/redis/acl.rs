@@ -133,7 +133,7 @@ pub(crate) fn request_users(name: &str, args: &[Bytes], host: &dyn Host) -> Opti
         _ => false,
     };
     let routing = needs_users.then(|| host.routing_table())?;
-    Some(match users::parse_request(args).and_then(|ask| routing.adapt_to_cluster_version(ask)) {
+    Some(match users::parse_request(args) {
         Ok(ask) => {
             let (to, is_write) =
                 (routing.target(ask.slot().unwrap_or_default()), matches!(ask, Parsed::Write(_)));

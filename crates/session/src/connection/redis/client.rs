@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::wrong_subcommand;
-use kontiki_types::ClusterVersion;
 use kontiki_values::Reply;
 
 use crate::cluster_view::ClientCommand;
@@ -68,7 +67,10 @@ impl Connection {
                 _ => error("ERR syntax error"),
             },
             ("no-touch", [switch]) => match to_lowercase(switch).as_str() {
-                word @ ("on" | "off") => self.set_no_touch(word == "on", host),
+                word @ ("on" | "off") => {
+                    self.client.set_no_touch(word == "on", host);
+                    Reply::Ok
+                }
                 _ => error("ERR syntax error"),
             },
             ("tracking", [switch, options @ ..]) => {
@@ -127,16 +129,6 @@ impl Connection {
         self.client.publish_description(host);
         let description = self.client.description_mut();
         (description.argument_bytes, description.request_bytes) = (0, 0);
-    }
-
-    fn set_no_touch(&mut self, is_on: bool, host: &dyn Host) -> Reply {
-        // Older nodes could not decode the connection's commands.
-        let laggard = host.routing_table().laggard.filter(|_| is_on);
-        if let Some(refusal) = laggard.and_then(|it| it.refusal(ClusterVersion::FOURTH)) {
-            return error(&refusal);
-        }
-        self.client.set_no_touch(is_on, host);
-        Reply::Ok
     }
 
     fn set_info(&mut self, attribute_name: &str, value: &[u8], host: &dyn Host) -> Reply {

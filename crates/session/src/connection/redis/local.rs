@@ -56,8 +56,8 @@ impl Connection {
             "reset" => return self.reset(host),
             "subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe"
             | "sunsubscribe" => return self.subscribe(name, &args[1..]),
-            "publish" => return self.publish(Topic::Channel, &args[1], &args[2], host),
-            "spublish" => return self.publish(Topic::Shard, &args[1], &args[2], host),
+            "publish" => return self.publish(Topic::Channel, &args[1], &args[2]),
+            "spublish" => return self.publish(Topic::Shard, &args[1], &args[2]),
             "pubsub" => pubsub_command(args, self.cluster.sees_all_nodes(host), host),
             "client" => return self.client_command(args, host),
             "cluster" => return self.cluster_command(args, host),

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use kontiki_commands::command::{Parsed, Read};
 use kontiki_commands::table::{self, Flag};
 use kontiki_routing::Failure;
-use kontiki_types::ClusterVersion;
 use kontiki_values::Reply;
 
 use crate::connection::args::parse_command;
@@ -15,6 +14,7 @@ use crate::connection::pubsub::subscriber::encode_confirmations;
 use crate::connection::reply::mode::ReplySwitch;
 use crate::connection::{Connection, Step, error};
 use crate::host::Host;
+use crate::request_limit::RequestLimit;
 
 /// The most bytes of local replies that an `EXEC` carries through the log. Every replica decodes
 /// them, which takes seconds for a million small elements, so the connection keeps the rest.
@@ -60,10 +60,7 @@ impl Connection {
                     parse_command(self.client.database(), args, host).unwrap_or_else(answer);
                 let command =
                     self.client.attach_rules(command).with_no_touch(self.client.is_no_touch());
-                match host.routing_table().adapt_to_cluster_version(command) {
-                    Ok(command) => Some(command),
-                    Err(refusal) => return self.reject(refusal),
-                }
+                Some(host.routing_table().adapt_to_cluster_version(command))
             }
         };
         let slot = command.as_ref().and_then(Parsed::slot).filter(|_| !self.cluster.is_asking());
@@ -80,7 +77,7 @@ impl Connection {
         if self.multi.push(entry, args, command, self.client.user()) {
             self.client.description_mut().queued += 1;
         }
-        match self.multi.check_limits(self.request_limit(host)) {
+        match self.multi.check_limits(self.request_ids.limit()) {
             Some(refusal) => self.reject(refusal),
             None => Step::Reply(Reply::Simple("QUEUED")),
         }
@@ -105,7 +102,7 @@ impl Connection {
         let Ok(mut commands) = transaction.commands.into_commands() else {
             return Step::Reply(error("ERR Command not allowed inside a transaction"));
         };
-        if let Err(refusal) = verdict.enforce(&mut commands, self.request_limit(host)) {
+        if let Err(refusal) = verdict.enforce(&mut commands, self.request_ids.limit()) {
             self.multi.unwatch();
             return Step::Reply(refusal);
         }
@@ -139,7 +136,7 @@ impl Connection {
             }
         }
         self.plan_messages(&mut commands, host);
-        self.tracking.collect_keys(&mut commands, host);
+        self.tracking.collect_keys(&mut commands);
         self.route_exec(commands, host)
     }
 
@@ -211,7 +208,7 @@ impl Connection {
     /// Stores the versions read by a `WATCH`, and returns its reply. The keys must fit into one entry.
     pub(crate) fn on_watch_reply(&mut self, keys: &[Bytes], reply: Reply) -> Reply {
         let Reply::Array(versions) = reply else { return reply };
-        let limit = self.request_ids.limit(ClusterVersion::FIRST);
+        let limit = RequestLimit::of_entry(self.limits.entry_bytes);
         self.multi.watch(keys, versions, limit).unwrap_or(Reply::Ok)
     }
 }

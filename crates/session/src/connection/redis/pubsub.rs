@@ -11,7 +11,7 @@ use crate::connection::args::to_lowercase;
 use crate::connection::peer_calls::with_view;
 use crate::connection::pubsub::deferred::DeferredAction;
 use crate::connection::{Connection, Step, error};
-use crate::host::{Host, PubSub};
+use crate::host::PubSub;
 
 impl Connection {
     pub(crate) fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Step {
@@ -23,16 +23,10 @@ impl Connection {
         Step::Deferred(DeferredAction::Change(changes))
     }
 
-    pub(crate) fn publish(
-        &self,
-        topic: Topic,
-        channel: &[u8],
-        payload: &[u8],
-        host: &dyn Host,
-    ) -> Step {
+    pub(crate) fn publish(&self, topic: Topic, channel: &[u8], payload: &[u8]) -> Step {
         let bytes = channel.len() + payload.len();
-        if bytes > self.limits.entry_bytes && bytes > self.request_limit(host).bytes {
-            let limit = self.request_limit(host);
+        if bytes > self.limits.entry_bytes && bytes > self.request_ids.limit().bytes {
+            let limit = self.request_ids.limit();
             return Step::Reply(error(&format!(
                 "ERR the message has {bytes} bytes, more than {limit}"
             )));

@@ -1,8 +1,7 @@
 //! Tests of pub/sub.
 
 use super::redis_parity::{Kontiki, Server, random_below, without_ids};
-use kontiki_routing::{Laggard, Topic};
-use kontiki_types::ClusterVersion;
+use kontiki_routing::Topic;
 
 use super::*;
 
@@ -119,14 +118,11 @@ fn logged_message_counts_a_subscriber_that_leaves_before_the_reply() {
 }
 
 #[test]
-fn gateway_publishes_only_on_success_at_version_3() {
+fn gateway_publishes_for_a_read_only_exec_only_on_success() {
     let mut client = Client::new();
-    let laggard = Laggard { level: ClusterVersion::THIRD, node: NodeId(2), is_silent: false };
-    client.host.routing_table =
-        Arc::new(RoutingTable { laggard: Some(laggard), ..RoutingTable::default() });
     let mut exec = |reply: Reply| {
         client.requests.clear();
-        for command in ["MULTI", "PUBLISH c one", "SET k 1", "PUBLISH c two", "EXEC"] {
+        for command in ["MULTI", "PUBLISH c one", "GET k", "PUBLISH c two", "EXEC"] {
             client.send(command);
         }
         assert_eq!(client.published(), [""; 0]);

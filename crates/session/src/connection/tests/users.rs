@@ -1,8 +1,6 @@
 //! Tests of ACL users and authentication.
 
 use kontiki_commands::command::scripts;
-use kontiki_routing::Laggard;
-use kontiki_types::ClusterVersion;
 
 use super::*;
 
@@ -62,22 +60,6 @@ fn failed_login_keeps_the_user() {
     client.send("ACL WHOAMI");
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
     assert_eq!(client.output(), format!("{wrong}$7\r\ndefault\r\n"));
-}
-
-#[test]
-fn users_require_the_cluster_version() {
-    let laggard = Laggard { level: ClusterVersion::FIRST, node: NodeId(2), is_silent: false };
-    let routing_table =
-        Arc::new(RoutingTable { laggard: Some(laggard), ..RoutingTable::default() });
-    for command in ["ACL SETUSER ann on", "AUTH ann x"] {
-        let mut client = Client::with(FakeHost {
-            routing_table: Arc::clone(&routing_table),
-            ..FakeHost::default()
-        });
-        client.send(command);
-        assert!(client.output().starts_with('-'), "{command}");
-        assert!(client.requests.is_empty());
-    }
 }
 
 fn logged_in(rules: &str) -> Client {

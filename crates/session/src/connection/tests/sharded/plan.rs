@@ -93,11 +93,8 @@ fn leader_executes_whole_keyspace_transactions_of_one_group() {
             plan => panic!("{plan:?}"),
         }
     };
-    let laggard = Laggard { level: ClusterVersion::THIRD, node: NodeId(2), is_silent: false };
-    let version_3 = RoutingTable { laggard: Some(laggard), ..RoutingTable::default() };
     for request in ["DBSIZE", "KEYS *", "SCAN 0", "RANDOMKEY", "FLUSHDB", "SWAPDB 0 1"] {
         assert!(is_speculative(request, &RoutingTable::default()), "{request}");
-        assert!(!is_speculative(request, &version_3), "{request}");
     }
     assert!(!is_speculative("INCR a", &RoutingTable::default()));
 }

@@ -196,13 +196,13 @@ fn coordination_chooses_the_group_and_splits_only_runs() {
 }
 
 #[test]
-fn pipelined_bit_offset_is_limited_by_the_cluster_version() {
-    for (level, is_refused) in [(ClusterVersion::FIFTH, true), (ClusterVersion::SIXTH, false)] {
+fn script_has_a_seed_only_from_version_7() {
+    for (level, is_unseeded) in [(ClusterVersion::SIXTH, true), (ClusterVersion::SEVENTH, false)] {
         let mut client = Client::new();
         let laggard = Some(Laggard { level, node: NodeId(2), is_silent: false });
         client.host.routing_table = Arc::new(RoutingTable { laggard, ..RoutingTable::default() });
-        client.pipeline("SETBIT b 134217728 1");
-        let sent = format!("{:?}", client.requests);
-        assert_eq!((sent + &client.output()).contains("bit offset"), is_refused, "{level:?}");
+        client.pipeline("EVAL x 0");
+        let (.., Parsed::Write(write)) = client.single_request() else { panic!("not a write") };
+        assert_eq!(write.has_unseeded_call(), is_unseeded, "{level:?}");
     }
 }
