@@ -3,8 +3,7 @@
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
-/// The metadata entry that marks stored keys. Nodes of earlier releases ignore it, and accept any
-/// key.
+/// The metadata entry that marks stored keys.
 const STORED_KEYS: &str = "kontiki-stored-keys";
 
 /// The encoding of a request's keys.

@@ -29,14 +29,12 @@ pub(crate) fn initial(
     directory: &mut Directory<RealDisk>,
     is_new: bool,
 ) -> Result<Lineage, DirectoryError> {
-    let is_unrecorded = !is_new && backup_notes::recorded_lineage(directory).is_none();
-    let added = if is_unrecorded { unrecorded() } else { Lineage::default() };
+    // A directory of a release that recorded no lineage may descend from any older cluster.
+    let added = match !is_new && backup_notes::recorded_lineage(directory).is_none() {
+        true => Lineage::unknown_before(clock::wall_time().0),
+        false => Lineage::default(),
+    };
     backup_notes::merge_lineage(directory, &added)
-}
-
-/// Returns the lineage of a cluster that has so far run a release which records none.
-pub(crate) fn unrecorded() -> Lineage {
-    Lineage::unknown_before(clock::wall_time().0)
 }
 
 /// Durably adds ancestors to this node's copy, and returns it.

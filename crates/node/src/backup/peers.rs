@@ -10,7 +10,6 @@ use kontiki_routing::NodeInfo;
 use kontiki_types::{CollectBTree, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tonic::Code;
 
 use crate::backup_status::BackupStatus;
 use crate::peer_channel::channel;
@@ -51,11 +50,7 @@ pub(crate) async fn poll(
 async fn fetch(node: &ControlPlane, peer: &NodeInfo, limit: Duration) -> Option<BackupStatus> {
     let mut client = MonitorClient::new(channel(&node.security, &peer.grpc, limit).ok()?);
     let query = serde_json::to_string(&Query::Backups).ok()?;
-    let response = match client.report(ReportRequest { query }).await {
-        // The peer runs an earlier release.
-        Err(error) if error.code() == Code::Unimplemented => return Some(BackupStatus::default()),
-        response => response.ok()?.into_inner(),
-    };
+    let response = client.report(ReportRequest { query }).await.ok()?.into_inner();
     let is_peer = (response.cluster_id, response.node) == (node.cluster, peer.id.0);
     serde_json::from_str(&response.report).ok().filter(|_| is_peer)
 }

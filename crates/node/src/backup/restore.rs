@@ -12,7 +12,7 @@
 //!   the same keys, and need not delete any.
 //! - There is no failover, so no deposed restorer can write after the cluster has opened.
 //! - A restore starts only if no node expects another restorer. Members can disagree on that if a
-//!   setting changes during the bootstrap, or if some run an earlier release.
+//!   setting changes during the bootstrap.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -128,19 +128,15 @@ impl BootstrapRestore {
         let mut calls = peers::call(node, POLL_TIMEOUT, |_| true);
         while let Some(call) = calls.join_next().await {
             let Ok(Some((peer, status))) = call else { continue };
+            let Some(ancestors) = status.lineage else { continue };
             let Some(reason) = status.loading else {
                 if !status.is_restored && !initial_nodes.is_empty() {
                     error!("restore-from is ignored, because node {peer} already serves clients");
                 }
-                let copy = status.lineage.map_or_else(lineage::unrecorded, Lineage::from_iter);
-                lineage::merge(node, copy).await?;
+                lineage::merge(node, Lineage::from_iter(ancestors)).await?;
                 return self.finish(status.is_restored).await;
             };
-            // In earlier releases, which report no lineage, the first voter restores.
-            let expected = match status.lineage {
-                Some(_) => status.restorer.map(NodeId),
-                None => initial_nodes.first().copied(),
-            };
+            let expected = status.restorer.map(NodeId);
             rival = rival.or(expected.filter(|id| Some(*id) != restorer));
             if Some(peer) == restorer && expected == restorer {
                 progress = format!(" ({reason})");

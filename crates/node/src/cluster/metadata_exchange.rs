@@ -17,7 +17,7 @@ use kontiki_wal::directory::Directory;
 use kontiki_wal::disk::RealDisk;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::backup_notes;
 use crate::cluster::handshake::{single_node_refusal, to_proto};
@@ -41,16 +41,7 @@ impl MetadataLink {
     async fn exchange(&mut self, node: &ControlPlane) -> Option<NodeProfile> {
         let call =
             self.client.as_mut().filter(|_| !node.is_isolated())?.exchange(node.metadata.own());
-        let profile = match timeout(EXCHANGE_TIMEOUT, call).await.ok()? {
-            Ok(response) => response.into_inner(),
-            // An older release has no labels and no registers.
-            Err(status) if status.code() == Code::Unimplemented => NodeProfile {
-                node: self.peer.id.0,
-                incarnation: self.peer.incarnation.0,
-                ..NodeProfile::default()
-            },
-            Err(_) => return None,
-        };
+        let profile = timeout(EXCHANGE_TIMEOUT, call).await.ok()?.ok()?.into_inner();
         node.metadata.modify(|view| view.merge(&profile));
         (profile.node == self.peer.id.0).then_some(profile)
     }

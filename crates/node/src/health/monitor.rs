@@ -5,18 +5,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kontiki_health::{Survey, inspect, render};
-use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_net::proto::monitor_server::Monitor;
 use kontiki_net::proto::{
-    ClusterStatusRequest, Condition, GroupHealth, HealthRequest, HealthResponse, InspectRequest,
-    InspectResponse, ReportRequest, ReportResponse,
+    Condition, GroupHealth, HealthRequest, HealthResponse, InspectRequest, InspectResponse,
+    ReportRequest, ReportResponse,
 };
 use kontiki_routing::NodeInfo;
 use kontiki_types::{GroupId, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::peer_channel::channel;
 use crate::shared::Shared;
@@ -209,14 +208,7 @@ fn is_in_transition(group: &GroupHealth) -> bool {
 /// Fetches a peer's status. Returns `None` if it is unreachable, or another node has its address.
 async fn fetch_status(node: Arc<Shared>, peer: NodeInfo) -> Option<InspectResponse> {
     let channel = channel(&node.control.security, &peer.grpc, POLL_TIMEOUT).ok()?;
-    let response = match MonitorClient::new(channel.clone()).inspect(InspectRequest {}).await {
-        // The peer runs an earlier release.
-        Err(error) if error.code() == Code::Unimplemented => {
-            let status = AdminClient::new(channel).cluster_status(ClusterStatusRequest {}).await;
-            InspectResponse { status: Some(status.ok()?.into_inner()), memberships: Vec::new() }
-        }
-        response => response.ok()?.into_inner(),
-    };
+    let response = MonitorClient::new(channel).inspect(InspectRequest {}).await.ok()?.into_inner();
     let status = response.status.as_ref()?;
     // A node without a usable directory has no cluster id.
     (status.node == peer.id.0 && [0, node.control.cluster].contains(&status.cluster_id))

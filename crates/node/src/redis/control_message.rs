@@ -1,7 +1,7 @@
 //! Control messages between nodes.
 //!
 //! They travel as pub/sub messages on a shard channel that clients cannot use. Delivery is thus in
-//! order and at most once, and older releases ignore them.
+//! order and at most once. A node ignores those that it does not know.
 
 use bytes::Bytes;
 use kontiki_routing::{Message, Topic};

@@ -7,16 +7,14 @@ use std::time::Duration;
 
 use kontiki_net::proto::metadata_client::MetadataClient;
 use kontiki_net::proto::monitor_client::MonitorClient;
-use kontiki_net::proto::{self, DescribeRequest, DescribeResponse, InitialGroup, StateMember};
+use kontiki_net::proto::{self, DescribeRequest, DescribeResponse};
 use kontiki_replica::discovery::{InitialLayout, PeerStatus, Registration, Round};
 use kontiki_routing::NodeInfo;
-use kontiki_types::{CollectBTree, Incarnation, Member, NodeId};
+use kontiki_types::{CollectBTree, Incarnation, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::plan::FormatPlan;
-use crate::cluster::handshake::hello;
 use crate::config::settings::Settings;
 use crate::error::StartError;
 use crate::peer_channel::channel;
@@ -117,45 +115,9 @@ impl Poller {
             .map_err(|error| Status::unavailable(error.to_string()))?;
         match MetadataClient::new(channel).describe(DescribeRequest {}).await {
             Err(status) if status.code() == Code::Unimplemented => {
-                Ok(self
-                    .describe_older_release(hello(&self.settings, address, (&self.me, 0)).await?))
+                Err(Status::failed_precondition("it runs a release before 0.6.0: upgrade it first"))
             }
             answer => Ok(answer?.into_inner()),
-        }
-    }
-
-    /// Derives a description from the `Hello` of a release that reports neither its settings nor
-    /// its initial groups. They are this node's, if those lead to the same cluster id.
-    fn describe_older_release(&self, hello: proto::HelloResponse) -> DescribeResponse {
-        let layout = InitialLayout { replicas: None, ..self.layout.clone() };
-        let initial = hello.members.iter().filter(|node| layout.nodes.contains(&NodeId(node.id)));
-        let describe = |node: &proto::NodeInfo| DescribeResponse {
-            node: Some(node.clone()),
-            ..Default::default()
-        };
-        let mut plan =
-            FormatPlan::bootstrap(self.me.clone(), initial.map(describe).collect(), &layout);
-        if plan.cluster != hello.cluster_id {
-            plan.initial_groups.clear();
-        }
-        let member = |member: &Member| StateMember {
-            node: member.node.0,
-            incarnation: member.incarnation.0,
-            replica: member.replica.0,
-        };
-        let groups = plan.initial_groups.iter().map(|(id, members)| InitialGroup {
-            id: id.0,
-            members: members.iter().map(member).collect(),
-        });
-        DescribeResponse {
-            node: hello.node,
-            cluster_id: hello.cluster_id,
-            initial_nodes: layout.nodes.iter().map(|id| id.0).collect(),
-            groups: layout.groups as u32,
-            members: hello.members,
-            initial_groups: groups.collect(),
-            bootstrap_version: plan.bootstrap_version.get().into(),
-            ..DescribeResponse::default()
         }
     }
 
