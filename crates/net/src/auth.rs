@@ -108,22 +108,25 @@ fn is_authorized(
         Role::Node | Role::Newcomer if secret.is_some() => {
             matches(secret) && certifies(Holder::Application)
         }
-        // Released nodes send no password on the peer transport, so the certificate must suffice.
+        // Nodes send no password on the peer transport, so the certificate must suffice.
         Role::Node => certifies(Holder::Node),
         // The password replaces a known name, since it also authorizes membership changes.
         Role::Newcomer => certifies(if is_client() { Holder::Server } else { Holder::Node }),
     }
 }
 
-/// Returns whether these credentials are those of a node.
-pub(crate) fn is_node(
+/// Checks that these credentials are those of a node.
+pub(crate) fn check_node(
     security: &Security,
     nodes: &NodeAddresses,
     tokens: &[Vec<u8>],
     caller: &Caller,
-) -> bool {
+) -> Result<(), String> {
     let holder = |tls: &Tls| Some(Holder::of(caller.certificate()?, tls, Some(nodes)));
-    is_authorized(security, Role::Node, tokens, holder)
+    match is_authorized(security, Role::Node, tokens, holder) {
+        true => Ok(()),
+        false => Err(denial(security, Role::Node, tokens, caller.certificate())),
+    }
 }
 
 /// Makes the caller of `Hello` a known node, if its certificate is valid for the address that it
@@ -166,6 +169,16 @@ fn check<B>(
         return Ok(());
     }
     let Some(role) = role else { return Ok(()) };
+    Err(rejection(denial(security, role, &tokens, certificate)))
+}
+
+/// Returns the error message for credentials that do not suffice for `role`.
+fn denial(
+    security: &Security,
+    role: Role,
+    tokens: &[Vec<u8>],
+    certificate: Option<&CallerCertificate>,
+) -> String {
     let has_secret = security.secret.is_some();
     let required = match role {
         Role::Node | Role::Newcomer if has_secret && security.mutual_tls().is_some() => {
@@ -182,7 +195,7 @@ fn check<B>(
     };
     let is_anonymous = tokens.is_empty() && certificate.is_none();
     let problem = if is_anonymous { "no credentials" } else { "wrong credentials" };
-    Err(rejection(format!("{problem}: this call needs {required}")))
+    format!("{problem}: this call needs {required}")
 }
 
 fn rejection(message: String) -> Status {

@@ -13,8 +13,6 @@ use http_body::{Body as HttpBody, Frame};
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::proto::peer_server;
-
 /// The size up to which a message may use twice the total, so that large ones cannot starve it.
 const SMALL_BYTES: usize = 16 << 10;
 
@@ -36,17 +34,8 @@ impl CallMemory {
         Arc::new(Self { used: AtomicUsize::new(0), limit })
     }
 
-    /// Charges a request's body, and leaves the charge in its extensions for the response. A peer's
-    /// stream has limits of its own.
+    /// Charges a request's body, and leaves the charge in its extensions for the response.
     pub(crate) fn meter(self: &Arc<Self>, mut request: http::Request<Body>) -> http::Request<Body> {
-        if request
-            .uri()
-            .path()
-            .get(1..)
-            .is_some_and(|path| path.starts_with(peer_server::SERVICE_NAME))
-        {
-            return request;
-        }
         let charge = self.begin_call();
         request.extensions_mut().insert(Arc::clone(&charge));
         request.map(|body| charge.request(body))

@@ -1,8 +1,8 @@
 //! The transport between Kontiki nodes, and from native clients to nodes.
 //!
 //! - [`proto`]: messages, service traits and clients, generated from the files in `proto/`.
-//! - [`serve`] hosts the [`Kv`](proto::kv_server::Kv), [`Admin`](proto::admin_server::Admin) and
-//!   `Peer` services on one listener, protected by one [`Security`].
+//! - [`serve`] hosts the [`Kv`](proto::kv_server::Kv) and [`Admin`](proto::admin_server::Admin)
+//!   services and the peer transport on one listener, protected by one [`Security`].
 //! - [`PeerTransport`] carries opaque frames between nodes. It never blocks, preserves order within
 //!   a connection, and drops frames rather than buffering without bound.
 //! - [`connect`] opens a channel for a native client. [`Failure`] describes failed writes on both
@@ -46,8 +46,7 @@ pub use incoming::{Connection, HttpListener};
 pub use key_form::KeyForm;
 pub use live_security::{LiveSecurity, SecurityChanges, TlsMode};
 pub use peer::{
-    ClusterId, Dropped, Local, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerService, PeerStats,
-    PeerTransport,
+    ClusterId, Dropped, Local, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerStats, PeerTransport,
 };
 #[doc(hidden)]
 pub use refused_certificate::log_refused_certificate;

@@ -21,7 +21,6 @@ use crate::proto::admin_server::{Admin, AdminServer};
 use crate::proto::kv_server::{Kv, KvServer};
 use crate::proto::metadata_server::{Metadata, MetadataServer};
 use crate::proto::monitor_server::{Monitor, MonitorServer};
-use crate::proto::peer_server::PeerServer;
 use crate::security::SecurityError;
 
 /// The number of maximum-size messages that the calls of a store's server may hold.
@@ -150,7 +149,7 @@ fn store_routes(
     let admin = AdminServer::new(admin)
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(bytes_max);
-    peer_routes(peers).add_service(kv).add_service(admin)
+    Routes::new(peers.service()).add_service(kv).add_service(admin)
 }
 
 /// Like [`serve`], but serves only the inbound side of `peers`.
@@ -167,13 +166,14 @@ pub async fn serve_peers(
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    run(listener, (peer_routes(peers), Some(peers.clone())), security.into(), limits, shutdown)
-        .await
-}
-
-fn peer_routes(peers: &PeerTransport) -> Routes {
-    let bytes_max = peers.config().frame_bytes_max;
-    Routes::new(PeerServer::new(peers.service()).max_decoding_message_size(bytes_max))
+    run(
+        listener,
+        (Routes::new(peers.service()), Some(peers.clone())),
+        security.into(),
+        limits,
+        shutdown,
+    )
+    .await
 }
 
 /// Like [`serve`], but serves `routes`, whose services set their own message size limits.

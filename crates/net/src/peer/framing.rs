@@ -4,9 +4,8 @@
 //! sends [`MAGIC`], a frame with its [`PeerHello`], a frame for each of two tokens (empty if it has
 //! fewer), and then the payloads. Each frame starts with its length, as a big-endian `u32`.
 //!
-//! The other side only ever sends [`ALIVE`]: once to accept the connection, and then as a heartbeat.
-//! Any other response makes the dialer use gRPC, which every release understands, and which
-//! reports the reason for a rejection.
+//! The other side accepts the connection with [`ALIVE`], which it then repeats as a heartbeat. Or it
+//! sends [`REFUSED`] or [`REMOVED`] and a frame with the reason, and closes the connection.
 
 use std::io;
 use std::time::Duration;
@@ -29,25 +28,45 @@ pub(crate) const MAGIC: &[u8; 24] = b"kontiki peer frames 1\r\n\n";
 /// The heartbeat. An HTTP/2 server's first byte is 0.
 const ALIVE: u8 = b'+';
 
+/// The first bytes of the two kinds of [`Rejection`].
+const REFUSED: u8 = b'-';
+const REMOVED: u8 = b'x';
+
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The silence after which the dialer considers the connection broken.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The maximum size of a frame from a caller that is not authenticated yet.
-const HANDSHAKE_FRAME_BYTES_MAX: usize = 16 << 10;
+pub(super) const HANDSHAKE_FRAME_BYTES_MAX: usize = 16 << 10;
 
 /// The size of the read and write buffers. Larger frames bypass them.
 const BUFFER_BYTES: usize = 64 << 10;
 
 const LENGTH_BYTES: usize = size_of::<u32>();
 
-/// Sends the dialer's handshake, and returns whether the other side accepted it.
+/// The reason why a node rejects a peer's handshake.
+#[derive(Debug)]
+pub(super) enum Rejection {
+    /// The credentials, protocol version, cluster, node id or incarnation do not match.
+    Refused(String),
+    /// The dialer was removed from the cluster.
+    Removed(String),
+}
+
+impl Rejection {
+    pub(super) fn reason(&self) -> &str {
+        let (Self::Refused(reason) | Self::Removed(reason)) = self;
+        reason
+    }
+}
+
+/// Sends the dialer's handshake. Returns the other side's rejection, or `None` if it accepts.
 pub(super) async fn offer(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     hello: &PeerHello,
     secret: Option<&Secret>,
-) -> bool {
+) -> io::Result<Option<Rejection>> {
     let hello = hello.encode_to_vec();
     let tokens = secret.into_iter().flat_map(Secret::tokens).chain(std::iter::repeat(&[][..]));
     let mut bytes = MAGIC.to_vec();
@@ -55,7 +74,29 @@ pub(super) async fn offer(
         bytes.put_u32(frame.len() as u32);
         bytes.put_slice(frame);
     }
-    write(stream, &bytes).await.is_ok() && matches!(stream.read_u8().await, Ok(ALIVE))
+    write(stream, &bytes).await?;
+    let rejection = match stream.read_u8().await? {
+        ALIVE => return Ok(None),
+        REFUSED => Rejection::Refused,
+        REMOVED => Rejection::Removed,
+        _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "not the peer protocol")),
+    };
+    let reason = FrameReader::new(stream).frame(HANDSHAKE_FRAME_BYTES_MAX).await?;
+    Ok(Some(rejection(String::from_utf8_lossy(&reason).into_owned())))
+}
+
+/// Rejects the dialer's handshake.
+pub(super) async fn reject(
+    stream: &mut (impl AsyncWrite + Unpin),
+    rejection: &Rejection,
+) -> io::Result<()> {
+    let mut bytes = vec![match rejection {
+        Rejection::Refused(_) => REFUSED,
+        Rejection::Removed(_) => REMOVED,
+    }];
+    bytes.put_u32(rejection.reason().len() as u32);
+    bytes.put_slice(rejection.reason().as_bytes());
+    write(stream, &bytes).await
 }
 
 /// Sends frames until the connection fails or is replaced. Frames that are queued together share a
@@ -110,7 +151,7 @@ pub(super) async fn send_heartbeats(stream: &mut (impl AsyncWrite + Unpin)) {
     }
 }
 
-/// The receiving side's frame decoder.
+/// A frame decoder.
 pub(super) struct FrameReader<R> {
     stream: R,
     buffer: BytesMut,

@@ -1,57 +1,55 @@
 //! Inbound peer connections: handshake validation and frame delivery.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kontiki_types::{Incarnation, NodeId};
 use tokio::time::timeout;
-use tokio_stream::Stream;
 use tonic::transport::server::Connected;
-use tonic::{Request, Response, Status, Streaming};
 
-use super::framing::{FrameReader, send_heartbeats};
+use super::framing::{FrameReader, Rejection, reject, send_heartbeats};
 use super::{PROTOCOL_VERSION, PeerEvent, Shared, lock};
 use crate::auth;
 use crate::incoming::Connection;
-use crate::proto::peer_server::Peer;
-use crate::proto::{Frame, PeerHello, PeerWelcome};
+use crate::proto::PeerHello;
 use crate::security::Security;
 
 /// The timeout for a peer's handshake message.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The number of frames delivered before yielding to other connections.
-const FRAMES_PER_TURN: usize = 64;
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The receiving side of a [`PeerTransport`](crate::PeerTransport).
-pub struct PeerService(Arc<Shared>);
+#[derive(Clone)]
+pub(crate) struct PeerService(Arc<Shared>);
 
 impl PeerService {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self(shared)
     }
 
-    /// Serves a connection of the framed protocol until it closes. A rejected caller learns the
-    /// reason when it falls back to gRPC.
-    pub(crate) async fn serve_framed(self, connection: Connection, security: &Security) {
+    /// Serves a connection until it closes.
+    pub(crate) async fn serve(self, connection: Connection, security: &Security) {
         let caller = connection.connect_info();
         let (reader, mut writer) = tokio::io::split(connection);
         let mut reader = FrameReader::new(reader);
         let Ok(Ok((hello, tokens))) = timeout(HELLO_TIMEOUT, reader.handshake()).await else {
             return;
         };
-        if !auth::is_node(security, &self.0.addresses, &tokens, &caller) {
+        let admitted = auth::check_node(security, &self.0.addresses, &tokens, &caller)
+            .map_err(Rejection::Refused)
+            .and_then(|()| {
+                caller.record_authentication();
+                self.validate(&hello)
+            });
+        if let Err(rejection) = admitted {
+            let _ = timeout(HELLO_TIMEOUT, reject(&mut writer, &rejection)).await;
             return;
         }
-        caller.record_authentication();
-        let Ok(sender) = self.admit(&hello) else { return };
+        let link = self.register(NodeId(hello.node));
         let receiving = async {
             while let Ok(frame) = reader.frame(self.0.config.frame_bytes_max).await
-                && sender.deliver(frame)
+                && link.deliver(frame)
             {}
         };
         tokio::select! {
@@ -61,24 +59,23 @@ impl PeerService {
         }
     }
 
-    /// Validates an authenticated caller's handshake, and registers its connection.
-    fn admit(&self, hello: &PeerHello) -> Result<Sender, Status> {
+    /// Validates an authenticated caller's handshake, and reports a rejection.
+    pub(super) fn validate(&self, hello: &PeerHello) -> Result<(), Rejection> {
         let from = NodeId(hello.node);
-        if self.is_removed(hello) {
-            let reason = format!("node {from} was removed from the cluster");
-            self.report_refusal(from, &reason);
-            return Err(Status::permission_denied(reason));
-        }
-        if let Err(reason) = self.check(hello) {
-            self.report_refusal(from, &reason);
-            return Err(Status::failed_precondition(reason));
-        }
-        // Supersede any older connection from the same node.
+        let verdict = match self.is_removed(hello) {
+            true => Err(Rejection::Removed(format!("node {from} was removed from the cluster"))),
+            false => self.check(hello).map_err(Rejection::Refused),
+        };
+        verdict.inspect_err(|rejection| self.report_refusal(from, rejection.reason()))
+    }
+
+    /// Registers an accepted connection, which supersedes any older one from the same node.
+    fn register(&self, from: NodeId) -> InboundLink {
         let newest = Arc::clone(lock(&self.0.inbound).entry(from).or_default());
         let number = newest.fetch_add(1, Ordering::AcqRel) + 1;
         lock(&self.0.refusals).accepted(from);
         (self.0.on_event)(PeerEvent::Accepted(from));
-        Ok(Sender { shared: Arc::clone(&self.0), from, number, newest })
+        InboundLink { shared: Arc::clone(&self.0), from, number, newest }
     }
 
     /// Returns whether the peer was removed from this cluster.
@@ -139,8 +136,8 @@ impl PeerService {
     }
 }
 
-/// The node at the other end of an accepted connection.
-struct Sender {
+/// An accepted connection.
+struct InboundLink {
     shared: Arc<Shared>,
     from: NodeId,
     /// The sequence number of this connection, and that of the node's newest one.
@@ -148,7 +145,7 @@ struct Sender {
     newest: Arc<AtomicU64>,
 }
 
-impl Sender {
+impl InboundLink {
     /// Delivers a frame. Returns `false` instead if a newer connection has superseded this one.
     fn deliver(&self, frame: Bytes) -> bool {
         let is_newest = self.newest.load(Ordering::Acquire) == self.number;
@@ -156,65 +153,5 @@ impl Sender {
             (self.shared.on_frame)(self.from, frame);
         }
         is_newest
-    }
-}
-
-#[tonic::async_trait]
-impl Peer for PeerService {
-    type ExchangeStream = Inbound;
-
-    async fn exchange(
-        &self,
-        request: Request<Streaming<Frame>>,
-    ) -> Result<Response<Inbound>, Status> {
-        let mut frames = request.into_inner();
-        let first = timeout(HELLO_TIMEOUT, frames.message())
-            .await
-            .map_err(|_| Status::deadline_exceeded("peer handshake timed out"))??;
-        let Some(hello) = first.and_then(|frame| frame.hello) else {
-            return Err(Status::invalid_argument("the first frame must be a handshake"));
-        };
-        let sender = self.admit(&hello)?;
-        Ok(Response::new(Inbound { sender, frames, welcomed: false }))
-    }
-}
-
-/// The response stream of a peer connection, which yields a single welcome. The server polls it for
-/// the whole call, and polling also receives frames, so there is no task or channel between the
-/// connection and the callback.
-pub struct Inbound {
-    sender: Sender,
-    frames: Streaming<Frame>,
-    welcomed: bool,
-}
-
-impl Stream for Inbound {
-    type Item = Result<PeerWelcome, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if !self.welcomed {
-            self.welcomed = true;
-            let local = &self.sender.shared.local;
-            return Poll::Ready(Some(Ok(PeerWelcome {
-                protocol_version: PROTOCOL_VERSION,
-                node: local.node.0,
-                incarnation: local.incarnation.0,
-            })));
-        }
-        for _ in 0..FRAMES_PER_TURN {
-            let frame = match ready!(Pin::new(&mut self.frames).poll_next(context)) {
-                Some(Ok(frame)) => frame,
-                Some(Err(status)) => return Poll::Ready(Some(Err(status))),
-                None => return Poll::Ready(None),
-            };
-            // Copy the payload, because log entries are long-lived. A slice would pin the
-            // connection's whole receive buffer, and force a new allocation for each frame.
-            if !self.sender.deliver(Bytes::copy_from_slice(&frame.payload)) {
-                let reason = "superseded by a newer connection from the same node";
-                return Poll::Ready(Some(Err(Status::aborted(reason))));
-            }
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
     }
 }

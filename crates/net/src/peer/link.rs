@@ -1,6 +1,6 @@
 //! The outbound link to one peer: connects, handshakes, and reconnects with backoff.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,18 +9,16 @@ use bytes::Bytes;
 use kontiki_types::{Incarnation, NodeId};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
-use tokio_stream::StreamExt;
-use tonic::{Code, Streaming};
 
-use super::framing;
+use super::framing::Rejection;
 use super::queue::Queue;
 use super::{
-    Dropped, Local, OnEvent, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerStats, Shared, lock,
+    Dropped, Local, OnEvent, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerStats, Shared, framing,
+    lock, release_0_6,
 };
-use crate::channel::{Duplex, connect, connect_stream};
+use crate::channel::{Duplex, connect_stream};
 use crate::error_chain::chain;
-use crate::proto::peer_client::PeerClient;
-use crate::proto::{Frame, PeerHello, PeerWelcome};
+use crate::proto::PeerHello;
 use crate::resolver::Resolver;
 use crate::security::Security;
 
@@ -91,16 +89,7 @@ enum LinkDown {
     /// The connection failed or could not be established.
     Broken(String),
     /// The peer rejected the handshake.
-    Refused(String),
-    /// This node was removed from the cluster.
-    Removed(String),
-}
-
-/// An established connection.
-enum Connection {
-    Framed(Box<dyn Duplex>),
-    /// A gRPC call, which sends the queued frames by itself.
-    Grpc(Box<Streaming<PeerWelcome>>),
+    Rejected(Rejection),
 }
 
 struct Outgoing {
@@ -119,23 +108,24 @@ impl Outgoing {
         let mut reported = false;
         loop {
             let down = match self.open().await {
-                Ok(connection) => {
+                Ok(stream) => {
                     backoff = BACKOFF_MIN;
                     refusal = None;
                     reported = false;
                     self.queue.connected();
                     self.report(PeerEvent::Connected(self.peer));
-                    self.run_connection(connection).await
+                    let sent = framing::send(stream, self.queue.connection()).await;
+                    broken(&sent.err().unwrap_or(ErrorKind::UnexpectedEof.into()))
                 }
                 Err(down) => down,
             };
             self.queue.disconnected();
             match down {
-                LinkDown::Removed(reason) => {
+                LinkDown::Rejected(Rejection::Removed(reason)) => {
                     self.report(PeerEvent::RemovedBy(self.peer, reason));
                     sleep(REFUSED_PAUSE).await;
                 }
-                LinkDown::Refused(reason) => {
+                LinkDown::Rejected(Rejection::Refused(reason)) => {
                     if refusal.as_ref() != Some(&reason) {
                         self.report(PeerEvent::RefusedBy(self.peer, reason.clone()));
                         refusal = Some(reason);
@@ -154,7 +144,7 @@ impl Outgoing {
     }
 
     /// Resolves the address, then connects and completes the handshake within the connect timeout.
-    async fn open(&self) -> Result<Connection, LinkDown> {
+    async fn open(&self) -> Result<Box<dyn Duplex>, LinkDown> {
         let resolved = Resolver::system().resolve(&self.address).await;
         let resolved = resolved.map_err(|error| LinkDown::Broken(chain(&error)))?;
         let (security, config) = (self.shared.security.outbound(), &self.shared.config);
@@ -164,57 +154,23 @@ impl Outgoing {
         }
     }
 
-    /// Offers the framed protocol, and falls back to gRPC.
     async fn handshake(
         &self,
         resolved: &[SocketAddr],
         security: &Security,
         config: &PeerConfig,
-    ) -> Result<Connection, LinkDown> {
+    ) -> Result<Box<dyn Duplex>, LinkDown> {
         let connected = connect_stream(&self.address, resolved, security.tls.as_ref()).await;
         let mut stream = connected.map_err(|error| LinkDown::Broken(chain(&error)))?;
-        if framing::offer(&mut stream, &self.hello(&self.shared.local), security.secret.as_ref())
-            .await
-        {
-            return Ok(Connection::Framed(stream));
-        }
-        drop(stream);
-        Ok(Connection::Grpc(Box::new(self.grpc_handshake(security, config).await?)))
-    }
-
-    /// Sends frames until the connection closes.
-    async fn run_connection(&self, connection: Connection) -> LinkDown {
-        match connection {
-            Connection::Grpc(welcomes) => wait_for_close(*welcomes).await,
-            Connection::Framed(stream) => {
-                match framing::send(stream, self.queue.connection()).await {
-                    Err(error) if error.kind() != ErrorKind::UnexpectedEof => {
-                        LinkDown::Broken(chain(&error))
-                    }
-                    _ => LinkDown::Broken("closed by the peer".to_owned()),
-                }
+        let hello = self.hello(&self.shared.local);
+        match framing::offer(&mut stream, &hello, security.secret.as_ref()).await {
+            Ok(None) => Ok(stream),
+            Ok(Some(rejection)) => Err(LinkDown::Rejected(rejection)),
+            Err(error) => {
+                drop(stream);
+                let rejection = release_0_6::ask_rejection(&self.address, hello, security, config);
+                Err(rejection.await.map_or_else(|| broken(&error), LinkDown::Rejected))
             }
-        }
-    }
-
-    async fn grpc_handshake(
-        &self,
-        security: &Security,
-        config: &PeerConfig,
-    ) -> Result<Streaming<PeerWelcome>, LinkDown> {
-        let (secret, tls) = (security.secret.as_ref(), security.tls.as_ref());
-        let channel = connect(&self.address, secret, tls, config.connect_timeout).await;
-        let channel = channel.map_err(|error| LinkDown::Broken(error.to_string()))?;
-        let mut client = PeerClient::new(channel).max_encoding_message_size(config.frame_bytes_max);
-        let hello = Frame { payload: Bytes::new(), hello: Some(self.hello(&self.shared.local)) };
-        let frames = self.queue.connection().map(|payload| Frame { payload, hello: None });
-        let frames = tokio_stream::once(hello).chain(frames);
-        let response = client.exchange(frames).await.map_err(|status| classify_status(&status))?;
-        let mut welcomes = response.into_inner();
-        match welcomes.message().await {
-            Ok(Some(_)) => Ok(welcomes),
-            Ok(None) => Err(LinkDown::Broken("closed by the peer".to_owned())),
-            Err(status) => Err(classify_status(&status)),
         }
     }
 
@@ -235,23 +191,9 @@ impl Outgoing {
     }
 }
 
-/// Waits for the connection to close. The peer sends nothing after the welcome.
-async fn wait_for_close(mut welcomes: Streaming<PeerWelcome>) -> LinkDown {
-    loop {
-        match welcomes.message().await {
-            Ok(Some(_)) => {}
-            Ok(None) => return LinkDown::Broken("closed by the peer".to_owned()),
-            Err(status) => return classify_status(&status),
-        }
-    }
-}
-
-fn classify_status(status: &tonic::Status) -> LinkDown {
-    match status.code() {
-        Code::FailedPrecondition | Code::Unauthenticated | Code::Unimplemented => {
-            LinkDown::Refused(status.message().to_owned())
-        }
-        Code::PermissionDenied => LinkDown::Removed(status.message().to_owned()),
-        code => LinkDown::Broken(format!("{code:?}: {}", status.message())),
-    }
+fn broken(error: &io::Error) -> LinkDown {
+    LinkDown::Broken(match error.kind() {
+        ErrorKind::UnexpectedEof => "closed by the peer".to_owned(),
+        _ => chain(error),
+    })
 }

@@ -4,7 +4,7 @@
 //! that the others open. Frames on one connection arrive in order. A broken connection silently
 //! loses the frames in flight; higher layers, such as Raft, retransmit as needed.
 //!
-//! A connection uses the [framed protocol](framing) if the peer accepts it, and gRPC otherwise.
+//! [`framing`] specifies the bytes on a connection.
 //!
 //! Invariants
 //! - `send` never blocks and never waits for memory. Each peer's queue is bounded in frames and
@@ -18,6 +18,7 @@ mod inbound;
 mod link;
 mod queue;
 mod refusals;
+mod release_0_6;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -36,7 +37,7 @@ use crate::proto::HelloRequest;
 use crate::security::SecurityError;
 
 pub(crate) use self::framing::MAGIC;
-pub use self::inbound::PeerService;
+pub(crate) use self::inbound::PeerService;
 use self::link::Link;
 pub use self::queue::Dropped;
 
@@ -264,7 +265,7 @@ impl PeerTransport {
     }
 
     /// Returns the receiving side, for [`serve`](crate::serve).
-    pub fn service(&self) -> PeerService {
+    pub(crate) fn service(&self) -> PeerService {
         PeerService::new(Arc::clone(&self.0))
     }
 

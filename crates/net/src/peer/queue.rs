@@ -24,9 +24,6 @@ pub enum Dropped {
     TooLarge,
 }
 
-/// An upper bound on the bytes that a frame's envelope adds to its payload.
-const ENVELOPE_BYTES: usize = 16;
-
 /// A multi-producer queue, drained by one connection at a time.
 pub(super) struct Queue {
     frame_bytes_max: usize,
@@ -64,7 +61,7 @@ impl QueueState {
 impl Queue {
     pub(super) fn new(config: &PeerConfig) -> Self {
         Self {
-            frame_bytes_max: config.frame_bytes_max.saturating_sub(ENVELOPE_BYTES),
+            frame_bytes_max: config.frame_bytes_max,
             frames_max: config.queue_frames_max,
             bytes_max: config.queue_bytes_max,
             state: Mutex::default(),

@@ -1,17 +1,15 @@
-//! The framed peer protocol on the wire, and the fallback to gRPC.
+//! The framed peer protocol on the wire.
 
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use kontiki_net::proto::PeerHello;
-use kontiki_net::proto::peer_server::PeerServer;
-use kontiki_net::{Limits, PROTOCOL_VERSION, PeerEvent, Secret, Security, serve_routes};
+use kontiki_net::{Limits, PROTOCOL_VERSION, PeerEvent, Secret, Security};
 use kontiki_types::{Incarnation, NodeId};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use tonic::service::Routes;
 
 use crate::cluster::{CLUSTER, Node, Setup, TIMEOUT};
 
@@ -26,17 +24,28 @@ fn framed(frames: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// Returns the handshake of node 2 to node 1.
-pub fn handshake(token: &str) -> Vec<u8> {
-    let hello = PeerHello {
+/// Returns the hello of node 2 to node 1.
+fn hello() -> PeerHello {
+    PeerHello {
         protocol_version: PROTOCOL_VERSION,
         cluster_id: CLUSTER.0,
         node: 2,
         incarnation: 2,
         to_node: 1,
         to_incarnation: 1,
-    };
+    }
+}
+
+fn handshake_of(hello: PeerHello, token: &str) -> Vec<u8> {
     [MAGIC, &framed(&[&hello.encode_to_vec(), token.as_bytes(), b""])].concat()
+}
+
+pub fn handshake(token: &str) -> Vec<u8> {
+    handshake_of(hello(), token)
+}
+
+fn rejection(kind: &[u8], reason: &str) -> Vec<u8> {
+    [kind, &framed(&[reason.as_bytes()])].concat()
 }
 
 fn with_secret() -> Setup {
@@ -75,8 +84,10 @@ async fn reassembles_frames_from_single_bytes() {
 #[tokio::test]
 async fn delivers_nothing_without_the_secret() {
     let mut node = Node::with(1, with_secret());
-    for token in ["", "outer", "inner "] {
-        assert_eq!(response_to(&node, &[handshake(token), framed(&[b"x"])].concat()).await, b"");
+    for (token, problem) in [("", "no"), ("outer", "wrong"), ("inner ", "wrong")] {
+        let response = response_to(&node, &[handshake(token), framed(&[b"x"])].concat()).await;
+        let reason = format!("{problem} credentials: this call needs the cluster secret");
+        assert_eq!(response, rejection(b"-", &reason));
     }
     assert!(node.frames.try_recv().is_err());
 }
@@ -107,23 +118,6 @@ async fn dialer_offers_framing_and_detects_silence() {
     assert_eq!(sent, [handshake("inner"), framed(&[b"x"])].concat());
 }
 
-#[tokio::test]
-async fn falls_back_to_grpc() {
-    let (mut first, mut second) = (Node::start(1), Node::start(2));
-    // A port that serves only gRPC, as that of an earlier release does.
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("bound").to_string();
-    let routes = Routes::new(PeerServer::new(second.transport.service()));
-    tokio::spawn(async move {
-        let (security, limits) = (Security::default(), Limits::default());
-        serve_routes(listener, routes, &security, &limits, std::future::pending()).await
-    });
-    first.transport.set_peer(NodeId(2), Incarnation(2), &address);
-    first.connected_to(2).await;
-    first.transport.send(NodeId(2), Bytes::from_static(b"hi")).expect("queue has space");
-    assert_eq!(second.frame().await, (NodeId(1), Bytes::from_static(b"hi")));
-}
-
 /// A stopping node needs its peers to answer the requests that it has accepted.
 #[tokio::test]
 async fn draining_node_still_receives_frames() {
@@ -136,4 +130,38 @@ async fn draining_node_still_receives_frames() {
     tokio::time::sleep(Duration::from_millis(100)).await;
     first.transport.send(NodeId(2), Bytes::from_static(b"late")).expect("queue has space");
     assert_eq!(second.frame().await, (NodeId(1), Bytes::from_static(b"late")));
+}
+
+#[tokio::test]
+async fn rejection_carries_its_reason() {
+    let node = Node::start(1);
+    let newer = PeerHello { protocol_version: PROTOCOL_VERSION + 1, ..hello() };
+    let reason = "node 2 uses peer protocol version 2, but node 1 uses version 1";
+    assert_eq!(response_to(&node, &handshake_of(newer, "")).await, rejection(b"-", reason));
+    node.transport.refuse([(NodeId(2), Incarnation(2))]);
+    let reason = "node 2 was removed from the cluster";
+    assert_eq!(response_to(&node, &handshake("")).await, rejection(b"x", reason));
+}
+
+#[tokio::test]
+async fn requires_handshake_before_frames() {
+    let mut node = Node::start(1);
+    assert_eq!(response_to(&node, &[MAGIC, &framed(&[b"x", b"", b""])].concat()).await, b"");
+    assert!(node.frames.try_recv().is_err());
+}
+
+#[tokio::test]
+async fn newer_connection_supersedes_older() {
+    let mut node = Node::start(1);
+    let open = async || {
+        let mut stream = TcpStream::connect(&node.address).await.expect("reachable");
+        stream.write_all(&handshake("")).await.expect("open");
+        assert_eq!(stream.read_u8().await.expect("accepted"), b'+');
+        stream
+    };
+    let (mut old, mut new) = (open().await, open().await);
+    old.write_all(&framed(&[b"old"])).await.expect("open");
+    assert!(timeout(TIMEOUT, old.read_to_end(&mut Vec::new())).await.is_ok(), "not closed");
+    new.write_all(&framed(&[b"young"])).await.expect("open");
+    assert_eq!(node.frame().await, (NodeId(2), Bytes::from_static(b"young")));
 }

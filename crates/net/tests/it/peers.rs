@@ -1,15 +1,11 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kontiki_net::proto::peer_client::PeerClient;
-use kontiki_net::proto::{Frame, PeerHello};
-use kontiki_net::{
-    ClusterId, Dropped, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerStats, connect,
-};
+use kontiki_net::{ClusterId, Dropped, PeerConfig, PeerEvent, PeerStats};
 use kontiki_types::{Incarnation, NodeId};
-use tonic::{Code, Status};
+use tokio::net::{TcpListener, TcpStream};
 
-use crate::cluster::{CLUSTER, Node, Setup, TIMEOUT};
+use crate::cluster::{Node, Setup, TIMEOUT};
 
 /// Starts two connected nodes.
 async fn pair() -> (Node, Node) {
@@ -46,7 +42,7 @@ async fn delivers_frames_in_order() {
 #[tokio::test]
 async fn delivers_empty_and_maximum_size_frames() {
     let (first, mut second) = pair().await;
-    let largest = Bytes::from(vec![3; first.transport.config().frame_bytes_max - 16]);
+    let largest = Bytes::from(vec![3; first.transport.config().frame_bytes_max]);
     for frame in [Bytes::new(), largest.clone(), Bytes::new()] {
         first.transport.send(NodeId(2), frame).expect("queue has space");
     }
@@ -144,68 +140,43 @@ async fn rejects_other_incarnation() {
 }
 
 #[tokio::test]
-async fn rejects_other_protocol_version() {
-    let node = Node::start(1);
-    let hello = PeerHello { protocol_version: PROTOCOL_VERSION + 1, ..hello() };
-    let status = exchange(&node, vec![Frame { hello: Some(hello), ..Frame::default() }]).await;
-    assert_eq!(status.code(), Code::FailedPrecondition);
-    assert_eq!(status.message(), "node 2 uses peer protocol version 2, but node 1 uses version 1");
+async fn removed_node_learns_of_its_removal() {
+    let (mut first, second) = (Node::start(1), Node::start(2));
+    second.transport.refuse([(NodeId(1), Incarnation(1))]);
+    first.transport.set_peer(NodeId(2), Incarnation(2), &second.address);
+    first.event(|event| matches!(event, PeerEvent::RemovedBy(..)).then_some(())).await;
+}
+
+/// Returns the address of a proxy to `node` that closes framed connections without a word, as 0.6.0
+/// does when it rejects them.
+async fn grpc_only_proxy(node: &Node) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let (address, target) = (listener.local_addr().expect("bound"), node.address.clone());
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut first = [0];
+            if client.peek(&mut first).await.is_ok() && first == *b"P" {
+                let mut server = TcpStream::connect(&target).await.expect("reachable");
+                tokio::spawn(async move {
+                    tokio::io::copy_bidirectional(&mut client, &mut server).await
+                });
+            }
+        }
+    });
+    address.to_string()
 }
 
 #[tokio::test]
-async fn requires_handshake_before_frames() {
-    let mut node = Node::start(1);
-    let frame = Frame { payload: Bytes::from_static(b"x"), hello: None };
-    assert_eq!(exchange(&node, vec![frame]).await.code(), Code::InvalidArgument);
-    assert_eq!(exchange(&node, vec![]).await.code(), Code::InvalidArgument);
-    assert!(node.frames.try_recv().is_err());
-}
-
-#[tokio::test]
-async fn newer_connection_supersedes_older() {
-    let mut node = Node::start(1);
-    let (old, mut old_welcomes) = open(&node).await;
-    let (new, _new_welcomes) = open(&node).await;
-    let frame = |text: &'static str| Frame { payload: Bytes::from(text), hello: None };
-    old.send(frame("old")).await.expect("open");
-    let end = old_welcomes.message().await.expect_err("superseded");
-    assert_eq!(end.code(), Code::Aborted);
-    new.send(frame("young")).await.expect("open");
-    assert_eq!(node.frame().await, (NodeId(2), Bytes::from_static(b"young")));
-}
-
-fn hello() -> PeerHello {
-    PeerHello {
-        protocol_version: PROTOCOL_VERSION,
-        cluster_id: CLUSTER.0,
-        node: 2,
-        incarnation: 2,
-        to_node: 1,
-        to_incarnation: 1,
-    }
-}
-
-type Welcomes = tonic::Streaming<kontiki_net::proto::PeerWelcome>;
-
-/// Opens a raw peer stream and completes the handshake.
-async fn open(node: &Node) -> (tokio::sync::mpsc::Sender<Frame>, Welcomes) {
-    let (sender, receiver) = tokio::sync::mpsc::channel(4);
-    let first = Frame { hello: Some(hello()), ..Frame::default() };
-    sender.send(first).await.expect("open");
-    let channel = connect(&node.address, None, None, TIMEOUT).await.expect("reachable");
-    let frames = tokio_stream::wrappers::ReceiverStream::new(receiver);
-    let response = PeerClient::new(channel).exchange(frames).await.expect("admitted");
-    let mut welcomes = response.into_inner();
-    let welcome = welcomes.message().await.expect("no error").expect("a welcome");
-    assert_eq!((welcome.node, welcome.incarnation), (1, 1));
-    (sender, welcomes)
-}
-
-/// Sends `frames` and returns the expected rejection.
-async fn exchange(node: &Node, frames: Vec<Frame>) -> Status {
-    let channel = connect(&node.address, None, None, TIMEOUT).await.expect("reachable");
-    let response = PeerClient::new(channel).exchange(tokio_stream::iter(frames)).await;
-    response.expect_err("rejected")
+async fn grpc_carries_the_rejections_of_0_6_but_no_frames() {
+    let (mut first, second) = (Node::start(1), Node::start(2));
+    let address = grpc_only_proxy(&second).await;
+    first.transport.set_peer(NodeId(2), Incarnation(2), &address);
+    let event = first.event(|event| Some(event.clone())).await;
+    assert!(matches!(event, PeerEvent::Disconnected(..)), "{event:?}");
+    first.transport.set_peer(NodeId(2), Incarnation(3), &address);
+    assert!(refused_by(&mut first).await.ends_with("data directory mismatch"));
+    second.transport.refuse([(NodeId(1), Incarnation(1))]);
+    first.event(|event| matches!(event, PeerEvent::RemovedBy(..)).then_some(())).await;
 }
 
 async fn refused_by(node: &mut Node) -> String {
