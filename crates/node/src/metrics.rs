@@ -37,6 +37,13 @@ struct GroupLabel {
 
 type PerGroup = Family<GroupLabel, Gauge>;
 
+/// Counters that mirror totals which the replicas keep.
+type PerGroupTotal = Family<GroupLabel, Counter>;
+
+fn set_total(counters: &PerGroupTotal, label: &GroupLabel, total: u64) {
+    counters.get_or_create(label).inner().store(total, Ordering::Relaxed);
+}
+
 /// All metrics of a node.
 pub(crate) struct Metrics {
     /// The counters reported by `INFO`.
@@ -85,12 +92,12 @@ pub(crate) struct Metrics {
     uncommitted_bytes: PerGroup,
     pending_writes: PerGroup,
     waiting_reads: PerGroup,
-    throttled_writes: PerGroup,
+    throttled_writes: PerGroupTotal,
     garbage_slots: PerGroup,
-    garbage_rows_deleted: PerGroup,
-    txns: PerGroup,
-    txn_conflicts: PerGroup,
-    txn_longest_lock: PerGroup,
+    garbage_rows_deleted: PerGroupTotal,
+    txns: PerGroupTotal,
+    txn_conflicts: PerGroupTotal,
+    txn_longest_lock: Family<GroupLabel, Gauge<f64, AtomicU64>>,
     pub(crate) migrations: MigrationMetrics,
     certificate_renewal: OnceLock<Gauge>,
     certificate_expiry: OnceLock<Gauge>,
@@ -130,8 +137,7 @@ impl Metrics {
     /// Returns a group's numbers of decided cross-group transactions and of lock conflicts.
     pub(crate) fn transactions(&self, group: GroupId) -> [u64; 2] {
         let label = GroupLabel { group: group.0 };
-        [&self.txns, &self.txn_conflicts]
-            .map(|it| it.get(&label).map_or(0, |it| it.get().cast_unsigned()))
+        [&self.txns, &self.txn_conflicts].map(|it| it.get(&label).map_or(0, |it| it.get()))
     }
 
     pub(crate) fn new() -> Self {
@@ -194,7 +200,7 @@ impl Metrics {
             role_changes: metric!("role_changes", "Changes of role or leader", Counter::default()),
             leader: metric!("leader", "Groups that this node leads", Gauge::default()),
             quiescent: metric!(
-                "groups_resting",
+                "replicas_quiescent",
                 "Quiescent replicas, which are idle and run no timers",
                 Gauge::default()
             ),
@@ -308,30 +314,30 @@ impl Metrics {
                 PerGroup::default()
             ),
             garbage_rows_deleted: metric!(
-                "dead_rows_deleted",
+                "garbage_rows_deleted",
                 "Garbage rows collected since startup",
-                PerGroup::default()
+                PerGroupTotal::default()
             ),
             txns: metric!(
-                "joint_writes",
+                "cross_group_transactions",
                 "Cross-group transactions that this group decided as coordinator since startup",
-                PerGroup::default()
+                PerGroupTotal::default()
             ),
             txn_conflicts: metric!(
-                "joint_conflicts",
+                "cross_group_conflicts",
                 "Times since startup that a write waited for a key locked by a cross-group \
                  transaction",
-                PerGroup::default()
+                PerGroupTotal::default()
             ),
             txn_longest_lock: metric!(
-                "joint_longest_hold_milliseconds",
+                "cross_group_longest_lock_seconds",
                 "Longest time since startup that a cross-group transaction held its locks",
-                PerGroup::default()
+                Family::default()
             ),
             throttled_writes: metric!(
-                "held_writes",
+                "throttled_writes",
                 "Times that a write was throttled because writers were outpacing a migration or compaction",
-                PerGroup::default()
+                PerGroupTotal::default()
             ),
             migrations: MigrationMetrics::new(&mut registry),
             sync_seconds,
@@ -378,25 +384,21 @@ impl Metrics {
         self.leader.set(led as i64);
     }
 
-    /// Updates a group's garbage collection gauges: slots that may have dead rows, and rows
+    /// Updates a group's garbage collection metrics: slots that may have dead rows, and rows
     /// deleted.
     pub(crate) fn update_garbage(&self, group: GroupId, (slots, deleted): (usize, u64)) {
         let label = GroupLabel { group: group.0 };
         self.garbage_slots.get_or_create(&label).set(i64::try_from(slots).unwrap_or(i64::MAX));
-        self.garbage_rows_deleted.get_or_create(&label).set(deleted.cast_signed());
+        set_total(&self.garbage_rows_deleted, &label, deleted);
     }
 
-    /// Updates a group's cross-group transaction gauges.
+    /// Updates a group's cross-group transaction metrics.
     pub(crate) fn update_transactions(&self, group: GroupId, counts: TxnCounts) {
         let label = GroupLabel { group: group.0 };
         let TxnCounts { decided, conflicts, longest_ms } = counts;
-        for (gauge, value) in [
-            (&self.txns, decided),
-            (&self.txn_conflicts, conflicts),
-            (&self.txn_longest_lock, longest_ms),
-        ] {
-            gauge.get_or_create(&label).set(value.cast_signed());
-        }
+        set_total(&self.txns, &label, decided);
+        set_total(&self.txn_conflicts, &label, conflicts);
+        self.txn_longest_lock.get_or_create(&label).set(longest_ms as f64 / 1e3);
     }
 
     /// Logs and counts a report from [`kontiki_kv::Applied::contradictions`].
@@ -425,11 +427,12 @@ impl Metrics {
         set(&self.uncommitted_bytes, raft.uncommitted_bytes);
         set(&self.pending_writes, status.pending_writes as u64);
         set(&self.waiting_reads, status.waiting_reads as u64);
-        set(&self.throttled_writes, status.held_writes);
+        set_total(&self.throttled_writes, &label, status.held_writes);
     }
 
     /// Drops the series of a removed replica, which would otherwise keep their last values.
     pub(crate) fn remove_group(&self, group: GroupId) {
+        let label = GroupLabel { group: group.0 };
         for gauge in [
             &self.term,
             &self.commit,
@@ -441,15 +444,16 @@ impl Metrics {
             &self.uncommitted_bytes,
             &self.pending_writes,
             &self.waiting_reads,
-            &self.throttled_writes,
             &self.garbage_slots,
-            &self.garbage_rows_deleted,
-            &self.txns,
-            &self.txn_conflicts,
-            &self.txn_longest_lock,
         ] {
-            gauge.remove(&GroupLabel { group: group.0 });
+            gauge.remove(&label);
         }
+        for total in
+            [&self.throttled_writes, &self.garbage_rows_deleted, &self.txns, &self.txn_conflicts]
+        {
+            total.remove(&label);
+        }
+        self.txn_longest_lock.remove(&label);
     }
 
     /// Records the total size of the groups' log caches.

@@ -1,6 +1,7 @@
 //! Slot migration metrics: totals, and series for each migration that this node drives.
 
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ pub(crate) struct MigrationMetrics {
     freeze_seconds: Histogram,
     stages: Family<StageLabel, Gauge>,
     bytes_by_id: Family<MigrationLabel, Gauge>,
-    freeze_by_id: Family<MigrationLabel, Gauge>,
+    freeze_by_id: Family<MigrationLabel, Gauge<f64, AtomicU64>>,
     sides: Mutex<Sides>,
 }
 
@@ -90,8 +91,8 @@ impl MigrationMetrics {
         );
         let bytes_by_id: Family<MigrationLabel, Gauge> =
             metric!("move_sent_bytes", "Bytes sent by an active or recent slot migration");
-        let freeze_by_id: Family<MigrationLabel, Gauge> =
-            metric!("move_freeze_microseconds", "Cutover time of a recent slot migration");
+        let freeze_by_id: Family<MigrationLabel, Gauge<f64, AtomicU64>> =
+            metric!("migration_cutover_seconds", "Cutover time of a recent slot migration");
         let sides = Mutex::default();
         Self {
             attempts,
@@ -123,8 +124,7 @@ impl MigrationMetrics {
     /// Records a migration's cutover time.
     pub(crate) fn record_cutover(&self, id: MoveId, duration: Duration) {
         self.freeze_seconds.observe(duration.as_secs_f64());
-        let micros = i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
-        self.freeze_by_id.get_or_create(&MigrationLabel { id: id.0 }).set(micros);
+        self.freeze_by_id.get_or_create(&MigrationLabel { id: id.0 }).set(duration.as_secs_f64());
     }
 
     /// Records a side's new stage. `None` means that this node no longer drives the side.
@@ -182,7 +182,7 @@ mod tests {
         assert!(!text.contains("stage=\"frozen\""), "{text}");
         assert!(text.contains("stage=\"committed\""), "{text}");
         assert!(text.contains("move_sent_bytes{id=\"40\"} 7"), "{text}");
-        assert!(text.contains("move_freeze_microseconds{id=\"9\"} 3000"), "{text}");
+        assert!(text.contains("migration_cutover_seconds{id=\"9\"} 0.003"), "{text}");
         assert!(!text.contains("move_sent_bytes{id=\"8\"}"), "{text}");
     }
 }

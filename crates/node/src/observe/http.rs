@@ -108,7 +108,7 @@ async fn metrics(Running(node, health): Running, headers: HeaderMap) -> impl Int
     node.local.metrics.connections.set(open as i64);
     node.local.metrics.keys.set(node.local.keys().keys.cast_signed());
     let computed = [storage_metrics::render(&node), service_metrics::render(&node.control), health];
-    let page = exposition::with_corrected_names(&node.local.metrics.render(&computed.concat()));
+    let page = node.local.metrics.render(&computed.concat());
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let (content_type, page) = match accept.is_some_and(|it| it.contains("openmetrics-text")) {
         true => ("application/openmetrics-text; version=1.0.0; charset=utf-8", page),

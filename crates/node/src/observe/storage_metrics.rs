@@ -51,7 +51,6 @@ pub(crate) fn render(node: &Shared) -> String {
         ("state_compactions", "Compactions", counts.compactions),
         ("state_reclaims", "Compactions run to reclaim disk space", counts.reclaims),
         ("state_stalls", "Write stalls: commits that waited for memory", counts.stalls),
-        ("state_stall_microseconds", "Time spent in write stalls", counts.stall_micros),
         ("state_reads_from_memory", "Rows read from memory", counts.hits),
         ("state_reads_from_tables", "Rows read from tables", counts.misses),
     ];
@@ -59,6 +58,8 @@ pub(crate) fn render(node: &Shared) -> String {
         page.metric(name, "counter", help);
         page.sample(&format!("{name}_total"), &[], value);
     }
+    page.metric("state_stall_seconds", "counter", "Time spent in write stalls");
+    page.sample("state_stall_seconds_total", &[], counts.stall_micros as f64 / 1e6);
     let metrics = &node.local.metrics;
     let written = metrics.log_bytes_written.get()
         + counts.table_bytes_written

@@ -53,18 +53,15 @@ fn help_texts(tree: &Tree) -> BTreeMap<String, String> {
                 && path.contains("metrics")
                 && !path.ends_with("slow_log.rs")
     };
-    let (mut help, mut aliases) = (BTreeMap::new(), Vec::new());
+    let mut help = BTreeMap::new();
     for source in sources(tree, declares_metrics) {
-        scan(&source, &mut help, &mut aliases);
-    }
-    for (old, new) in aliases {
-        help.extend(help.get(&old).cloned().map(|text| (new, text)));
+        scan(&source, &mut help);
     }
     help
 }
 
-/// Collects a file's declarations, and the pairs of names under which one metric is exported.
-fn scan(source: &Source, help: &mut BTreeMap<String, String>, aliases: &mut Vec<(String, String)>) {
+/// Collects a file's declarations.
+fn scan(source: &Source, help: &mut BTreeMap<String, String>) {
     let string = |at: usize| string_value(source.tokens.get(at)?.text);
     let is_type = |at| matches!(string(at).as_deref(), Some("counter" | "gauge" | "histogram"));
     // The value of the latest `let help = "…"`.
@@ -85,13 +82,10 @@ fn scan(source: &Source, help: &mut BTreeMap<String, String>, aliases: &mut Vec<
         }
         let next = if is_type(at + 2) { at + 4 } else { at + 2 };
         let is_variable = source.tokens.get(next).is_some_and(|token| token.text == "help");
-        match if is_variable { variable.clone() } else { string(next) } {
-            Some(new) if is_type(next + 2) => aliases.push((literal, new)),
-            Some(text) if text.starts_with(|c: char| c.is_ascii_uppercase() || c == '1') => {
-                help.insert(literal, text);
-            }
-            _ => {}
-        }
+        let text = if is_variable { variable.clone() } else { string(next) };
+        let is_help =
+            |text: &String| text.starts_with(|c: char| c.is_ascii_uppercase() || c == '1');
+        help.extend(text.filter(is_help).map(|text| (literal, text)));
     }
 }
 
@@ -101,22 +95,21 @@ mod tests {
 
     fn rendered(page: &str) -> Result<String> {
         let code = r#"metric!("a", "Reads"); let help = "Lag"; page.metric("b", "gauge", help);
-            [("b", "c", "gauge", 1.0)]; [("part", "peers")]"#;
+            [("part", "peers")]"#;
         render(&Tree::from_files(&[("crates/node/src/metrics.rs", code)]), page)
     }
 
     #[test]
     fn rewrites_meanings_and_keeps_notes() {
         assert_eq!(
-            rendered("| `kontiki_a_total` | Old | Note |\n| `kontiki_b` ||\n| `kontiki_c` ||")
-                .unwrap(),
-            "| `kontiki_a_total` | Reads | Note |\n| `kontiki_b` | Lag |\n| `kontiki_c` | Lag |\n"
+            rendered("| `kontiki_a_total` | Old | Note |\n| `kontiki_b` ||").unwrap(),
+            "| `kontiki_a_total` | Reads | Note |\n| `kontiki_b` | Lag |\n"
         );
     }
 
     #[test]
     fn rejects_missing_and_stale_rows() {
-        assert!(rendered("").unwrap_err().to_string().contains(r#"{"a", "b", "c"}"#));
+        assert!(rendered("").unwrap_err().to_string().contains(r#"{"a", "b"}"#));
         assert!(rendered("| `kontiki_gone` ||").unwrap_err().to_string().contains("gone"));
     }
 }

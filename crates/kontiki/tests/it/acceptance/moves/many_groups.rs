@@ -63,7 +63,7 @@ fn await_quiescence(cluster: &Cluster, groups: u32) -> Result<()> {
         wait::until("all groups to be quiescent", QUIESCENCE_TIMEOUT, || {
             // A starting node may reject the request; retry.
             let quiescent =
-                Scrape::fetch(cluster, node).map_or(0.0, |now| now.get("groups_resting"));
+                Scrape::fetch(cluster, node).map_or(0.0, |now| now.get("replicas_quiescent"));
             Ok((quiescent >= f64::from(groups + 1)).then_some(()))
         })?;
     }
