@@ -59,14 +59,6 @@ pub enum Event {
         /// The size in bytes.
         size: u64,
     },
-    /// A group alone exceeds `maxmemory`, or no longer does. The stage itself reports
-    /// [`Event::Sized`].
-    Exceeds {
-        /// The group.
-        group: GroupId,
-        /// By how many bytes.
-        excess: u64,
-    },
     /// Eviction victims were chosen.
     Victims {
         /// The group.
@@ -213,7 +205,6 @@ impl Event {
             }
             Self::ScriptsTookEffect { group, entries } => core.scripts_took_effect(group, &entries),
             Self::Sized { group, size } => core.record_size(group, size),
-            Self::Exceeds { group, excess } => core.record_excess(group, excess),
             Self::Victims { group, victims } => core.victims(group, victims),
             Self::Changed { group, keys } => core.blocked_keys_changed(group, keys),
             Self::Joints { group } => core.txns_changed(group),

@@ -234,12 +234,6 @@ pub enum Effect {
     },
     /// A node's info is new or has changed.
     Info(NodeInfo),
-    /// A client of this kind has requested the slot map from a node with an older release. Drivers
-    /// ignore this.
-    Asked(ClientKind),
-    /// A script that published this message has taken effect. Deliver it to the subscribers on all
-    /// nodes.
-    Said(Message),
     /// Scripts have taken effect. Emit their diagnostics.
     Traced(Box<ScriptTrace>),
     /// Deliver this message, a keyspace notification or one published on another node, to the local

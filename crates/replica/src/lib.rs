@@ -38,7 +38,7 @@ mod txn;
 pub use self::core::{Core, Opened};
 pub use change_feed::FeedOutput;
 pub use effect::{Effect, Pace, ScriptTrace};
-pub use group::{GroupConfig, GroupStatus, Speculation, required_version};
+pub use group::{GroupConfig, GroupStatus, required_version};
 pub use migrator::{
     Inspection, InspectionResult, Migrator, MigratorLimits, MigratorOutput, Report,
 };

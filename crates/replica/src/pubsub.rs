@@ -46,7 +46,7 @@ pub(crate) struct PubSub {
 struct PeerChannel {
     /// Number of messages addressed to the peer so far.
     sent: u64,
-    /// Whether the peer's release is known to support pub/sub.
+    /// Whether the peer has been heard from in this boot.
     is_open: bool,
     is_stopping: bool,
     /// The peer's boot id, and the last sequence number of that boot that was received or found to
@@ -123,7 +123,7 @@ impl PubSub {
         self.channels.get(&peer).is_some_and(|it| it.boot_id.is_some() && !it.is_stopping)
     }
 
-    /// Opens the channel to a peer that has shown support for pub/sub. Returns `false` if it was
+    /// Opens the channel to a peer that has been heard from. Returns `false` if it was
     /// open already.
     pub(crate) fn open(&mut self, peer: NodeId) -> bool {
         !std::mem::replace(&mut self.channels.entry(peer).or_default().is_open, true)

@@ -95,7 +95,6 @@ impl Driver {
                 notices.push(Notice::ControlMessage(message));
             }
             Effect::Publish(message) => drop(self.clients.deliver(&message, act)),
-            Effect::Said(message) => drop(self.clients.publish(message, *now, act)),
             Effect::Missed => {
                 self.clients.close_subscribers(act);
                 notices.push(Notice::MessagesLost);
@@ -124,7 +123,6 @@ impl Driver {
                 warn!(%group, %from, %to, "a peer addressed a different member on this node: \
                     the data directory was replaced or the replica was removed");
             }
-            Effect::Asked(_) => {}
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ use kontiki_net::proto::{Resting, RestingGroup};
 use kontiki_net::{Failure, FailureCode};
 use kontiki_routing::{Answer, Ask, RETENTION_MILLIS, SessionWrite, Target};
 use kontiki_types::injection::ServerBug;
-use kontiki_types::{ClientId, ClusterVersion, GroupId, Instant, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 
 use crate::context::{Context, Requester};
@@ -157,12 +157,12 @@ impl Barriers {
     }
 
     pub(crate) fn poll(&mut self, context: &mut Context) -> Instant {
-        let (now, mut deadline, mut ended) = (context.now, Instant::MAX, Vec::new());
+        let (now, mut deadline, mut expired) = (context.now, Instant::MAX, Vec::new());
         for (&call, barrier) in &mut self.held {
             if barrier.deadline <= now {
                 let message =
                     "cannot pause cross-group transactions in all groups within request-timeout";
-                ended.push((call, Some(Failure::may_retry(FailureCode::Conflict, message))));
+                expired.push((call, Failure::may_retry(FailureCode::Conflict, message)));
                 continue;
             }
             deadline = deadline.min(barrier.deadline);
@@ -176,21 +176,14 @@ impl Barriers {
                 }
                 if held.renew_at <= now {
                     held.renew_at = Instant::MAX;
-                    if has_version(context, ClusterVersion::FIFTH) {
-                        let step = LockStep::Renew(now + RENEWAL_INTERVAL);
-                        self.requests.send(context, (call, position), &held.lock, step);
-                    } else {
-                        ended.push((call, None));
-                    }
+                    let step = LockStep::Renew(now + RENEWAL_INTERVAL);
+                    self.requests.send(context, (call, position), &held.lock, step);
                 }
                 deadline = deadline.min(held.renew_at);
             }
         }
-        for (call, failure) in ended {
-            match failure {
-                Some(failure) => self.abort(context, call, failure),
-                None => self.on_lock_ended(context, call),
-            }
+        for (call, failure) in expired {
+            self.abort(context, call, failure);
         }
         deadline
     }
@@ -218,9 +211,7 @@ impl Barriers {
         let has_found_locks = match step {
             LockStep::Acquire => {
                 reply?;
-                // Older groups cannot renew, so their lease ends by itself.
-                let is_renewable = has_version(context, ClusterVersion::FIFTH);
-                held.renew_at = context.now + if is_renewable { RENEWAL_INTERVAL } else { EXPIRY };
+                held.renew_at = context.now + RENEWAL_INTERVAL;
                 self.requests.check(context, (call, position), held);
                 return Ok(());
             }
@@ -249,9 +240,7 @@ impl Barriers {
     /// Takes the next locks once the earlier groups have drained, and replies once all have.
     ///
     /// The first group is locked alone, so that concurrent barriers queue there instead of
-    /// deadlocking. The others follow in parallel, since a transaction that meets a barrier aborts. At
-    /// cluster version 2 it would wait instead, holding locks in earlier groups, so each of those must
-    /// drain first.
+    /// deadlocking. The others follow in parallel, since a transaction that meets a barrier aborts.
     fn lock_next_groups(&mut self, context: &mut Context, call: u64) {
         let Some(HeldBarrier { reply, locks, .. }) = self.held.get_mut(&call) else { return };
         let drained = locks.iter().take_while(|held| held.phase == LockPhase::Drained).count();
@@ -262,8 +251,7 @@ impl Barriers {
             return;
         };
         if next.phase == LockPhase::Queued {
-            let is_parallel = drained > 0 && has_version(context, ClusterVersion::THIRD);
-            let count = if is_parallel { locks.len() } else { 1 };
+            let count = if drained > 0 { locks.len() } else { 1 };
             for (position, held) in locks.iter_mut().enumerate().skip(drained).take(count) {
                 held.phase = LockPhase::Acquiring;
                 self.requests.send(context, (call, position), &held.lock, LockStep::Acquire);
@@ -324,12 +312,9 @@ impl Barriers {
 impl LockRequests {
     /// Reads whether transactions still hold locks in the group.
     fn check(&mut self, context: &mut Context, id: LockId, held: &mut HeldLock) {
-        let can_prepare = has_version(context, ClusterVersion::THIRD);
-        held.phase = LockPhase::Checking { reads: 1 + u8::from(can_prepare), is_busy: false };
+        held.phase = LockPhase::Checking { reads: 2, is_busy: false };
         self.send(context, id, &held.lock, LockStep::ReadLocks);
-        if can_prepare {
-            self.send(context, id, &held.lock, LockStep::ReadPrepared);
-        }
+        self.send(context, id, &held.lock, LockStep::ReadPrepared);
     }
 
     fn send(&mut self, context: &mut Context, id: LockId, lock: &GroupLock, step: LockStep) {
@@ -370,10 +355,6 @@ fn locks_of(client: ClientId, barrier: &Resting) -> impl Iterator<Item = GroupLo
         key: key.clone(),
         id: TxnId { client, seq: Seq(u64::from(*group) + 1) },
     })
-}
-
-fn has_version(context: &Context, version: ClusterVersion) -> bool {
-    context.routing.laggard.is_none_or(|laggard| laggard.level >= version)
 }
 
 fn status(reply: &Reply) -> Result<BarrierStatus, Failure> {

@@ -17,16 +17,6 @@ const REPORT_BYTES_MAX: usize = 1 << 20;
 struct Subscription {
     groups: BTreeSet<GroupId>,
     expires_at: Instant,
-    takes_generations: bool,
-}
-
-impl Subscription {
-    fn message(&self, generation: u64, report: ChangeReport) -> FeedMessage {
-        match self.takes_generations {
-            true => FeedMessage::GenerationReport(generation, report),
-            false => FeedMessage::Report(report),
-        }
-    }
 }
 
 /// The peers' subscriptions to the local replicas.
@@ -44,15 +34,9 @@ impl Publisher {
     }
 
     /// Starts or renews a peer's subscription.
-    pub(crate) fn subscribe(
-        &mut self,
-        peer: NodeId,
-        groups: &[GroupId],
-        takes_generations: bool,
-        now: Instant,
-    ) {
+    pub(crate) fn subscribe(&mut self, peer: NodeId, groups: &[GroupId], now: Instant) {
         let (groups, expires_at) = (groups.iter().copied().collect_btree(), now + FEED_TIMEOUT);
-        self.subscriptions.insert(peer, Subscription { groups, expires_at, takes_generations });
+        self.subscriptions.insert(peer, Subscription { groups, expires_at });
     }
 
     pub(crate) fn expire(&mut self, now: Instant) {
@@ -70,7 +54,9 @@ impl Publisher {
         applied: Index,
         frames: &mut Frames,
     ) {
-        let Some(subscription) = self.subscriptions.get(&peer) else { return };
+        if !self.subscriptions.contains_key(&peer) {
+            return;
+        }
         let range = self.unchanged.entry(group).or_default();
         if range.1 < applied {
             // A snapshot, or entries whose keys were not collected.
@@ -79,7 +65,7 @@ impl Publisher {
         let (after, upto) = *range;
         let report =
             ChangeReport { group: group.id, after, upto, keys: Some(Vec::new()), txn: None };
-        frames.to(peer).feed(&subscription.message(group.joined, report));
+        frames.to(peer).feed(&FeedMessage::Report(group.joined, report));
     }
 
     /// Reports the changes of the entries after `after`, up to `upto`, to the group's subscribers.
@@ -104,7 +90,7 @@ impl Publisher {
         let report = ChangeReport { group: group.id, after, upto, keys, txn };
         for (&peer, subscription) in &self.subscriptions {
             if subscription.groups.contains(&group.id) {
-                frames.to(peer).feed(&subscription.message(group.joined, report.clone()));
+                frames.to(peer).feed(&FeedMessage::Report(group.joined, report.clone()));
             }
         }
     }

@@ -36,8 +36,8 @@ pub struct FeedOutput {
 
 #[derive(Debug)]
 struct LiveFeed {
-    /// The generation of the group, unless only older releases have reported.
-    generation: Option<u64>,
+    /// The generation of the group.
+    generation: u64,
     /// The last entry whose changes have been output.
     received: Index,
     expires_at: Instant,
@@ -101,12 +101,7 @@ impl Subscriber {
         self.groups.iter().copied().collect()
     }
 
-    pub(crate) fn on_report(
-        &mut self,
-        generation: Option<u64>,
-        report: ChangeReport,
-        now: Instant,
-    ) {
+    pub(crate) fn on_report(&mut self, generation: u64, report: ChangeReport, now: Instant) {
         let ChangeReport { group, after, upto, keys, txn } = report;
         let expires_at = now + FEED_TIMEOUT;
         // The indexes of another generation belong to another log.
@@ -117,7 +112,7 @@ impl Subscriber {
             }
             return;
         };
-        if generation.is_some() && generation < feed.generation {
+        if generation < feed.generation {
             return;
         }
         feed.expires_at = expires_at;
@@ -151,7 +146,7 @@ mod tests {
         let mut invalidated_by = |after, upto, keys: &[&'static str]| {
             let keys = Some(keys.iter().map(|&key| (None, key.into())).collect());
             let (after, upto) = (Index(after), Index(upto));
-            subscriber.on_report(None, ChangeReport { group, after, upto, keys, txn: None }, now);
+            subscriber.on_report(0, ChangeReport { group, after, upto, keys, txn: None }, now);
             let changes = subscriber.take_output().changes.into_iter();
             changes.flat_map(|(_, changed)| changed.keys).map(|(_, key)| key).collect::<Vec<_>>()
         };

@@ -160,7 +160,7 @@ impl GossipState {
 
     /// Returns whether this incarnation of a node was removed from the cluster.
     pub(crate) fn is_removed(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        // Below cluster version 4, the controller's configuration records removals.
+        // A store that predates the roster has earlier removals in its configuration.
         self.roster.is_removed(node, incarnation)
             || self.configuration().is_some_and(|known| known.is_removed(node, incarnation))
     }
@@ -300,7 +300,7 @@ impl GossipState {
             your_life: peer.map(|peer| peer.boot_id).unwrap_or_default(),
             your_led: peer.map_or(0, |peer| peer.last_change),
             space: self.local_space,
-            mail: None,
+            mail: 0,
             mail_before_restart: None,
             events: EventSetting::default(),
             limit: LimitSetting::default(),

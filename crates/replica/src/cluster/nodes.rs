@@ -71,11 +71,6 @@ impl Nodes {
         self.peers.keys().copied()
     }
 
-    /// Returns whether a node's data directory has `version`, so that it understands its messages.
-    pub(crate) fn has_promised(&self, node: NodeId, version: ClusterVersion) -> bool {
-        self.get(node).is_some_and(|info| info.level >= version)
-    }
-
     /// Returns whether a peer's data directory is known to be too old to be served.
     #[inline]
     pub(crate) fn is_outdated(&self, peer: NodeId) -> bool {

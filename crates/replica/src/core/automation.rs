@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use kontiki_raft::StorageSpace;
 use kontiki_routing::{CONTROLLER, FIRST_GROUP};
-use kontiki_types::{
-    ClusterVersion, CollectBTree, GroupId, Member, NodeId, ReplicaId, SLOTS, Slot,
-};
+use kontiki_types::{CollectBTree, GroupId, Member, NodeId, ReplicaId, SLOTS, Slot};
 
 use super::Core;
 use crate::health::Sickness;
@@ -39,7 +37,7 @@ impl Core {
     pub fn auto_groups(&self) -> Option<AutoGroups> {
         let own = self.capacity.own.settings;
         // A new store or node serves clients before it has a roster that says so.
-        let is_joining = !self.roster().exists() && self.nodes.me().level >= ClusterVersion::FIFTH;
+        let is_joining = !self.roster().exists();
         let is_early = own.has_auto_groups && (own.was_always_auto || is_joining);
         self.roster()
             .automation
@@ -66,7 +64,7 @@ impl Core {
             self.capacity.record_slots(group, sizes, owned);
         }
         if let Some(size) = self.capacity.sizes.get(&group).cloned() {
-            self.broadcast_since(ClusterVersion::FIFTH, &MembershipMessage::Size { group, size });
+            self.broadcast_membership(&MembershipMessage::Size { group, size });
         }
     }
 
@@ -85,16 +83,7 @@ impl Core {
             .retain(|id, _| configuration.map_or(*id == FIRST_GROUP, |it| it.group(*id).is_some()));
         self.capacity.groups.retain(|id, _| self.nodes.get(*id).is_some());
         self.capacity.peers.retain(|id, _| self.nodes.peer(*id).is_some());
-        self.broadcast_since(
-            ClusterVersion::FIFTH,
-            &MembershipMessage::Capacity { report: self.capacity_report() },
-        );
-    }
-
-    pub(super) fn broadcast_since(&mut self, version: ClusterVersion, message: &MembershipMessage) {
-        for peer in self.nodes.peer_ids().filter(|peer| self.nodes.has_promised(*peer, version)) {
-            self.frames.to(peer).membership(message);
-        }
+        self.broadcast_membership(&MembershipMessage::Capacity { report: self.capacity_report() });
     }
 
     pub(super) fn on_capacity_report(&mut self, from: NodeId, report: CapacityReport) {
@@ -171,7 +160,7 @@ impl Core {
     /// Returns the time for which a node has been down or has hung, by its health reports.
     fn stall(&self, node: NodeId) -> Stall {
         match self.health.tracker.last_progress(node) {
-            Some(it) if self.nodes.has_promised(node, ClusterVersion::FIFTH) => {
+            Some(it) => {
                 Stall { current: self.now.since(it.at), total: self.now.since(it.lasting_at) }
             }
             _ if node == self.nodes.id() => Stall::default(),

@@ -6,7 +6,7 @@ use kontiki_commands::TxnId;
 use kontiki_kv::ChangedKeys;
 use kontiki_routing::FIRST_GROUP;
 use kontiki_shard::GroupRef;
-use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, NodeId};
+use kontiki_types::{CollectBTree, GroupId, Index, NodeId};
 
 use super::Core;
 use crate::change_feed::FeedOutput;
@@ -62,9 +62,7 @@ impl Core {
         if !groups.is_empty() {
             let message = FeedMessage::Subscribe(groups);
             for peer in self.nodes.peer_ids() {
-                if self.nodes.has_promised(peer, ClusterVersion::FIFTH) {
-                    self.frames.to(peer).feed(&message);
-                }
+                self.frames.to(peer).feed(&message);
             }
         }
     }
@@ -72,9 +70,8 @@ impl Core {
     pub(super) fn on_feed_message(&mut self, from: NodeId, message: FeedMessage) {
         match message {
             FeedMessage::Subscribe(groups) => self.on_subscribe(from, &groups),
-            FeedMessage::Report(report) => self.feed_subscriber.on_report(None, report, self.now),
-            FeedMessage::GenerationReport(generation, report) => {
-                self.feed_subscriber.on_report(Some(generation), report, self.now);
+            FeedMessage::Report(generation, report) => {
+                self.feed_subscriber.on_report(generation, report, self.now);
             }
         }
     }
@@ -103,8 +100,7 @@ impl Core {
     }
 
     fn on_subscribe(&mut self, from: NodeId, groups: &[GroupId]) {
-        let takes_generations = self.nodes.has_promised(from, ClusterVersion::SIXTH);
-        self.feed_publisher.subscribe(from, groups, takes_generations, self.now);
+        self.feed_publisher.subscribe(from, groups, self.now);
         for &group in groups {
             // A replica that is cut off from its leader must not keep a feed alive.
             let replica = self.replicas.get(group).filter(|replica| replica.leader().is_some());

@@ -4,7 +4,7 @@
 //! still receives messages while it is alive, so that it learns of the removal and exits. After
 //! that it is forgotten.
 
-use kontiki_routing::{ClientKind, NodeInfo, Readiness};
+use kontiki_routing::{NodeInfo, Readiness};
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, IndirectSort, NodeId};
 
 use super::Core;
@@ -43,13 +43,6 @@ impl Core {
     /// negative if it is behind. Returns `None` if no peer has been sampled recently.
     pub fn clock_ahead(&self) -> Option<i64> {
         self.nodes.clocks().ahead(self.now, self.wall)
-    }
-
-    /// Notifies `to`, or all peers, that a client of this kind has requested the slot map.
-    pub fn announce_slot_map_request(&mut self, to: Option<NodeId>, kind: &ClientKind) {
-        for peer in self.nodes.peer_ids().filter(|peer| to.is_none_or(|to| to == *peer)) {
-            self.frames.to(peer).slot_map_request(kind);
-        }
     }
 
     /// Handles a node that introduced itself outside the peer transport, which rejects unknown
@@ -210,7 +203,6 @@ impl Core {
     /// Upgrades the data directory and the locally led groups as far as the other nodes allow.
     pub(super) fn upgrade_cluster_version(&mut self) {
         if let Some(version) = self.versions().directory_upgrade() {
-            self.next_version = version;
             self.effects.push(Effect::RaiseDirectory(version));
         }
         for group in self.replicas.select(Group::is_leader) {

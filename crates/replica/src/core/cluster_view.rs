@@ -1,7 +1,7 @@
 //! The transport of the packets of `ClusterView`, which is in `kontiki-session`.
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, NodeId};
+use kontiki_types::NodeId;
 
 use super::Core;
 
@@ -24,7 +24,6 @@ impl Core {
     }
 
     fn shares_view_with(&self, peer: NodeId) -> bool {
-        let has_promised = |node| self.nodes.has_promised(node, ClusterVersion::FOURTH);
-        has_promised(self.nodes.id()) && has_promised(peer)
+        self.nodes.peer(peer).is_some() && !self.nodes.is_outdated(peer)
     }
 }

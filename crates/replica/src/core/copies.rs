@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_raft::{PeerState, PeerStatus, Raft, Status};
 use kontiki_routing::{ChangeFailure, ChangeKind};
-use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, Instant, NodeId};
+use kontiki_types::{CollectBTree, GroupId, Index, Instant, NodeId};
 
 use super::Core;
 use crate::membership::Planner;
@@ -79,7 +79,7 @@ impl Core {
         let me = self.nodes.id();
         if !reports.is_empty() || self.capacity.groups.get(&me).is_some_and(|it| !it.is_empty()) {
             let message = MembershipMessage::Groups { reports: reports.clone() };
-            self.broadcast_since(ClusterVersion::SIXTH, &message);
+            self.broadcast_membership(&message);
             self.on_group_reports(me, reports);
         }
     }

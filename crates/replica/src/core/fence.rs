@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Incarnation, Instant, Member, NodeId};
+use kontiki_types::{CollectBTree, GroupId, Incarnation, Instant, Member, NodeId};
 
 use crate::cluster::Nodes;
 use crate::membership::evidence::{Attestation, BootTokens, DurablePosition};
@@ -24,9 +24,8 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug, Default)]
 pub(crate) struct Fence {
     tokens: BootTokens,
-    /// The peers that have passed, each with the directory whose evidence was checked. That is
-    /// `None` for a peer whose release keeps no evidence.
-    cleared: BTreeMap<NodeId, Option<Incarnation>>,
+    /// The peers that have passed, each with the directory whose evidence was checked.
+    cleared: BTreeMap<NodeId, Incarnation>,
     requested_at: BTreeMap<NodeId, Instant>,
     /// The groups that still lack a quorum of cleared peers.
     groups: BTreeSet<GroupId>,
@@ -49,16 +48,8 @@ impl Fence {
     }
 
     /// Returns whether this node may cooperate with a peer.
-    pub(crate) fn admits(&mut self, peer: NodeId, nodes: &Nodes) -> bool {
-        if self.token().is_none() || self.cleared.contains_key(&peer) {
-            return !self.is_stale;
-        }
-        let is_older = nodes.peer(peer).is_some_and(|it| it.level < ClusterVersion::FOURTH);
-        if is_older {
-            // Remembered, so that the peer's upgrade interrupts nothing.
-            self.cleared.insert(peer, None);
-        }
-        is_older && !self.is_stale
+    pub(crate) fn admits(&self, peer: NodeId) -> bool {
+        !self.is_stale && (self.token().is_none() || self.cleared.contains_key(&peer))
     }
 
     /// Returns whether the local replica may take part in a group.
@@ -71,13 +62,13 @@ impl Fence {
         let membership = group.consensus().membership();
         // This node and the nodes that have left are no peers.
         let has_passed =
-            |voter: Member| nodes.peer(voter.node).is_none() || self.admits(voter.node, nodes);
+            |voter: Member| nodes.peer(voter.node).is_none() || self.admits(voter.node);
         (membership.voters.is_empty() || membership.majority(has_passed)) && self.groups.remove(&id)
     }
 
     /// Returns whether the evidence in a peer's current directory has been checked.
     pub(crate) fn has_checked(&self, peer: NodeId, nodes: &Nodes) -> bool {
-        nodes.peer(peer).is_some_and(|it| self.cleared.get(&peer) == Some(&Some(it.incarnation)))
+        nodes.peer(peer).is_some_and(|it| self.cleared.get(&peer) == Some(&it.incarnation))
     }
 
     /// Returns whether to request a peer's evidence now.
@@ -104,7 +95,7 @@ impl Fence {
         } else if attestation.is_some_and(|it| self.tokens.excludes(it.boot, it.token)) {
             "has seen a start of which it has no record".to_owned()
         } else {
-            self.cleared.insert(witness, Some(incarnation));
+            self.cleared.insert(witness, incarnation);
             return Ok(());
         };
         self.is_stale = true;

@@ -56,7 +56,7 @@ impl Core {
             return request.into_iter().for_each(|request| self.route(request.into_routed()));
         }
         let to = self.next_node(group, request.tries());
-        let to = to.filter(|node| self.fence.admits(*node, &self.nodes));
+        let to = to.filter(|node| self.fence.admits(*node));
         let id = Asker { life: self.nodes.boot_id(), number };
         self.forwarder.send(id, to, self.now, &self.config, &mut self.frames);
     }

@@ -124,11 +124,9 @@ impl Core {
     /// Handles a peer's gossip: sends the changes that the peer lacks, and requests those missing
     /// locally.
     pub(super) fn on_gossip(&mut self, from: NodeId, summary: Gossip) {
-        if let Some(sent) = summary.mail {
-            self.check_message_gap(from, summary.life, sent, summary.mail_before_restart);
-            self.adopt_events(summary.events);
-            self.adopt_limit(summary.limit);
-        }
+        self.check_message_gap(from, summary.life, summary.mail, summary.mail_before_restart);
+        self.adopt_events(summary.events);
+        self.adopt_limit(summary.limit);
         self.remote_keys.record(from, summary.keys);
         self.clock.advance(self.now, summary.log_time);
         // Compare before recording, so that a change across a restart is detected.
@@ -152,7 +150,7 @@ impl Core {
 
     pub(super) fn send_gossip(&mut self, to: NodeId) {
         let summary = Gossip {
-            mail: Some(self.pubsub.sent_count(to)),
+            mail: self.pubsub.sent_count(to),
             mail_before_restart: self.pubsub.sent_before_restart(to),
             events: self.pubsub.events(),
             limit: self.maxmemory.setting(),

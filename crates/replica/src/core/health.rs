@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_raft::StorageSpace;
 use kontiki_routing::Readiness;
-use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Instant, NodeId};
+use kontiki_types::{CollectBTree, GroupId, Instant, NodeId};
 
 use super::Core;
 use crate::cluster::{GossipState, HealthTracker};
@@ -44,9 +44,7 @@ impl Core {
         let (me, now, tracker) = (self.nodes.id(), self.now, &mut self.health.tracker);
         let is_full = self.gossip.local_space() != StorageSpace::Enough;
         let needs_sample = tracker.measure(log, is_full, &self.nodes, now);
-        for peer in
-            self.nodes.peer_ids().filter(|it| self.nodes.has_promised(*it, ClusterVersion::FIFTH))
-        {
+        for peer in self.nodes.peer_ids() {
             let message = tracker.message(me, peer, now);
             self.frames.to(peer).membership(&MembershipMessage::Health { message });
         }

@@ -14,7 +14,7 @@ use kontiki_commands::command::txn::resolved::AwaitResolved;
 use kontiki_commands::{Body, Proposal};
 use kontiki_routing::{Answer, Ask, Caller, Target};
 use kontiki_shard::Configuration;
-use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Slot};
+use kontiki_types::{CollectBTree, GroupId, Slot};
 
 use super::Core;
 use super::internal::InternalCaller;
@@ -63,8 +63,7 @@ impl Core {
         let mut slots: BTreeMap<GroupId, Slot> =
             runs.filter_map(|(first, _, owner)| Some((owner?, first))).collect_btree();
         // A group without a feed is probably down, unless there is no subscription yet.
-        let awaits_all = !self.held_replies.has_tracking_clients
-            && self.nodes.has_promised(self.nodes.id(), ClusterVersion::FIFTH);
+        let awaits_all = !self.held_replies.has_tracking_clients;
         slots.retain(|&group, _| {
             groups.contains(&group)
                 && (awaits_all

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_routing::{CONTROLLER, FIRST_GROUP};
 use kontiki_shard::wire;
-use kontiki_types::{ClusterVersion, GroupId, IndirectSort, Instant, NodeId, Term};
+use kontiki_types::{GroupId, IndirectSort, Instant, NodeId, Term};
 
 use super::Core;
 use super::fence::Fence;
@@ -170,7 +170,7 @@ impl Core {
     }
 
     pub(super) fn send_membership(&mut self, to: NodeId, message: &MembershipMessage) {
-        if self.nodes.has_promised(to, ClusterVersion::FOURTH) {
+        if self.nodes.peer(to).is_some() {
             self.frames.to(to).membership(message);
         }
     }

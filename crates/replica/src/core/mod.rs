@@ -98,8 +98,6 @@ pub struct Core {
     /// The highest log time of any group. All local groups follow it, so that a transaction's
     /// timestamp means the same in each.
     clock: GroupClock,
-    /// The version to which the data directory is being upgraded, if that is higher than its own.
-    next_version: ClusterVersion,
     /// See [`Core::set_chunk_bytes`].
     chunk_bytes: usize,
     /// Total time that the clock has been stopped, for [`InjectedBug::LeaseClockStops`].
@@ -185,7 +183,6 @@ impl Core {
             now: Instant(0),
             wall: LogTime(0),
             clock: GroupClock::default(),
-            next_version: ClusterVersion::FIRST,
             chunk_bytes: 1 << 20,
             #[cfg(feature = "plants")]
             stopped: Duration::ZERO,
@@ -266,7 +263,7 @@ impl Core {
         if !self.nodes.record_contact(from, wall, self.now) {
             self.gossip.routing_changed();
             // Otherwise a new replica could deliver later messages before the peer's next gossip.
-            if self.nodes.has_promised(from, ClusterVersion::FOURTH) {
+            if self.nodes.peer(from).is_some() {
                 self.open_channel(from);
             }
         }
@@ -317,7 +314,7 @@ impl Core {
             let Some(message) = frame.next_message()? else { break };
             match message {
                 PeerMessage::Raft(group, _)
-                    if !self.fence.admits(from, &self.nodes)
+                    if !self.fence.admits(from)
                         || !self.fence.admits_group(group, &self.replicas, &self.nodes) => {}
                 PeerMessage::Raft(group, message) => {
                     let to = message.to;
@@ -353,7 +350,6 @@ impl Core {
                     self.on_forwarded_request(from, request);
                 }
                 PeerMessage::Answer(asker, answer) => self.on_forwarded_answer(from, asker, answer),
-                PeerMessage::Asked(kind) => self.effects.push(Effect::Asked(kind)),
                 PeerMessage::Usage(groups) => self.receive_usage(groups),
                 PeerMessage::Lock(message) => self.on_lock_message(from, message),
                 PeerMessage::Hush => self.pause_local_io(),
@@ -386,8 +382,7 @@ impl Core {
         self.transfer_leaderships();
         self.reconcile();
         self.check_consistency();
-        let may_fragment = self.supported_version() >= ClusterVersion::SIXTH;
-        self.frames.tick(self.chunk_bytes, may_fragment, now);
+        self.frames.tick(self.chunk_bytes, now);
         if self.nodes.announce_if_due(now, self.config.info_interval, &mut self.frames) {
             self.forget_removed_nodes();
             self.gossip_periodically();
@@ -497,26 +492,18 @@ impl Core {
         Some(result)
     }
 
-    /// Returns the cluster version that all nodes are known to support.
-    #[inline]
-    fn supported_version(&self) -> ClusterVersion {
-        self.nodes.me().level.max(self.next_version)
-    }
-
     /// Runs `action` on a local replica without marking the group as dirty.
     fn with_group_clean<R>(
         &mut self,
         group: GroupId,
         action: impl FnOnce(&mut Group, &mut Node<'_>) -> R,
     ) -> Option<R> {
-        let supported_version = self.supported_version();
         let replica = self.replicas.get_mut(group)?;
         if self.gossip.configuration().is_some() {
             replica.follow_log_time(self.now, self.clock.estimate(self.now));
         }
         let mut node = Node {
             configuration: self.gossip.configuration(),
-            supported_version,
             chunk_bytes: self.chunk_bytes,
             wait_queues: &self.wait_queues,
             contention: &mut self.contention,

@@ -158,7 +158,7 @@ impl Core {
         let id = planner.metadata_group();
         let Some(group) = self.replicas.get(id) else { return };
         let is_superseded = id != CONTROLLER && planner.roster.group() == Some(CONTROLLER);
-        if group.cluster_version() < Register::SINCE || is_superseded {
+        if !group.is_served() || is_superseded {
             return;
         }
         let (status, reconciler) = (group.consensus().status(), &self.reconciler);
@@ -175,8 +175,7 @@ impl Core {
         let has_replica = |node: NodeId| {
             // A group may not have reported a new replica yet. Its node knows of it, and creates no
             // other once it has the roster in which it is leaving.
-            let reports = self.nodes.is_alive(node, self.now)
-                && self.nodes.has_promised(node, Register::SINCE);
+            let reports = self.nodes.is_alive(node, self.now);
             lacks_observed
                 || status.membership_id.index > status.commit
                 || status.membership.members().any(|member| member.node == node)
@@ -306,7 +305,7 @@ impl Core {
         match kind {
             ChangeKind::Add(node, incarnation) => {
                 let is_supported = self.versions().check_join(id, node, incarnation).is_ok();
-                if !is_supported || !has_space || !self.knows_all_members(id, node) {
+                if !is_supported || !has_space || !self.knows_all_members(node) {
                     return false;
                 }
             }
@@ -346,23 +345,18 @@ impl Core {
     /// Returns whether this leader has confirmed its group's desired placement. After a restart, the
     /// known one may be as old as the cluster.
     fn knows_placement(&self, (id, status): (GroupId, &Status), planner: &Planner) -> bool {
-        let Some(group) = self.replicas.get(id) else { return false };
         if id != planner.metadata_group() {
             // The read of the observed voters also returns the configuration.
             self.reconciler.observed.contains_key(&id)
-        } else if group.cluster_version() >= Register::SINCE {
-            self.reconciler.register.as_ref().is_some_and(|(read, _)| *read == (id, status.term))
         } else {
-            group.consensus().term_at(status.applied) == Some(status.term)
+            self.reconciler.register.as_ref().is_some_and(|(read, _)| *read == (id, status.term))
         }
     }
 
     /// Returns whether a node is in the roster, and has received it. Of any two voters, the later
     /// one thus has the other's address, and they can elect a leader without this node.
-    fn knows_all_members(&self, group: GroupId, node: NodeId) -> bool {
-        self.replicas.get(group).is_some_and(|it| it.cluster_version() < Register::SINCE)
-            || self.roster().state(node) == Some(NodeState::Active)
-                && self.current_summary(node).is_some()
+    fn knows_all_members(&self, node: NodeId) -> bool {
+        self.roster().state(node) == Some(NodeState::Active) && self.current_summary(node).is_some()
     }
 
     /// Reports a data group's committed voters, unless the controller has them on record.

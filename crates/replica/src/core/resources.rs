@@ -41,17 +41,6 @@ impl Core {
         self.maxmemory.record_size(group, size, &self.replicas);
     }
 
-    /// Records that a group alone exceeds the limit by `excess` bytes. Enough for a store of one
-    /// group; with several, use [`Core::record_size`].
-    pub fn record_excess(&mut self, group: GroupId, excess: u64) {
-        let size = if excess == 0 {
-            0
-        } else {
-            self.maxmemory.setting().limit.bytes.saturating_add(excess)
-        };
-        self.record_size(group, size);
-    }
-
     /// Completes an [`Effect::ChooseVictims`] with the keys to evict and their versions.
     pub fn victims(&mut self, group: GroupId, victims: Vec<(Bytes, u64)>) {
         let has_victims = !victims.is_empty();
@@ -98,11 +87,6 @@ impl Core {
 
 // Disk.
 impl Core {
-    /// Reports whether the local disk is (nearly) full. `true` means [`StorageSpace::Reserved`].
-    pub fn set_storage_full(&mut self, full: bool) {
-        self.set_storage_space(if full { StorageSpace::Reserved } else { StorageSpace::Enough });
-    }
-
     /// Reports the local disk's free space, which determines the writes that are admitted.
     pub fn set_storage_space(&mut self, space: StorageSpace) {
         if self.gossip.set_local_space(space) {

@@ -33,7 +33,7 @@ use super::Core;
 use super::internal::InternalCaller;
 use crate::effect::Effect;
 use crate::group::{Group, SCRIPT_TIMEOUT, staging_time};
-use crate::peer::{ForwardedAnswer, REPLY_BYTES_MAX, Subject};
+use crate::peer::{ForwardedAnswer, Subject};
 use crate::routed_request::{ReturnReason, Returned, Routed, needs_leader, timeout_failure};
 use crate::routing::forwarding::InFlight;
 use crate::txn::messages::StepResult;
@@ -230,21 +230,15 @@ impl Core {
             None => {}
             Some(InternalCaller::Peer(node, asker)) => {
                 let answer = match answer {
-                    Answer::Reply(reply)
-                        if self.nodes.has_promised(node, ClusterVersion::THIRD) =>
-                    {
+                    Answer::Reply(reply) => {
                         ForwardedAnswer::Numbered(self.internal.next_number(), reply)
                     }
-                    Answer::Reply(reply) => ForwardedAnswer::Reply(reply),
                     Answer::Failed(failure) => ForwardedAnswer::Failed(failure),
                 };
-                let accepts_large = self.nodes.has_promised(node, ClusterVersion::FIFTH);
                 // A later answer that overtook this one would make the gateway repeat its read.
                 let subject = (Subject::Answer(asker), answer.bytes_max());
-                self.frames.send_in_order(node, subject, self.now, |frame| match accepts_large {
-                    true => frame.answer_within(asker, &answer, REPLY_BYTES_MAX),
-                    false => frame.answer(asker, &answer),
-                });
+                self.frames
+                    .send_in_order(node, subject, self.now, |frame| frame.answer(asker, &answer));
             }
             Some(InternalCaller::Probe(caller, to)) => {
                 let is_served = matches!(answer, Answer::Reply(_));

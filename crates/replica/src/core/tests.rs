@@ -294,7 +294,7 @@ fn disk_space_change_across_restart_is_seen() {
                 your_life: BootId::default(),
                 your_led: 0,
                 space,
-                mail: None,
+                mail: 0,
                 events: EventSetting::default(),
                 limit: LimitSetting::default(),
                 keys: None,

@@ -41,12 +41,6 @@ impl Core {
         });
     }
 
-    /// Completes an [`Effect::Rehearse`](crate::Effect::Rehearse) in a single-group store.
-    pub fn speculation_finished(&mut self, group: GroupId, speculation: Speculation) {
-        let id = (speculation.term, speculation.batch);
-        self.batch_executed(group, id, speculation.into_execution(), ScriptTrace::default());
-    }
-
     /// Sets the size of the chunks in which a large write is sent and logged. Default 1 MiB. Must not
     /// be called while writes are in progress.
     pub fn set_chunk_bytes(&mut self, bytes: usize) {
@@ -96,9 +90,7 @@ impl Core {
                 self.answer_after_resolve(&groups, caller, answer);
             }
             TxnOutput::Queued(caller) => {
-                if let Some(&InternalCaller::Peer(node, asker)) = self.internal.get(caller.ticket)
-                    && self.nodes.has_promised(node, ClusterVersion::THIRD)
-                {
+                if let Some(&InternalCaller::Peer(node, asker)) = self.internal.get(caller.ticket) {
                     self.frames.to(node).answer(asker, &ForwardedAnswer::Queued);
                 }
             }

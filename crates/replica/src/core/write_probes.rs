@@ -14,7 +14,7 @@ use kontiki_commands::Execution;
 use kontiki_commands::command::probe::{ValidateReads, WriteProbe};
 use kontiki_commands::command::{Read, scripts};
 use kontiki_routing::{Answer, Ask, Caller, Target};
-use kontiki_types::{ClientId, ClusterVersion, GroupId, Seq, Slot};
+use kontiki_types::{ClientId, GroupId, Seq, Slot};
 use kontiki_values::Reply;
 
 use super::Core;
@@ -75,12 +75,10 @@ impl Core {
         }
         let has_room = self.write_probes.len() < self.config.waiting_max;
         let leader = self.with_group_clean(group, |group, node| {
-            (group.term(), group.estimate_timestamp(node), group.cluster_version())
+            (group.term(), group.estimate_timestamp(node), group.is_served())
         });
         match (leader, probe.to_proposal().filter(|_| may_probe && has_room)) {
-            (Some((term, log_time, version)), Some(proposal))
-                if version >= ClusterVersion::SIXTH =>
-            {
+            (Some((term, log_time, true)), Some(proposal)) => {
                 let batch = FIRST_BATCH + self.internal.next_number();
                 self.write_probes.insert(batch, PendingProbe { caller, validation: None });
                 let (pace, left, writes) = (Pace::Quick, SCRIPT_TIMEOUT, vec![proposal]);
@@ -177,7 +175,6 @@ impl Core {
                 self.hint_no_effect(caller, id.0);
             } else if let Some(&InternalCaller::Peer(node, asker)) =
                 self.internal.get(caller.ticket)
-                && self.nodes.has_promised(node, ClusterVersion::SIXTH)
             {
                 self.frames.to(node).notice(group, &Notice::NoEffect { number: asker.number });
             }

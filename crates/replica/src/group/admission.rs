@@ -59,7 +59,7 @@ impl Group {
         // The coordinator stages the effects of its requests instead.
         if is_large
             && !is_script
-            && !(self.may_span(node) && self.spans_groups(&write, request.slot, node))
+            && !self.spans_groups(&write, request.slot, node)
             && let Some(admission) = self.stage(&queued, &request, node)
         {
             return admission;
@@ -103,22 +103,15 @@ impl Group {
         let predecessor = request.after.map(|after| (request.client, after));
         let is_coordinated = is_script
             || predecessor.is_some_and(|id| self.coordinator.queue.contains(id))
-            || self.may_span(node) && self.spans_groups(&write, request.slot, node);
+            || self.spans_groups(&write, request.slot, node);
         let locks = (!is_coordinated && !self.locks.is_idle()).then(|| lock_set(&write));
         let is_blocked = locks.as_ref().is_some_and(|locks| self.locks.is_held(locks))
             || predecessor.is_some_and(|id| self.locks.is_queued(id));
         if !is_coordinated && !is_blocked {
             return Admission::Propose(queued.proposal, None);
         }
-        // Gateways switch to the protocol of version 3 just before the groups are upgraded.
-        let is_early = self.cluster_version < ClusterVersion::THIRD
-            && node.configuration.is_some()
-            && is_script
-            && (write.covers_keyspace()
-                || node.supported_version >= ClusterVersion::THIRD
-                    && self.spans_groups(&write, request.slot, node));
         let waiting = self.coordinator.queue.len() + self.locks.queued_writes();
-        if is_early || waiting >= self.config.waiting_max {
+        if waiting >= self.config.waiting_max {
             return Admission::Later;
         }
         if is_coordinated {
@@ -165,11 +158,6 @@ impl Group {
         Admission::Propose(proposal, None)
     }
 
-    /// Returns whether the group can execute transactions with others.
-    fn may_span(&self, node: &Node<'_>) -> bool {
-        node.configuration.is_some() && self.cluster_version >= ClusterVersion::THIRD
-    }
-
     /// Returns whether a write has keys in other groups. If its own slot `home` has moved too, the
     /// log returns it to the gateway.
     fn spans_groups(&self, write: &Write, home: Slot, node: &Node<'_>) -> bool {
@@ -184,7 +172,7 @@ impl Group {
 
     /// Returns the keys that a write declares, by group.
     fn declared_footprint(&self, write: &Write, node: &Node<'_>) -> Footprint {
-        let configuration = node.configuration.filter(|_| self.may_span(node));
+        let configuration = node.configuration;
         let mut footprint = Footprint::default();
         footprint.in_group(self.id);
         if write.covers_keyspace() {

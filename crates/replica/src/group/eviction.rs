@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::Proposal;
-use kontiki_types::{ClusterVersion, Index, LogTime};
+use kontiki_types::{Index, LogTime};
 
 use super::admission::decode;
 use super::{Group, Node};
@@ -28,7 +28,8 @@ impl Group {
     /// Starts to evict keys until the group takes at most `quota` bytes, unless an eviction is in
     /// progress.
     pub(crate) fn evict_to(&mut self, quota: u64, node: &mut Node<'_>) {
-        if self.enforces_limit()
+        if self.is_leader()
+            && self.is_served()
             && self.eviction.pending_quota.is_none()
             && self.applied.index >= self.eviction.last_index
         {
@@ -56,7 +57,7 @@ impl Group {
 
     /// Returns whether a write is refused because the store is full.
     pub(super) fn is_out_of_memory(&self, proposal: &Bytes, node: &Node<'_>) -> bool {
-        node.is_store_full && self.enforces_limit() && Proposal::needs_memory(proposal)
+        node.is_store_full && self.is_leader() && Proposal::needs_memory(proposal)
     }
 
     /// Records the entry at `index`, which was proposed in a full store, if it is a flush.
@@ -87,11 +88,5 @@ impl Group {
         let is_moot = !node.is_store_full || !self.is_leader();
         self.eviction.flush_index.take_if(|index| is_moot || self.applied.index >= *index)?;
         Some(std::mem::take(&mut self.eviction.held))
-    }
-
-    /// Returns whether this replica enforces the limit. Cluster version 1 supports neither
-    /// evictions nor the rejection.
-    fn enforces_limit(&self) -> bool {
-        self.is_leader() && self.cluster_version >= ClusterVersion::SECOND
     }
 }

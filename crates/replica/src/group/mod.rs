@@ -59,7 +59,6 @@ use reads::Reads;
 use throttle::Throttle;
 use writes::{Pending, Writes};
 
-pub use coordinator::Speculation;
 pub(crate) use coordinator::{QUEUED_MAX, SCRIPT_TIMEOUT};
 pub(crate) use retention::{LOG_PARTS, LogRetention};
 pub use writes::required_version;
@@ -141,8 +140,6 @@ pub(crate) struct Node<'a> {
     pub(crate) effects: &'a mut Vec<Effect>,
     /// The newest known configuration, or `None` if the store is not sharded.
     pub(crate) configuration: Option<&'a Configuration>,
-    /// The cluster version that all nodes are known to support, which the groups will soon have.
-    pub(crate) supported_version: ClusterVersion,
     /// The size of the chunks in which a transaction's payload is staged.
     pub(crate) chunk_bytes: usize,
     pub(crate) wait_queues: &'a WaitQueues,
@@ -673,12 +670,10 @@ impl Group {
         }
     }
 
-    /// Sends a notice to the other replicas, if their releases can decode it.
+    /// Sends a notice to the other replicas.
     fn notify_replicas(&self, notice: &Notice, node: &mut Node<'_>) {
-        if self.cluster_version >= ClusterVersion::FOURTH {
-            for member in self.raft.membership().members().filter(|it| it.node != self.me.node) {
-                node.frames.to(member.node).notice(self.id, notice);
-            }
+        for member in self.raft.membership().members().filter(|it| it.node != self.me.node) {
+            node.frames.to(member.node).notice(self.id, notice);
         }
     }
 

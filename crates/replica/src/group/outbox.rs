@@ -1,4 +1,4 @@
-//! Unreplicated side effects of scripts: diagnostics and, before cluster version 4, messages.
+//! The unreplicated side effects of scripts: their diagnostics.
 //!
 //! A script may be executed many times, but at most one of its entries takes effect. The node that
 //! proposed an entry buffers its side effects, and releases them only if it applies that same entry

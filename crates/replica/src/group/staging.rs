@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kontiki_commands::command::Write;
 use kontiki_commands::command::txn::protocol::{Payload, Step, Txn};
 use kontiki_commands::command::txn::staged_write::{StagedWrite, large_bytes};
-use kontiki_commands::command::{MAX_VALUE_BYTES, Write};
 use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_raft::Reason;
 use kontiki_routing::SessionWrite;
-use kontiki_types::{ClusterVersion, Index, Instant, LogTime};
+use kontiki_types::{Index, Instant, LogTime};
 
 use super::admission::{Admission, may_use_reserve};
 use super::write_table::Id;
@@ -62,7 +62,7 @@ impl Staging {
 }
 
 impl Node<'_> {
-    /// Returns whether a proposal is a write that takes several entries, from cluster version 6.
+    /// Returns whether a proposal is a write that takes several entries.
     #[inline]
     pub(super) fn is_large(&self, proposal: &[u8]) -> bool {
         Proposal::has_command_above(proposal, large_bytes(self.chunk_bytes))
@@ -77,12 +77,6 @@ impl Group {
         request: &WriteRequest,
         node: &Node<'_>,
     ) -> Option<Admission> {
-        if self.cluster_version < ClusterVersion::SIXTH {
-            // Gateways accept large writes just before the groups are upgraded.
-            let is_too_large = write.proposal.len() > MAX_VALUE_BYTES;
-            let is_early = is_too_large && node.supported_version >= ClusterVersion::SIXTH;
-            return is_early.then_some(Admission::Later);
-        }
         if let Some(upload) = self.staging.0.get(&write.id) {
             // A native client may reuse an id for another command.
             return (!upload.is_for(&request.command)).then_some(Admission::Later);

@@ -274,7 +274,7 @@ impl Group {
         }
         if !self.raft.has_room_for(pending.proposal.len())
             && !Proposal::is_large_restore(&pending.proposal)
-            && !self.must_stage(&pending.proposal, node)
+            && !node.is_large(&pending.proposal)
         {
             pending.backoff_until = Some(node.now);
             return Dispatch::Later;
@@ -337,7 +337,7 @@ impl Group {
             Some(stamp) => stamp,
             None => self.next_timestamp(node.now, node.wall, node.id, node.clocks),
         };
-        let staged = match self.must_stage(proposal, node) {
+        let staged = match node.is_large(proposal) {
             // Its staging has expired, or it was expected to span groups. The gateway retries.
             true => Some(self.staged_entry(proposal).ok_or(Reason::Full)?),
             false => None,
@@ -371,11 +371,6 @@ impl Group {
             self.note_flush(proposal, id.index);
         }
         Ok(id)
-    }
-
-    #[inline]
-    fn must_stage(&self, proposal: &[u8], node: &Node<'_>) -> bool {
-        node.is_large(proposal) && self.cluster_version >= ClusterVersion::SIXTH
     }
 
     /// Admits the writes that have waited for a flush, once it is applied.
@@ -479,10 +474,10 @@ impl Group {
         let (proposal, stamp) = match self.admit(write.clone(), node) {
             Admission::Propose(proposal, stamp) => (proposal, stamp),
             Admission::Later => return self.refuse(&write, Refusal::Overloaded, node),
-            Admission::StillQueued if self.cluster_version >= ClusterVersion::THIRD => {
+            Admission::StillQueued => {
                 return self.refuse(&write, Refusal::Queued, node);
             }
-            Admission::Queued | Admission::StillQueued => return,
+            Admission::Queued => return,
         };
         let reason = match self.propose_at(&proposal, stamp, node) {
             Ok(id) => return self.raft.commit_is_awaited(from, id.index),
@@ -734,21 +729,16 @@ pub(crate) fn is_valid_write(proposal: &Bytes) -> bool {
     }
 }
 
-/// Returns the cluster version that an entry requires, or `None` if this release cannot apply it.
+/// Returns the cluster version that an entry requires of a group that is served, or `None` if this
+/// release cannot apply it.
 pub fn required_version(proposal: &Bytes) -> Option<ClusterVersion> {
     match Proposal::decode(proposal).ok()?.body {
-        Body::Write(_) => {
-            let version = match decode_write(proposal)? {
-                Write::Steward { call } => required_version_of_call(&call)?,
-                write => write.min_cluster_version(),
-            };
-            let has_budget = Proposal::has_budget(proposal);
-            Some(if has_budget { version.max(ClusterVersion::THIRD) } else { version })
-        }
+        Body::Write(_) => match decode_write(proposal)? {
+            Write::Steward { call } => required_version_of_call(&call),
+            write => Some(write.min_cluster_version()),
+        },
         Body::Level(version) => Some(version),
-        Body::Commit(_) => Some(ClusterVersion::THIRD),
-        Body::Rehearsed(_) | Body::Evict(_) => Some(ClusterVersion::SECOND),
-        Body::Tick | Body::Slots(_) | Body::Check(_) => Some(ClusterVersion::FIRST),
+        _ => Some(ClusterVersion::OLDEST_SERVED),
     }
 }
 

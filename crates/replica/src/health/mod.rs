@@ -6,8 +6,7 @@
 //! which leader placement, Sentinel, readiness and the verdict share.
 //!
 //! No safety property depends on it: a wrong judgement costs a leadership transfer or a reconnect.
-//! It is off unless the driver calls [`Core::check_health`](crate::Core::check_health), and nodes
-//! exchange reports only from cluster version 5.
+//! It is off unless the driver calls [`Core::check_health`](crate::Core::check_health).
 
 mod cliques;
 mod judge;

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_kv::{Limit, Policy};
 use kontiki_shard::Configuration;
-use kontiki_types::{ClusterVersion, CollectBTree, GroupId};
+use kontiki_types::{CollectBTree, GroupId};
 
 use crate::cluster::Nodes;
 use crate::peer::{Frames, GroupUsage, LimitSetting};
@@ -35,10 +35,6 @@ pub(crate) struct MaxMemory {
     changed: BTreeSet<GroupId>,
     /// Groups led here that may have evictable keys again, should they be exhausted.
     to_probe: BTreeSet<GroupId>,
-    /// The part of the limit that is set aside for groups whose leaders cannot report their size.
-    reserved: u64,
-    /// Whether some node neither sends nor receives usage.
-    has_older_peer: bool,
     needs_evaluation: bool,
     is_over_limit: bool,
     is_full: bool,
@@ -138,7 +134,7 @@ impl MaxMemory {
             return None;
         }
         let Limit { bytes, policy } = self.setting.limit;
-        let limit = if bytes == 0 { u64::MAX } else { bytes.saturating_sub(self.reserved) };
+        let limit = if bytes == 0 { u64::MAX } else { bytes };
         let excess = self.usage.excess(limit);
         let is_over_limit = excess > 0;
         let to_probe = std::mem::take(&mut self.to_probe);
@@ -148,8 +144,6 @@ impl MaxMemory {
             let quota = self.usage.quota(limit);
             is_full = quota.is_none();
             let led = self.led_usage(replicas);
-            // Other leaders may never learn that they have to evict for an exhausted group.
-            is_full |= self.has_older_peer && led.iter().any(|usage| usage.is_exhausted);
             for GroupUsage { group, size, is_exhausted, .. } in led {
                 let quota = match is_exhausted {
                     false => quota.unwrap_or(0),
@@ -192,20 +186,13 @@ impl MaxMemory {
         nodes: &Nodes,
         frames: &mut Frames,
     ) {
-        let limit = self.setting.limit.bytes;
-        if limit == 0 {
+        if self.setting.limit.bytes == 0 {
             return;
         }
         if let Some(configuration) = configuration {
             let groups: BTreeSet<_> =
                 configuration.groups().map(|(group, _)| group).collect_btree();
             self.usage.retain(|group| groups.contains(&group));
-            // An older leader reports nothing, and keeps its group within an equal share.
-            self.has_older_peer = nodes.peers().any(|peer| peer.level_max < ClusterVersion::THIRD);
-            let is_unreported =
-                |group: &&GroupId| self.has_older_peer && self.usage.get(**group).is_none();
-            let unreported = groups.iter().filter(is_unreported).count() as u64;
-            self.reserved = limit / groups.len().max(1) as u64 * unreported;
         }
         // Another leader's reports supersede ours.
         self.reported.retain(|group, _| replicas.leads(*group));
@@ -221,9 +208,8 @@ impl MaxMemory {
             return;
         }
         self.reported.extend(groups.iter().map(|usage| (usage.group, *usage)));
-        // An older node drops the rest of a frame when it meets an unknown message.
-        for peer in nodes.peers().filter(|peer| peer.level_max >= ClusterVersion::THIRD) {
-            frames.to(peer.id).usage(groups);
+        for peer in nodes.peer_ids() {
+            frames.to(peer).usage(groups);
         }
     }
 

@@ -57,7 +57,7 @@ pub struct AutoGroups {
     pub was_sharded: bool,
 }
 
-/// The roster's part that needs cluster version 5.
+/// The roster's record of automatic moves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Automation {
     pub(crate) groups: Option<AutoGroups>,

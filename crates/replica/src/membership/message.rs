@@ -1,4 +1,4 @@
-//! The peer messages about membership. They are sent only to nodes with cluster version 4.
+//! The peer messages about membership.
 
 use std::collections::BTreeMap;
 
@@ -57,16 +57,16 @@ pub(crate) enum MembershipMessage {
         term: Term,
     },
     /// The reply, if it has. From the member's own node, the reply to a Raft message for a replica
-    /// with a tombstone; releases up to 0.5.0 ignore that.
+    /// with a tombstone.
     Removed {
         group: GroupId,
         member: Member,
     },
-    /// Health reports. Only for nodes with cluster version 5.
+    /// Health reports.
     Health {
         message: HealthMessage,
     },
-    /// The inputs of automatic moves. Like the next, only for nodes with cluster version 5.
+    /// The inputs of automatic moves.
     Capacity {
         report: CapacityReport,
     },
@@ -74,7 +74,7 @@ pub(crate) enum MembershipMessage {
         group: GroupId,
         size: GroupSize,
     },
-    /// The reports of all groups that the sender leads. Only for nodes with cluster version 6.
+    /// The reports of all groups that the sender leads.
     Groups {
         reports: BTreeMap<GroupId, GroupReport>,
     },

@@ -9,7 +9,7 @@
 //! - A starting node is fenced until its peers' evidence shows that its directory is no stale copy.
 //!
 //! All of it is off until the driver calls [`Core::enable_membership`](crate::Core::enable_membership).
-//! Below cluster version 4 there is no roster and no evidence, and the planner works from gossip.
+//! Until the first roster is committed, the planner works from gossip.
 
 mod adoption;
 pub(crate) mod automation;

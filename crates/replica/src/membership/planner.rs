@@ -262,14 +262,14 @@ impl Planner {
             entry.is_cordoned = match (entry.state, change) {
                 (NodeState::Removed | NodeState::Retired, _)
                 | (_, Some(RosterChange::Uncordon)) => false,
-                (_, Some(RosterChange::Cordon)) => self.roster.has_version_5(),
+                (_, Some(RosterChange::Cordon)) => self.roster.exists(),
                 _ => self.roster.is_cordoned(id),
             };
         }
         let former = self.roster.nodes.keys().rev().filter(|id| self.roster.has_left(**id));
         former.skip(REMOVED_NODES_MAX).for_each(|id| drop(next.nodes.remove(id)));
 
-        if self.roster.has_version_5() {
+        if self.roster.exists() {
             next.automation = self.next_automation(change.map(|(_, change)| change));
         }
 

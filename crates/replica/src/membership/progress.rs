@@ -250,13 +250,8 @@ impl Planner {
             (it.settings.has_auto_groups, it.settings.replace_after_ms) != adopted
         });
         let nodes = list("node", differing.map(|(id, _)| id.0))?;
-        let condition = if self.roster.has_version_5() {
-            "all nodes have the same values"
-        } else {
-            "the cluster has version 5"
-        };
         Some(format!(
-            "The settings `groups` and `replace-after` of {nodes} take effect once {condition}."
+            "The settings `groups` and `replace-after` of {nodes} take effect once all nodes have the same values."
         ))
     }
 }

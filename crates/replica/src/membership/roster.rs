@@ -37,11 +37,11 @@ pub enum RosterChange {
     Decommission,
     /// Cancels the node's removal, or allows it to return.
     Recommission,
-    /// Keeps leaders and Sentinel clients off the node. Needs cluster version 5.
+    /// Keeps leaders and Sentinel clients off the node.
     Cordon,
     /// Ends a cordon.
     Uncordon,
-    /// Stops all automatic moves, whichever node it names. Needs cluster version 5.
+    /// Stops all automatic moves, whichever node it names.
     Pause,
     /// Ends a pause.
     Resume,
@@ -126,15 +126,6 @@ impl Roster {
         self.automation.groups.is_some()
     }
 
-    /// Returns whether all members can decode a roster with a cordon or with automation.
-    pub(crate) fn has_version_5(&self) -> bool {
-        self.exists()
-            && self
-                .nodes
-                .iter()
-                .all(|(id, it)| it.version >= ClusterVersion::FIFTH || self.has_left(*id))
-    }
-
     pub(crate) fn cordoned(&self) -> impl Iterator<Item = NodeId> {
         self.nodes.keys().copied().filter(|node| self.is_cordoned(*node))
     }
@@ -172,7 +163,7 @@ impl Roster {
     }
 }
 
-/// The flag of a cordon, in the byte of the version. Entries without one keep their released encoding.
+/// The flag of a cordon, in the byte of the version. Entries without one keep the encoding of cluster version 4.
 const CORDONED: u8 = 0x80;
 
 impl wire::Wire for RosterEntry {
@@ -200,7 +191,7 @@ wire!(enum RosterChange {
     6 => Resume {},
 });
 
-/// The flag of a roster with automation, in its version. Others keep their released encoding.
+/// The flag of a roster with automation, in its version. Others keep the encoding of cluster version 4.
 const AUTOMATED: u64 = 1 << 62;
 
 impl wire::Wire for Roster {

@@ -102,13 +102,13 @@ fn reply_payload(reply: &Reply) -> Result<&[u8], OwnershipError> {
 /// group. Returns `None` if this release cannot apply the command.
 pub(crate) fn required_version_of_call(call: &Bytes) -> Option<ClusterVersion> {
     if Register::is_addressed_by(call) {
-        return Some(Register::SINCE);
+        return Some(ClusterVersion::OLDEST_SERVED);
     }
     match Call::from_shared_bytes(call).ok()? {
         Call::Carry { command: GroupCommand { op: GroupOp::Chunk { payload, .. }, .. } } => payload
             .first()
-            .map_or(Some(ClusterVersion::FIRST), |version| ClusterVersion::known(*version)),
-        _ => Some(ClusterVersion::FIRST),
+            .map_or(Some(ClusterVersion::OLDEST_SERVED), |version| ClusterVersion::known(*version)),
+        _ => Some(ClusterVersion::OLDEST_SERVED),
     }
 }
 

@@ -7,15 +7,13 @@ use kontiki_values::codec::{Field, decode_exact, fields, tagged};
 
 use super::{FEED, Frame, FrameBuilder, FrameError};
 
-/// A message of the change feeds. Only for nodes that support cluster version 5.
+/// A message of the change feeds.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum FeedMessage {
     /// A request for the reports of these groups, which replaces the sender's previous one.
     Subscribe(Vec<GroupId>),
-    Report(ChangeReport),
-    /// A report with the generation of its group, since a group that joins again starts a new log. Only
-    /// for nodes that support cluster version 6.
-    GenerationReport(u64, ChangeReport),
+    /// A report with the generation of its group, since a group that joins again starts a new log.
+    Report(u64, ChangeReport),
 }
 
 /// The keys that the entries after `after`, up to `upto`, have changed.
@@ -32,8 +30,7 @@ pub(crate) struct ChangeReport {
 
 tagged!(FeedMessage, "change feed message", {
     0 => Subscribe { 0: groups }
-    1 => Report { 0: report }
-    2 => GenerationReport { 0: generation, 1: report }
+    2 => Report { 0: generation, 1: report }
 });
 fields!(ChangeReport { group, after, upto, keys, txn });
 

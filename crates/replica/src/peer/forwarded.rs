@@ -11,10 +11,7 @@ use super::{ANSWER, BootId, Frame, FrameBuilder, FrameError, PeerMessage, REQUES
 
 /// The maximum size of a forwarded reply, which must fit in one transport message with the rest of
 /// its frame. The limit on replies to clients is usually lower.
-pub(crate) const REPLY_BYTES_MAX: usize = 512 << 20;
-
-/// The same for a gateway below cluster version 5, which may accept only smaller frames.
-const OLDER_REPLY_BYTES_MAX: usize = (8 << 20) + (256 << 10);
+const REPLY_BYTES_MAX: usize = 512 << 20;
 
 /// The id of a forwarded request, unique across nodes and restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,11 +63,9 @@ pub enum ForwardedAnswer {
     SentBack,
     /// The receiver cannot serve the group. Carries the newest epoch that it knows.
     NotHere(Option<Epoch>),
-    /// The group's leader has queued the write, and another answer will follow. Only for nodes that
-    /// support cluster version 3.
+    /// The group's leader has queued the write, and another answer will follow.
     Queued,
-    /// The reply, with a number that increases with each that the node sends. Only for nodes that
-    /// have promised cluster version 3.
+    /// The reply, with a number that increases with each that the node sends.
     Numbered(u64, Reply),
 }
 
@@ -127,24 +122,14 @@ impl FrameBuilder {
         });
     }
 
-    /// Adds an answer that any gateway can receive.
+    /// Adds an answer. A reply that no frame can hold is replaced by `Failure::ReplyTooLarge`.
     pub(crate) fn answer(&mut self, asker: Asker, answer: &ForwardedAnswer) {
-        self.answer_within(asker, answer, OLDER_REPLY_BYTES_MAX);
-    }
-
-    /// Adds an answer. A reply of over `bytes_max` is replaced by `Failure::ReplyTooLarge`.
-    pub(crate) fn answer_within(
-        &mut self,
-        asker: Asker,
-        answer: &ForwardedAnswer,
-        bytes_max: usize,
-    ) {
         self.message_with_tail(ANSWER, |out| {
             put_boot_id(asker.life, out);
             out.extend_from_slice(&asker.number.to_be_bytes());
             match answer {
                 ForwardedAnswer::Reply(reply) | ForwardedAnswer::Numbered(_, reply)
-                    if encoded_size_max(reply) > bytes_max =>
+                    if encoded_size_max(reply) > REPLY_BYTES_MAX =>
                 {
                     put_failure(Failure::ReplyTooLarge, out);
                 }

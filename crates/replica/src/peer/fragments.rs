@@ -5,8 +5,6 @@
 //!
 //! Other messages overtake a transfer, except for those that must keep their order with a reply or a
 //! pub/sub message. These *followers* are sent behind its last fragment.
-//!
-//! Nothing is fragmented before cluster version 4, so older nodes never get these messages.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -23,7 +21,7 @@ use super::{Asker, FRAGMENT, Frame, FrameBuilder, FrameError};
 const FORMAT: u8 = 1;
 
 /// The default size of a fragment.
-const FRAGMENT_BYTES: usize = 1 << 20;
+pub(super) const FRAGMENT_BYTES: usize = 1 << 20;
 
 /// The bytes that wait for one peer, from which further frames are dropped.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -291,7 +289,7 @@ mod tests {
 
     fn frames() -> Frames {
         let mut frames = Frames::default();
-        frames.tick(BYTES, true, Instant(0));
+        frames.tick(BYTES, Instant(0));
         frames
     }
 
@@ -306,7 +304,7 @@ mod tests {
     fn deliver(frames: &mut Frames, seconds: u64, copies: impl Fn(usize) -> usize) -> Vec<u64> {
         let (mut arrived, mut nth) = (Vec::new(), 0);
         for now in (0..=seconds).map(|second| Instant(0) + Duration::from_secs(second)) {
-            frames.tick(BYTES, true, now);
+            frames.tick(BYTES, now);
             while let batch @ [_, ..] = &frames.take(LogTime(0))[..] {
                 for (_, frame) in batch {
                     assert!(frame.len() < 4 * BYTES);

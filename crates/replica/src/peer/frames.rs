@@ -8,14 +8,11 @@ use kontiki_commands::command::txn::staged_write::large_bytes;
 use kontiki_types::{ClientId, Instant, LogTime, NodeId, Seq};
 
 use super::FrameBuilder;
-use super::fragments::{Fragment, Output, Subject, Transfers};
+use super::fragments::{FRAGMENT_BYTES, Fragment, Output, Subject, Transfers};
 
 /// Size at which a frame is closed and another started. Even with the largest message (one
 /// maximum-size entry) on top, it stays within the transport's limit.
 const FRAME_BYTES: usize = 256 << 10;
-
-/// The size above which a `RESTORE` is sent in fragments before cluster version 6.
-const UNFRAGMENTED_BYTES_MAX: usize = 4 << 20;
 
 /// The frames being built, by recipient.
 #[derive(Debug)]
@@ -30,7 +27,7 @@ pub(crate) struct Frames {
 impl Default for Frames {
     fn default() -> Self {
         let (builders, full, transfers) = Default::default();
-        Self { builders, full, transfers, large_bytes: usize::MAX }
+        Self { builders, full, transfers, large_bytes: large_bytes(FRAGMENT_BYTES) }
     }
 }
 
@@ -82,9 +79,7 @@ impl Frames {
         now: Instant,
         build: impl FnOnce(&mut FrameBuilder),
     ) {
-        let is_restore =
-            proposal.len() > UNFRAGMENTED_BYTES_MAX && Proposal::is_large_restore(proposal);
-        if !is_restore && !Proposal::has_command_above(proposal, self.large_bytes) {
+        if !Proposal::has_command_above(proposal, self.large_bytes) {
             return build(self.to(to));
         }
         self.transfers.send(to, Subject::Write(id), now, build);
@@ -103,10 +98,9 @@ impl Frames {
         frame
     }
 
-    /// Retransmits fragments, and drops stalled transfers. `may_fragment` means that all nodes
-    /// support cluster version 6.
-    pub(crate) fn tick(&mut self, fragment_bytes: usize, may_fragment: bool, now: Instant) {
-        self.large_bytes = if may_fragment { large_bytes(fragment_bytes) } else { usize::MAX };
+    /// Retransmits fragments, and drops stalled transfers.
+    pub(crate) fn tick(&mut self, fragment_bytes: usize, now: Instant) {
+        self.large_bytes = large_bytes(fragment_bytes);
         self.transfers.tick(fragment_bytes, now);
         self.send_fragments();
     }

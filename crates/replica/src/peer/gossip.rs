@@ -58,9 +58,8 @@ pub struct Gossip {
     pub your_led: u64,
     /// The free space on the sender's disk.
     pub space: StorageSpace,
-    /// The number of pub/sub messages sent to the recipient. `None` if the sender's release has no
-    /// pub/sub.
-    pub mail: Option<u64>,
+    /// The number of pub/sub messages sent to the recipient.
+    pub mail: u64,
     /// The final value of `mail` in the sender's previous boot, if known.
     pub mail_before_restart: Option<u64>,
     /// The `notify-keyspace-events` setting.
@@ -107,24 +106,21 @@ impl FrameBuilder {
             out.extend_from_slice(&gossip.log_time.0.to_be_bytes());
             put_boot_id(gossip.your_life, out);
             out.extend_from_slice(&gossip.your_led.to_be_bytes());
-            // Older releases stop reading here.
             out.push(match gossip.space {
                 StorageSpace::Enough => 0,
                 StorageSpace::Reserved => 1,
                 StorageSpace::Spent => 2,
             });
-            if let Some(sent) = gossip.mail {
-                out.extend_from_slice(&sent.to_be_bytes());
-                out.extend_from_slice(&gossip.events.version.to_be_bytes());
-                out.extend_from_slice(&gossip.events.flags.bits().to_be_bytes());
-                out.extend_from_slice(&gossip.limit.version.to_be_bytes());
-                out.extend_from_slice(&gossip.limit.limit.bytes.to_be_bytes());
-                out.push(gossip.limit.limit.policy.number());
-                out.push(u8::from(gossip.keys.is_some()));
-                gossip.keys.iter().for_each(|keys| put_key_counts(keys, out));
-                out.push(u8::from(gossip.mail_before_restart.is_some()));
-                out.extend(gossip.mail_before_restart.iter().flat_map(|sent| sent.to_be_bytes()));
-            }
+            out.extend_from_slice(&gossip.mail.to_be_bytes());
+            out.extend_from_slice(&gossip.events.version.to_be_bytes());
+            out.extend_from_slice(&gossip.events.flags.bits().to_be_bytes());
+            out.extend_from_slice(&gossip.limit.version.to_be_bytes());
+            out.extend_from_slice(&gossip.limit.limit.bytes.to_be_bytes());
+            out.push(gossip.limit.limit.policy.number());
+            out.push(u8::from(gossip.keys.is_some()));
+            gossip.keys.iter().for_each(|keys| put_key_counts(keys, out));
+            out.push(u8::from(gossip.mail_before_restart.is_some()));
+            out.extend(gossip.mail_before_restart.iter().flat_map(|sent| sent.to_be_bytes()));
         });
     }
 
@@ -159,34 +155,21 @@ impl Frame {
             log_time: LogTime(self.u64(end)?),
             your_life: self.boot_id(end)?,
             your_led: self.u64(end)?,
-            space: match self.offset < end {
-                // Older releases end the message here, or after one of the following fields.
-                false => StorageSpace::Enough,
-                true => self.space(end)?,
+            space: self.space(end)?,
+            mail: self.u64(end)?,
+            events: EventSetting {
+                version: self.u64(end)?,
+                flags: EventFlags::from_bits(self.u16(end)?),
             },
-            mail: match self.offset < end {
-                false => None,
-                true => Some(self.u64(end)?),
+            limit: LimitSetting {
+                version: self.u64(end)?,
+                limit: Limit { bytes: self.u64(end)?, policy: Policy::numbered(self.u8(end)?) },
             },
-            events: match self.offset < end {
-                false => EventSetting::default(),
-                true => EventSetting {
-                    version: self.u64(end)?,
-                    flags: EventFlags::from_bits(self.u16(end)?),
-                },
-            },
-            limit: match self.offset < end {
-                false => LimitSetting::default(),
-                true => LimitSetting {
-                    version: self.u64(end)?,
-                    limit: Limit { bytes: self.u64(end)?, policy: Policy::numbered(self.u8(end)?) },
-                },
-            },
-            keys: match self.offset < end && self.u8(end)? != 0 {
+            keys: match self.u8(end)? != 0 {
                 false => None,
                 true => Some(self.key_counts(end)?),
             },
-            mail_before_restart: match self.offset < end && self.u8(end)? != 0 {
+            mail_before_restart: match self.u8(end)? != 0 {
                 false => None,
                 true => Some(self.u64(end)?),
             },

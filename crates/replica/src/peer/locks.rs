@@ -1,4 +1,4 @@
-//! The wire format of lock messages. Only nodes that support cluster version 3 receive them.
+//! The wire format of lock messages.
 
 use bytes::Bytes;
 use kontiki_commands::TxnId;

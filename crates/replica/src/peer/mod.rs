@@ -35,7 +35,6 @@ use crate::membership::message::MembershipMessage;
 use crate::txn::messages::LockMessage;
 
 pub(crate) use feed::{ChangeReport, FeedMessage};
-pub(crate) use forwarded::REPLY_BYTES_MAX;
 pub use forwarded::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
 pub(crate) use fragments::Subject;
 pub(crate) use frames::Frames;
@@ -58,8 +57,7 @@ pub enum Refusal {
     StorageFull,
     /// The store exceeds `maxmemory`.
     OutOfMemory,
-    /// The write is waiting for locks or for a batch, and the leader will propose it. Only for nodes
-    /// that support cluster version 3.
+    /// The write is waiting for locks or for a batch, and the leader will propose it.
     Queued,
 }
 
@@ -85,18 +83,15 @@ pub enum PeerMessage {
     Ask(Forwarded),
     /// The answer to a forwarded request.
     Answer(Asker, ForwardedAnswer),
-    /// A notice that a client of this kind has requested the slot map from the sender.
-    Asked(ClientKind),
     /// A request to pause background I/O briefly for a migration's cutover.
     Hush,
     /// Recent request counts per slot at the sender.
     Work(Vec<(Slot, u32)>),
-    /// A pub/sub message. Sent only to nodes whose gossip includes a message count.
+    /// A pub/sub message.
     Published(Published),
-    /// The memory usage of groups that the sender leads. Only for nodes that support cluster
-    /// version 3.
+    /// The memory usage of groups that the sender leads.
     Usage(Vec<GroupUsage>),
-    /// A request or reply about a transaction's locks. Only for nodes that support cluster version 3.
+    /// A request or reply about a transaction's locks.
     Lock(LockMessage),
 }
 
@@ -134,7 +129,6 @@ const LEADERSHIPS: u8 = 6;
 const CONFIGURATION: u8 = 7;
 const REQUEST: u8 = 8;
 const ANSWER: u8 = 9;
-const SLOT_MAP_REQUEST: u8 = 10;
 const IO_PAUSE: u8 = 11;
 const LOAD: u8 = 12;
 const PUBLISHED: u8 = 13;
@@ -227,19 +221,12 @@ impl FrameBuilder {
         });
     }
 
-    pub(crate) fn slot_map_request(&mut self, kind: &ClientKind) {
-        self.message(SLOT_MAP_REQUEST, |out| {
-            put_text(&kind.address, out);
-            put_text(&kind.library, out);
-        });
-    }
-
     pub(crate) fn membership(&mut self, message: &MembershipMessage) {
         let bytes = kontiki_shard::wire::to_bytes(MEMBERSHIP_FORMAT, message);
         self.message(MEMBERSHIP, |out| out.extend(bytes));
     }
 
-    /// Adds a packet of the cluster view. Only for nodes that support cluster version 4.
+    /// Adds a packet of the cluster view.
     pub(crate) fn view_packet(&mut self, packet: &[u8]) {
         self.message(VIEW_PACKET, |out| out.extend_from_slice(packet));
     }
@@ -480,10 +467,6 @@ impl Frame {
             CONFIGURATION => self.configuration(end)?,
             REQUEST => self.request(end)?,
             ANSWER => self.answer(end)?,
-            SLOT_MAP_REQUEST => PeerMessage::Asked(ClientKind {
-                address: self.address(end)?,
-                library: self.address(end)?,
-            }),
             IO_PAUSE => PeerMessage::Hush,
             LOAD => PeerMessage::Work(self.load(end)?),
             PUBLISHED => self.published(end)?,
@@ -496,7 +479,7 @@ impl Frame {
     }
 
     fn info(&mut self, end: usize) -> Result<NodeInfo, FrameError> {
-        let mut info = NodeInfo {
+        Ok(NodeInfo {
             id: NodeId(self.u64(end)?),
             incarnation: Incarnation(self.u64(end)?),
             boot: self.u32(end)?,
@@ -504,25 +487,13 @@ impl Frame {
             resp: self.address(end)?,
             grpc: self.address(end)?,
             http: self.address(end)?,
-            ..NodeInfo::default()
-        };
-        // The remaining fields were added over time. Older releases omit them, and ignore them when
-        // reading.
-        if self.offset < end {
-            info.readiness = self.readiness(end)?;
-        }
-        if self.offset < end {
-            info.resp_tls = self.address(end)?;
-        }
-        if self.offset < end {
-            info.level = ClusterVersion::at_most(self.u8(end)?);
-            info.level_max = ClusterVersion::at_most(self.u8(end)?);
-        }
-        if self.offset < end {
-            info.resp_cluster = self.address(end)?;
-            info.resp_cluster_tls = self.address(end)?;
-        }
-        Ok(info)
+            readiness: self.readiness(end)?,
+            resp_tls: self.address(end)?,
+            level: ClusterVersion::at_most(self.u8(end)?),
+            level_max: ClusterVersion::at_most(self.u8(end)?),
+            resp_cluster: self.address(end)?,
+            resp_cluster_tls: self.address(end)?,
+        })
     }
 
     fn load(&mut self, end: usize) -> Result<Vec<(Slot, u32)>, FrameError> {
@@ -629,7 +600,7 @@ mod tests {
             your_life: BootId::default(),
             your_led: 7,
             space: StorageSpace::Reserved,
-            mail: Some(12),
+            mail: 12,
             mail_before_restart: Some(3),
             events: EventSetting::default(),
             limit: LimitSetting::default(),
@@ -642,7 +613,6 @@ mod tests {
         for answer in answers() {
             builder.answer(asker, &answer);
         }
-        builder.slot_map_request(&kind());
         builder.load(&[(Slot::of(b"k"), 70_000), (Slot::of(b"l"), 1)]);
         builder.io_pause();
         builder.take(LogTime(77)).expect("messages were added")
@@ -653,10 +623,6 @@ mod tests {
         let mut counts = KeyCounts { keys: 9, expiring, size: 70, ..KeyCounts::default() };
         counts.others[3].keys = 4;
         counts
-    }
-
-    fn kind() -> ClientKind {
-        ClientKind { address: "10.0.0.9".into(), library: "some-library".into() }
     }
 
     fn led() -> Led {
@@ -719,9 +685,7 @@ mod tests {
             panic!("{messages:?}")
         };
         assert_eq!(load[..], [(Slot::of(b"k"), 70_000), (Slot::of(b"l"), 1)]);
-        let (last, answered) = messages.split_last().expect("messages");
-        assert!(matches!(last, PeerMessage::Asked(asked) if *asked == kind()));
-        let received = answered.iter().map(|message| match message {
+        let received = messages.iter().map(|message| match message {
             PeerMessage::Answer(Asker { number: 4, .. }, answer) => debug(answer),
             other => panic!("{other:?}"),
         });
@@ -729,37 +693,11 @@ mod tests {
     }
 
     #[test]
-    fn decodes_node_info_of_older_releases() {
-        let mut builder = FrameBuilder::default();
-        let info = NodeInfo { readiness: Readiness::Starting, ..NodeInfo::default() };
-        builder.info(&info);
-        let full = builder.bytes.len();
-        let cases = [
-            (4, Readiness::Starting),
-            (6, Readiness::Starting),
-            (8, Readiness::Starting),
-            (9, Readiness::Ready),
-        ];
-        for (missing, readiness) in cases {
-            let mut truncated =
-                FrameBuilder { bytes: builder.bytes[..full - missing].to_vec(), tail: None };
-            let length = (full - missing - HEADER_BYTES - 5) as u32;
-            truncated.bytes[HEADER_BYTES + 1..HEADER_BYTES + 5]
-                .copy_from_slice(&length.to_be_bytes());
-            let messages =
-                read_all(truncated.take(LogTime(1)).expect("a message")).expect("well-formed");
-            let [PeerMessage::Info(read)] = &messages[..] else { panic!("{messages:?}") };
-            assert_eq!(*read, NodeInfo { readiness, ..info.clone() });
-        }
-    }
-
-    #[test]
     fn oversized_reply_becomes_failure() {
         let mut builder = FrameBuilder::default();
-        let value = Bytes::from(vec![b'x'; 3 << 20]);
+        let value = Bytes::from(vec![b'x'; 1 << 20]);
         let asker = Asker { life: BootId::default(), number: 1 };
-        let reply = Reply::Array(vec![Reply::Bulk(value); 3]);
-        builder.answer(asker, &ForwardedAnswer::Reply(reply));
+        builder.answer(asker, &ForwardedAnswer::Reply(Reply::Array(vec![Reply::Bulk(value); 513])));
         let frame = builder.take(LogTime(1)).expect("a message was added");
         assert!(frame.len() < 100);
         let messages = read_all(frame).expect("well-formed");

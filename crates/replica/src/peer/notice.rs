@@ -1,5 +1,4 @@
-//! Notices between the replicas of a group. They are sent only in groups at cluster version 4, and
-//! any of them may be lost.
+//! Notices between the replicas of a group. Any of them may be lost.
 
 use bytes::Bytes;
 use kontiki_shard::wire;
@@ -16,8 +15,7 @@ pub(crate) enum Notice {
     Handoff { key: Bytes, pushed: Index, served: Index },
     /// The sender has delivered the messages of the entries up to this one, which has messages.
     Delivered { index: Index },
-    /// The write that the receiver has forwarded under this number has had no effect. Only for nodes
-    /// that have promised cluster version 6.
+    /// The write that the receiver has forwarded under this number has had no effect.
     NoEffect { number: u64 },
 }
 

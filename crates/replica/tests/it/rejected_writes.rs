@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::strings::Append;
+use kontiki_raft::StorageSpace;
 use kontiki_routing::{Answer, Ask, Failure, Target};
 use kontiki_types::GroupId;
 use kontiki_values::Reply;
@@ -28,14 +29,14 @@ fn write_skips_rejected_predecessors() {
         let request = append(1, &world);
         let ticket = world.request(node, GROUP_1, request);
         assert!(matches!(world.answer(node, ticket), Answer::Reply(_)));
-        world.core(leader).set_storage_full(true);
+        world.core(leader).set_storage_space(StorageSpace::Reserved);
         for seq in 2..4 {
             let request = append(seq, &world);
             let ticket = world.request(node, GROUP_1, request);
             let answer = world.answer(node, ticket);
             assert!(matches!(answer, Answer::Failed(Failure::StorageFull)), "{answer:?}");
         }
-        world.core(leader).set_storage_full(false);
+        world.core(leader).set_storage_space(StorageSpace::Enough);
         let start = world.now;
         let tickets = [4, 5].map(|seq| {
             let request = append(seq, &world);

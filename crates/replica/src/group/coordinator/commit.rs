@@ -84,7 +84,7 @@ impl Group {
     fn stage_next(&mut self, planned: &mut Planned, group: GroupId, node: &mut Node<'_>) -> bool {
         let Payload { staged: number, tail } = planned.payload(group, node.chunk_bytes);
         let is_answer = group == self.id && number == 0 && tail.len() <= ANSWER_BYTES_MAX;
-        if planned.plan.is_legacy || is_answer || tail.len() <= node.chunk_bytes {
+        if is_answer || tail.len() <= node.chunk_bytes {
             return false;
         }
         let &PlannedPart { slot, frees, .. } = planned.part(group);
@@ -171,18 +171,13 @@ impl Group {
             return self.abort(batch, Setback::Conflict, node);
         }
         self.hand_off_commit(&planned.plan, node);
-        let proposed = if planned.plan.is_legacy {
-            self.propose(&own.payload, node)
-        } else {
-            let effects = planned.payload(self.id, node.chunk_bytes);
-            let record = self.commit_record(&planned, node);
-            let PlannedPart { valid_until, frees, .. } = *own;
-            let commit = Commit { record, keyspace: *keyspace, valid_until, frees, effects };
-            let stamp = self.locks.timestamp(&own.locks, planned.plan.stamp);
-            let proposal = Proposal { stamp, body: Body::Commit(Box::new(commit)) }.to_bytes();
-            self.propose_at(&proposal, Some(stamp), node)
-        };
-        let entry = match proposed {
+        let effects = planned.payload(self.id, node.chunk_bytes);
+        let record = self.commit_record(&planned, node);
+        let PlannedPart { valid_until, frees, .. } = *own;
+        let commit = Commit { record, keyspace: *keyspace, valid_until, frees, effects };
+        let stamp = self.locks.timestamp(&own.locks, planned.plan.stamp);
+        let proposal = Proposal { stamp, body: Body::Commit(Box::new(commit)) }.to_bytes();
+        let entry = match self.propose_at(&proposal, Some(stamp), node) {
             Ok(entry) => entry,
             Err(reason) => {
                 batch.phase = Phase::Preparing(planned);

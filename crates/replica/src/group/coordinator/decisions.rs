@@ -89,7 +89,7 @@ impl Group {
 
     /// Schedules a scan for unfinished transactions, if this replica leads.
     pub(crate) fn schedule_recovery(&mut self, node: &Node<'_>) {
-        if self.is_leader() && self.cluster_version >= ClusterVersion::SECOND {
+        if self.is_leader() {
             self.coordinator.decisions.schedule_scan(node.now);
         }
     }
@@ -97,9 +97,7 @@ impl Group {
     pub(in crate::group) fn scan_if_due(&mut self, node: &mut Node<'_>) {
         if self.coordinator.decisions.scan_at.take_if(|at| *at <= node.now).is_some() {
             self.send_read(self.id, Read::Unsettled {}, Purpose::BarrierScan, node);
-            if self.cluster_version >= ClusterVersion::THIRD {
-                self.send_read(self.id, Read::InDoubt {}, Purpose::Scan, node);
-            }
+            self.send_read(self.id, Read::InDoubt {}, Purpose::Scan, node);
         }
     }
 

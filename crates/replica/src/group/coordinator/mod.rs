@@ -78,34 +78,6 @@ const BATCHES_MAX: usize = 32;
 const TXN_CONNECTION: u64 = u64::MAX - 2;
 pub(super) const STEP_CONNECTION: u64 = u64::MAX - 3;
 
-/// The result of [`kontiki_commands::speculate`], which executes a batch for a single group.
-#[derive(Debug)]
-pub struct Speculation {
-    /// The batch id from the request.
-    pub batch: u64,
-    /// The term from the request.
-    pub term: Term,
-    /// The entry to timestamp and propose, or `None` if no write was executed.
-    pub entry: Option<Entry>,
-    /// The outcome of each write, with the messages that it published if it was executed.
-    pub fates: Vec<Result<Vec<Emitted>, SpeculationFailure>>,
-}
-
-impl Speculation {
-    pub(crate) fn into_execution(self) -> Execution {
-        let plan = self.entry.map(|Entry { proposal, needs_memory }| Plan {
-            stamp: LogTime(0),
-            own: PlannedPart { payload: proposal, ..PlannedPart::default() },
-            keyspace: None,
-            participants: BTreeMap::new(),
-            needs_memory,
-            is_legacy: true,
-            has_read_time: false,
-        });
-        Execution { plan, fates: self.fates, footprints: Vec::new() }
-    }
-}
-
 /// An attempt to execute and commit some requests.
 #[derive(Debug)]
 struct Batch {
@@ -462,8 +434,7 @@ impl Group {
         let mut retried: Vec<Request> = Vec::new();
         for (mut request, fate) in std::mem::take(&mut batch.requests).into_iter().zip(fates) {
             match fate {
-                Ok(messages) => {
-                    side_effects.extend(messages.into_iter().map(|said| Effect::Said(said.into())));
+                Ok(_) => {
                     batch.requests.push(request);
                     continue;
                 }
@@ -616,9 +587,7 @@ impl Group {
     /// Logs an error as a request's reply, or an empty prefix as a run's. Only that guarantees that no
     /// other copy of the request takes effect.
     fn fail_request(&mut self, request: Request, failure: Failure, node: &mut Node<'_>) {
-        let decoded = decode(&request.write.proposal);
-        let Some((write, _)) = decoded.filter(|_| self.cluster_version >= ClusterVersion::THIRD)
-        else {
+        let Some((write, _)) = decode(&request.write.proposal) else {
             return self.coordinator.queue.finish(request.write.id);
         };
         let reply = match request.run_weight {

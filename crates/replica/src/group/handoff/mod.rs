@@ -321,7 +321,7 @@ impl Group {
 
     /// Decodes a plan's effects on this group, if they can concern a blocked client.
     fn runs_of(&self, plan: &Plan, node: &Node<'_>) -> Vec<Run> {
-        if plan.is_legacy || !self.has_blocked_clients(node) {
+        if !self.has_blocked_clients(node) {
             return Vec::new();
         }
         ScriptEffects::decode(&plan.own.payload).map(|effects| effects.runs).unwrap_or_default()
