@@ -22,9 +22,9 @@
 //! that may have a copy elsewhere ([`Routed::attempts`]).
 //!
 //! # Ordering
-//! A write references its predecessor on its slot (rule "connection order"), and is deferred
-//! wherever the predecessor has no completion record. Records migrate, so the order holds across
-//! migrations too. Parked writes are resubmitted in sequence order, which makes deferrals rare.
+//! A connection has one write in flight per slot, so rerouting cannot reorder them. A gateway of the
+//! previous release may have several, each of which names its predecessor. The state machine rejects
+//! one whose predecessor has no completion record, and that gateway sends it again.
 //!
 //! # Reads
 //! A read is served by a replica that has applied everything its group had committed when the read
@@ -135,8 +135,9 @@ pub(crate) fn remove_matching<K: Copy + Ord, V>(
 pub(crate) enum ReturnReason {
     /// One of its slots is not served; this attempt had no effect.
     Closed(Slot, Gate),
-    /// The write's predecessor on its slot is missing; this attempt had no effect.
-    MissingPredecessor,
+    /// The write had no effect, because its session is full or the write that it names as its
+    /// predecessor is missing.
+    NotAdmitted,
     /// The group no longer owns its slot.
     Moved,
     /// The local replica can no longer serve it.

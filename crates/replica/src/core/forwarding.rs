@@ -100,14 +100,7 @@ impl Core {
             }
             ForwardedAnswer::SentBack => {
                 let Some(request) = self.forwarder.remove(number) else { return };
-                let returned = request.into_returned(ReturnReason::MissingPredecessor);
-                // The write's predecessor is missing, so resend the client's earlier writes.
-                if let Ask::Write(write) = &returned.routed.request {
-                    for predecessor in self.forwarder.predecessors(write.client, write.seq) {
-                        self.forward_next(predecessor);
-                    }
-                }
-                self.queues.returned.push_back(returned);
+                self.queues.returned.push_back(request.into_returned(ReturnReason::NotAdmitted));
             }
             ForwardedAnswer::Queued => self.forwarder.on_queued(number, self.now, &self.config),
             ForwardedAnswer::NotHere(epoch) => {

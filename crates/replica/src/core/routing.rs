@@ -11,7 +11,7 @@
 //!   costs only an occasional entry, however many requests wait for it.
 //! - *The slot has migrated.* The request goes to the owner in a newer configuration. If none is
 //!   known yet, it is parked, and the controller's nodes are asked for one.
-//! - *The write's predecessor is missing.* It is retried after a short delay.
+//! - *The write's session does not admit it yet.* It is retried after a short delay.
 //!
 //! [`crate::routed_request`] explains why rerouting never executes a write twice.
 //!
@@ -323,7 +323,7 @@ impl Core {
                 Some(InternalCaller::Peer(node, asker)) => {
                     let answer = match reason {
                         ReturnReason::Closed(slot, gate) => ForwardedAnswer::Closed { slot, gate },
-                        ReturnReason::MissingPredecessor => ForwardedAnswer::SentBack,
+                        ReturnReason::NotAdmitted => ForwardedAnswer::SentBack,
                         ReturnReason::Moved | ReturnReason::ReplicaUnavailable => {
                             ForwardedAnswer::NotHere(self.gossip.epoch())
                         }
@@ -335,7 +335,7 @@ impl Core {
                 }
                 Some(InternalCaller::Probe(caller, to)) => {
                     routed.caller = caller;
-                    self.on_probe_result(to, matches!(reason, ReturnReason::MissingPredecessor));
+                    self.on_probe_result(to, matches!(reason, ReturnReason::NotAdmitted));
                 }
                 Some(InternalCaller::KeyQuery(group, key)) => {
                     return self.dismiss_waiters(group, &key);
@@ -343,7 +343,7 @@ impl Core {
                 Some(InternalCaller::WatchReset(group)) => return self.renew_watches(group),
                 Some(InternalCaller::HeldReply(number)) => return self.on_replica_resolved(number),
                 Some(InternalCaller::Coordinator(from, ticket)) => match reason {
-                    ReturnReason::Closed(..) | ReturnReason::MissingPredecessor => {
+                    ReturnReason::Closed(..) | ReturnReason::NotAdmitted => {
                         return self.on_step_result(from, ticket, StepResult::Returned);
                     }
                     ReturnReason::Moved | ReturnReason::ReplicaUnavailable => {
@@ -362,7 +362,7 @@ impl Core {
         }
         match reason {
             ReturnReason::Moved | ReturnReason::ReplicaUnavailable => self.route(routed),
-            ReturnReason::MissingPredecessor => self.retry_later(routed),
+            ReturnReason::NotAdmitted => self.retry_later(routed),
             ReturnReason::Closed(slot, gate) => {
                 if routed.to == Target::Group(FIRST_GROUP) && is_confined_to(slot, &routed.request)
                 {

@@ -8,8 +8,9 @@ use kontiki_commands::command::txn::locks::{Footprint, LockSet};
 use kontiki_commands::command::txn::protocol::Step;
 use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_raft::Reason;
-use kontiki_types::{ClusterVersion, LogTime, NodeId, Slot};
+use kontiki_types::{LogTime, NodeId, Slot};
 
+use super::write_table::Id;
 use super::{Group, Node};
 use crate::ownership::{is_chunk, is_freeze};
 use crate::peer::Refusal;
@@ -40,11 +41,7 @@ impl Group {
         if is_plain && !has_blocked_clients || !self.is_leader() {
             return Admission::Propose(queued.proposal, None);
         }
-        if self.coordinator.queue.contains(queued.id)
-            || self.locks.is_queued(queued.id)
-            || self.handoffs.holds(queued.id)
-            || self.staging.is_pending(queued.id)
-        {
+        if self.is_queued(queued.id) {
             return Admission::StillQueued;
         }
         let Some((request, write)) = decode(&queued.proposal) else {
@@ -53,7 +50,8 @@ impl Group {
         if let Write::Txn { step } = write {
             return self.admit_step(*step, request, queued.proposal, node);
         }
-        if request.after.is_some_and(|after| self.staging.is_pending((request.client, after))) {
+        // Only a gateway of the previous release names a predecessor.
+        if request.after.is_some_and(|after| self.is_queued((request.client, after))) {
             return Admission::Later;
         }
         // The coordinator stages the effects of its requests instead.
@@ -64,10 +62,18 @@ impl Group {
         {
             return admission;
         }
-        if has_blocked_clients && self.hold_for_handoffs(&queued, (&write, request.after), node) {
+        if has_blocked_clients && self.hold_for_handoffs(&queued, &write, node) {
             return Admission::Queued;
         }
         self.admit_write(queued, &request, write, node)
+    }
+
+    /// Returns whether the leader has accepted a write, and has yet to propose it.
+    fn is_queued(&self, id: Id) -> bool {
+        self.coordinator.queue.contains(id)
+            || self.locks.is_queued(id)
+            || self.handoffs.holds(id)
+            || self.staging.is_pending(id)
     }
 
     /// Admits a write that was held for a hand-off.
@@ -100,13 +106,9 @@ impl Group {
         node: &Node<'_>,
     ) -> Admission {
         let is_script = needs_speculation(&queued.proposal, node);
-        let predecessor = request.after.map(|after| (request.client, after));
-        let is_coordinated = is_script
-            || predecessor.is_some_and(|id| self.coordinator.queue.contains(id))
-            || self.spans_groups(&write, request.slot, node);
+        let is_coordinated = is_script || self.spans_groups(&write, request.slot, node);
         let locks = (!is_coordinated && !self.locks.is_idle()).then(|| lock_set(&write));
-        let is_blocked = locks.as_ref().is_some_and(|locks| self.locks.is_held(locks))
-            || predecessor.is_some_and(|id| self.locks.is_queued(id));
+        let is_blocked = locks.as_ref().is_some_and(|locks| self.locks.is_held(locks));
         if !is_coordinated && !is_blocked {
             return Admission::Propose(queued.proposal, None);
         }
@@ -116,12 +118,12 @@ impl Group {
         }
         if is_coordinated {
             let footprint = self.declared_footprint(&write, node);
-            let mut request = Request::new(queued, request.after, footprint, node.now);
+            let mut request = Request::new(queued, footprint, node.now);
             request.run_weight = write.data().map(WriteRun::weight);
             request.is_import = is_import(&write);
             self.coordinator.push(request);
         } else {
-            self.locks.queue_write(queued, request.after, locks.unwrap_or_default());
+            self.locks.queue_write(queued, locks.unwrap_or_default());
         }
         Admission::Queued
     }
@@ -217,9 +219,8 @@ impl Group {
         for write in self.locks.wake(self.last_proposed()) {
             self.coordinator.reschedule();
             let is_held = self.has_blocked_clients(node)
-                && decode(&write.proposal).is_some_and(|(request, decoded)| {
-                    self.hold_for_handoffs(&write, (&decoded, request.after), node)
-                });
+                && decode(&write.proposal)
+                    .is_some_and(|(_, decoded)| self.hold_for_handoffs(&write, &decoded, node));
             if !is_held {
                 self.propose_queued(&write, node);
             }

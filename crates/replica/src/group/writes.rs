@@ -1,6 +1,8 @@
 //! Pending writes, from their arrival at the gateway until it has applied them.
 
-use std::collections::{BTreeMap, BTreeSet};
+#[cfg(feature = "plants")]
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +12,7 @@ use kontiki_kv::{Outcome, Verdict};
 use kontiki_raft::{Reason, Refused};
 use kontiki_routing::{Answer, Ask, Caller, Failure, SessionWrite, Target};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, ClusterVersion, Index, Instant, LogId, LogTime, NodeId, Seq, Term};
+use kontiki_types::{ClusterVersion, Index, Instant, LogId, LogTime, NodeId, Term};
 
 use super::admission::Admission;
 use super::write_table::{Id, WriteTable};
@@ -34,9 +36,6 @@ pub(crate) const BYTES_PER_RETRY_EXTENSION: usize = 1 << 20;
 
 /// The time that each MiB of a write adds to its timeout.
 const STAGING_TIME_PER_MIB: Duration = Duration::from_millis(500);
-
-/// Maximum number of rejected writes remembered. All are forgotten when it is reached.
-const REFUSED_MAX: usize = 4096;
 
 /// A write that has not been applied locally yet.
 #[derive(Debug)]
@@ -69,9 +68,6 @@ pub(super) struct Writes {
     pending: WriteTable<Pending>,
     /// Whether some writes may not have been dispatched to a leader.
     has_undispatched: bool,
-    /// Permanently rejected writes, which are in no log, each with its predecessor. Later writes
-    /// may still reference them.
-    refused: BTreeMap<Id, Option<Seq>>,
     /// Index of each connection's last applied write.
     #[cfg(feature = "plants")]
     last_applied: BTreeMap<u64, Index>,
@@ -88,24 +84,6 @@ impl Writes {
     pub(super) fn last_index_of(&self, caller: Caller) -> Option<Index> {
         let last = self.last_applied.get(&caller.connection).copied();
         last.filter(|_| injected(InjectedBug::ReadAtEarlierWrite))
-    }
-
-    /// Records that a write was rejected and is in no log.
-    fn refuse(&mut self, id: Id, pending: &Pending) {
-        if self.refused.len() >= REFUSED_MAX {
-            self.refused.clear();
-        }
-        self.refused.insert(id, pending.predecessor());
-    }
-
-    /// Returns the replacement for `predecessor`, if that write was rejected: the latest
-    /// earlier write that was not, or `Some(None)` if there is none.
-    fn skip_refused(&self, client: ClientId, predecessor: Seq) -> Option<Option<Seq>> {
-        let mut earlier = *self.refused.get(&(client, predecessor))?;
-        while let Some(after) = earlier.and_then(|seq| self.refused.get(&(client, seq))) {
-            earlier = *after;
-        }
-        Some(earlier)
     }
 
     /// Returns whether all pending writes have been dispatched to a leader.
@@ -162,25 +140,6 @@ impl Pending {
         }
     }
 
-    /// Returns the write's predecessor on its slot, if any.
-    fn predecessor(&self) -> Option<Seq> {
-        match Proposal::decode(&self.proposal) {
-            Ok(Proposal { body: Body::Write(request), .. }) => request.after,
-            _ => None,
-        }
-    }
-
-    /// Changes the write's predecessor. Copies with the old predecessor can have no effect, since
-    /// that write is in no log.
-    fn set_predecessor(&mut self, after: Option<Seq>) {
-        if let Ok(Proposal { stamp, body: Body::Write(mut request) }) =
-            Proposal::decode(&self.proposal)
-        {
-            request.after = after;
-            self.proposal = Proposal { stamp, body: Body::Write(request) }.to_bytes();
-        }
-    }
-
     /// Renews a deadline that was already expired when it was assigned, which happens because a
     /// node's log time is briefly stale after a start. Returns whether the deadline was renewed.
     ///
@@ -222,13 +181,10 @@ impl Group {
             let failure = if is_definite { Failure::Overloaded } else { Failure::Unknown };
             return node.fail(pending.caller, failure);
         }
-        // A client may retry a rejected write.
-        self.writes.refused.remove(&id);
         match self.dispatch(id, &mut pending, node) {
             Dispatch::Sent => {}
             Dispatch::Later => self.writes.has_undispatched = true,
             Dispatch::Refused(failure) => {
-                self.writes.refuse(id, &pending);
                 return node.fail(pending.caller, failure);
             }
         }
@@ -519,7 +475,6 @@ impl Group {
         if pending.attempts == 1
             && let Some(pending) = self.writes.pending.remove(&id)
         {
-            self.writes.refuse(id, &pending);
             node.fail(pending.caller, failure);
         }
     }
@@ -549,7 +504,7 @@ impl Group {
             match outcome.verdict {
                 Verdict::SentBack => {
                     was_returned = true;
-                    needs_dispatch |= self.on_missing_predecessor(id, node);
+                    self.return_write(id, ReturnReason::NotAdmitted, node);
                     continue;
                 }
                 Verdict::Stale => continue,
@@ -582,7 +537,6 @@ impl Group {
             self.answer_after_delivery((id.0, outcome.index), (pending.caller, answer), node);
         }
         if needs_dispatch {
-            // Dispatch is in sequence order, so missing predecessors go first.
             self.dispatch_pending(node);
         }
         let has_transactions = self.has_transactions();
@@ -593,34 +547,6 @@ impl Group {
             self.raft.keep_awake(node.now, false);
         }
         needs_dispatch || was_returned || has_transactions
-    }
-
-    /// Handles a write whose predecessor on the slot is missing from the log.
-    ///
-    /// If the predecessor is pending here, both are marked for another attempt. If it was rejected,
-    /// the write is linked to an earlier predecessor and marked alone. Returns `true` in both
-    /// cases. Otherwise returns the write to the router, and the result is `false`.
-    fn on_missing_predecessor(&mut self, id: Id, node: &mut Node<'_>) -> bool {
-        let Some(pending) = self.writes.pending.get_mut(&id) else { return false };
-        pending.last_dispatch = None;
-        let after = pending.predecessor();
-        if let Some(earlier) = after.and_then(|after| self.writes.skip_refused(id.0, after)) {
-            if let Some(pending) = self.writes.pending.get_mut(&id) {
-                pending.set_predecessor(earlier);
-            }
-            return true;
-        }
-        let predecessor = after.map(|after| (id.0, after));
-        match predecessor.and_then(|predecessor| self.writes.pending.get_mut(&predecessor)) {
-            Some(predecessor) => {
-                predecessor.last_dispatch = None;
-                true
-            }
-            None => {
-                self.return_write(id, ReturnReason::MissingPredecessor, node);
-                false
-            }
-        }
     }
 
     /// Returns to the router a write whose entry had no effect.
@@ -674,7 +600,6 @@ impl Group {
                 Dispatch::Sent => {}
                 Dispatch::Later => self.writes.has_undispatched = true,
                 Dispatch::Refused(failure) => {
-                    self.writes.refuse(id, pending);
                     node.fail(pending.caller, failure);
                     writes.remove(&id);
                 }

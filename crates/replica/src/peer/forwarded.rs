@@ -59,7 +59,7 @@ pub enum ForwardedAnswer {
         /// Whether the slot is frozen or owned by another group.
         gate: Gate,
     },
-    /// The write's predecessor on its slot is missing.
+    /// The write had no effect, because its session does not admit it yet.
     SentBack,
     /// The receiver cannot serve the group. Carries the newest epoch that it knows.
     NotHere(Option<Epoch>),

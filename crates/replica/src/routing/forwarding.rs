@@ -28,7 +28,7 @@ use std::time::Duration;
 use kontiki_commands::command::Read;
 use kontiki_routing::{Ask, Target};
 use kontiki_shard::Configuration;
-use kontiki_types::{ClientId, GroupId, Instant, NodeId, Seq};
+use kontiki_types::{GroupId, Instant, NodeId};
 
 use crate::cluster::{GossipState, Nodes};
 use crate::group::{BYTES_PER_RETRY_EXTENSION, GroupConfig, QUEUED_MAX, retry_weight};
@@ -224,14 +224,6 @@ impl Forwarder {
             }
         }
         restarted
-    }
-
-    /// Returns the writes of the same client that precede `seq`.
-    pub(crate) fn predecessors(&self, client: ClientId, seq: Seq) -> Vec<u64> {
-        self.select(|request| match &request.routed.request {
-            Ask::Write(write) => write.client == client && write.seq < seq,
-            Ask::Read(_) => false,
-        })
     }
 
     /// Removes the reads for `groups`.

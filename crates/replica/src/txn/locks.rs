@@ -58,13 +58,8 @@ enum HolderState {
 
 #[derive(Debug)]
 enum Waiter {
-    /// A write, with the sequence number of its predecessor.
-    Write(QueuedWrite, Option<Seq>),
-    Txn {
-        id: TxnId,
-        requester: Requester,
-        expires: Instant,
-    },
+    Write(QueuedWrite),
+    Txn { id: TxnId, requester: Requester, expires: Instant },
 }
 
 /// The locks and waiters of one group.
@@ -129,10 +124,10 @@ impl LockTable {
         })
     }
 
-    /// Queues a write until `locks` are free and its predecessor has left the queue.
-    pub(crate) fn queue_write(&mut self, write: QueuedWrite, after: Option<Seq>, locks: LockSet) {
+    /// Queues a write until `locks` are free.
+    pub(crate) fn queue_write(&mut self, write: QueuedWrite, locks: LockSet) {
         self.queued_writes.insert(write.id);
-        self.queue.push_back((locks, Waiter::Write(write, after)));
+        self.queue.push_back((locks, Waiter::Write(write)));
     }
 
     /// Queues a transaction's request, or renews it. Returns the time of the grant, if there was one.
@@ -202,7 +197,7 @@ impl LockTable {
     /// Lets waiters proceed in order. Returns the writes to propose now, after the entry `last`.
     pub(crate) fn wake(&mut self, last: Index) -> Vec<QueuedWrite> {
         let (mut writes, mut granted) = (Vec::new(), Vec::new());
-        while std::mem::take(&mut self.has_changed) {
+        if std::mem::take(&mut self.has_changed) {
             self.scan_queue(&mut writes, &mut granted);
         }
         let last = Index(last.0 + writes.len() as u64);
@@ -217,15 +212,11 @@ impl LockTable {
     fn scan_queue(&mut self, writes: &mut Vec<QueuedWrite>, granted: &mut Vec<(TxnId, Requester)>) {
         // The locks that earlier waiters want. Without this, a waiter with many keys could starve.
         let mut wanted = LockSet::default();
-        // The predecessors of earlier waiters. The network may have reordered a client's writes.
-        let mut awaited = BTreeSet::new();
         for (locks, waiter) in std::mem::take(&mut self.queue) {
             let is_free = !self.is_held(&locks);
-            let predecessor = waiter.predecessor().filter(|id| self.is_queued(*id));
             match waiter {
                 // A write holds nothing afterwards, so it may overtake.
-                Waiter::Write(write, _) if is_free && predecessor.is_none() => {
-                    self.has_changed |= awaited.contains(&write.id);
+                Waiter::Write(write) if is_free => {
                     self.queued_writes.remove(&write.id);
                     writes.push(write);
                 }
@@ -237,7 +228,6 @@ impl LockTable {
                 }
                 waiter => {
                     wanted.extend(&locks);
-                    awaited.extend(predecessor);
                     self.queue.push_back((locks, waiter));
                 }
             }
@@ -265,13 +255,6 @@ impl Waiter {
     fn is(&self, txn: TxnId) -> bool {
         matches!(self, Self::Txn { id, .. } if *id == txn)
     }
-
-    fn predecessor(&self) -> Option<(ClientId, Seq)> {
-        match self {
-            Self::Write(write, after) => after.map(|seq| (write.id.0, seq)),
-            Self::Txn { .. } => None,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -289,10 +272,10 @@ mod tests {
         LockSet::Keys(names.iter().map(|name| Bytes::from_static(name.as_bytes())).collect())
     }
 
-    fn queue_write(table: &mut LockTable, seq: u64, after: Option<u64>, locks: LockSet) {
+    fn queue_write(table: &mut LockTable, seq: u64, locks: LockSet) {
         let write =
             QueuedWrite { id: (ClientId::default(), Seq(seq)), from: None, proposal: Bytes::new() };
-        table.queue_write(write, after.map(Seq), locks);
+        table.queue_write(write, locks);
     }
 
     /// Returns the writes and the transactions that proceed.
@@ -306,21 +289,10 @@ mod tests {
     fn write_runs_between_two_transactions() {
         let mut table = LockTable::default();
         table.logged(txn(1), keys(&["a"]), NOW);
-        queue_write(&mut table, 1, None, keys(&["a"]));
-        queue_write(&mut table, 2, Some(1), keys(&["b"]));
+        queue_write(&mut table, 1, keys(&["a"]));
+        queue_write(&mut table, 2, keys(&["a", "b"]));
         table.acquire(txn(2), REQUESTER, keys(&["a"]), NOW);
         assert_eq!(wake(&mut table), (vec![], vec![]));
-        table.release(txn(1));
-        assert_eq!(wake(&mut table), (vec![1, 2], vec![2]));
-    }
-
-    #[test]
-    fn write_queued_before_its_predecessor_follows_it() {
-        let mut table = LockTable::default();
-        table.logged(txn(1), LockSet::Group, NOW);
-        queue_write(&mut table, 2, Some(1), keys(&["b"]));
-        table.acquire(txn(2), REQUESTER, keys(&["a", "b"]), NOW);
-        queue_write(&mut table, 1, None, keys(&["a"]));
         table.release(txn(1));
         assert_eq!(wake(&mut table), (vec![1, 2], vec![2]));
     }

@@ -37,8 +37,6 @@ const BACKOFF: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) write: QueuedWrite,
-    /// The write that this one must follow.
-    predecessor: Option<Id>,
     /// The keys that it declares, and those that earlier attempts have used.
     pub(crate) footprint: Footprint,
     pub(crate) received_at: Instant,
@@ -60,14 +58,8 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    pub(crate) fn new(
-        write: QueuedWrite,
-        after: Option<Seq>,
-        footprint: Footprint,
-        now: Instant,
-    ) -> Self {
+    pub(crate) fn new(write: QueuedWrite, footprint: Footprint, now: Instant) -> Self {
         Self {
-            predecessor: after.map(|after| (write.id.0, after)),
             write,
             footprint,
             received_at: now,
@@ -109,10 +101,6 @@ impl Request {
         }
         locks
     }
-
-    pub(crate) fn follows(&self, id: Id) -> bool {
-        self.predecessor == Some(id)
-    }
 }
 
 /// The kind of a batch. Each has its own limit of batches in progress.
@@ -137,8 +125,6 @@ pub(crate) struct Schedule<'a> {
     pub(crate) has_room: &'a dyn Fn(Lane) -> bool,
     /// Returns whether one of these keys of the own group is locked.
     pub(crate) is_held: &'a dyn Fn(&LockSet) -> bool,
-    /// Returns whether this write waits for a lock.
-    pub(crate) is_queued: &'a dyn Fn(Id) -> bool,
 }
 
 impl Schedule<'_> {
@@ -288,11 +274,7 @@ impl RequestQueue {
         while !batch.is_full
             && let Some(request) = self.waiting.pop_front()
         {
-            let is_behind = request.predecessor.is_some_and(|id| {
-                self.contains(id) && !batch.ids.contains(&id) || (schedule.is_queued)(id)
-            });
-            if is_behind
-                || request.not_before > schedule.now
+            if request.not_before > schedule.now
                 || is_suspected(&self.suspects, &request)
                 || is_declined(&self.suspects, &request)
             {
@@ -329,7 +311,6 @@ fn is_declined(suspects: &BTreeMap<GroupId, bool>, request: &Request) -> bool {
 struct Forming {
     lane: Option<Lane>,
     requests: Vec<Request>,
-    ids: BTreeSet<Id>,
     /// The footprint of the first `merged` requests.
     footprint: Footprint,
     merged: usize,
@@ -363,8 +344,7 @@ impl Forming {
             Some(_) if has_runs && weight > BATCH_WEIGHT_MAX => false,
             // A local request joins a distributed batch only if it would wait for it anyway.
             Some(Lane::Distributed) if lane != Lane::Distributed => {
-                request.predecessor.is_some_and(|id| self.ids.contains(&id))
-                    || self.footprint().overlaps(&request.footprint)
+                self.footprint().overlaps(&request.footprint)
             }
             Some(current) => current == lane,
         };
@@ -374,7 +354,6 @@ impl Forming {
         self.lane.get_or_insert(lane);
         self.bytes += request.write.proposal.len();
         (self.weight, self.has_runs) = (weight, has_runs);
-        self.ids.insert(request.write.id);
         self.requests.push(request);
         self.is_full = is_alone || self.requests.len() >= BATCH_MAX;
         None
@@ -400,7 +379,7 @@ mod tests {
         for (seq, keys) in (1..).zip(requests) {
             let id = (ClientId::default(), Seq(seq));
             let write = QueuedWrite { id, from: None, proposal: Bytes::new() };
-            queue.push(Request::new(write, None, footprint(keys), Instant(0)));
+            queue.push(Request::new(write, footprint(keys), Instant(0)));
         }
         queue
     }
@@ -412,7 +391,6 @@ mod tests {
             active: active.to_vec(),
             has_room: &|_| true,
             is_held: &|_| false,
-            is_queued: &|_| false,
         };
         let (lane, requests) = queue.next_batch(&schedule)?;
         Some((lane, requests.iter().map(|request| request.write.id.1.0).collect()))

@@ -12,7 +12,7 @@ use crate::world::{World, client, get, session, set};
 const GROUP_1: Target = Target::Group(GroupId(1));
 
 #[test]
-fn write_skips_rejected_predecessors() {
+fn rejected_writes_have_no_effect_and_delay_no_later_one() {
     let mut world = World::new(3, &[(1, &[1, 2, 3])]);
     world.wait_for_leaders(&[1]);
     let leader = world.leader(1).expect("a leader");
@@ -20,7 +20,7 @@ fn write_skips_rejected_predecessors() {
         let append = |seq: u64, world: &World| {
             let value = Bytes::from(format!("{seq};"));
             let write = Append { key: Bytes::from_static(b"k"), value }.into();
-            Ask::Write(session(client(node), seq, (seq > 1).then_some(seq - 1), "k", &write, world))
+            Ask::Write(session(client(node), seq, None, "k", &write, world))
         };
         let reset = set(client(100 + node), 1, "k", "", &world);
         let ticket = world.request(node, GROUP_1, Ask::Write(reset));

@@ -26,7 +26,7 @@ use kontiki_commands::command::import::IMPORT_TIME;
 use kontiki_commands::command::txn::locks::{Footprint, LockSet};
 use kontiki_commands::command::txn::protocol::Txn;
 use kontiki_commands::command::{Read, Write};
-use kontiki_commands::{Emitted, Entry, Execution, Plan, PlannedPart, SpeculationFailure, TxnId};
+use kontiki_commands::{Execution, Plan, SpeculationFailure, TxnId};
 use kontiki_routing::{Ask, Failure, RETENTION_MILLIS, SessionWrite};
 use kontiki_types::injection::ServerBug;
 use kontiki_types::{
@@ -269,7 +269,6 @@ impl Group {
                 active: active.chain(coordinator.decisions.footprints()).collect(),
                 has_room: &|lane| coordinator.has_room(lane),
                 is_held: &|locks| self.locks.is_held(locks),
-                is_queued: &|id| self.locks.is_queued(id) || self.handoffs.holds(id),
             });
             self.coordinator.queue = queue;
             let Some((lane, requests)) = next else { break };
@@ -438,8 +437,6 @@ impl Group {
                     batch.requests.push(request);
                     continue;
                 }
-                // It was not executed.
-                Err(_) if retried.iter().any(|earlier| request.follows(earlier.write.id)) => {}
                 Err(SpeculationFailure::NotAlone) => {}
                 Err(SpeculationFailure::Slow) => request.is_slow = true,
                 Err(SpeculationFailure::Stale) => request.lose(node.now),

@@ -98,7 +98,6 @@ struct Uses {
 #[derive(Debug)]
 struct HeldWrite {
     write: QueuedWrite,
-    predecessor: Option<Id>,
     uses: Uses,
     until: Instant,
 }
@@ -128,20 +127,13 @@ impl Handoffs {
         self.keys.contains_key(key)
     }
 
-    fn is_behind(&self, held: &HeldWrite) -> bool {
-        held.predecessor.is_some_and(|id| self.holds(id))
-    }
-
     fn conflicts(&self, uses: &Uses) -> bool {
         uses.takes.iter().any(|key| self.is_active(key)) || !uses.adds.is_disjoint(&self.contended)
     }
 
     fn hold(&mut self, held: HeldWrite) {
-        // A write behind its predecessor must not block that predecessor's push.
-        if !self.is_behind(&held) {
-            let active = held.uses.takes.iter().filter(|key| self.keys.contains_key(*key));
-            self.contended.extend(active.cloned());
-        }
+        let active = held.uses.takes.iter().filter(|key| self.keys.contains_key(*key));
+        self.contended.extend(active.cloned());
         self.held_ids.insert(held.write.id);
         self.held.push(held);
     }
@@ -194,19 +186,17 @@ impl Group {
     pub(super) fn hold_for_handoffs(
         &mut self,
         queued: &QueuedWrite,
-        (write, after): (&Write, Option<Seq>),
+        write: &Write,
         node: &mut Node<'_>,
     ) -> bool {
         let (uses, client) = (self.uses([write], node), queued.id.0);
-        let predecessor = after.map(|after| (client, after));
-        let must_wait = predecessor.is_some_and(|id| self.handoffs.holds(id))
-            || self.handoffs.conflicts(&uses) && !self.is_woken(client, node);
+        let must_wait = self.handoffs.conflicts(&uses) && !self.is_woken(client, node);
         if !must_wait || self.handoffs.held.len() >= self.config.waiting_max {
             self.begin_handoffs(uses, node);
             return false;
         }
         let (write, until) = (queued.clone(), node.now + HOLD_MAX);
-        self.handoffs.hold(HeldWrite { write, predecessor, uses, until });
+        self.handoffs.hold(HeldWrite { write, uses, until });
         true
     }
 
@@ -281,8 +271,7 @@ impl Group {
     fn release_held_writes(&mut self, is_eligible: fn(&Uses) -> bool, node: &mut Node<'_>) {
         self.handoffs.contended.clear();
         for held in std::mem::take(&mut self.handoffs.held) {
-            let is_free = !self.handoffs.is_behind(&held)
-                && (held.until <= node.now || !self.handoffs.conflicts(&held.uses));
+            let is_free = held.until <= node.now || !self.handoffs.conflicts(&held.uses);
             if is_free && is_eligible(&held.uses) {
                 self.handoffs.held_ids.remove(&held.write.id);
                 self.begin_handoffs(held.uses, node);
