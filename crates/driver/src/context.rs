@@ -28,11 +28,18 @@ pub(crate) enum Requester {
     Lifecycle,
     Barrier,
     View,
+    Leftovers,
 }
 
 impl Requester {
-    const ALL: [Self; 5] =
-        [Self::Migration, Self::Topology, Self::Lifecycle, Self::Barrier, Self::View];
+    const ALL: [Self; 6] = [
+        Self::Migration,
+        Self::Topology,
+        Self::Lifecycle,
+        Self::Barrier,
+        Self::View,
+        Self::Leftovers,
+    ];
 
     /// Returns the task that an answer is for, if any.
     pub(crate) fn of(caller: Caller) -> Option<Self> {

@@ -27,6 +27,7 @@ use crate::startup::RecoveredReplicas;
 use crate::tasks::anti_entropy::AntiEntropy;
 use crate::tasks::barrier::Barriers;
 use crate::tasks::failover::Failover;
+use crate::tasks::leftovers::Leftovers;
 use crate::tasks::lifecycle::GroupLifecycle;
 use crate::tasks::migration::Migrations;
 use crate::tasks::shutdown::Shutdown;
@@ -89,6 +90,7 @@ pub struct Driver {
     lifecycle: GroupLifecycle,
     state_recovery: StateRecovery,
     barriers: Barriers,
+    leftovers: Leftovers,
     views: ViewCalls,
     anti_entropy: AntiEntropy,
     failover: Failover,
@@ -162,6 +164,7 @@ impl Driver {
             lifecycle: GroupLifecycle::new(replicas.claims),
             state_recovery: StateRecovery::new(replicas.lost, now),
             barriers,
+            leftovers: Leftovers::default(),
             views: ViewCalls::default(),
             anti_entropy: AntiEntropy::default(),
             failover: Failover::default(),
@@ -338,6 +341,7 @@ impl Driver {
             }
             Requester::Lifecycle => self.lifecycle.on_answer(context, ticket, answer),
             Requester::Barrier => self.barriers.on_answer(context, ticket, answer),
+            Requester::Leftovers => self.leftovers.on_answer(context, ticket, answer),
             Requester::View => self.views.on_answer(context, ticket, answer),
         }
         self.wake_tasks();

@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::EventFlags;
 use kontiki_commands::command::Read;
+use kontiki_commands::legacy_v2::Unresolved;
 use kontiki_commands::table::CommandId;
 use kontiki_kv::Limit;
 use kontiki_raft::{Entries, Role, SnapshotMeta, WriteBatch};
-use kontiki_routing::{Answer, Caller, ChangeFailure, ClientKind, Message, NodeInfo, PendingRead};
+use kontiki_routing::{Answer, Caller, ChangeFailure, Message, NodeInfo, PendingRead};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Member, NodeId, Term};
 
 /// The time limit for the speculative execution of a script.
@@ -126,6 +127,14 @@ pub enum Effect {
         left: Duration,
         /// Encoded proposals.
         writes: Vec<Bytes>,
+    },
+    /// Finish the transactions that cluster version 2 has left in a led group. Repeated while there
+    /// are any.
+    ResolveLeftovers {
+        /// The group.
+        group: GroupId,
+        /// Its locks and commit records.
+        leftovers: Unresolved,
     },
     /// Answer a caller.
     Answer {

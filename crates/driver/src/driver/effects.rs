@@ -50,6 +50,11 @@ impl Driver {
                 None => answers.push((caller, answer)),
                 Some(task) => self.on_task_answer((task, caller.ticket), answer),
             },
+            Effect::ResolveLeftovers { group, leftovers } => {
+                self.leftovers.resolve(&mut self.context, group, leftovers);
+                // The requests leave at the next flush.
+                self.wake_tasks();
+            }
             Effect::Changed { caller, result } => {
                 notices.push(Notice::Completed(caller.ticket, Completion::Changed(result)));
             }

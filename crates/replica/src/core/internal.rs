@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_commands::TxnId;
 use kontiki_routing::{Caller, ChangeKind, Target};
 use kontiki_shard::Observed;
-use kontiki_types::{GroupId, NodeId, Slot, Term};
+use kontiki_types::{GroupId, NodeId, Term};
 use kontiki_values::Reply;
 
 use crate::peer::Asker;
@@ -27,8 +26,6 @@ pub(super) enum InternalCaller {
     HeldReply(u64),
     /// The coordinator of this group.
     Coordinator(GroupId, StepTicket),
-    /// A step of 2PC recovery at cluster version 2, with its sequence number if it is a write.
-    LegacyV2(RecoveryStep, Option<u64>),
     /// The write probe with this batch id, whose read set this group validates.
     Validation(u64, GroupId),
     Reconciler(ReconcilerCall),
@@ -49,21 +46,6 @@ pub(super) enum LibraryRead {
     Version(Vec<LibraryCall>),
     /// The libraries that the cache lacked at this version.
     Code(LibraryCall, Vec<Reply>),
-}
-
-/// An outstanding recovery request of cluster version 2.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum RecoveryStep {
-    /// Scans a group for unresolved transactions.
-    Scan(GroupId),
-    /// Delivers a commit decision, which is stored in `slot`, to a participant.
-    Deliver { coordinator: GroupId, id: TxnId, slot: Slot, participant: GroupId },
-    /// Deletes a commit record at the coordinator.
-    Forget(GroupId, TxnId),
-    /// Queries the coordinator about a stale lock in this group.
-    Query(GroupId, TxnId),
-    /// Unlocks the keys of a transaction that did not commit.
-    Unlock(GroupId, TxnId),
 }
 
 /// The purpose of one of the reconciler's requests.

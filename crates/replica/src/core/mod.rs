@@ -17,7 +17,6 @@ mod gossip;
 mod health;
 mod internal;
 mod invalidation;
-mod legacy_v2;
 mod libraries;
 mod membership;
 mod pubsub;
@@ -64,7 +63,6 @@ use crate::txn::messages::TxnOutput;
 use fence::Fence;
 use internal::InternalRequests;
 use invalidation::HeldReplies;
-use legacy_v2::TxnRecovery;
 use libraries::LibraryReads;
 use membership::MembershipState;
 use reconciler::Reconciler;
@@ -140,7 +138,6 @@ pub struct Core {
     held_replies: HeldReplies,
     feed_publisher: Publisher,
     feed_subscriber: Subscriber,
-    legacy_v2: TxnRecovery,
     pubsub: PubSub,
 
     // Outputs.
@@ -216,7 +213,6 @@ impl Core {
             held_replies: HeldReplies::default(),
             feed_publisher: Publisher::default(),
             feed_subscriber: Subscriber::default(),
-            legacy_v2: TxnRecovery::default(),
             pubsub: PubSub::new(boot_id),
             queues: Queues::default(),
             frames: Frames::default(),
@@ -410,7 +406,6 @@ impl Core {
             self.blocked_clients.deadline(),
             self.wait_queues.deadline(),
             self.feed_subscriber.deadline(),
-            self.legacy_v2.deadline(),
             self.queues.lagging.front().map_or(Instant::MAX, |(until, _)| *until),
         ];
         let deadline = deadlines.into_iter().fold(Instant::MAX, Instant::min);
@@ -434,7 +429,6 @@ impl Core {
         if !self.batcher.is_holding(self.now) {
             self.release_writes();
         }
-        self.run_legacy_v2_scans();
         // Flushing a group can return requests, and rerouting those can dirty other groups.
         while let Some(dirty) = self.replicas.take_dirty() {
             for &group in &dirty {

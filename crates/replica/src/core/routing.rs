@@ -27,7 +27,7 @@ use kontiki_commands::command::{Read, Write};
 use kontiki_commands::{Body, Proposal};
 use kontiki_kv::Gate;
 use kontiki_routing::{Answer, Ask, Caller, FIRST_GROUP, Failure, PendingRead, Target};
-use kontiki_types::{ClusterVersion, GroupId, Slot};
+use kontiki_types::{GroupId, Slot};
 
 use super::Core;
 use super::internal::InternalCaller;
@@ -255,9 +255,6 @@ impl Core {
                 };
                 self.on_step_result(group, ticket, result);
             }
-            Some(InternalCaller::LegacyV2(step, seq)) => {
-                self.on_legacy_v2_result(step, seq, Some(answer))
-            }
             Some(InternalCaller::Reconciler(call)) => self.on_reconciler_answer(call, Some(answer)),
             Some(InternalCaller::Validation(batch, group)) => {
                 self.on_validation(batch, group, answer)
@@ -352,9 +349,6 @@ impl Core {
                     }
                 },
                 Some(InternalCaller::Validation(batch, _)) => return self.decline_probe(batch),
-                Some(InternalCaller::LegacyV2(step, seq)) => {
-                    return self.on_legacy_v2_result(step, seq, None);
-                }
                 Some(InternalCaller::Reconciler(call)) => {
                     return self.on_reconciler_answer(call, None);
                 }
@@ -459,14 +453,11 @@ impl Core {
         }
         self.router.reset_backoffs(self.now, |_| true);
         self.reregister_for_owners();
-        for group in self.replicas.ids() {
-            self.schedule_legacy_v2_scan(group);
-        }
         self.drain_returned();
     }
 
     /// Handles possible leader changes in `groups`: reroutes forwarded reads, and updates wait
-    /// queues and 2PC recovery.
+    /// queues.
     pub(super) fn leaders_changed(&mut self, groups: &BTreeSet<GroupId>) {
         for request in self.forwarder.take_reads(groups) {
             self.queues.returned.push_back(request.into_returned(ReturnReason::Moved));
@@ -476,7 +467,6 @@ impl Core {
             if !self.replicas.leads(group) {
                 self.wait_queues.remove(group);
             }
-            self.schedule_legacy_v2_scan(group);
         }
         self.reregister_for_leaders(groups);
     }

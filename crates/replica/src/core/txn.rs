@@ -2,12 +2,11 @@
 
 use kontiki_commands::Execution;
 use kontiki_routing::{Coordination, PendingRead, Target};
-use kontiki_types::{ClusterVersion, GroupId, NodeId, Term};
+use kontiki_types::{GroupId, NodeId, Term};
 
 use super::Core;
 use super::internal::InternalCaller;
 use crate::effect::ScriptTrace;
-use crate::group::Speculation;
 use crate::peer::ForwardedAnswer;
 use crate::routed_request::Routed;
 use crate::txn::messages::{LockMessage, LockMessageKind, StepResult, StepTicket, TxnOutput};
@@ -16,7 +15,6 @@ impl Core {
     /// Reports that a group's locks or commit records have changed.
     pub fn txns_changed(&mut self, group: GroupId) {
         self.ownership_changed(group);
-        self.schedule_legacy_v2_scan(group);
         self.with_group(group, |group, node| {
             group.retry_locked_reads(node);
             group.schedule_recovery(node);

@@ -4,7 +4,8 @@
 //! and then deletes the commit record. A participant whose locks are a second old asks the owner of
 //! the transaction's home slot. Unless that has a commit record, it logs an abort, which fences a
 //! late commit. Any new leader finds both kinds of work by scanning its group's state. The same
-//! scan releases the snapshot barriers that their owners have abandoned.
+//! scan releases the snapshot barriers that their owners have abandoned, and finds the transactions
+//! that a store of cluster version 2 has left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,10 +16,12 @@ use kontiki_commands::command::txn::encoding::decode_field;
 use kontiki_commands::command::txn::locks::Footprint;
 use kontiki_commands::command::txn::protocol::{CommitRecord, Control, InDoubt, Step, Txn};
 use kontiki_commands::command::{Read, Write};
+use kontiki_commands::legacy_v2::Unresolved;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, Instant, Slot};
+use kontiki_types::{CollectBTree, GroupId, Index, Instant, Slot};
 use kontiki_values::Reply;
 
+use crate::effect::Effect;
 use crate::group::{Group, Node};
 use crate::txn::messages::{Purpose, StepResult};
 
@@ -198,6 +201,12 @@ impl Group {
                 self.recover(decode_field(&bytes).unwrap_or_default(), node);
             }
             (Purpose::BarrierScan, StepResult::Reply(reply @ Reply::Bulk(_))) => {
+                let mut leftovers = Unresolved::read(&reply).unwrap_or_default();
+                leftovers.held.retain(|(id, lock)| lock.as_barrier(*id).is_none());
+                if leftovers != Unresolved::default() {
+                    decisions.rescan(node.now);
+                    node.effects.push(Effect::ResolveLeftovers { group: self.id, leftovers });
+                }
                 self.expire_barriers(BarrierStatus::read(&reply).unwrap_or_default(), node);
             }
             (Purpose::Query(txn), result) => {
