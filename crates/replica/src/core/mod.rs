@@ -283,30 +283,6 @@ impl Core {
         // requests are deduplicated.
         let mut is_first = None;
         while !self.fence.is_stale() {
-            if let Some(message) = frame.next_membership()? {
-                self.on_membership(from, message);
-                continue;
-            }
-            if let Some((group, notice)) = frame.next_notice()? {
-                if let Notice::NoEffect { number } = notice {
-                    self.on_forwarded_no_effect(number);
-                } else {
-                    self.with_group(group, |group, node| group.on_notice(from, notice, node));
-                }
-                continue;
-            }
-            if let Some(packet) = frame.next_view_packet()? {
-                self.queues.view_packets.push((from, packet));
-                continue;
-            }
-            if let Some(fragment) = frame.next_fragment()? {
-                reassembled.extend(self.frames.on_fragment(from, fragment, self.now));
-                continue;
-            }
-            if let Some(message) = frame.next_feed_message()? {
-                self.on_feed_message(from, message);
-                continue;
-            }
             let Some(message) = frame.next_message()? else { break };
             match message {
                 PeerMessage::Raft(group, _)
@@ -351,6 +327,18 @@ impl Core {
                 PeerMessage::Hush => self.pause_local_io(),
                 PeerMessage::Work(report) => self.load.record_report(from, report, self.now),
                 PeerMessage::Published(published) => self.on_published(from, published),
+                PeerMessage::Membership(message) => self.on_membership(from, message),
+                PeerMessage::Notice(_, Notice::NoEffect { number }) => {
+                    self.on_forwarded_no_effect(number)
+                }
+                PeerMessage::Notice(group, notice) => {
+                    self.with_group(group, |group, node| group.on_notice(from, notice, node));
+                }
+                PeerMessage::ViewPacket(packet) => self.queues.view_packets.push((from, packet)),
+                PeerMessage::Fragment(fragment) => {
+                    reassembled.extend(self.frames.on_fragment(from, fragment, self.now));
+                }
+                PeerMessage::Feed(message) => self.on_feed_message(from, message),
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use kontiki_commands::TxnId;
 use kontiki_types::{ClientId, GroupId, Index};
 use kontiki_values::codec::{Field, decode_exact, fields, tagged};
 
-use super::{FEED, Frame, FrameBuilder, FrameError};
+use super::{FEED, Frame, FrameBuilder, FrameError, PeerMessage};
 
 /// A message of the change feeds.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,18 +41,10 @@ impl FrameBuilder {
 }
 
 impl Frame {
-    /// Decodes the next message if it belongs to a change feed.
-    #[inline]
-    pub(crate) fn next_feed_message(&mut self) -> Result<Option<FeedMessage>, FrameError> {
-        let end = self.bytes.len();
-        if self.bytes.get(self.offset) != Some(&FEED) {
-            return Ok(None);
-        }
-        self.offset += 1;
-        let length = self.u32(end)? as usize;
-        // Copied, since a key that waits in a client's output would keep the whole frame alive.
-        let bytes = Bytes::copy_from_slice(self.take(length, end)?);
-        let decoded = decode_exact(&bytes, "change feed message");
-        decoded.map(Some).or_else(|_| self.malformed("a change feed message cannot be decoded"))
+    pub(super) fn feed(&self, end: usize) -> Result<PeerMessage, FrameError> {
+        let decoded = decode_exact(&self.copy_until(end), "change feed message");
+        decoded
+            .map(PeerMessage::Feed)
+            .or_else(|_| self.malformed("a change feed message cannot be decoded"))
     }
 }

@@ -16,7 +16,7 @@ use kontiki_commands::command::txn::staged_write::large_bytes;
 use kontiki_shard::wire;
 use kontiki_types::{ClientId, Instant, LogTime, NodeId, Seq};
 
-use super::{Asker, FRAGMENT, Frame, FrameBuilder, FrameError};
+use super::{Asker, FRAGMENT, Frame, FrameBuilder, FrameError, PeerMessage};
 
 const FORMAT: u8 = 1;
 
@@ -261,19 +261,11 @@ impl FrameBuilder {
 }
 
 impl Frame {
-    /// Decodes the next message if it is a fragment or its acknowledgement.
-    #[inline]
-    pub(crate) fn next_fragment(&mut self) -> Result<Option<Fragment>, FrameError> {
-        let end = self.bytes.len();
-        if self.bytes.get(self.offset) != Some(&FRAGMENT) {
-            return Ok(None);
-        }
-        self.offset += 1;
-        let length = self.u32(end)? as usize;
-        let start = self.offset;
-        self.take(length, end)?;
-        let decoded = wire::from_shared_bytes(FORMAT, &self.bytes.slice(start..self.offset));
-        decoded.map(Some).or_else(|_| self.malformed("a fragment cannot be decoded"))
+    pub(super) fn fragment(&self, end: usize) -> Result<PeerMessage, FrameError> {
+        let decoded = wire::from_shared_bytes(FORMAT, &self.bytes.slice(self.offset..end));
+        decoded
+            .map(PeerMessage::Fragment)
+            .or_else(|_| self.malformed("a fragment cannot be decoded"))
     }
 }
 
@@ -282,7 +274,7 @@ mod tests {
     use kontiki_types::GroupId;
 
     use super::*;
-    use crate::peer::{Frames, PeerMessage};
+    use crate::peer::Frames;
 
     const PEER: NodeId = NodeId(2);
     const BYTES: usize = 100;
@@ -311,14 +303,13 @@ mod tests {
                     let mut queue = VecDeque::from(vec![frame.clone(); copies(nth)]);
                     while let Some(bytes) = queue.pop_front() {
                         let mut frame = Frame::open(bytes).unwrap().1;
-                        loop {
-                            if let Some(fragment) = frame.next_fragment().unwrap() {
-                                queue.extend(frames.on_fragment(PEER, fragment, now));
-                            } else if let Some(message) = frame.next_message().unwrap() {
-                                let PeerMessage::Forward(_, _, seq, _) = message else { panic!() };
-                                arrived.push(seq.0);
-                            } else {
-                                break;
+                        while let Some(message) = frame.next_message().unwrap() {
+                            match message {
+                                PeerMessage::Fragment(fragment) => {
+                                    queue.extend(frames.on_fragment(PEER, fragment, now))
+                                }
+                                PeerMessage::Forward(_, _, seq, _) => arrived.push(seq.0),
+                                other => panic!("{other:?}"),
                             }
                         }
                     }

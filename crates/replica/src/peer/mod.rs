@@ -24,8 +24,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_raft::{Message, wire};
-use kontiki_routing::{ClientKind, NodeInfo, Readiness};
+use kontiki_routing::{NodeInfo, Readiness};
 use kontiki_shard::Configuration;
+use kontiki_shard::wire::Wire;
 use kontiki_types::{
     ByteReader, ClientId, ClusterVersion, GroupId, Incarnation, LogTime, NodeId, Seq, Slot,
 };
@@ -36,7 +37,7 @@ use crate::txn::messages::LockMessage;
 
 pub(crate) use feed::{ChangeReport, FeedMessage};
 pub use forwarded::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
-pub(crate) use fragments::Subject;
+pub(crate) use fragments::{Fragment, Subject};
 pub(crate) use frames::Frames;
 pub use gossip::{BootId, EventSetting, Gossip, Led, LedGroup, LimitSetting};
 pub(crate) use notice::Notice;
@@ -64,6 +65,7 @@ pub enum Refusal {
 /// A message in a frame.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "decoded and handled one at a time")]
+#[allow(private_interfaces, reason = "only the core looks into the last messages")]
 pub enum PeerMessage {
     /// A Raft message.
     Raft(GroupId, Message<Bytes>),
@@ -93,6 +95,16 @@ pub enum PeerMessage {
     Usage(Vec<GroupUsage>),
     /// A request or reply about a transaction's locks.
     Lock(LockMessage),
+    /// A message of the control plane.
+    Membership(MembershipMessage),
+    /// A hint from another replica of the group.
+    Notice(GroupId, Notice),
+    /// A packet of the view of other nodes' clients, which the core only carries.
+    ViewPacket(Bytes),
+    /// A part of a large frame, or its acknowledgement.
+    Fragment(Fragment),
+    /// A message of the change feeds.
+    Feed(FeedMessage),
 }
 
 /// An error decoding a frame.
@@ -391,42 +403,11 @@ impl Frame {
         }
     }
 
-    /// Decodes the next message if it is about membership.
-    #[inline]
-    pub(crate) fn next_membership(&mut self) -> Result<Option<MembershipMessage>, FrameError> {
-        let end = self.bytes.len();
-        if self.bytes.get(self.offset) != Some(&MEMBERSHIP) {
-            return Ok(None);
-        }
-        self.offset += 1;
-        let length = self.u32(end)? as usize;
-        let decoded = kontiki_shard::wire::from_bytes(MEMBERSHIP_FORMAT, self.take(length, end)?);
-        decoded.map(Some).or_else(|_| self.malformed("a membership message cannot be decoded"))
-    }
-
-    /// Returns the next message if it is a packet of the cluster view.
-    pub(crate) fn next_view_packet(&mut self) -> Result<Option<Bytes>, FrameError> {
-        let end = self.bytes.len();
-        if self.bytes.get(self.offset) != Some(&VIEW_PACKET) {
-            return Ok(None);
-        }
-        self.offset += 1;
-        let length = self.u32(end)? as usize;
-        Ok(Some(Bytes::copy_from_slice(self.take(length, end)?)))
-    }
-
-    /// Decodes the next message, or returns `None` at the end of the frame. Skips the messages about
-    /// membership, notices, view packets, fragments and change feeds, which are private to the core.
+    /// Decodes the next message, or returns `None` at the end of the frame.
     ///
     /// # Errors
     /// Fails on a malformed message. The rest of the frame is then unreadable.
     pub fn next_message(&mut self) -> Result<Option<PeerMessage>, FrameError> {
-        while self.next_membership()?.is_some()
-            || self.next_notice()?.is_some()
-            || self.next_view_packet()?.is_some()
-            || self.next_fragment()?.is_some()
-            || self.next_feed_message()?.is_some()
-        {}
         if self.offset == self.bytes.len() {
             return Ok(None);
         }
@@ -472,10 +453,28 @@ impl Frame {
             PUBLISHED => self.published(end)?,
             USAGE => self.usage(end)?,
             LOCK => self.lock(end)?,
+            MEMBERSHIP => PeerMessage::Membership(self.versioned(MEMBERSHIP_FORMAT, end)?),
+            NOTICE => {
+                PeerMessage::Notice(GroupId(self.u32(end)?), self.versioned(notice::FORMAT, end)?)
+            }
+            VIEW_PACKET => PeerMessage::ViewPacket(self.copy_until(end)),
+            FRAGMENT => self.fragment(end)?,
+            FEED => self.feed(end)?,
             _ => return self.malformed("unknown kind of message"),
         };
         self.offset = end;
         Ok(Some(message))
+    }
+
+    /// Decodes the rest of a message, which starts with the number of its format.
+    fn versioned<T: Wire>(&self, format: u8, end: usize) -> Result<T, FrameError> {
+        kontiki_shard::wire::from_bytes(format, &self.bytes[self.offset..end])
+            .or_else(|_| self.malformed("a control message cannot be decoded"))
+    }
+
+    /// Copies the rest of a message, for parts that may outlive it: a slice would keep the whole frame.
+    fn copy_until(&self, end: usize) -> Bytes {
+        Bytes::copy_from_slice(&self.bytes[self.offset..end])
     }
 
     fn info(&mut self, end: usize) -> Result<NodeInfo, FrameError> {

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use kontiki_shard::wire;
 use kontiki_types::{GroupId, Index};
 
-use super::{Frame, FrameBuilder, FrameError, NOTICE};
+use super::{FrameBuilder, NOTICE};
 
-const FORMAT: u8 = 1;
+pub(super) const FORMAT: u8 = 1;
 
 #[derive(Debug)]
 pub(crate) enum Notice {
@@ -31,22 +31,5 @@ impl FrameBuilder {
             out.extend_from_slice(&group.0.to_be_bytes());
             out.extend(wire::to_bytes(FORMAT, notice));
         });
-    }
-}
-
-impl Frame {
-    /// Decodes the next message if it is a notice.
-    pub(crate) fn next_notice(&mut self) -> Result<Option<(GroupId, Notice)>, FrameError> {
-        let end = self.bytes.len();
-        if self.bytes.get(self.offset) != Some(&NOTICE) {
-            return Ok(None);
-        }
-        self.offset += 1;
-        let length = (self.u32(end)? as usize).saturating_sub(size_of::<u32>());
-        let group = GroupId(self.u32(end)?);
-        match wire::from_bytes(FORMAT, self.take(length, end)?) {
-            Ok(notice) => Ok(Some((group, notice))),
-            Err(_) => self.malformed("a notice cannot be decoded"),
-        }
     }
 }
