@@ -140,7 +140,6 @@ pub fn connect_lazy_with_window(
 ///
 /// # Errors
 /// Fails if the TLS configuration or the address is invalid.
-#[doc(hidden)]
 pub fn connect_lazy_watched(
     address: &str,
     (token, tls): (Option<&Secret>, Option<&Tls>),

@@ -32,7 +32,6 @@ mod resolver;
 mod security;
 mod serve;
 mod tls_stream;
-#[doc(hidden)]
 pub mod unary;
 
 pub use certificate::{CertificateFault, CertificateReport};
@@ -48,7 +47,6 @@ pub use live_security::{LiveSecurity, SecurityChanges, TlsMode};
 pub use peer::{
     ClusterId, Dropped, Local, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerStats, PeerTransport,
 };
-#[doc(hidden)]
 pub use refused_certificate::log_refused_certificate;
 pub use security::{ClientCertificates, Secret, Security, SecurityError, Tls};
 pub use serve::{Limits, ServeError, serve, serve_node, serve_peers, serve_routes};

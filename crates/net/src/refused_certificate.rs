@@ -11,7 +11,6 @@ use tracing::warn;
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Logs a failed TLS handshake, if its cause is the client's certificate.
-#[doc(hidden)]
 pub fn log_refused_certificate(error: &io::Error, client: Option<SocketAddr>) {
     static LOGGED_AT: Mutex<Option<Instant>> = Mutex::new(None);
     let cause = error.get_ref().and_then(|it| it.downcast_ref::<rustls::Error>());

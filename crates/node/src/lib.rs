@@ -58,7 +58,6 @@ pub use kontiki_replica::GroupConfig;
 pub use kontiki_replica::membership::{AutomationSettings, auto_group_count};
 pub use kontiki_session::host::PipelineOrder;
 pub use kontiki_session::{CrossSlot, Redirect, RedisMode};
-#[doc(hidden)]
 pub use kontiki_wal::disk::DiskState;
 pub use start::{
     Bootstrapped, format_cluster, format_cluster_at, initial_layout, is_formatted, run, run_managed,

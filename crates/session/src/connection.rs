@@ -35,7 +35,7 @@ use kontiki_routing::{Answer, Coordination, Message, Request, RoutingTable};
 use kontiki_types::{ClientId, Instant, Slot};
 use kontiki_values::Reply;
 
-use crate::host::{AsHost, CrossSlot, Description, Host};
+use crate::host::{CrossSlot, Description, Host};
 use crate::port::Port;
 use crate::subscriptions::Push;
 use accounting::{Accounting, CommandRecord};
@@ -304,7 +304,6 @@ impl Connection {
     }
 
     /// Accepts requests as large as a reply of `bytes_max`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_large_requests(mut self, bytes_max: usize) -> Self {
         self.request_ids.reply_bytes_max = bytes_max;
@@ -312,7 +311,6 @@ impl Connection {
     }
 
     /// Sets whether every write is probed, whatever the earlier ones did. For tests.
-    #[doc(hidden)]
     pub fn set_eager_probes(&mut self, is_eager: bool) {
         self.probe_policy.is_eager = is_eager;
     }
@@ -412,8 +410,8 @@ impl Connection {
 
     /// Returns whether this is a data connection of a cluster library, which never gets `MOVED`: it
     /// came through the cluster port and has not requested the slot map itself.
-    pub fn is_cluster_library_connection(&mut self, host: &(impl AsHost + ?Sized)) -> bool {
-        self.cluster.is_library_connection(host.as_host())
+    pub fn is_cluster_library_connection(&mut self, host: &dyn Host) -> bool {
+        self.cluster.is_library_connection(host)
     }
 
     /// Returns the bytes to write to the socket. The caller removes what it has written.
@@ -433,14 +431,9 @@ impl Connection {
     ///
     /// # Panics
     /// Panics unless [`Connection::accepts`] returns `true`.
-    pub fn command(
-        &mut self,
-        args: &[Bytes],
-        host: &(impl AsHost + ?Sized),
-        requests: &mut Vec<Request>,
-    ) {
-        self.on_command(args, host.as_host(), requests);
-        self.advance(host.as_host(), requests);
+    pub fn command(&mut self, args: &[Bytes], host: &dyn Host, requests: &mut Vec<Request>) {
+        self.on_command(args, host, requests);
+        self.advance(host, requests);
     }
 
     /// Announces that several commands follow, which may then share a request. The driver must call
@@ -450,10 +443,10 @@ impl Connection {
     }
 
     /// Appends the requests that [`Connection::cork`] has delayed to `requests`.
-    pub fn uncork(&mut self, host: &(impl AsHost + ?Sized), requests: &mut Vec<Request>) {
+    pub fn uncork(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
         self.backlogs.is_corked = false;
         self.is_plain_batch = false;
-        self.advance(host.as_host(), requests);
+        self.advance(host, requests);
     }
 
     /// Handles the answer to the request with this ticket. Answers for tickets that are not
@@ -462,12 +455,12 @@ impl Connection {
         &mut self,
         ticket: u64,
         answer: Answer,
-        host: &(impl AsHost + ?Sized),
+        host: &dyn Host,
         requests: &mut Vec<Request>,
     ) {
-        self.on_answer(ticket, answer, host.as_host(), requests);
-        self.flush(Some(host.as_host()));
-        self.advance(host.as_host(), requests);
+        self.on_answer(ticket, answer, host, requests);
+        self.flush(Some(host));
+        self.advance(host, requests);
     }
 
     /// Replies with a protocol error, and closes the connection after that reply.

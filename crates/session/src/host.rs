@@ -52,25 +52,6 @@ impl<T> Host for T where
 {
 }
 
-/// Conversion to a `&dyn Host`, so that public methods accept both concrete hosts and trait
-/// objects.
-pub trait AsHost {
-    /// Returns the host.
-    fn as_host(&self) -> &dyn Host;
-}
-
-impl<T: Host> AsHost for T {
-    fn as_host(&self) -> &dyn Host {
-        self
-    }
-}
-
-impl AsHost for dyn Host + '_ {
-    fn as_host(&self) -> &dyn Host {
-        self
-    }
-}
-
 /// The node's clocks.
 pub trait Clock {
     /// Returns the monotonic time.

@@ -127,7 +127,6 @@ impl Subscriptions {
     }
 
     /// Returns the connections with a subscription that a keyspace notification may match.
-    #[doc(hidden)]
     pub fn notification_subscribers(&self) -> impl Iterator<Item = u64> {
         let may_match = |(topic, name): &(Topic, Bytes)| {
             // Up to its first special character, a pattern matches only itself.

@@ -26,7 +26,7 @@ use super::operation::{OPERATION_TICKETS, Operation, Progress};
 use super::pause::PauseState;
 use super::reply::queue::ReplyQueue;
 use super::{CommandState, Connection, QueueItem, Step, error, into_reply};
-use crate::host::{AsHost, CrossSlot, Host};
+use crate::host::{CrossSlot, Host};
 
 /// The time after which a command counts as blocked at the end of input, even if no leader has
 /// answered it.
@@ -306,7 +306,6 @@ impl Connection {
     }
 
     /// Calls `visit` with each key on which the client is blocked.
-    #[doc(hidden)]
     pub fn each_blocking_key(&self, visit: &mut dyn FnMut(&[u8])) {
         if let Some(CommandState::Blocked(blocked)) = self.queue.back().map(|item| &item.state) {
             let keys =
@@ -326,8 +325,7 @@ impl Connection {
     }
 
     /// Times out a blocked command, or resumes a command whose pause or broadcast has ended.
-    pub fn tick(&mut self, host: &(impl AsHost + ?Sized), requests: &mut Vec<Request>) {
-        let host = host.as_host();
+    pub fn tick(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
         self.resume_broadcast(host, requests);
         if self.has_input_ended && self.is_paused() && host.pause().is_some() {
             self.pause = PauseState::default();
@@ -354,10 +352,9 @@ impl Connection {
     pub fn client_unblock(
         &mut self,
         with_error: bool,
-        host: &(impl AsHost + ?Sized),
+        host: &dyn Host,
         requests: &mut Vec<Request>,
     ) {
-        let host = host.as_host();
         const LINE: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
         let reply = if with_error { error(LINE) } else { Reply::NilArray };
         self.unblock(reply, host, requests);
@@ -365,12 +362,7 @@ impl Connection {
 
     /// Fails the blocked command, unless an element is available now. For a driver that cannot
     /// buffer more input, and so would not notice if the client disconnected.
-    pub fn unblock_for_input(
-        &mut self,
-        host: &(impl AsHost + ?Sized),
-        requests: &mut Vec<Request>,
-    ) {
-        let host = host.as_host();
+    pub fn unblock_for_input(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
         const LINE: &str =
             "UNBLOCKED too much input is pipelined behind a blocking command; nothing was taken";
         self.unblock(error(LINE), host, requests);

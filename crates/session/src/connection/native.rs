@@ -7,7 +7,7 @@ use kontiki_values::Reply;
 
 use crate::connection::args::{is_whole_keyspace, parse_with_seed};
 use crate::connection::error;
-use crate::host::AsHost;
+use crate::host::Host;
 
 /// Parses a native client's command. `seed` seeds randomised commands, and must be the same for
 /// every retry.
@@ -15,12 +15,7 @@ use crate::host::AsHost;
 /// # Errors
 /// Returns the error reply for an invalid command, a script, or a command that does not operate on
 /// keys.
-pub fn native_command(
-    seed: u64,
-    args: &[Bytes],
-    host: &(impl AsHost + ?Sized),
-) -> Result<Parsed, Reply> {
-    let host = host.as_host();
+pub fn native_command(seed: u64, args: &[Bytes], host: &dyn Host) -> Result<Parsed, Reply> {
     let entry = table::resolve(args)?;
     // An import loads the function libraries of its source.
     if entry.is_local() || (entry.group == Group::Scripting && entry.name != "function|load") {

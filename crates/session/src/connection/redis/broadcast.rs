@@ -14,7 +14,7 @@ use crate::cluster_view::ClientCommand;
 use crate::connection::multi::LocalCommand;
 use crate::connection::peer_calls::{Broadcast, with_view};
 use crate::connection::{Connection, Step, error};
-use crate::host::{AsHost, Host};
+use crate::host::Host;
 
 impl Connection {
     /// Returns whether the connection waits for other nodes. It resumes at the next
@@ -27,8 +27,8 @@ impl Connection {
 
     /// Returns whether [`Connection::output`] may be written. If the host has a cluster view, call
     /// it before each write: a subscription is confirmed only once the reachable nodes count it.
-    pub fn release_output(&mut self, host: &(impl AsHost + ?Sized)) -> bool {
-        self.subscription_barrier.advance(self.client.id(), host.as_host());
+    pub fn release_output(&mut self, host: &dyn Host) -> bool {
+        self.subscription_barrier.advance(self.client.id(), host);
         !self.is_output_held()
     }
 
