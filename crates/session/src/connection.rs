@@ -5,13 +5,15 @@
 //! order of the answers.
 //!
 //! A data command passes through `dispatch`, `backlog`, `plan`, `operation` and `reply`, which import
-//! only in that direction. `redis` has the local commands, and `blocking` those that wait for data.
-//! `client`, `cluster`, `multi`, `pause`, `accounting` and `pubsub` each own a part of the state.
+//! only in that direction, and its reply waits in `queue`. `redis` has the local commands, and
+//! `blocking` those that wait for data. `client`, `cluster`, `multi`, `pause`, `accounting` and
+//! `pubsub` each own a part of the state. This file defines only the connection itself.
 
 mod accounting;
 mod answers;
 mod args;
 mod backlog;
+mod blocked;
 mod blocking;
 mod client;
 mod cluster;
@@ -24,8 +26,11 @@ mod pause;
 mod peer_calls;
 mod plan;
 mod pubsub;
+mod queue;
 mod redis;
 mod reply;
+mod side_effects;
+mod step;
 
 use bytes::{Bytes, BytesMut};
 use kontiki_commands::command::Parsed;
@@ -40,24 +45,26 @@ use crate::port::Port;
 use crate::subscriptions::Push;
 use accounting::{Accounting, CommandRecord};
 use backlog::Backlogs;
-use blocking::Blocked;
+use blocked::Blocked;
 use client::ClientState;
 use cluster::ClusterState;
 use cluster::slot_map::SlotMapKind;
-use multi::{MultiState, PostCommit};
+use multi::MultiState;
 use operation::probe::ProbePolicy;
 use operation::request_ids::RequestIds;
 use operation::{Context, Operation};
 use pause::PauseState;
 use peer_calls::{Broadcast, SubscriptionBarrier};
 use plan::{Plan, Planner};
-use pubsub::deferred::DeferredAction;
 use pubsub::quota::NameQuota;
 use pubsub::subscriber::Subscriber;
 use pubsub::tracking::ClientTracking;
-use redis::acl::AwaitingUsers;
+use queue::ReplyQueue;
+use queue::item::{CommandState, QueueItem};
 use redis::sync::SyncState;
-use reply::queue::ReplyQueue;
+use reply::errors::error;
+use side_effects::{DeferredAction, INVALIDATE_ALL, PostCommit};
+use step::AwaitingUsers;
 
 pub use client::COMPATIBLE_WITH;
 pub use multi::queue_budget::QueueBudget;
@@ -66,8 +73,6 @@ pub use redis::audit::audited_args;
 pub use redis::monitor::quoted;
 pub use reply::encode::reply as encode_reply;
 pub use reply::size::{reply_bytes, reply_too_large};
-
-const INVALIDATE_ALL: Push = Push::Changed { keys: None, is_redirected: false };
 
 /// Per-connection limits.
 #[derive(Clone, Copy, Debug)]
@@ -83,124 +88,6 @@ impl Default for ConnectionLimits {
     fn default() -> Self {
         Self { pipeline: 1024, entry_bytes: 8 << 20 }
     }
-}
-
-/// The state of an accepted command.
-#[derive(Debug)]
-pub(crate) enum CommandState {
-    /// The reply is known.
-    Ready(Reply),
-    /// A command in the backlog.
-    Waiting,
-    /// A command in flight outside a run, with the index of its backlog.
-    Running(usize, Operation),
-    /// A local command that needs stored state.
-    Local(Operation, Option<Box<Continuation>>),
-    /// A blocking command that is waiting for data.
-    Blocked(Box<Blocked>),
-    /// The reply is known and already encoded.
-    Encoded(Bytes),
-    /// An action that waits until all earlier commands are answered.
-    Deferred(DeferredAction),
-}
-
-impl CommandState {
-    /// Moves the state out, and leaves a placeholder.
-    fn take(&mut self) -> Self {
-        std::mem::replace(self, Self::Ready(Reply::Nil))
-    }
-
-    /// Returns whether no later command may be accepted until this one is answered.
-    #[inline]
-    fn stalls_connection(&self) -> bool {
-        matches!(self, Self::Local(..) | Self::Blocked(_))
-    }
-
-    /// Returns whether the command is blocked with no attempt in flight.
-    fn is_idle(&self) -> bool {
-        matches!(self, Self::Blocked(blocked) if blocked.is_idle())
-    }
-}
-
-/// An accepted command whose reply has not been written.
-#[derive(Debug)]
-pub(crate) struct QueueItem {
-    /// The item's first ticket.
-    ticket: u64,
-    state: CommandState,
-    protocol: Protocol,
-    /// Whether `CLIENT REPLY OFF` or `SKIP` suppresses the reply.
-    silent: bool,
-    record: CommandRecord,
-    effects: Option<Box<SideEffects>>,
-}
-
-impl QueueItem {
-    /// Returns whether no later command may be accepted until this one is answered.
-    #[inline]
-    fn stalls_connection(&self) -> bool {
-        // Local replies may be large, so a connection holds those of only one `EXEC`.
-        let stalls = |it: &SideEffects| {
-            !it.local_replies.is_empty() || it.post_commit.is_some() || !it.confirmations.is_empty()
-        };
-        self.state.stalls_connection() || self.effects.as_deref().is_some_and(stalls)
-    }
-
-    /// Replaces the placeholders in the reply of a successful `EXEC` by its local replies.
-    #[inline]
-    fn insert_local_replies(&mut self) {
-        if let Some(effects) = &mut self.effects
-            && let CommandState::Ready(Reply::Array(replies)) = &mut self.state
-        {
-            for (index, reply) in effects.local_replies.drain(..) {
-                replies[index] = reply;
-            }
-        }
-    }
-}
-
-/// The effects that wait for a command's answer. Only `EXEC`, flushes and tracked reads have any.
-#[derive(Debug, Default)]
-pub(crate) struct SideEffects {
-    /// The replies of local commands that are not in the log entry, with their positions.
-    local_replies: Vec<(usize, Reply)>,
-    post_commit: Option<PostCommit>,
-    messages: Vec<ExecMessage>,
-    /// Whether the messages are in the log entry, so that only their receivers remain to be counted.
-    are_messages_logged: bool,
-    monitor_lines: Vec<MonitorLine>,
-    /// Whether [`INVALIDATE_ALL`] must follow the reply.
-    invalidates_all: bool,
-    /// The changes of an `EXEC` that the node's subscription table still lacks.
-    subscription_changes: Vec<pubsub::subscriber::Change>,
-    /// The confirmations of those changes, each with the position of the reply that it replaces.
-    confirmations: Vec<(usize, Bytes)>,
-    /// The keys that the command reads, if the client may cache the reply.
-    tracked_keys: Vec<Bytes>,
-}
-
-/// A message that a transaction publishes.
-#[derive(Debug)]
-pub(crate) struct ExecMessage {
-    /// The position of its command in the transaction.
-    index: usize,
-    message: Message,
-    /// For a logged message, the number of its receivers when the `EXEC` was accepted.
-    receivers: usize,
-}
-
-/// A command formatted for monitors.
-#[derive(Debug)]
-pub(crate) struct MonitorLine {
-    database: u8,
-    quoted_args: Vec<u8>,
-}
-
-/// The rest of a local command, which runs on the reply of its operation.
-#[derive(Debug)]
-pub(crate) enum Continuation {
-    Watch(Vec<Bytes>),
-    Users(AwaitingUsers),
 }
 
 /// A client connection.
@@ -518,37 +405,6 @@ impl Connection {
         let (now, reply_bytes_max) = (self.clock(), self.queue.reply_bytes_max());
         Context { ids: &mut self.request_ids, host, now, reply_bytes_max, requests }
     }
-}
-
-/// The result of interpreting a command.
-pub(crate) enum Step {
-    Reply(Reply),
-    /// No reply, as for `CLIENT REPLY OFF` and `SKIP`.
-    Silent,
-    /// An action to run once all earlier commands are answered.
-    Deferred(DeferredAction),
-    /// A slot map reply, served from the cache.
-    SlotMap(SlotMapKind),
-    /// A command for a backlog; see [`data_command::DataCommand`].
-    Data {
-        command: Parsed,
-        slot: Option<Slot>,
-        may_join_run: bool,
-    },
-    /// A local command that needs stored state.
-    Request(Plan, Option<Box<Continuation>>),
-    Blocking(Box<Blocked>),
-}
-
-fn into_reply(answer: Answer) -> Reply {
-    match answer {
-        Answer::Reply(reply) => reply,
-        Answer::Failed(failure) => error(failure.line()),
-    }
-}
-
-fn error(line: &str) -> Reply {
-    Reply::Error(Bytes::copy_from_slice(line.as_bytes()))
 }
 
 #[cfg(test)]

@@ -12,9 +12,9 @@ use kontiki_commands::table::{CommandId, Entry, Flag};
 use kontiki_types::Instant;
 use kontiki_values::Reply;
 
-use super::Step;
 use super::args::redact_secrets;
 use super::client::ClientState;
+use super::step::Step;
 use crate::host::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Clock, SlowCall, Telemetry};
 
 /// Bytes of arguments that a connection retains for its commands in flight. Beyond it, only each

@@ -2,11 +2,13 @@
 
 use kontiki_routing::{Answer, Caller, Request};
 
+use super::Connection;
 use super::backlog::FIRST_RUN_TICKET;
 use super::operation::Progress;
 use super::operation::probe::PROBE_TICKET;
 use super::pause::is_script_query;
-use super::{CommandState, Connection, Continuation};
+use super::queue::item::CommandState;
+use super::step::Continuation;
 use crate::host::Host;
 
 impl Connection {

@@ -7,7 +7,7 @@ use kontiki_commands::command::{Parsed, Spread, no_writes, parse_in};
 use kontiki_commands::table::{self, Entry};
 use kontiki_values::{FormLimits, Reply};
 
-use super::error;
+use super::reply::errors::error;
 use crate::host::{ARGUMENT_BYTES_MAX, Host};
 
 /// Parses a data command, and validates the lengths of its keys.

@@ -12,7 +12,7 @@ use kontiki_types::DATABASES;
 use kontiki_values::Reply;
 
 use super::args::{parse_integer, to_text};
-use super::error;
+use super::reply::errors::error;
 use crate::host::{ClientRegistry, Description, Host};
 
 /// The state that `AUTH`, `HELLO`, `SELECT` and `CLIENT SETNAME` change.

@@ -21,7 +21,7 @@ use kontiki_routing::RoutingTable;
 use kontiki_types::{GroupId, NodeId, Slot};
 use kontiki_values::Reply;
 
-use super::error;
+use super::reply::errors::error;
 use crate::host::{Host, Redirect, RedisMode, ServerConfig};
 use crate::port::Port;
 

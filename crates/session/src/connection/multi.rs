@@ -21,7 +21,8 @@ use kontiki_values::Reply;
 
 use super::args::may_write;
 use super::client::auth::AclContext;
-use super::{ExecMessage, MonitorLine, SideEffects, error};
+use super::reply::errors::error;
+use super::side_effects::{ExecMessage, LocalCommand, MonitorLine, PostCommit, SideEffects};
 use crate::RequestLimit;
 use acl_check::QueuedRequests;
 use queue_budget::{QueueBudget, Reservation};
@@ -307,33 +308,6 @@ struct Transaction {
     may_write: bool,
     /// The database that was selected before the first queued `SELECT`.
     rollback_database: Option<u8>,
-}
-
-/// A queued command that the connection executes locally at `EXEC`.
-#[derive(Debug)]
-pub(crate) struct LocalCommand {
-    /// The position in the transaction.
-    pub(crate) index: usize,
-    pub(crate) name: &'static str,
-    pub(crate) args: Vec<Bytes>,
-}
-
-impl LocalCommand {
-    /// Returns whether this is `CLIENT` with the subcommand `sub`.
-    pub(crate) fn is_client(&self, sub: &str) -> bool {
-        self.name == "client"
-            && self.args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(sub.as_bytes()))
-    }
-}
-
-/// The local commands that execute once their `EXEC` has succeeded.
-#[derive(Debug)]
-pub(crate) struct PostCommit {
-    pub(crate) commands: Vec<LocalCommand>,
-    /// The keys that the transaction reads, if the commands may turn on tracking.
-    pub(crate) read_keys: Vec<Bytes>,
-    /// Whether the other nodes have been sent their part.
-    pub(crate) has_called_peers: bool,
 }
 
 impl Transaction {

@@ -5,8 +5,8 @@ use kontiki_commands::command::Parsed;
 use kontiki_commands::command::table::{self, Group};
 use kontiki_values::Reply;
 
-use crate::connection::args::{is_whole_keyspace, parse_with_seed};
-use crate::connection::error;
+use super::args::{is_whole_keyspace, parse_with_seed};
+use super::reply::errors::error;
 use crate::host::Host;
 
 /// Parses a native client's command. `seed` seeds randomised commands, and must be the same for

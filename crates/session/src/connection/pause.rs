@@ -16,8 +16,9 @@ use kontiki_routing::{Answer, Ask, Failure, Request};
 use kontiki_types::Instant;
 use kontiki_values::Reply;
 
+use super::Connection;
 use super::args::{may_write, parse_command};
-use super::{Connection, error};
+use super::reply::errors::error;
 use crate::host::{Host, Pause};
 
 /// A connection's paused command, if any.

@@ -6,12 +6,14 @@ use kontiki_types::{GroupId, Slot};
 use kontiki_values::Reply;
 
 use super::{Run, RunKind};
+use crate::connection::Connection;
 use crate::connection::data_command::DataCommand;
 use crate::connection::operation::Progress;
 use crate::connection::operation::reads::ReadsResult;
 use crate::connection::plan::run::ReadPath;
+use crate::connection::queue::item::CommandState;
+use crate::connection::reply::errors::error;
 use crate::connection::reply::size::limit_size;
-use crate::connection::{CommandState, Connection, error};
 use crate::host::Host;
 
 /// The number of reads below which a run that ends in a conflict has made too little progress.

@@ -6,7 +6,7 @@
 //! Invariants
 //! - The unanswered commands on one slot are all in the same backlog.
 //! - A backlog has at most one run or command in flight.
-//! - Each command in a backlog has a [`Waiting`](super::CommandState::Waiting) item in the reply queue.
+//! - Each command in a backlog has a [`Waiting`](super::queue::item::CommandState::Waiting) item in the reply queue.
 //! - A command of a run is sent again only after an answer which proves that it had no effect.
 
 mod answers;

@@ -3,9 +3,10 @@
 use kontiki_commands::command::Parsed;
 use kontiki_routing::{Answer, Request};
 
+use crate::connection::Connection;
 use crate::connection::operation::probe::{ProbedWrite, WriteKind};
 use crate::connection::operation::{Operation, Progress};
-use crate::connection::{CommandState, Connection};
+use crate::connection::queue::item::CommandState;
 
 impl Connection {
     /// Decides whether a backlog probes the command that it is about to send alone.

@@ -5,13 +5,14 @@ use kontiki_routing::{Ask, Request, RoutingTable};
 use kontiki_types::Slot;
 
 use super::{Backlog, RunKind};
+use crate::connection::Connection;
 use crate::connection::args::is_whole_keyspace;
 use crate::connection::operation::Progress;
 use crate::connection::operation::reads::Reads;
 use crate::connection::operation::waiters::WaiterCheck;
 use crate::connection::plan::Planner;
 use crate::connection::plan::run::RunPlan;
-use crate::connection::{CommandState, Connection};
+use crate::connection::queue::item::CommandState;
 use crate::host::Host;
 
 impl Connection {

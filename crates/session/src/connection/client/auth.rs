@@ -11,7 +11,7 @@ use kontiki_values::Reply;
 
 use super::{COMPATIBLE_WITH, ClientState, Login, invalid_name, parse_attribute};
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
-use crate::connection::error;
+use crate::connection::reply::errors::error;
 use crate::host::{AccessControl, AclDenial, Host, RedisMode};
 
 /// The context of a denied request, as the ACL log reports it.

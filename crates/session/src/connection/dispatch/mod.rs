@@ -11,13 +11,16 @@ use kontiki_resp::is_http_request;
 use kontiki_routing::Request;
 use kontiki_values::Reply;
 
+use crate::connection::Connection;
 use crate::connection::args::{parse_resolved, unknown_subcommand};
 use crate::connection::cluster::slot_map;
 use crate::connection::data_command::DataCommand;
 use crate::connection::operation::OPERATION_TICKETS;
+use crate::connection::queue::item::CommandState;
 use crate::connection::redis::cluster::is_reconfiguration;
 use crate::connection::redis::monitor::accesses_keys;
-use crate::connection::{CommandState, Connection, Step, error};
+use crate::connection::reply::errors::error;
+use crate::connection::step::Step;
 use crate::host::Host;
 
 impl Connection {

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use kontiki_commands::command::Parsed;
 use kontiki_commands::table::{self, Entry};
 
+use crate::connection::Connection;
 use crate::connection::data_command::DataCommand;
-use crate::connection::{Connection, Step};
+use crate::connection::step::Step;
 use crate::host::Host;
 
 impl Connection {

@@ -7,10 +7,12 @@ use kontiki_routing::RoutingTable;
 use kontiki_types::{Slot, key_in};
 use kontiki_values::Reply;
 
+use crate::connection::Connection;
 use crate::connection::cluster::CROSS_SLOT;
 use crate::connection::operation::scatter_gather::ScatterGather;
 use crate::connection::plan::{Plan, Planner};
-use crate::connection::{Connection, Continuation, Step, error};
+use crate::connection::reply::errors::error;
+use crate::connection::step::{Continuation, Step};
 use crate::host::{Host, PipelineOrder};
 
 impl Connection {

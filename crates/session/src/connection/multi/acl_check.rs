@@ -16,7 +16,7 @@ use kontiki_values::Reply;
 use crate::RequestLimit;
 use crate::connection::client::ClientState;
 use crate::connection::client::auth::AclContext;
-use crate::connection::error;
+use crate::connection::reply::errors::error;
 use crate::host::Host;
 
 /// The arguments of the queued commands, packed, since rules apply to arguments and not to parsed

@@ -16,7 +16,7 @@ use kontiki_values::Reply;
 use super::{Context, Operation, Progress};
 use crate::connection::cluster::CROSS_SLOT;
 use crate::connection::data_command::transaction;
-use crate::connection::{error, into_reply};
+use crate::connection::reply::errors::{error, into_reply};
 use crate::host::CrossSlot;
 
 /// Time after the first attempt during which retries may start.

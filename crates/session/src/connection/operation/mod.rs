@@ -17,7 +17,7 @@ use kontiki_routing::{Answer, Ask, Failure, Request, Target};
 use kontiki_types::{Instant, Seq};
 use kontiki_values::Reply;
 
-use super::{error, into_reply};
+use crate::connection::reply::errors::{error, into_reply};
 use crate::host::Host;
 use coordinated::CoordinatedTxn;
 use request_ids::RequestIds;

@@ -11,7 +11,7 @@ use kontiki_routing::{RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 
-use crate::connection::error;
+use crate::connection::reply::errors::error;
 use crate::host::{Clock, Host};
 use crate::request_limit::RequestLimit;
 

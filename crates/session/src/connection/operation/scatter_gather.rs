@@ -23,7 +23,7 @@ use kontiki_values::Reply;
 use super::coordinated::SCRIPT_SEARCH_GROUPS_MAX;
 use super::validator::split_keys;
 use super::{Context, Operation, Progress};
-use crate::connection::error;
+use crate::connection::reply::errors::error;
 use crate::connection::reply::size::limit_size;
 
 /// Maximum parts in flight per command.

@@ -26,8 +26,8 @@ use super::scatter_gather::PARTS_MAX;
 use super::validator::{Validator, initial_reply, merge, split_keys};
 use super::{Context, Operation, Progress};
 use crate::connection::args::{has_key_patterns, is_whole_keyspace};
+use crate::connection::reply::errors::{error, into_reply};
 use crate::connection::reply::size::limit_size;
-use crate::connection::{error, into_reply};
 
 /// Maximum bytes of values that the gateway processes itself, which stalls the thread's other
 /// clients for under a millisecond. Above it, the coordinator executes the command.

@@ -16,11 +16,11 @@ use kontiki_values::Reply;
 
 use crate::connection::args::{has_key_patterns, is_whole_keyspace};
 use crate::connection::cluster::CROSS_SLOT;
-use crate::connection::error;
 use crate::connection::operation::coordinated::CoordinatedTxn;
 use crate::connection::operation::scatter_gather::ScatterGather;
 use crate::connection::operation::snapshot_read::SnapshotRead;
 use crate::connection::operation::{Context, Operation, Progress};
+use crate::connection::reply::errors::error;
 use coordinator::Involved;
 
 /// An execution strategy.

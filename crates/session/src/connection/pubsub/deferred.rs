@@ -14,24 +14,15 @@ use kontiki_routing::Message;
 use kontiki_types::Slot;
 use kontiki_values::Reply;
 
-use super::subscriber::{Change, apply_changes, encode_confirmations};
+use super::subscriber::{apply_changes, encode_confirmations};
+use crate::connection::Connection;
 use crate::connection::client::ClientState;
 use crate::connection::cluster::ClusterState;
 use crate::connection::peer_calls::{SubscriptionBarrier, with_view};
-use crate::connection::{CommandState, Connection, ExecMessage, QueueItem, Step};
+use crate::connection::queue::item::{CommandState, QueueItem};
+use crate::connection::side_effects::{DeferredAction, ExecMessage, SubscriptionChange};
+use crate::connection::step::Step;
 use crate::host::Host;
-
-/// An action that runs once all earlier commands of the connection are answered.
-#[derive(Debug)]
-pub(crate) enum DeferredAction {
-    Publish(Message),
-    /// Subscribes or unsubscribes.
-    Change(Vec<Change>),
-    /// Starts `MONITOR`.
-    Monitor,
-    /// Ends all subscriptions without confirmations, for `RESET`.
-    Reset,
-}
 
 impl Connection {
     /// Decides whether the log or the gateway publishes the messages of an `EXEC`.

@@ -11,21 +11,11 @@ use kontiki_routing::{Message, Topic};
 use kontiki_values::Reply;
 
 use super::quota::NameQuota;
-use crate::connection::error;
 use crate::connection::peer_calls::with_view;
+use crate::connection::reply::errors::error;
+use crate::connection::side_effects::SubscriptionChange;
 use crate::host::PubSub;
 use crate::subscriptions::Push;
-
-/// A subscription change, and the content of its confirmation.
-#[derive(Debug)]
-pub(crate) struct Change {
-    topic: Topic,
-    subscribes: bool,
-    /// The channel or pattern; `None` if there was nothing to unsubscribe from.
-    name: Option<Bytes>,
-    /// The connection's subscription count afterwards, as Redis computes it.
-    count: usize,
-}
 
 /// A connection's subscriptions, as of its last accepted command.
 #[derive(Debug, Default)]
@@ -68,7 +58,11 @@ impl Subscriber {
 
     /// Executes `command`, one of the `SUBSCRIBE` and `UNSUBSCRIBE` family. Returns the changes to
     /// apply to the node's table, or the error if they exceed the node's budget.
-    pub(crate) fn execute(&mut self, command: &str, names: &[Bytes]) -> Result<Vec<Change>, Reply> {
+    pub(crate) fn execute(
+        &mut self,
+        command: &str,
+        names: &[Bytes],
+    ) -> Result<Vec<SubscriptionChange>, Reply> {
         let (topic, subscribes) = match command {
             "subscribe" => (Topic::Channel, true),
             "psubscribe" => (Topic::Pattern, true),
@@ -88,10 +82,10 @@ impl Subscriber {
             names = self.names_mut(topic).iter().cloned().collect();
         }
         let change = |name| self.change(topic, subscribes, name);
-        let mut changes: Vec<Change> = names.into_iter().map(change).collect();
+        let mut changes: Vec<SubscriptionChange> = names.into_iter().map(change).collect();
         if changes.is_empty() {
             let count = self.count(topic);
-            changes.push(Change { topic, subscribes, name: None, count });
+            changes.push(SubscriptionChange { topic, subscribes, name: None, count });
         }
         Ok(changes)
     }
@@ -158,13 +152,13 @@ impl Subscriber {
         }
     }
 
-    fn change(&mut self, topic: Topic, subscribes: bool, name: Bytes) -> Change {
+    fn change(&mut self, topic: Topic, subscribes: bool, name: Bytes) -> SubscriptionChange {
         if subscribes {
             self.names_mut(topic).insert(name.clone());
         } else if self.names_mut(topic).remove(&name) {
             self.quota.release(&name);
         }
-        Change { topic, subscribes, name: Some(name), count: self.count(topic) }
+        SubscriptionChange { topic, subscribes, name: Some(name), count: self.count(topic) }
     }
 }
 
@@ -205,10 +199,14 @@ fn write_invalidation(out: &mut Encoder<'_, BytesMut>, keys: Option<&[Bytes]>, p
 }
 
 /// Applies changes to the node's table. Returns `false` if they must wait for the peers' leases.
-pub(crate) fn apply_changes(changes: &[Change], connection: u64, host: &dyn PubSub) -> bool {
+pub(crate) fn apply_changes(
+    changes: &[SubscriptionChange],
+    connection: u64,
+    host: &dyn PubSub,
+) -> bool {
     let apply = || {
         host.with_subscriptions(&mut |table| {
-            for Change { topic, subscribes, name, .. } in changes {
+            for SubscriptionChange { topic, subscribes, name, .. } in changes {
                 name.iter().for_each(|name| table.set(connection, *topic, name, *subscribes));
             }
         })
@@ -227,10 +225,10 @@ pub(crate) fn apply_changes(changes: &[Change], connection: u64, host: &dyn PubS
         .is_some()
 }
 
-pub(crate) fn encode_confirmations(changes: &[Change], protocol: Protocol) -> Bytes {
+pub(crate) fn encode_confirmations(changes: &[SubscriptionChange], protocol: Protocol) -> Bytes {
     let mut bytes = BytesMut::new();
     let mut out = Encoder::new(&mut bytes, protocol);
-    for Change { topic, subscribes, name, count } in changes {
+    for SubscriptionChange { topic, subscribes, name, count } in changes {
         out.push(3);
         out.bulk(match (topic, subscribes) {
             (Topic::Channel, true) => b"subscribe",

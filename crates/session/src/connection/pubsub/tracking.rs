@@ -17,7 +17,8 @@ use kontiki_values::Reply;
 use super::quota::NameQuota;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::client::ClientState;
-use crate::connection::{CommandState, QueueItem, error};
+use crate::connection::queue::item::{CommandState, QueueItem};
+use crate::connection::reply::errors::error;
 use crate::host::{Host, PubSub};
 use crate::tracking::{Tracking, TrackingOptions};
 

@@ -13,20 +13,13 @@ use kontiki_commands::command::{Parsed, wrong_arity};
 use kontiki_commands::table::{self, Category};
 use kontiki_values::Reply;
 
+use crate::connection::Connection;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::client::auth::requires_password;
 use crate::connection::plan::Plan;
-use crate::connection::{Connection, Continuation, Step, error};
+use crate::connection::reply::errors::error;
+use crate::connection::step::{AwaitingUsers, Continuation, Step};
 use crate::host::Host;
-
-/// A command whose request for the users is in flight.
-#[derive(Debug)]
-pub(crate) struct AwaitingUsers {
-    args: Vec<Bytes>,
-    /// `AccessControl::users_version` when the request was sent.
-    cache_version: u64,
-    is_write: bool,
-}
 
 impl Connection {
     /// Caches the users from an answer, and executes the command that was waiting for them.

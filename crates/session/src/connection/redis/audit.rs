@@ -7,8 +7,9 @@ use bytes::Bytes;
 use kontiki_commands::table::Entry;
 use kontiki_values::Reply;
 
+use crate::connection::Connection;
 use crate::connection::args::redact_secrets;
-use crate::connection::{Connection, Step};
+use crate::connection::step::Step;
 use crate::host::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Telemetry};
 
 /// The maximum number of records per transaction.

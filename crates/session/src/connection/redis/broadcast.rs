@@ -11,9 +11,11 @@ use kontiki_values::Reply;
 
 use super::client::parse_client_command;
 use crate::cluster_view::ClientCommand;
-use crate::connection::multi::LocalCommand;
+use crate::connection::Connection;
 use crate::connection::peer_calls::{Broadcast, with_view};
-use crate::connection::{Connection, Step, error};
+use crate::connection::reply::errors::error;
+use crate::connection::side_effects::LocalCommand;
+use crate::connection::step::Step;
 use crate::host::Host;
 
 impl Connection {

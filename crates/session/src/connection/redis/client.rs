@@ -5,12 +5,14 @@ use kontiki_commands::command::wrong_subcommand;
 use kontiki_values::Reply;
 
 use crate::cluster_view::ClientCommand;
+use crate::connection::Connection;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::client::{invalid_name, parse_attribute};
 use crate::connection::peer_calls::with_view;
 use crate::connection::pubsub::tracking::redirect_target;
-use crate::connection::reply::mode::ReplySwitch;
-use crate::connection::{Connection, Step, error};
+use crate::connection::queue::mode::ReplySwitch;
+use crate::connection::reply::errors::error;
+use crate::connection::step::Step;
 use crate::host::{Host, KillFilter};
 
 /// Returns the size of a command in RESP.

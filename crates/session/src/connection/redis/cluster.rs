@@ -5,11 +5,13 @@ use kontiki_commands::command::wrong_arity;
 use kontiki_types::Slot;
 use kontiki_values::Reply;
 
+use crate::connection::Connection;
 use crate::connection::args::{parse_integer, to_lowercase, unknown_subcommand};
 use crate::connection::cluster::slot_map::{self, SlotMapKind};
 use crate::connection::operation::scatter_gather::ScatterGather;
 use crate::connection::plan::Plan;
-use crate::connection::{Connection, Step, error};
+use crate::connection::reply::errors::error;
+use crate::connection::step::Step;
 use crate::host::Host;
 
 impl Connection {

@@ -8,10 +8,12 @@ use kontiki_values::Reply;
 
 use super::acl::request_users;
 use super::pubsub::pubsub_command;
+use crate::connection::Connection;
 use crate::connection::args::to_lowercase;
 use crate::connection::cluster::check_cluster_support;
-use crate::connection::pubsub::deferred::DeferredAction;
-use crate::connection::{Connection, Step, error};
+use crate::connection::reply::errors::error;
+use crate::connection::side_effects::DeferredAction;
+use crate::connection::step::Step;
 use crate::host::Host;
 
 impl Connection {

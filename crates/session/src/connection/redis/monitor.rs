@@ -9,9 +9,11 @@ use bytes::Bytes;
 use kontiki_commands::table::{Entry, Flag};
 use kontiki_values::Reply;
 
+use crate::connection::Connection;
 use crate::connection::args::redact_secrets;
-use crate::connection::pubsub::deferred::DeferredAction;
-use crate::connection::{CommandState, Connection, MonitorLine, QueueItem, Step};
+use crate::connection::queue::item::{CommandState, QueueItem};
+use crate::connection::side_effects::{DeferredAction, MonitorLine};
+use crate::connection::step::Step;
 use crate::host::Monitoring;
 
 /// Formats a command's arguments for `MONITOR`: each quoted and preceded by a space, with secrets

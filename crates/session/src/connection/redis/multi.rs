@@ -6,13 +6,14 @@ use kontiki_commands::table::{self, Flag};
 use kontiki_routing::Failure;
 use kontiki_values::Reply;
 
+use crate::connection::Connection;
 use crate::connection::args::parse_command;
 use crate::connection::cluster::slot_map;
-use crate::connection::multi::LocalCommand;
-use crate::connection::pubsub::deferred::DeferredAction;
 use crate::connection::pubsub::subscriber::encode_confirmations;
-use crate::connection::reply::mode::ReplySwitch;
-use crate::connection::{Connection, Step, error};
+use crate::connection::queue::mode::ReplySwitch;
+use crate::connection::reply::errors::error;
+use crate::connection::side_effects::{DeferredAction, LocalCommand};
+use crate::connection::step::Step;
 use crate::host::Host;
 use crate::request_limit::RequestLimit;
 

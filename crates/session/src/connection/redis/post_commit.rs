@@ -10,9 +10,11 @@ use kontiki_commands::command::{Parsed, scripts};
 use kontiki_types::split_key;
 use kontiki_values::Reply;
 
-use crate::connection::multi::{LocalCommand, PostCommit};
 use crate::connection::peer_calls::Broadcast;
-use crate::connection::{CommandState, Connection, error, reply_bytes};
+use crate::connection::queue::item::CommandState;
+use crate::connection::reply::errors::error;
+use crate::connection::side_effects::{LocalCommand, PostCommit};
+use crate::connection::{Connection, reply_bytes};
 use crate::host::Host;
 
 impl Connection {

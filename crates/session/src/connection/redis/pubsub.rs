@@ -7,10 +7,12 @@ use kontiki_commands::command::{glob, wrong_subcommand};
 use kontiki_routing::{Message, Topic};
 use kontiki_values::Reply;
 
+use crate::connection::Connection;
 use crate::connection::args::to_lowercase;
 use crate::connection::peer_calls::with_view;
-use crate::connection::pubsub::deferred::DeferredAction;
-use crate::connection::{Connection, Step, error};
+use crate::connection::reply::errors::error;
+use crate::connection::side_effects::DeferredAction;
+use crate::connection::step::Step;
 use crate::host::PubSub;
 
 impl Connection {

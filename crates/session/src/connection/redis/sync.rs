@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use kontiki_values::Reply;
 
+use crate::connection::Connection;
 use crate::connection::args::to_lowercase;
-use crate::connection::{Connection, Step, error};
+use crate::connection::reply::errors::error;
+use crate::connection::step::Step;
 
 const NO_REPLICATION: &str = "ERR Redis replicas are not supported; `redis-cli --rdb` 6.2 or later \
     and `kontiki export` download an RDB file";

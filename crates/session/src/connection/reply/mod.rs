@@ -1,7 +1,5 @@
-//! The last stage of the request path: replies, in command order.
+//! The construction, encoding and size limit of replies.
 
 pub(crate) mod encode;
-mod flush;
-pub(crate) mod mode;
-pub(crate) mod queue;
+pub(crate) mod errors;
 pub(crate) mod size;

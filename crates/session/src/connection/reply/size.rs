@@ -2,7 +2,7 @@
 
 use kontiki_values::Reply;
 
-use crate::connection::error;
+use crate::connection::reply::errors::error;
 
 /// Returns the approximate memory held by a reply, in bytes.
 #[inline]

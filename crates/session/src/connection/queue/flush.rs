@@ -2,8 +2,10 @@
 
 use kontiki_values::Reply;
 
+use crate::connection::Connection;
 use crate::connection::accounting::CommandRecord;
-use crate::connection::{CommandState, Connection, INVALIDATE_ALL, QueueItem};
+use crate::connection::queue::item::{CommandState, QueueItem};
+use crate::connection::side_effects::INVALIDATE_ALL;
 use crate::host::{Host, Telemetry};
 
 impl Connection {

@@ -3,15 +3,19 @@
 //! Invariant: `items` has one item per accepted command whose reply has not been written. Tickets
 //! ascend without gaps: an item has one ticket, or a range for the requests of its operation.
 
+mod flush;
+pub(crate) mod item;
+pub(crate) mod mode;
+
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use kontiki_types::Instant;
 use kontiki_values::Reply;
 
-use super::encode;
-use super::mode::{ReplyMode, ReplySwitch};
-use crate::connection::{CommandState, QueueItem};
+use crate::connection::reply::encode;
+use item::{CommandState, QueueItem};
+use mode::{ReplyMode, ReplySwitch};
 
 /// Budget for the estimated replies of a connection's unanswered commands. It keeps few requests in
 /// flight for a client that fetches large values without reading them.

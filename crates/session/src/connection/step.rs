@@ -1,0 +1,48 @@
+//! The result of interpreting a command, on which dispatch then acts.
+
+use bytes::Bytes;
+use kontiki_commands::command::{Blocking, Parsed};
+use kontiki_routing::Request;
+use kontiki_types::Slot;
+use kontiki_values::Reply;
+
+use super::blocked::Blocked;
+use super::cluster::slot_map::SlotMapKind;
+use super::plan::Plan;
+use super::side_effects::DeferredAction;
+
+/// The result of interpreting a command.
+pub(crate) enum Step {
+    Reply(Reply),
+    /// No reply, as for `CLIENT REPLY OFF` and `SKIP`.
+    Silent,
+    /// An action to run once all earlier commands are answered.
+    Deferred(DeferredAction),
+    /// A slot map reply, served from the cache.
+    SlotMap(SlotMapKind),
+    /// A command for a backlog; see [`DataCommand`](super::data_command::DataCommand).
+    Data {
+        command: Parsed,
+        slot: Option<Slot>,
+        may_join_run: bool,
+    },
+    /// A local command that needs stored state.
+    Request(Plan, Option<Box<Continuation>>),
+    Blocking(Box<Blocked>),
+}
+
+/// The rest of a local command, which runs on the reply of its operation.
+#[derive(Debug)]
+pub(crate) enum Continuation {
+    Watch(Vec<Bytes>),
+    Users(AwaitingUsers),
+}
+
+/// A command whose request for the users is in flight.
+#[derive(Debug)]
+pub(crate) struct AwaitingUsers {
+    pub(crate) args: Vec<Bytes>,
+    /// `AccessControl::users_version` when the request was sent.
+    pub(crate) cache_version: u64,
+    pub(crate) is_write: bool,
+}
