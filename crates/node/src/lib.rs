@@ -17,8 +17,6 @@
 
 mod audit;
 mod backup;
-mod backup_notes;
-mod backup_status;
 mod clients;
 mod cluster;
 mod config;
@@ -27,7 +25,6 @@ mod error;
 mod grpc;
 mod health;
 mod input;
-mod lineage;
 mod metadata;
 mod metrics;
 mod observe;
@@ -45,7 +42,7 @@ mod state_read;
 mod views;
 
 pub use backup::export::{RdbSummary, export_rdb, export_views};
-pub use backup_notes::recorded_lineage;
+pub use backup::lineage::recorded_lineage;
 pub use cluster::bootstrap::is_stale;
 pub use config::byte_size::parse_byte_size;
 pub use config::listeners::Addresses;

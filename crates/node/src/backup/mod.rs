@@ -5,6 +5,7 @@
 
 pub(crate) mod access;
 pub(crate) mod export;
+pub(crate) mod lineage;
 pub(crate) mod peers;
 pub(crate) mod restore;
 pub(crate) mod schedule;

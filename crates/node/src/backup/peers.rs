@@ -11,10 +11,10 @@ use kontiki_types::{CollectBTree, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::backup_status::BackupStatus;
 use crate::peer_channel::channel;
 use crate::report::Query;
 use crate::shared::ControlPlane;
+use crate::shared::backup_status::BackupStatus;
 
 /// Starts a call to each selected peer. A call yields `None` unless the peer responds in time.
 pub(super) fn call(

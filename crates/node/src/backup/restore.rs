@@ -27,13 +27,13 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use super::access::{local_client_settings, on_thread};
-use super::peers;
+use super::{lineage, peers};
 use crate::audit::Actor;
-use crate::backup_status::BackupStatus;
+use crate::cluster::restorer_note;
 use crate::config::management::{Management, RestoreSource};
 use crate::recorder::journal::EventKind;
 use crate::shared::ControlPlane;
-use crate::{backup_notes, lineage};
+use crate::shared::backup_status::BackupStatus;
 
 /// The directory note with the state of the restore, and its values.
 const STATE_NOTE: &str = "restore";
@@ -61,7 +61,7 @@ pub(crate) fn initial_status(
     // The directories of the first release have a log, but no note of it.
     let is_new = !notes::has_created_log(directory)
         && matches!(directory.log_path().try_exists(), Ok(false));
-    let restorer = backup_notes::restorer(directory);
+    let restorer = restorer_note::restorer(directory);
     let has_joined = directory.initials().next().is_none();
     if is_new && (restorer.is_some() || management.restore.is_some() || has_joined) {
         directory.set_note(STATE_NOTE, LOADING)?;

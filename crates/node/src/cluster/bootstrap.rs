@@ -27,9 +27,8 @@ use tokio::sync::oneshot;
 use tonic::Code;
 use tracing::{info, warn};
 
-use crate::backup_notes;
 use crate::cluster::handshake::{from_proto, hello, to_proto};
-use crate::cluster::peers_file;
+use crate::cluster::{peers_file, restorer_note};
 use crate::config::advertise::Advertised;
 use crate::config::listeners::Addresses;
 use crate::config::management::Management;
@@ -314,7 +313,7 @@ fn format(settings: &Settings, plan: FormatPlan) -> Result<(), StartError> {
     directory.raise_cluster_version(me.level)?;
     notes::set_bootstrap_version(&mut directory, bootstrap_version)?;
     if let Some(restorer) = restorer {
-        backup_notes::set_restorer(&mut directory, restorer)?;
+        restorer_note::set_restorer(&mut directory, restorer)?;
     }
     directory.set_initials(initial_groups)?;
     info!(cluster = format!("{cluster:016x}"), "cluster bootstrapped");

@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use crate::backup_notes;
 use crate::cluster::handshake::{single_node_refusal, to_proto};
+use crate::cluster::restorer_note;
 use crate::input::Input;
 use crate::peer_channel::channel;
 use crate::shared::ControlPlane;
@@ -139,7 +139,7 @@ impl Metadata for MetadataService {
             alive: nodes.iter().filter(|(_, alive)| *alive).map(|(info, _)| info.id.0).collect(),
             initial_groups: initial_groups.collect(),
             bootstrap_version: notes::bootstrap_version(&directory).get().into(),
-            restorer: backup_notes::restorer(&directory).map_or(0, |id| id.0),
+            restorer: restorer_note::restorer(&directory).map_or(0, |id| id.0),
             ..DescribeResponse::default()
         }))
     }

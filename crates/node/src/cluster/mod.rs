@@ -11,4 +11,5 @@ pub(crate) mod metadata_notes;
 pub(crate) mod migration;
 pub(crate) mod peers_file;
 pub(crate) mod reshard;
+pub(crate) mod restorer_note;
 pub(crate) mod state_recovery;

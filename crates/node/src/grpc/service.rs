@@ -22,9 +22,9 @@ use tokio::sync::oneshot;
 use tonic::{Response, Status};
 
 use crate::audit::Actor;
+use crate::backup::lineage;
 use crate::grpc::load::{self, set};
 use crate::input::{Input, LoopInput};
-use crate::lineage;
 use crate::shared::Shared;
 
 /// The error for a multi-slot command in a sharded store with `cross-slot = "refuse"`.

@@ -8,8 +8,8 @@ use kontiki_net::proto::{Condition, HealthResponse};
 use kontiki_types::NodeId;
 
 use crate::backup::peers;
-use crate::backup_status::BackupStatus;
 use crate::shared::ControlPlane;
+use crate::shared::backup_status::BackupStatus;
 
 /// Adds an unfinished restore, failing backups and retention warnings to a verdict.
 pub(super) async fn amend(node: &Arc<ControlPlane>, mut health: HealthResponse) -> HealthResponse {

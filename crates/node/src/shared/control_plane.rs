@@ -1,6 +1,7 @@
 //! The state of membership, metadata exchange, Sentinel and backups.
 
 use super::LocalNode;
+use crate::shared::backup_status::BackupStatus;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -14,7 +15,6 @@ use kontiki_wal::directory::Directory;
 use kontiki_wal::disk::RealDisk;
 use tokio::sync::{Notify, watch};
 
-use crate::backup_status::BackupStatus;
 use crate::config::listeners::Addresses;
 use crate::config::management::Management;
 use crate::metadata::ClusterMetadata;

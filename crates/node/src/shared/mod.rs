@@ -1,5 +1,6 @@
 //! State shared by a node's tasks and threads. Each gets the smallest part that it needs.
 
+pub(crate) mod backup_status;
 mod clients;
 mod control_plane;
 mod local;
