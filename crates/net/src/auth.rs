@@ -135,7 +135,8 @@ pub(crate) fn introduce(
     security: &Security,
     nodes: &NodeAddresses,
     caller: Option<&Caller>,
-    (node, address): (NodeId, &str),
+    node: NodeId,
+    address: &str,
 ) -> Result<(), Status> {
     let (None, Some(tls)) = (&security.secret, security.mutual_tls()) else { return Ok(()) };
     match caller.and_then(Caller::certificate) {

@@ -142,7 +142,8 @@ pub fn connect_lazy_with_window(
 /// Fails if the TLS configuration or the address is invalid.
 pub fn connect_lazy_watched(
     address: &str,
-    (token, tls): (Option<&Secret>, Option<&Tls>),
+    token: Option<&Secret>,
+    tls: Option<&Tls>,
     connect_timeout: Duration,
     window_bytes: u32,
     received: Arc<AtomicU64>,

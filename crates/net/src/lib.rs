@@ -49,7 +49,7 @@ pub use peer::{
 };
 pub use refused_certificate::log_refused_certificate;
 pub use security::{ClientCertificates, Secret, Security, SecurityError, Tls};
-pub use serve::{Limits, ServeError, serve, serve_node, serve_peers, serve_routes};
+pub use serve::{Limits, NodeServices, ServeError, serve, serve_node, serve_peers, serve_routes};
 pub use tls_stream::caller_address;
 
 /// Generated from `proto/kontiki/v1/*.proto`; the documentation is in those files.

@@ -110,8 +110,21 @@ pub async fn serve<K: Kv, A: Admin>(
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    let routes = store_routes((kv, limits.message_bytes_max), admin, peers, limits);
-    run(listener, (routes, Some(peers.clone())), security.into(), limits, shutdown).await
+    let routes = store_routes(kv, limits.message_bytes_max, admin, peers, limits);
+    run(listener, routes, Some(peers.clone()), security.into(), limits, shutdown).await
+}
+
+/// The gRPC services of a store's node.
+#[derive(Debug)]
+pub struct NodeServices<K, A, M, D> {
+    /// The key/value service of native clients.
+    pub kv: K,
+    /// The service that changes the cluster.
+    pub admin: A,
+    /// The service behind health checks and the console.
+    pub monitor: M,
+    /// The service through which nodes discover each other.
+    pub metadata: D,
 }
 
 /// Like [`serve`], but also serves `monitor` and `metadata`. A key/value request may have up to
@@ -124,22 +137,24 @@ pub async fn serve<K: Kv, A: Admin>(
 /// See [`serve`].
 pub async fn serve_node(
     listener: TcpListener,
-    (kv, admin, monitor, metadata): (impl Kv, impl Admin, impl Monitor, impl Metadata),
+    services: NodeServices<impl Kv, impl Admin, impl Monitor, impl Metadata>,
     peers: &PeerTransport,
     security: impl Into<LiveSecurity>,
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
+    let NodeServices { kv, admin, monitor, metadata } = services;
     let memory = limits.message_bytes_max.saturating_mul(MESSAGES_IN_FLIGHT);
     let write_bytes_max = limits.message_bytes_max.max(STAGED_BYTES_MAX).min(memory);
-    let routes = store_routes((kv, write_bytes_max), admin, peers, limits)
+    let routes = store_routes(kv, write_bytes_max, admin, peers, limits)
         .add_service(MonitorServer::new(monitor))
         .add_service(MetadataServer::new(metadata));
-    run(listener, (routes, Some(peers.clone())), security.into(), limits, shutdown).await
+    run(listener, routes, Some(peers.clone()), security.into(), limits, shutdown).await
 }
 
 fn store_routes(
-    (kv, kv_bytes_max): (impl Kv, usize),
+    kv: impl Kv,
+    kv_bytes_max: usize,
     admin: impl Admin,
     peers: &PeerTransport,
     limits: &Limits,
@@ -168,7 +183,8 @@ pub async fn serve_peers(
 ) -> Result<(), ServeError> {
     run(
         listener,
-        (Routes::new(peers.service()), Some(peers.clone())),
+        Routes::new(peers.service()),
+        Some(peers.clone()),
         security.into(),
         limits,
         shutdown,
@@ -190,18 +206,19 @@ pub async fn serve_routes(
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    run(listener, (routes, None), security.into(), limits, shutdown).await
+    run(listener, routes, None, security.into(), limits, shutdown).await
 }
 
 async fn run(
     listener: TcpListener,
-    services: (Routes, Option<PeerTransport>),
+    routes: Routes,
+    peers: Option<PeerTransport>,
     security: LiveSecurity,
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
     let (stop, stopped) = oneshot::channel();
-    let mut server = boxed_server(listener, services, security, limits.clone(), stopped);
+    let mut server = boxed_server(listener, routes, peers, security, limits.clone(), stopped);
     tokio::select! {
         result = &mut server => return result,
         () = shutdown => drop(stop),
@@ -213,17 +230,19 @@ async fn run(
 #[inline(never)]
 fn boxed_server(
     listener: TcpListener,
-    services: (Routes, Option<PeerTransport>),
+    routes: Routes,
+    peers: Option<PeerTransport>,
     security: LiveSecurity,
     limits: Limits,
     shutdown: oneshot::Receiver<()>,
 ) -> BoxFuture<(), ServeError> {
-    Box::pin(server(listener, services, security, limits, shutdown))
+    Box::pin(server(listener, routes, peers, security, limits, shutdown))
 }
 
 async fn server(
     listener: TcpListener,
-    (routes, peers): (Routes, Option<PeerTransport>),
+    routes: Routes,
+    peers: Option<PeerTransport>,
     security: LiveSecurity,
     limits: Limits,
     shutdown: oneshot::Receiver<()>,

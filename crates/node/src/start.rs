@@ -12,7 +12,7 @@ use kontiki_apply::Outputs;
 use kontiki_apply::notes::{self, INITIAL_REPLICA};
 use kontiki_driver::{Driver, DriverSettings, Exit, RecoveredStorage, ShutdownPhase, recover};
 use kontiki_net::proto::NodeProfile;
-use kontiki_net::{ClusterId, HttpListener, Local, PeerTransport, serve_node};
+use kontiki_net::{ClusterId, HttpListener, Local, NodeServices, PeerTransport, serve_node};
 use kontiki_raft::{Config, StorageSpace};
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{GroupConfig, MigratorLimits};
@@ -48,7 +48,7 @@ use crate::observe::{certificates, http, sampler};
 use crate::phase::Phase;
 use crate::pipeline::apply::{self, ApplyStage, SharedScheduler};
 use crate::pipeline::engine::open_engine;
-use crate::pipeline::event_loop::EventLoop;
+use crate::pipeline::event_loop::{EventLoop, PipelineThreads};
 use crate::pipeline::log_meter::LogMeter;
 use crate::pipeline::log_writer::LogWriter;
 use crate::pipeline::long_reads::LongReads;
@@ -105,7 +105,9 @@ pub async fn run_managed(
     let http = spawn_task(serve_http(
         http_listeners,
         descriptors.http,
-        (&settings, &management, &addresses),
+        &settings,
+        &management,
+        &addresses,
         phases,
         stop_receiver,
     ));
@@ -116,13 +118,13 @@ pub async fn run_managed(
     };
     let mut stop = std::pin::pin!(stop);
     let directory = tokio::select! {
-        directory = bootstrap::open_directory((&settings, &management), &listeners.grpc, &addresses, on_wait) => directory?,
+        directory = bootstrap::open_directory( &settings, &management, &listeners.grpc, &addresses, on_wait) => directory?,
         never = loading::reject_all(&listeners, settings.group.request_timeout, reason) => match never {},
         () = &mut stop => return Ok(()),
     };
     clock.end_stage("directory");
     let node =
-        Node::start((settings, management), descriptors, directory, listeners, addresses, clock)?;
+        Node::start(settings, management, descriptors, directory, listeners, addresses, clock)?;
     let health = HealthMonitor::new(Arc::clone(&node.node));
     phase.send_replace(Phase::Running(Arc::clone(&node.node), health.clone()));
     listening(&addresses);
@@ -136,11 +138,13 @@ pub async fn run_managed(
 fn serve_http(
     HttpListeners { plain, console_tls }: HttpListeners,
     connections_max: usize,
-    (settings, management, addresses): (&Settings, &Management, &Addresses),
+    settings: &Settings,
+    management: &Management,
+    addresses: &Addresses,
     phase: watch::Receiver<Phase>,
     stop: watch::Receiver<bool>,
 ) -> impl Future<Output = ()> + use<> {
-    let console = console::routes((settings, management, addresses), phase.clone());
+    let console = console::routes(settings, management, addresses, phase.clone());
     let connections_max = connections_max / (1 + usize::from(console_tls.is_some()));
     let (console, secure) = match console_tls {
         None => (console, None),
@@ -174,7 +178,8 @@ struct Node {
 
 impl Node {
     fn start(
-        (settings, management): (Settings, Management),
+        settings: Settings,
+        management: Management,
         descriptors: Descriptors,
         directory: Directory<RealDisk>,
         listeners: Listeners,
@@ -244,7 +249,7 @@ impl Node {
         let live_settings = LiveSettings::new(&settings, descriptors.resp_max);
         live_settings.set_pipeline_order(management.pipeline_order);
         let local = Arc::new(LocalNode::new(
-            (me.id, me.incarnation, boot),
+            &me,
             live_settings,
             &management,
             events.clone(),
@@ -368,13 +373,10 @@ impl Node {
         let event_loop = EventLoop::new(
             driver,
             Arc::clone(&node),
-            (log_sender, log_meter),
-            (apply, scripts),
+            PipelineThreads { log: log_sender, log_meter, apply, scripts },
             peers.clone(),
-            (
-                Governor::new(settings.memory_bytes, meter),
-                clock.finish(&node.local.metrics.start, replay),
-            ),
+            Governor::new(settings.memory_bytes, meter),
+            clock.finish(&node.local.metrics.start, replay),
         );
         let (changes, configured) =
             (event_loop.event_setting.subscribe(), settings.notify_keyspace_events);
@@ -425,8 +427,10 @@ impl Node {
             stop_receiver.clone(),
         ));
         spawn_management(
-            (&node, &directory),
-            (&settings, &management),
+            &node,
+            &directory,
+            &settings,
+            &management,
             listeners.sentinel,
             &stop_receiver,
         );
@@ -445,7 +449,7 @@ impl Node {
                     peers: peers.clone(),
                 };
                 let limits = settings.grpc_limits;
-                let services = (kv, admin, health, metadata);
+                let services = NodeServices { kv, admin, monitor: health, metadata };
                 serve_node(listeners.grpc, services, &peers, &security, &limits, stop).await
             })
         };
@@ -529,8 +533,10 @@ fn own_profile(
 /// Starts the tasks for metadata, Sentinel, backups and the console, which are cancelled when `stop` fires.
 #[inline]
 fn spawn_management(
-    (node, directory): (&Arc<Shared>, &Arc<Mutex<Directory<RealDisk>>>),
-    (settings, management): (&Settings, &Management),
+    node: &Arc<Shared>,
+    directory: &Arc<Mutex<Directory<RealDisk>>>,
+    settings: &Settings,
+    management: &Management,
     sentinel_listener: Option<tokio::net::TcpListener>,
     stop: &watch::Receiver<bool>,
 ) {

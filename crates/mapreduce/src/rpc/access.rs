@@ -59,7 +59,7 @@ fn open(
         Some(_) => return Err(format!("{url} is not a valid address")),
         None => url,
     };
-    connect_lazy_watched(address, (token, tls), connect_timeout, WINDOW_BYTES, received)
+    connect_lazy_watched(address, token, tls, connect_timeout, WINDOW_BYTES, received)
         .map_err(|error| format!("{url} cannot be used: {error}"))
 }
 

@@ -218,7 +218,7 @@ impl PeerTransport {
     pub fn introduce(&self, hello: &Request<HelloRequest>) -> Result<(), Status> {
         let Some(node) = &hello.get_ref().caller else { return Ok(()) };
         let (security, caller) = (self.0.security.now(), hello.extensions().get());
-        auth::introduce(&security, &self.0.addresses, caller, (NodeId(node.id), &node.grpc))
+        auth::introduce(&security, &self.0.addresses, caller, NodeId(node.id), &node.grpc)
     }
 
     pub(crate) fn addresses(&self) -> NodeAddresses {

@@ -93,7 +93,7 @@ impl Account {
     }
 
     /// Sets a charge if `need` is admitted now. Returns whether it is.
-    pub(crate) fn try_acquire(&self, need: Need, (purpose, bytes): (Purpose, usize)) -> bool {
+    pub(crate) fn try_acquire(&self, need: Need, purpose: Purpose, bytes: usize) -> bool {
         self.memory.update(|ledger| {
             let is_admitted = ledger.admits(&self.waiter, need);
             is_admitted.then(|| self.charge(ledger, purpose, bytes)).is_some()

@@ -73,7 +73,8 @@ impl Monitors {
     /// it to `send` with the ids of the monitors.
     pub(crate) fn emit(
         &self,
-        (from, database): (&str, u8),
+        from: &str,
+        database: u8,
         args: &[u8],
         send: impl FnOnce(&BTreeSet<u64>, &[u8]),
     ) {

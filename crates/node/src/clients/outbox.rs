@@ -104,7 +104,7 @@ impl OutboxState {
         let (large_bytes, reserved) =
             (self.large_bytes + bytes, self.reserved.saturating_sub(bytes));
         let fits = self.reserved > 0
-            || account.try_acquire(Need::Reply(bytes), (Purpose::Answers, large_bytes));
+            || account.try_acquire(Need::Reply(bytes), Purpose::Answers, large_bytes);
         if fits {
             (self.large_bytes, self.reserved) = (large_bytes, reserved);
             account.set(Purpose::Answers, large_bytes + reserved);

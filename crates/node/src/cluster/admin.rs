@@ -104,7 +104,8 @@ impl AdminService {
     async fn set_replica<T: Sync>(
         &self,
         request: &Request<T>,
-        (group, node): (u32, u64),
+        group: u32,
+        node: u64,
         is_wanted: bool,
     ) -> Result<Option<Response<proto::ChangeResponse>>, Status> {
         if request.metadata().contains_key(FORWARDED_KEY) {
@@ -113,7 +114,7 @@ impl AdminService {
         let action = if is_wanted { "add-replica" } else { "remove-replica" };
         let details = format!("group {group}, node {node}");
         self.node.local.audit.record(Actor::Grpc(caller_address(request)), &[action, &details]);
-        let voters = reshard::set_replica(&self.node, GroupId(group), (NodeId(node), is_wanted));
+        let voters = reshard::set_replica(&self.node, GroupId(group), NodeId(node), is_wanted);
         Ok(voters.await?.map(|voters| {
             let voters = voters.iter().map(|voter| voter.0).collect();
             Response::new(proto::ChangeResponse { voters, learners: Vec::new() })
@@ -184,7 +185,7 @@ impl Admin for AdminService {
         request: Request<proto::AddReplicaRequest>,
     ) -> RpcResult<proto::ChangeResponse> {
         let proto::AddReplicaRequest { group, node } = *request.get_ref();
-        if let Some(response) = self.set_replica(&request, (group, node), true).await? {
+        if let Some(response) = self.set_replica(&request, group, node, true).await? {
             return Ok(response);
         }
         let kind = |report: &StatusReport| {
@@ -217,7 +218,7 @@ impl Admin for AdminService {
         request: Request<proto::RemoveReplicaRequest>,
     ) -> RpcResult<proto::ChangeResponse> {
         let proto::RemoveReplicaRequest { group, node } = *request.get_ref();
-        if let Some(response) = self.set_replica(&request, (group, node), false).await? {
+        if let Some(response) = self.set_replica(&request, group, node, false).await? {
             return Ok(response);
         }
         let kind = |_: &StatusReport| Ok(ChangeKind::Remove(NodeId(node)));

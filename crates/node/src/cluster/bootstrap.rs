@@ -16,7 +16,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use kontiki_apply::{membership, notes};
-use kontiki_net::{ClusterId, Limits, Local, PeerConfig, PeerTransport, proto, serve_node};
+use kontiki_net::{
+    ClusterId, Limits, Local, NodeServices, PeerConfig, PeerTransport, proto, serve_node,
+};
 use kontiki_replica::discovery::{Discovery, DiscoveryStep, InitialLayout};
 use kontiki_replica::membership::{SHARDED_REPLICAS, auto_group_count};
 use kontiki_routing::{NodeInfo, Readiness};
@@ -56,13 +58,14 @@ const BOOTSTRAP_FILE: &str = "founding";
 /// Opens the data directory. An unformatted directory is first bootstrapped or joined, if the
 /// settings allow it. `on_wait` receives the reason whenever that has to wait.
 pub(crate) async fn open_directory(
-    (settings, management): (&Settings, &Management),
+    settings: &Settings,
+    management: &Management,
     listener: &std::net::TcpListener,
     addresses: &Addresses,
     on_wait: impl Fn(String),
 ) -> Result<Directory<RealDisk>, StartError> {
     let dir = &settings.dir;
-    let discover = |former| discover((settings, management), listener, addresses, former, &on_wait);
+    let discover = |former| discover(settings, management, listener, addresses, former, &on_wait);
     if management.is_single_node && !peers_file::read(dir)?.is_empty() {
         return Err(StartError::Refused(format!(
             "the directory {} belongs to a cluster of several nodes\nhint: start the node with its \
@@ -114,7 +117,8 @@ async fn open(Settings { dir, id, .. }: &Settings) -> Result<Directory<RealDisk>
 fn local_node_info(
     settings: &Settings,
     addresses: &Addresses,
-    (incarnation, version): (Incarnation, ClusterVersion),
+    incarnation: Incarnation,
+    version: ClusterVersion,
 ) -> NodeInfo {
     let Advertised { resp, resp_tls, grpc, http } = Advertised::new(settings, addresses);
     NodeInfo {
@@ -139,10 +143,10 @@ async fn join(
     address: &str,
     addresses: &Addresses,
 ) -> Result<FormatPlan, StartError> {
-    let me = local_node_info(settings, addresses, (Incarnation(random()?), settings.level_max));
+    let me = local_node_info(settings, addresses, Incarnation(random()?), settings.level_max);
     let deadline = Instant::now() + JOIN_TIMEOUT;
     let response = loop {
-        let response = hello(settings, address, (&me, 0)).await;
+        let response = hello(settings, address, &me, 0).await;
         let is_starting = match &response {
             Ok(response) => response.phase() != proto::Phase::Member,
             Err(status) => status.code() == Code::Unavailable,
@@ -171,7 +175,8 @@ async fn join(
 /// Polls the configured nodes until the node can bootstrap or join. A temporary server answers
 /// their polls meanwhile. `former` has the peers of a stale directory that is to be replaced.
 async fn discover(
-    (settings, management): (&Settings, &Management),
+    settings: &Settings,
+    management: &Management,
     listener: &std::net::TcpListener,
     addresses: &Addresses,
     former: Option<Vec<NodeInfo>>,
@@ -179,7 +184,8 @@ async fn discover(
 ) -> Result<FormatPlan, StartError> {
     let hints = Hints::default();
     former.iter().flatten().for_each(|peer| hints.add(peer.id, &peer.grpc));
-    let me = local_node_info(settings, addresses, load_or_create_incarnation(settings)?);
+    let (incarnation, version) = load_or_create_incarnation(settings)?;
+    let me = local_node_info(settings, addresses, incarnation, version);
     let mut layout = InitialLayout {
         nodes: match management.cluster_size {
             Some(size) => (1..=size).map(NodeId).collect_btree(),
@@ -210,14 +216,19 @@ async fn discover(
         let listener = listener.try_clone().map_err(StartError::Listener)?;
         let (security, service) =
             (settings.live(), BootstrapService(description.clone(), hints.clone()));
-        let services = (service.clone(), service.clone(), service.clone(), service);
+        let services = NodeServices {
+            kv: service.clone(),
+            admin: service.clone(),
+            monitor: service.clone(),
+            metadata: service,
+        };
         tokio::spawn(async move {
             let stop = async { drop(stop.await) };
             serve_node(listener, services, &peers, &security, &Limits::default(), stop).await
         })
     };
     let poller = Poller { settings: settings.clone(), me, layout, hints };
-    let outcome = decide(&poller, description, (management, former.is_some()), on_wait).await;
+    let outcome = decide(&poller, description, management, former.is_some(), on_wait).await;
     let _ = done.send(());
     let _ = server.await;
     outcome
@@ -226,7 +237,8 @@ async fn discover(
 async fn decide(
     poller: &Poller,
     description: proto::DescribeResponse,
-    (management, is_stale): (&Management, bool),
+    management: &Management,
+    is_stale: bool,
     on_wait: impl Fn(String),
 ) -> Result<FormatPlan, StartError> {
     let Poller { me, layout, .. } = poller;

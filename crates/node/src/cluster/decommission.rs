@@ -37,7 +37,7 @@ pub(super) async fn decommission(node: &LocalNode, id: NodeId) -> Result<(), Sta
             _ => {}
         }
         if state != Some(NodeState::Leaving) {
-            request(node, (id, RosterChange::Decommission), deadline)?;
+            request(node, id, RosterChange::Decommission, deadline)?;
         } else if Instant::now() >= deadline {
             let groups = routing.groups.values().filter(|group| group.nodes.contains(&id)).count();
             let down = routing.nodes.iter().filter(|(other, (_, alive))| **other != id && !alive);
@@ -59,7 +59,7 @@ pub(super) async fn recommission(node: &LocalNode, id: NodeId) -> Result<bool, S
         planner(node).await?.roster().state(id)
     {
         was_removed = true;
-        request(node, (id, RosterChange::Recommission), deadline)?;
+        request(node, id, RosterChange::Recommission, deadline)?;
         sleep(RETRY_INTERVAL).await;
     }
     Ok(was_removed)
@@ -75,7 +75,7 @@ pub(super) async fn cordon(node: &LocalNode, id: NodeId, is_cordoned: bool) -> R
     }
     let change = if is_cordoned { RosterChange::Cordon } else { RosterChange::Uncordon };
     while planner(node).await?.roster().is_cordoned(id) != is_cordoned {
-        request(node, (id, change), deadline)?;
+        request(node, id, change, deadline)?;
         sleep(RETRY_INTERVAL).await;
     }
     // The next verdict should show the change.
@@ -92,7 +92,7 @@ pub(super) async fn pause_moves(node: &LocalNode, is_paused: bool) -> Result<(),
         Instant::now() + WAIT_MAX,
     );
     while planner(node).await?.roster().is_paused() != is_paused {
-        request(node, (node.id, change), deadline)?;
+        request(node, node.id, change, deadline)?;
         sleep(RETRY_INTERVAL).await;
     }
     Ok(())
@@ -100,7 +100,8 @@ pub(super) async fn pause_moves(node: &LocalNode, is_paused: bool) -> Result<(),
 
 fn request(
     node: &LocalNode,
-    (id, change): (NodeId, RosterChange),
+    id: NodeId,
+    change: RosterChange,
     deadline: Instant,
 ) -> Result<(), Failure> {
     if Instant::now() >= deadline {

@@ -15,7 +15,8 @@ use crate::peer_channel::channel;
 pub(crate) async fn hello(
     settings: &Settings,
     address: &str,
-    (me, cluster_id): (&NodeInfo, u64),
+    me: &NodeInfo,
+    cluster_id: u64,
 ) -> Result<proto::HelloResponse, Status> {
     let channel = channel(&settings.live(), address, Duration::from_secs(1))
         .map_err(|error| Status::unavailable(error.to_string()))?;

@@ -35,7 +35,7 @@ pub(crate) async fn run(node: Arc<ControlPlane>, settings: Settings) {
         for address in rejecting.chain(unknown).cloned().collect::<Vec<_>>() {
             let (node, settings, me) = (Arc::clone(&node), Arc::clone(&settings), me.clone());
             calls.spawn(timeout(CALL_TIMEOUT, async move {
-                let response = hello(&settings, &address, (&me, node.cluster)).await.ok();
+                let response = hello(&settings, &address, &me, node.cluster).await.ok();
                 let member = response.filter(|it| it.cluster_id == node.cluster);
                 if let Some(peer) = member.and_then(|it| it.node) {
                     node.local.events.send(Input::PeerHello(from_proto(&peer)));

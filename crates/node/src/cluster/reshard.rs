@@ -168,7 +168,7 @@ pub(crate) async fn slots(
     });
     let ranges = configuration
         .runs()
-        .filter_map(|(first, last, owner)| owner.map(|owner| range((first, last), owner)));
+        .filter_map(|(first, last, owner)| owner.map(|owner| range(first, last, owner)));
     Ok(proto::SlotsResponse {
         epoch: configuration.epoch().0,
         oldest_epoch: oldest.0,
@@ -187,7 +187,7 @@ fn controller_nodes(node: &ControlPlane) -> Vec<u64> {
     placement.into_iter().flat_map(|placement| &placement.nodes).map(|node| node.0).collect()
 }
 
-fn range((first, last): (Slot, Slot), group: GroupId) -> proto::SlotRange {
+fn range(first: Slot, last: Slot, group: GroupId) -> proto::SlotRange {
     proto::SlotRange { first: first.get().into(), last: last.get().into(), group: group.0 }
 }
 
@@ -203,7 +203,7 @@ fn migration_to_proto(migration: &Move) -> proto::SlotMove {
         attempt: migration.tag.attempt.0,
         from: from.0,
         to: migration.to.id.0,
-        ranges: migration.slots.ranges().map(|bounds| range(bounds, from)).collect(),
+        ranges: migration.slots.ranges().map(|(first, last)| range(first, last, from)).collect(),
         phase: phase.into(),
         why,
         part_of: migration.part_of.0,
@@ -301,7 +301,8 @@ fn no_such_node(id: NodeId) -> Status {
 pub(crate) async fn set_replica(
     node: &ControlPlane,
     group: GroupId,
-    (target, is_wanted): (NodeId, bool),
+    target: NodeId,
+    is_wanted: bool,
 ) -> Result<Option<Vec<NodeId>>, Status> {
     let planner = planner(&node.local).await?;
     let desired = planner.desired(group).filter(|nodes| nodes.contains(&target) != is_wanted);

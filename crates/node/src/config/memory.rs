@@ -133,10 +133,10 @@ impl Governor {
             self.engine.set_memory_scale(percent);
         }
         let counts = self.engine.counts();
-        self.loan.record_reads((counts.hits, counts.misses), self.engine.waits_for_disk());
+        self.loan.record_reads(counts.hits, counts.misses, self.engine.waits_for_disk());
         let cached = self.engine.cached_bytes() as u64;
         let share = self.engine.limits().cache_bytes as u64;
-        let limit = self.loan.limit((resident, self.memory), (cached, share));
+        let limit = self.loan.limit(resident, self.memory, cached, share);
         let limit = limit.unwrap_or(share * u64::from(percent) / 100);
         self.engine.set_cache_limit(usize::try_from(limit).unwrap_or(usize::MAX));
         self.loan.take_flush_request()

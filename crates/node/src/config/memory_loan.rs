@@ -36,7 +36,7 @@ pub(super) struct Loan {
 
 impl Loan {
     /// Records the total hits and misses of row reads, and whether misses wait for the disk.
-    pub(super) fn record_reads(&mut self, (hits, misses): (u64, u64), is_disk_bound: bool) {
+    pub(super) fn record_reads(&mut self, hits: u64, misses: u64, is_disk_bound: bool) {
         let before = std::mem::replace(&mut self.reads, (hits, misses));
         let (hits, misses) = (hits.saturating_sub(before.0), misses.saturating_sub(before.1));
         let is_thrashing = is_disk_bound && hits * HIT_DIVISOR < hits + misses;
@@ -48,8 +48,10 @@ impl Loan {
     /// of the process, and the size and share of the tables.
     pub(super) fn limit(
         &mut self,
-        (resident, memory): (u64, u64),
-        (cached, share): (u64, u64),
+        resident: u64,
+        memory: u64,
+        cached: u64,
+        share: u64,
     ) -> Option<u64> {
         let reserve = (memory / 16 * 3).max(RESERVE_BYTES_MIN);
         self.peak = self.peak.max(cached);
@@ -85,7 +87,7 @@ mod tests {
 
     /// Samples a node of `memory` MiB whose tables have an eighth of it.
     fn limit(loan: &mut Loan, memory: u64, resident: u64, cached: u64) -> Option<u64> {
-        let limit = loan.limit((resident << 20, memory << 20), (cached << 20, memory << 17));
+        let limit = loan.limit(resident << 20, memory << 20, cached << 20, memory << 17);
         limit.map(|bytes| bytes >> 20)
     }
 
@@ -117,7 +119,7 @@ mod tests {
 
     /// Samples a node of 512 MiB after 100 more reads.
     fn after_reads(loan: &mut Loan, hits: u64, is_disk_bound: bool, cached: u64) -> Option<u64> {
-        loan.record_reads((loan.reads.0 + hits, loan.reads.1 + 100 - hits), is_disk_bound);
+        loan.record_reads(loan.reads.0 + hits, loan.reads.1 + 100 - hits, is_disk_bound);
         limit(loan, 512, 216 + cached, cached)
     }
 

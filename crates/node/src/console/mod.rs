@@ -47,7 +47,9 @@ const GROUPS_PER_SECOND: u32 = 250;
 /// Returns the routes of the console, or of a notice if it is turned off.
 #[inline]
 pub(crate) fn routes(
-    (settings, management, addresses): (&Settings, &Management, &Addresses),
+    settings: &Settings,
+    management: &Management,
+    addresses: &Addresses,
     phase: watch::Receiver<Phase>,
 ) -> Router {
     if !management.console {

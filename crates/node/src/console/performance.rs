@@ -42,12 +42,12 @@ pub(super) async fn performance(view: View) -> Result<Value, ApiError> {
     marks.sort_indirect_by_key(|mark| mark.time);
 
     let point = |(end, latencies): (&u64, &Latencies)| {
-        summarize(("time", json!(1000 * end)), latencies, step)
+        summarize("time", json!(1000 * end), latencies, step)
     };
     // A young cluster has not filled the window yet.
     let covered = series.len() as u64 * step;
     let command = |(name, latencies): (&String, &Latencies)| {
-        summarize(("name", json!(name)), latencies, covered)
+        summarize("name", json!(name), latencies, covered)
     };
     let counter = |name| total.counters.get(name).copied().unwrap_or(0);
     Ok(json!({
@@ -66,7 +66,7 @@ pub(super) async fn performance(view: View) -> Result<Value, ApiError> {
     }))
 }
 
-fn summarize((field, label): (&str, Value), latencies: &Latencies, seconds: u64) -> Value {
+fn summarize(field: &str, label: Value, latencies: &Latencies, seconds: u64) -> Value {
     json!({
         field: label,
         "calls": latencies.count(),

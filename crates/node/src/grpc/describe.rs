@@ -26,7 +26,13 @@ impl KvService {
             has_password: node.authenticate(users::DEFAULT, b"").is_some(),
             last_backup_ms: value(node.control.metadata.own().backup),
             cluster_version: node.local.routing_table().cluster_version().get().into(),
-            latencies: node.local.health().nodes.iter().map(latencies).collect(),
+            latencies: node
+                .local
+                .health()
+                .nodes
+                .iter()
+                .map(|(node, vitals)| latencies(node, vitals))
+                .collect(),
             ..DescribeStoreResponse::default()
         };
         if request.with_users {
@@ -57,7 +63,7 @@ impl KvService {
     }
 }
 
-fn latencies((node, vitals): (&NodeId, &NodeVitals)) -> NodeLatencies {
+fn latencies(node: &NodeId, vitals: &NodeVitals) -> NodeLatencies {
     let round_trips = vitals.round_trips.iter();
     NodeLatencies {
         node: node.0,

@@ -169,7 +169,7 @@ impl Statistics {
     }
 
     /// Counts expired and evicted keys.
-    pub(crate) fn count_removed_keys(&self, (expired, evicted): (u64, u64)) {
+    pub(crate) fn count_removed_keys(&self, expired: u64, evicted: u64) {
         add(&self.expired, expired);
         add(&self.evicted, evicted);
     }

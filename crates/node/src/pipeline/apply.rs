@@ -438,9 +438,10 @@ impl<E: Engine> ApplyStage<E> {
         self.node.local.note_import_epoch(machine.import_epoch());
         let published = self.published.get_or_default(group);
         let before = std::mem::replace(&mut published.removed_keys, removed);
-        let removed = (removed.0.saturating_sub(before.0), removed.1.saturating_sub(before.1));
+        let (expired, evicted) =
+            (removed.0.saturating_sub(before.0), removed.1.saturating_sub(before.1));
         let previous_lookups = std::mem::replace(&mut published.lookups.1, lookups);
-        self.node.local.count_applied(group, removed, (previous_lookups, lookups));
+        self.node.local.count_applied(group, expired, evicted, previous_lookups, lookups);
         // After the evictions, so that a reader of the smaller size also finds its cause.
         if published.keys.replace(keys) != Some(keys) {
             self.node.local.set_keys(group, Some(keys));

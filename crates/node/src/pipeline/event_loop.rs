@@ -101,14 +101,22 @@ impl Host for NodeReadings {
     }
 }
 
+/// The threads to which the event loop hands its work.
+pub(crate) struct PipelineThreads {
+    pub(crate) log: Sender<LogJob>,
+    pub(crate) log_meter: Arc<LogMeter>,
+    pub(crate) apply: ApplyHandle,
+    pub(crate) scripts: Sender<ScriptBatch>,
+}
+
 impl EventLoop {
     pub(crate) fn new(
         driver: Driver,
         node: Arc<Shared>,
-        (log, log_meter): (Sender<LogJob>, Arc<LogMeter>),
-        (apply, scripts): (ApplyHandle, Sender<ScriptBatch>),
+        PipelineThreads { log, log_meter, apply, scripts }: PipelineThreads,
         peers: PeerTransport,
-        (governor, milestones): (Governor, StartupMilestones),
+        governor: Governor,
+        milestones: StartupMilestones,
     ) -> Self {
         // Clients may connect before the first iteration.
         node.local.set_routing_table(Arc::clone(driver.routing_table()));

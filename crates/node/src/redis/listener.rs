@@ -32,7 +32,7 @@ pub(crate) async fn serve(
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, peer)) => accept((stream, peer), kind, &node, &stop),
+                Ok((stream, peer)) => accept( stream, peer, kind, &node, &stop),
                 Err(error) => {
                     // Most likely out of file descriptors; retry after a pause.
                     warn!(%error, "cannot accept a connection");
@@ -45,7 +45,8 @@ pub(crate) async fn serve(
 }
 
 fn accept(
-    (stream, peer): (TcpStream, SocketAddr),
+    stream: TcpStream,
+    peer: SocketAddr,
     kind: ListenerKind,
     node: &Arc<Shared>,
     stop: &watch::Receiver<bool>,
@@ -80,7 +81,7 @@ fn accept(
         let result = match socket {
             Ok(socket) => {
                 let client = node.local.client_id(id);
-                let session = Session::new(socket, kind, (id, client), outbox, Arc::clone(&node));
+                let session = Session::new(socket, kind, id, client, outbox, Arc::clone(&node));
                 Box::new(session).run().await
             }
             Err(error) => Err(error),

@@ -12,7 +12,7 @@ impl ClientServices {
     /// Sends a command to this node's monitors.
     pub(crate) fn send_to_monitors(&self, from: &str, database: u8, args: &[u8]) {
         let limit = self.limits().normal();
-        self.monitors.emit((from, database), args, |ids, line| {
+        self.monitors.emit(from, database, args, |ids, line| {
             self.local.registry.send_monitor_line(ids, line, limit)
         });
     }

@@ -47,7 +47,7 @@ pub(crate) fn execute(node: &ControlPlane, args: &[Bytes], port: ClientPort) -> 
         (b"get-master-addr-by-name", _) => Reply::NilArray,
         (_, None) => Reply::Error(Bytes::from_static(b"ERR No such master with that name")),
         (b"master" | b"masters", Some(master)) => {
-            let entry = describe_master(node, &routing, (master, is_informed), port);
+            let entry = describe_master(node, &routing, master, is_informed, port);
             if subcommand == b"master" { entry } else { Reply::Array(vec![entry]) }
         }
         (b"sentinels", _) => Reply::Array(describe_peers(node, &routing, port)),
@@ -64,7 +64,8 @@ pub(crate) fn master<'a>(node: &ControlPlane, routing: &'a RoutingTable) -> Opti
 fn describe_master(
     node: &ControlPlane,
     routing: &RoutingTable,
-    (master, is_up): (&NodeInfo, bool),
+    master: &NodeInfo,
+    is_up: bool,
     port: ClientPort,
 ) -> Reply {
     let (host, port) = port.redis_address(master);

@@ -10,7 +10,7 @@ use kontiki_health::StatusReport;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::membership::AutoGroups;
-use kontiki_routing::{Answer, Ask, Caller, Coordination, Failure, RoutingTable, Target};
+use kontiki_routing::{Answer, Ask, Caller, Coordination, Failure, NodeInfo, RoutingTable, Target};
 use kontiki_session::{RedisMode, RequestLimit};
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, SplitMix64};
 use kontiki_wal::disk::DiskSpace;
@@ -122,7 +122,7 @@ impl PublishedState {
 
 impl LocalNode {
     pub(crate) fn new(
-        (id, incarnation, boot): (NodeId, Incarnation, u32),
+        &NodeInfo { id, incarnation, boot, .. }: &NodeInfo,
         settings: LiveSettings,
         management: &Management,
         events: LoopSender,
@@ -287,20 +287,22 @@ impl LocalNode {
     pub(crate) fn count_applied(
         &self,
         group: GroupId,
-        removed: (u64, u64),
-        (before, lookups): (LookupCounts, LookupCounts),
+        expired: u64,
+        evicted: u64,
+        before: LookupCounts,
+        lookups: LookupCounts,
     ) {
-        if removed == (0, 0) && before == lookups {
+        if expired == 0 && evicted == 0 && before == lookups {
             return;
         }
-        if let (_, evicted @ 1..) = removed {
+        if evicted > 0 {
             let mut all = self.published.evictions.lock().unwrap_or_else(PoisonError::into_inner);
             *all.entry(group).or_default() += evicted;
         }
         let routing = self.routing_table();
         let leads = routing.leader(group) == Some(self.id);
         if leads || !routing.is_sharded() {
-            self.metrics.statistics.count_removed_keys(removed);
+            self.metrics.statistics.count_removed_keys(expired, evicted);
         }
         if leads {
             self.metrics.statistics.count_lookups(before, lookups);

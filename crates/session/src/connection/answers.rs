@@ -38,13 +38,13 @@ impl Connection {
             CommandState::Running(backlog, operation) => {
                 let before = requests.len();
                 let progress =
-                    operation.on_answer((first, ticket), answer, &mut self.context(host, requests));
+                    operation.on_answer(first, ticket, answer, &mut self.context(host, requests));
                 self.advance_probe(backlog, &progress, &mut requests[before..]);
                 return self.on_progress(backlog, first, progress, host);
             }
             CommandState::Local(operation, then) => {
                 let progress =
-                    operation.on_answer((first, ticket), answer, &mut self.context(host, requests));
+                    operation.on_answer(first, ticket, answer, &mut self.context(host, requests));
                 self.continue_local(progress, then, host)
             }
             CommandState::Blocked(blocked) => {

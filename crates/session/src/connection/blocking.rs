@@ -294,8 +294,8 @@ impl Connection {
         let reply = match std::mem::replace(&mut blocked.pending, PendingOp::Idle) {
             PendingOp::Txn { part, first, operation } => {
                 let state =
-                    operation.on_answer((first, ticket), answer, &mut self.context(host, requests));
-                self.on_txn_attempt_state(&mut blocked, (part, first), state, host, requests)
+                    operation.on_answer(first, ticket, answer, &mut self.context(host, requests));
+                self.on_txn_attempt_state(&mut blocked, part, first, state, host, requests)
             }
             _ => None,
         };
@@ -306,7 +306,8 @@ impl Connection {
     fn on_txn_attempt_state(
         &mut self,
         blocked: &mut Blocked,
-        (part, first): (usize, u64),
+        part: usize,
+        first: u64,
         state: Progress,
         host: &dyn Host,
         requests: &mut Vec<Request>,
@@ -515,7 +516,7 @@ impl Connection {
             }
         };
         self.queue.set_next_ticket(first + OPERATION_TICKETS);
-        self.on_txn_attempt_state(blocked, (part, first), state, host, requests)
+        self.on_txn_attempt_state(blocked, part, first, state, host, requests)
     }
 
     fn start_attempt(

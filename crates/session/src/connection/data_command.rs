@@ -21,6 +21,13 @@ pub(crate) struct DataCommand {
     pub(crate) may_join_run: bool,
 }
 
+/// The group that owns all of a command's slots, with the first of them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SlotOwner {
+    pub(crate) group: GroupId,
+    pub(crate) slot: Slot,
+}
+
 impl DataCommand {
     pub(crate) fn is_read(&self) -> bool {
         matches!(self.command, Parsed::Read(_))
@@ -39,37 +46,34 @@ impl DataCommand {
         self.command.each_key(&mut |key| visit(Slot::of(key)));
     }
 
-    /// Returns the group that owns all of the command's slots, if there is one, with the first slot.
+    /// Returns the group that owns all of the command's slots, if there is one.
     #[inline]
-    pub(crate) fn owner(&self, routing: &RoutingTable) -> Option<(GroupId, Slot)> {
+    pub(crate) fn owner(&self, routing: &RoutingTable) -> Option<SlotOwner> {
         self.owner_by(|slot| routing.owner(slot))
     }
 
     /// Like [`Self::owner`], for any slot map.
     #[inline]
-    pub(crate) fn owner_by(
-        &self,
-        owner_of: impl Fn(Slot) -> Option<GroupId>,
-    ) -> Option<(GroupId, Slot)> {
+    pub(crate) fn owner_by(&self, owner_of: impl Fn(Slot) -> Option<GroupId>) -> Option<SlotOwner> {
         match self.slot {
-            Some(slot) => Some((owner_of(slot)?, slot)),
+            Some(slot) => Some(SlotOwner { group: owner_of(slot)?, slot }),
             None => self.common_owner(&owner_of),
         }
     }
 
     #[inline(never)]
-    fn common_owner(&self, owner_of: &dyn Fn(Slot) -> Option<GroupId>) -> Option<(GroupId, Slot)> {
+    fn common_owner(&self, owner_of: &dyn Fn(Slot) -> Option<GroupId>) -> Option<SlotOwner> {
         let (mut first, mut is_shared) = (None, true);
         self.each_slot(|slot| {
             let owner = owner_of(slot);
             is_shared &= first.get_or_insert((owner, slot)).0 == owner;
         });
         let (owner, slot) = first.filter(|_| is_shared)?;
-        Some((owner?, slot))
+        Some(SlotOwner { group: owner?, slot })
     }
 
     pub(crate) fn group(&self, routing: &RoutingTable) -> Option<GroupId> {
-        self.owner(routing).map(|(group, _)| group)
+        self.owner(routing).map(|owner| owner.group)
     }
 }
 

@@ -28,13 +28,13 @@ pub(super) async fn check_stored_peers(
     if version >= ClusterVersion::OLDEST_SERVED {
         return Ok(());
     }
-    let me = local_node_info(settings, addresses, (identity.incarnation, version));
+    let me = local_node_info(settings, addresses, identity.incarnation, version);
     let stored = peers_file::read(&settings.dir)?.into_iter().map(|peer| (peer.id, peer.grpc));
     let peers = stored.chain(settings.peers.iter().cloned()).filter(|(id, _)| *id != me.id);
     let mut calls = JoinSet::new();
     for address in peers.map(|(_, address)| address).collect::<BTreeSet<_>>() {
         let (settings, me, cluster) = (settings.clone(), me.clone(), identity.cluster);
-        calls.spawn(async move { hello(&settings, &address, (&me, cluster)).await });
+        calls.spawn(async move { hello(&settings, &address, &me, cluster).await });
     }
     // A peer that does not answer is stopped, or is making this check itself.
     let answers = calls.join_all().await;

@@ -72,15 +72,17 @@ impl Session {
         if !grows || is_blocked {
             account.withdraw(Need::Input(0));
         }
-        let total = (Purpose::Input, charge.unanswered_bytes + needed);
+        let total = charge.unanswered_bytes + needed;
         let is_admitted = grows
             && match is_blocked {
                 // Such input is not freed by finishing it, so it gets no priority.
                 true => {
                     buffered < self.node.local.settings.output_bytes_max / 2
-                        && account.try_acquire(Need::Input(0), total)
+                        && account.try_acquire(Need::Input(0), Purpose::Input, total)
                 }
-                false => account.acquire(Need::Input(charge.admitted), Some(total)),
+                false => {
+                    account.acquire(Need::Input(charge.admitted), Some((Purpose::Input, total)))
+                }
             };
         if is_admitted {
             charge.admitted = needed;

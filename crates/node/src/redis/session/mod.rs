@@ -111,7 +111,8 @@ impl Session {
     pub(super) fn new(
         socket: ClientStream,
         kind: ListenerKind,
-        (id, client): (u64, ClientId),
+        id: u64,
+        client: ClientId,
         outbox: Arc<Outbox>,
         node: Arc<Shared>,
     ) -> Self {

@@ -44,7 +44,7 @@ impl Connection {
         match run.kind {
             RunKind::Logged(seq, slot) => {
                 self.request_ids.complete(seq);
-                self.end_logged_run(index, (run.length, slot), answer, host);
+                self.end_logged_run(index, run.length, slot, answer, host);
             }
             RunKind::WaiterCheck(mut check, slot) => {
                 check.accept(part, &answer);
@@ -54,7 +54,7 @@ impl Connection {
                     // The shorter run may need another coordinator, or none.
                     backlog.commands.limit_length(end);
                 } else {
-                    self.start_logged(index, (run.length, slot), host, requests);
+                    self.start_logged(index, run.length, slot, host, requests);
                 }
             }
             RunKind::Reads(mut reads) => {
@@ -78,7 +78,8 @@ impl Connection {
     fn end_logged_run(
         &mut self,
         index: usize,
-        (length, slot): (usize, Slot),
+        length: usize,
+        slot: Slot,
         answer: Answer,
         host: &dyn Host,
     ) {

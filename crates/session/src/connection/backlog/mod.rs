@@ -144,7 +144,7 @@ impl Backlogs {
     pub(crate) fn push(&mut self, command: DataCommand, follows_all: bool) {
         let slot_map = self.slot_map.as_ref().filter(|_| command.may_join_run && !follows_all);
         let scope = slot_map
-            .and_then(|map| Some((map.epoch(), command.owner_by(|slot| map.owner(slot))?.0)));
+            .and_then(|map| Some((map.epoch(), command.owner_by(|slot| map.owner(slot))?.group)));
         self.push_to(command, scope);
     }
 
@@ -190,7 +190,8 @@ impl Backlogs {
     fn send(
         &mut self,
         index: usize,
-        (length, kind): (usize, RunKind),
+        length: usize,
+        kind: RunKind,
         asks: impl IntoIterator<Item = (Target, Ask)>,
         requests: &mut Vec<Request>,
     ) {
@@ -215,6 +216,6 @@ impl Backlogs {
     ) {
         let asks: Vec<_> =
             reads.requests(is_sharded).map(|(to, read)| (to, Ask::Read(read))).collect();
-        self.send(index, (reads.len(), RunKind::Reads(reads)), asks, requests);
+        self.send(index, reads.len(), RunKind::Reads(reads), asks, requests);
     }
 }

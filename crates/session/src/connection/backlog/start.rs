@@ -55,11 +55,12 @@ impl Connection {
             RunPlan::Logged(length, slot) => {
                 let Some((check, asks)) = WaiterCheck::new(commands.iter().take(length), &routing)
                 else {
-                    return self.start_logged(index, (length, slot), host, requests);
+                    return self.start_logged(index, length, slot, host, requests);
                 };
                 return self.backlogs.send(
                     index,
-                    (length, RunKind::WaiterCheck(check, slot)),
+                    length,
+                    RunKind::WaiterCheck(check, slot),
                     asks,
                     requests,
                 );
@@ -71,7 +72,8 @@ impl Connection {
     pub(super) fn start_logged(
         &mut self,
         index: usize,
-        (length, slot): (usize, Slot),
+        length: usize,
+        slot: Slot,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) {
@@ -84,10 +86,10 @@ impl Connection {
             host,
         ) {
             Ok(write) => {
-                let run = (length, RunKind::Logged(write.seq, slot));
                 self.backlogs.send(
                     index,
-                    run,
+                    length,
+                    RunKind::Logged(write.seq, slot),
                     [(routing.target(slot), Ask::Write(write))],
                     requests,
                 );
@@ -110,7 +112,7 @@ impl Connection {
         backlog.commands.adapt_length(1, 1);
         backlog.slot = first
             .slot
-            .or_else(|| Some(first.owner(planner.routing)?.1))
+            .or_else(|| Some(first.owner(planner.routing)?.slot))
             .filter(|_| first.may_join_run);
         self.plan_probe(index, &first.command);
         let (plan, before) = (planner.alone(first.command, first.slot), requests.len());

@@ -161,7 +161,7 @@ impl ClientState {
             self.set_user(Some(Arc::clone(user)), host);
             return true;
         }
-        self.log_denial(("auth", Bytes::from_static(b"AUTH"), name.clone()), context, host);
+        self.log_denial("auth", Bytes::from_static(b"AUTH"), name.clone(), context, host);
         false
     }
 
@@ -236,13 +236,15 @@ impl ClientState {
             Denied::Key(index) => ("key", object(index)),
             Denied::Channel(index) => ("channel", object(index)),
         };
-        self.log_denial((reason, object, user), context, host);
+        self.log_denial(reason, object, user, context, host);
         error(&line)
     }
 
     fn log_denial(
         &self,
-        (reason, object, user): (&'static str, Bytes, Bytes),
+        reason: &'static str,
+        object: Bytes,
+        user: Bytes,
         context: AclContext,
         acl: &dyn AccessControl,
     ) {

@@ -31,12 +31,13 @@ pub(crate) enum SlotMapKind {
 pub(crate) fn encode_cached(
     map: SlotMapKind,
     routing: &RoutingTable,
-    (me, port): (NodeId, Port),
+    me: NodeId,
+    port: Port,
     protocol: Protocol,
 ) -> Bytes {
     let encode_map = || {
         let mut bytes = BytesMut::new();
-        encode::reply(&reply(map, routing, (me, port)), protocol, &mut bytes);
+        encode::reply(&reply(map, routing, me, port), protocol, &mut bytes);
         bytes.freeze()
     };
     let kind = match map {
@@ -49,7 +50,7 @@ pub(crate) fn encode_cached(
     cell.map_or_else(encode_map, |cached| cached.get_or_init(encode_map).clone())
 }
 
-pub(crate) fn reply(map: SlotMapKind, routing: &RoutingTable, (me, port): (NodeId, Port)) -> Reply {
+pub(crate) fn reply(map: SlotMapKind, routing: &RoutingTable, me: NodeId, port: Port) -> Reply {
     match map {
         SlotMapKind::Slots => slots(routing, port),
         SlotMapKind::Shards => shards(routing, port),
@@ -220,7 +221,7 @@ fn nodes(routing: &RoutingTable, me: NodeId, port: Port) -> String {
         if !alive {
             flags.push_str(",fail?");
         }
-        write_node_line(routing, (info, port), (&flags, "-"), *alive, &mut text);
+        write_node_line(routing, info, port, &flags, "-", *alive, &mut text);
         for (first, last, group) in slot_ranges(routing) {
             if led_by(group) == Some(info.id) {
                 let _ = match first == last {
@@ -237,8 +238,10 @@ fn nodes(routing: &RoutingTable, me: NodeId, port: Port) -> String {
 /// Writes a `CLUSTER NODES` line, without slots or a newline.
 fn write_node_line(
     routing: &RoutingTable,
-    (info, port): (&NodeInfo, Port),
-    (flags, master): (&str, &str),
+    info: &NodeInfo,
+    port: Port,
+    flags: &str,
+    master: &str,
     alive: bool,
     out: &mut String,
 ) {
@@ -267,7 +270,7 @@ pub(crate) fn replicas(routing: &RoutingTable, name: &[u8], port: Port) -> Reply
     let others = ids.iter().filter(|id| **id != master.id).filter_map(|id| routing.nodes.get(id));
     let lines = others.map(|(info, alive)| {
         let mut text = String::new();
-        write_node_line(routing, (info, port), ("slave", &node_name(master)), *alive, &mut text);
+        write_node_line(routing, info, port, "slave", &node_name(master), *alive, &mut text);
         Reply::Bulk(text.into())
     });
     Reply::Array(lines.collect())

@@ -96,11 +96,11 @@ impl Connection {
                 self.enqueue(CommandState::Deferred(action), 1, silent);
             }
             Step::SlotMap(kind) => {
-                let local = (host.node_id(), self.cluster.port());
                 let bytes = slot_map::encode_cached(
                     kind,
                     &host.routing_table(),
-                    local,
+                    host.node_id(),
+                    self.cluster.port(),
                     self.client.protocol(),
                 );
                 self.enqueue(CommandState::Encoded(bytes), 1, silent);

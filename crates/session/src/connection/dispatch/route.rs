@@ -26,7 +26,7 @@ impl Connection {
         // Any node serves the system keys.
         let redirected = slot.filter(|_| !accesses_system_key(&command));
         self.redirect(redirected, is_read, &routing, host)
-            .unwrap_or_else(|| self.admit((command, slot), true, &planner, host))
+            .unwrap_or_else(|| self.admit(command, slot, true, &planner, host))
     }
 
     /// Routes an `EXEC`.
@@ -41,12 +41,13 @@ impl Connection {
             watched.is_empty() && self.last_deferred != Some(self.queue.next_ticket());
         let exec = Parsed::Write(scripts::exec(watched, commands));
         self.redirect(slot, is_read, &routing, host)
-            .unwrap_or_else(|| self.admit((exec, slot), may_join_run, &planner, host))
+            .unwrap_or_else(|| self.admit(exec, slot, may_join_run, &planner, host))
     }
 
     fn admit(
         &mut self,
-        (command, slot): (Parsed, Option<Slot>),
+        command: Parsed,
+        slot: Option<Slot>,
         may_join_run: bool,
         planner: &Planner<'_>,
         host: &dyn Host,

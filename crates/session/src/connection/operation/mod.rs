@@ -82,7 +82,8 @@ impl Operation {
     /// Handles the answer to `ticket`, unless it is a late one. `first` is the operation's first ticket.
     pub(crate) fn on_answer(
         self,
-        (first, ticket): (u64, u64),
+        first: u64,
+        ticket: u64,
         answer: Answer,
         context: &mut Context<'_>,
     ) -> Progress {
@@ -97,7 +98,7 @@ impl Operation {
                 parts.on_answer((ticket - first) as usize, answer, context);
                 parts.advance(first, context)
             }
-            Self::SnapshotRead(read) => read.on_answer((first, ticket - first), answer, context),
+            Self::SnapshotRead(read) => read.on_answer(first, ticket - first, answer, context),
             Self::Coordinated(txn) => txn.on_answer(ticket, answer, context),
         }
     }

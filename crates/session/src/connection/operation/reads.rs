@@ -12,7 +12,7 @@ use kontiki_types::{GroupId, Slot};
 use kontiki_values::Reply;
 
 use super::validator::{Validator, initial_reply, merge, split_keys};
-use crate::connection::data_command::DataCommand;
+use crate::connection::data_command::{DataCommand, SlotOwner};
 
 /// A run of reads in flight.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ struct Part {
 }
 
 impl Part {
-    fn new((group, slot): (GroupId, Slot), reads: Vec<Parsed>) -> Self {
+    fn new(SlotOwner { group, slot }: SlotOwner, reads: Vec<Parsed>) -> Self {
         let (validator, replies, failure) = Default::default();
         Self { group, slot, reads, validator, replies, failure }
     }
@@ -76,7 +76,7 @@ impl Reads {
         };
         if let Some(owner) = commands.clone().next().and_then(|first| first.owner(routing))
             && (!routing.is_sharded()
-                || commands.clone().all(|it| it.group(routing) == Some(owner.0)))
+                || commands.clone().all(|it| it.group(routing) == Some(owner.group)))
         {
             run.parts = vec![Part::new(owner, commands.map(|it| it.command.clone()).collect())];
             return run;
@@ -108,16 +108,18 @@ impl Reads {
         let by_group = split_keys(command.keys(), |key| routing.owner(Slot::of(key)));
         // Unowned slots sort first, so no part is added if there are any.
         let parts = by_group.into_iter().map(|(group, (keys, positions))| {
-            Some((self.add_to_part((group?, Slot::of(&keys[0])), read_of(keys)), positions))
+            let owner = SlotOwner { group: group?, slot: Slot::of(&keys[0]) };
+            Some((self.add_to_part(owner, read_of(keys)), positions))
         });
         Some(Source::Split(initial_reply(command), parts.collect::<Option<_>>()?))
     }
 
-    fn add_to_part(&mut self, (group, slot): (GroupId, Slot), read: Parsed) -> usize {
-        let index = self.parts.iter().position(|part| part.group == group).unwrap_or_else(|| {
-            self.parts.push(Part::new((group, slot), Vec::new()));
-            self.parts.len() - 1
-        });
+    fn add_to_part(&mut self, owner: SlotOwner, read: Parsed) -> usize {
+        let index =
+            self.parts.iter().position(|part| part.group == owner.group).unwrap_or_else(|| {
+                self.parts.push(Part::new(owner, Vec::new()));
+                self.parts.len() - 1
+            });
         self.parts[index].reads.push(read);
         index
     }

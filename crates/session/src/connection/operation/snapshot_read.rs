@@ -419,7 +419,8 @@ impl SnapshotRead {
     /// Handles the answer to the request at ticket offset `index`.
     pub(super) fn on_answer(
         mut self: Box<Self>,
-        (first, index): (u64, u64),
+        first: u64,
+        index: u64,
         answer: Answer,
         context: &mut Context<'_>,
     ) -> Progress {

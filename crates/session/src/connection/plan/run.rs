@@ -11,7 +11,7 @@ use kontiki_types::Slot;
 use super::Planner;
 use super::coordinator::Involved;
 use crate::connection::args::{has_key_patterns, is_whole_keyspace};
-use crate::connection::data_command::{DataCommand, transaction};
+use crate::connection::data_command::{DataCommand, SlotOwner, transaction};
 
 /// The most bytes of arguments in a run.
 pub(crate) const RUN_BYTES_MAX: usize = 1 << 20;
@@ -125,7 +125,7 @@ impl Planner<'_> {
         if !is_split && self.may_span && involved.are_available(routing) {
             return Some((commands.count(), involved.home_slot(self.coordinator, routing)?, true));
         }
-        let (group, slot) = commands.clone().next()?.owner(routing)?;
+        let SlotOwner { group, slot } = commands.clone().next()?.owner(routing)?;
         Some((commands.take_while(|it| it.group(routing) == Some(group)).count(), slot, false))
     }
 }

@@ -173,7 +173,7 @@ impl Connection {
             }
             Step::Reply(reply) => reply,
             Step::SlotMap(map) => {
-                slot_map::reply(map, &host.routing_table(), (host.node_id(), self.cluster.port()))
+                slot_map::reply(map, &host.routing_table(), host.node_id(), self.cluster.port())
             }
             Step::Deferred(DeferredAction::Publish(message)) => {
                 self.multi.defer_message(index, message);
