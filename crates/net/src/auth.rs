@@ -60,7 +60,7 @@ fn required_mapreduce_role(call: &str) -> Option<Role> {
 
 /// The kind of holder of a CA-signed certificate, in ascending order of trust.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Holder {
+enum CertificateHolder {
     /// An application: no server can use the certificate.
     Application,
     /// A server, but no known node.
@@ -68,7 +68,7 @@ enum Holder {
     Node,
 }
 
-impl Holder {
+impl CertificateHolder {
     fn of(certificate: &CallerCertificate, tls: &Tls, nodes: Option<&NodeAddresses>) -> Self {
         if !certificate.is_for_server(tls) {
             return Self::Application;
@@ -89,7 +89,7 @@ fn is_authorized(
     security: &Security,
     role: Role,
     tokens: &[Vec<u8>],
-    holder: impl Fn(&Tls) -> Option<Holder>,
+    holder: impl Fn(&Tls) -> Option<CertificateHolder>,
 ) -> bool {
     let matches = |secret: &Option<Secret>| {
         secret.as_ref().is_some_and(|secret| {
@@ -104,14 +104,16 @@ fn is_authorized(
     match role {
         Role::Client => is_client(),
         Role::Operator if secret.is_some() || password.is_some() => has_token(),
-        Role::Operator => certifies(Holder::Application),
+        Role::Operator => certifies(CertificateHolder::Application),
         Role::Node | Role::Newcomer if secret.is_some() => {
-            matches(secret) && certifies(Holder::Application)
+            matches(secret) && certifies(CertificateHolder::Application)
         }
         // Nodes send no password on the peer transport, so the certificate must suffice.
-        Role::Node => certifies(Holder::Node),
+        Role::Node => certifies(CertificateHolder::Node),
         // The password replaces a known name, since it also authorizes membership changes.
-        Role::Newcomer => certifies(if is_client() { Holder::Server } else { Holder::Node }),
+        Role::Newcomer => {
+            certifies(if is_client() { CertificateHolder::Server } else { CertificateHolder::Node })
+        }
     }
 }
 
@@ -122,7 +124,7 @@ pub(crate) fn check_node(
     tokens: &[Vec<u8>],
     caller: &Caller,
 ) -> Result<(), String> {
-    let holder = |tls: &Tls| Some(Holder::of(caller.certificate()?, tls, Some(nodes)));
+    let holder = |tls: &Tls| Some(CertificateHolder::of(caller.certificate()?, tls, Some(nodes)));
     match is_authorized(security, Role::Node, tokens, holder) {
         true => Ok(()),
         false => Err(denial(security, Role::Node, tokens, caller.certificate())),
@@ -140,7 +142,11 @@ pub(crate) fn introduce(
 ) -> Result<(), Status> {
     let (None, Some(tls)) = (&security.secret, security.mutual_tls()) else { return Ok(()) };
     match caller.and_then(Caller::certificate) {
-        Some(certificate) if Holder::of(certificate, tls, Some(nodes)) == Holder::Node => Ok(()),
+        Some(certificate)
+            if CertificateHolder::of(certificate, tls, Some(nodes)) == CertificateHolder::Node =>
+        {
+            Ok(())
+        }
         Some(certificate) if certificate.is_for_address(tls, address) => {
             nodes.announce(node, address);
             Ok(())
@@ -161,7 +167,7 @@ fn check<B>(
     let tokens = extract_tokens(request.headers());
     let caller = request.extensions().get::<Caller>();
     let certificate = caller.and_then(Caller::certificate);
-    let holder = |tls: &Tls| Some(Holder::of(certificate?, tls, nodes));
+    let holder = |tls: &Tls| Some(CertificateHolder::of(certificate?, tls, nodes));
     // Anyone may call an unknown path, so that alone must not protect a connection from eviction.
     if is_authorized(security, role.unwrap_or(Role::Client), &tokens, holder) {
         if let Some(caller) = caller {
@@ -292,12 +298,12 @@ mod tests {
 
     fn admitted(security: &Security, role: Role, token: Option<&str>, cert: bool) -> bool {
         let tokens = Vec::from_iter(token.map(Vec::from));
-        is_authorized(security, role, &tokens, |_| cert.then_some(Holder::Node))
+        is_authorized(security, role, &tokens, |_| cert.then_some(CertificateHolder::Node))
     }
 
     #[test]
     fn least_certificate_for_each_role_under_mutual_tls() {
-        use Holder::{Application, Node, Server};
+        use CertificateHolder::{Application, Node, Server};
         let holders = [None, Some(Application), Some(Server), Some(Node)];
         // The index in `holders` of the least certificate that is admitted.
         let (none, any, server, node, never) = (0, 1, 2, 3, 4);

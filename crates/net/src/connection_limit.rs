@@ -21,9 +21,9 @@ pub(crate) enum EvictionPolicy {
 
 /// A listener's connection limit. Clones share the same permits.
 #[derive(Clone)]
-pub(crate) struct ConnectionLimit(Arc<Shared>);
+pub(crate) struct ConnectionLimit(Arc<OpenConnections>);
 
-struct Shared {
+struct OpenConnections {
     max: usize,
     eviction: EvictionPolicy,
     created_at: Instant,
@@ -52,7 +52,7 @@ impl Drop for ConnectionPermit {
 impl ConnectionLimit {
     pub(crate) fn new(max: usize, eviction: EvictionPolicy) -> Self {
         let (created_at, permits, open) = (Instant::now(), Mutex::default(), Arc::default());
-        Self(Arc::new(Shared { max, eviction, created_at, permits, open }))
+        Self(Arc::new(OpenConnections { max, eviction, created_at, permits, open }))
     }
 
     fn permits(&self) -> MutexGuard<'_, Vec<Weak<ConnectionPermit>>> {

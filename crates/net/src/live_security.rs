@@ -13,7 +13,7 @@ use crate::security::{ClientCertificates, HTTP2, Security, SecurityError};
 ///
 /// New settings apply to subsequent calls and connections. Existing connections stay open.
 #[derive(Clone)]
-pub struct LiveSecurity(Arc<watch::Sender<Arc<Current>>>, TlsMode);
+pub struct LiveSecurity(Arc<watch::Sender<Arc<CurrentSecurity>>>, TlsMode);
 
 /// The use of TLS on the gRPC port. Nodes in adjacent modes can reach each other, and so can a node
 /// without TLS and one that allows it.
@@ -30,7 +30,7 @@ pub enum TlsMode {
 }
 
 #[derive(Debug)]
-struct Current {
+struct CurrentSecurity {
     security: Arc<Security>,
     /// The gRPC port's TLS configuration, built on first use.
     grpc: OnceLock<Arc<ServerConfig>>,
@@ -38,7 +38,7 @@ struct Current {
     redis: OnceLock<Arc<ServerConfig>>,
 }
 
-impl Current {
+impl CurrentSecurity {
     fn new(security: Security) -> Self {
         let (grpc, redis) = (OnceLock::new(), OnceLock::new());
         Self { security: Arc::new(security), grpc, redis }
@@ -48,7 +48,10 @@ impl Current {
 impl LiveSecurity {
     /// Creates a handle with the initial settings.
     pub fn new(security: Security) -> Self {
-        Self(Arc::new(watch::Sender::new(Arc::new(Current::new(security)))), TlsMode::Require)
+        Self(
+            Arc::new(watch::Sender::new(Arc::new(CurrentSecurity::new(security)))),
+            TlsMode::Require,
+        )
     }
 
     /// Sets the mode of this handle and its later clones.
@@ -69,7 +72,7 @@ impl LiveSecurity {
         }
     }
 
-    fn current(&self) -> Arc<Current> {
+    fn current(&self) -> Arc<CurrentSecurity> {
         Arc::clone(&self.0.borrow())
     }
 
@@ -91,7 +94,7 @@ impl LiveSecurity {
             tls.server_config(&[HTTP2], tls.peer_certificate_policy())?;
             tls.client()?;
         }
-        self.0.send_replace(Arc::new(Current::new(security)));
+        self.0.send_replace(Arc::new(CurrentSecurity::new(security)));
         Ok(())
     }
 
@@ -122,7 +125,7 @@ impl LiveSecurity {
 
 /// A subscription to changes of the security settings.
 #[derive(Debug)]
-pub struct SecurityChanges(watch::Receiver<Arc<Current>>);
+pub struct SecurityChanges(watch::Receiver<Arc<CurrentSecurity>>);
 
 impl SecurityChanges {
     /// Waits for the next change. Never completes if no handle is left to make one.

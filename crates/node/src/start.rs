@@ -35,7 +35,7 @@ use crate::config::advertise::{Advertised, advertised_address};
 use crate::config::descriptors::Descriptors;
 use crate::config::listeners::{Addresses, HttpListeners, Listeners};
 use crate::config::management::Management;
-use crate::config::memory::{Budgets, Governor};
+use crate::config::memory::{Budgets, MemoryGovernor};
 use crate::config::settings::{LiveSettings, Settings};
 use crate::error::StartError;
 use crate::grpc::service::KvService;
@@ -375,7 +375,7 @@ impl Node {
             Arc::clone(&node),
             PipelineThreads { log: log_sender, log_meter, apply, scripts },
             peers.clone(),
-            Governor::new(settings.memory_bytes, meter),
+            MemoryGovernor::new(settings.memory_bytes, meter),
             clock.finish(&node.local.metrics.start, replay),
         );
         let (changes, configured) =

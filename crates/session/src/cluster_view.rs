@@ -246,7 +246,7 @@ impl ClusterView {
                     }
                 }
                 StreamItem::Invalidation { target, keys } => {
-                    let push = Push::Changed { keys, is_redirected: true };
+                    let push = Push::Invalidate { keys, is_redirected: true };
                     self.output.invalidations.push((target, push));
                 }
                 StreamItem::LeaseRequest(id) => peer.granted.requested = Some(id),
@@ -338,7 +338,7 @@ impl ClusterView {
     pub fn relay(&mut self, invalidations: &mut Invalidations) {
         invalidations.retain_mut(|(target, push)| {
             let peer = self.peers.values_mut().find(|peer| peer.remote_targets.contains(target));
-            let (Some(peer), Push::Changed { keys, .. }) = (peer, push) else { return true };
+            let (Some(peer), Push::Invalidate { keys, .. }) = (peer, push) else { return true };
             peer.sender.push(&StreamItem::Invalidation { target: *target, keys: keys.take() });
             self.needs_poll = true;
             false

@@ -33,29 +33,24 @@ mod side_effects;
 mod step;
 
 use bytes::{Bytes, BytesMut};
-use kontiki_commands::command::Parsed;
 use kontiki_commands::table::CommandId;
-use kontiki_resp::Protocol;
-use kontiki_routing::{Answer, Coordination, Message, Request, RoutingTable};
-use kontiki_types::{ClientId, Instant, Slot};
-use kontiki_values::Reply;
+use kontiki_routing::{Answer, Coordination, Request, RoutingTable};
+use kontiki_types::{ClientId, Instant};
 
 use crate::host::{CrossSlot, Description, Host};
 use crate::port::Port;
 use crate::subscriptions::Push;
-use accounting::{Accounting, CommandRecord};
+use accounting::Accounting;
 use backlog::Backlogs;
-use blocked::Blocked;
 use client::ClientState;
 use cluster::ClusterState;
-use cluster::slot_map::SlotMapKind;
 use multi::MultiState;
 use operation::probe::ProbePolicy;
 use operation::request_ids::RequestIds;
-use operation::{Context, Operation};
+use operation::{Operation, OperationContext};
 use pause::PauseState;
 use peer_calls::{Broadcast, SubscriptionBarrier};
-use plan::{Plan, Planner};
+use plan::RequestPlanner;
 use pubsub::quota::NameQuota;
 use pubsub::subscriber::Subscriber;
 use pubsub::tracking::ClientTracking;
@@ -63,8 +58,7 @@ use queue::ReplyQueue;
 use queue::item::{CommandState, QueueItem};
 use redis::sync::SyncState;
 use reply::errors::error;
-use side_effects::{DeferredAction, INVALIDATE_ALL, PostCommit};
-use step::AwaitingUsers;
+use side_effects::INVALIDATE_ALL;
 
 pub use client::COMPATIBLE_WITH;
 pub use multi::queue_budget::QueueBudget;
@@ -384,9 +378,9 @@ impl Connection {
         }
     }
 
-    fn planner<'a>(&self, routing: &'a RoutingTable, host: &dyn Host) -> Planner<'a> {
+    fn planner<'a>(&self, routing: &'a RoutingTable, host: &dyn Host) -> RequestPlanner<'a> {
         let coordination = routing.is_sharded().then(|| host.coordination());
-        Planner {
+        RequestPlanner {
             routing,
             may_span: host.cross_slot() == CrossSlot::Allow,
             node: routing.is_sharded().then(|| self.cluster.visible_node(host)).flatten(),
@@ -401,9 +395,9 @@ impl Connection {
         &'a mut self,
         host: &'a dyn Host,
         requests: &'a mut Vec<Request>,
-    ) -> Context<'a> {
+    ) -> OperationContext<'a> {
         let (now, reply_bytes_max) = (self.clock(), self.queue.reply_bytes_max());
-        Context { ids: &mut self.request_ids, host, now, reply_bytes_max, requests }
+        OperationContext { ids: &mut self.request_ids, host, now, reply_bytes_max, requests }
     }
 }
 

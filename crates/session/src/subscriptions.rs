@@ -21,14 +21,14 @@ pub enum Push {
         pattern: Option<Bytes>,
     },
     /// An invalidation for client-side caching.
-    Changed {
+    Invalidate {
         /// The invalidated keys, or `None` for all keys.
         keys: Option<Vec<Bytes>>,
         /// Whether the invalidation was redirected from another connection (`REDIRECT`).
         is_redirected: bool,
     },
     /// A notice that this connection's `REDIRECT` target, with the given id, has closed.
-    Unheard(u64),
+    RedirectBroken(u64),
 }
 
 impl Push {
@@ -38,10 +38,10 @@ impl Push {
             Self::Message { message: Message { channel, payload, .. }, pattern } => {
                 channel.len() + payload.len() + pattern.as_ref().map_or(0, Bytes::len)
             }
-            Self::Changed { keys, .. } => {
+            Self::Invalidate { keys, .. } => {
                 keys.iter().flatten().map(|key| key.len() + KEY_FRAMING_BYTES).sum()
             }
-            Self::Unheard(_) => 0,
+            Self::RedirectBroken(_) => 0,
         };
         bytes + FRAMING_BYTES
     }

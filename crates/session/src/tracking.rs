@@ -32,7 +32,7 @@ pub struct TrackingOptions {
 }
 
 #[derive(Debug, Default)]
-struct Client {
+struct TrackingClient {
     options: TrackingOptions,
     /// Whether the `REDIRECT` target has closed.
     is_broken: bool,
@@ -41,7 +41,7 @@ struct Client {
 /// The tracking table of a node: the keys that each connection may have cached.
 #[derive(Debug)]
 pub struct Tracking {
-    clients: BTreeMap<u64, Client>,
+    clients: BTreeMap<u64, TrackingClient>,
     /// The connections that track each key, each with the ticket of its first read since the last
     /// change.
     keys: BTreeMap<Bytes, BTreeMap<u64, u64>>,
@@ -96,7 +96,7 @@ impl Tracking {
 
     /// Turns tracking on for a connection, or changes its options.
     pub fn enable(&mut self, connection: u64, options: TrackingOptions) {
-        self.clients.insert(connection, Client { options, is_broken: false });
+        self.clients.insert(connection, TrackingClient { options, is_broken: false });
     }
 
     /// Turns tracking off for a connection.
@@ -116,7 +116,7 @@ impl Tracking {
         redirectors
             .map(|(id, client)| {
                 client.is_broken = true;
-                (*id, Push::Unheard(connection))
+                (*id, Push::RedirectBroken(connection))
             })
             .collect()
     }
@@ -280,12 +280,12 @@ impl Tracking {
     }
 }
 
-impl Client {
+impl TrackingClient {
     fn invalidate(&self, connection: u64, keys: Option<Vec<Bytes>>, pushes: &mut Invalidations) {
         let redirect = self.options.redirect;
         let is_redirected = redirect != 0;
         let to = if is_redirected { redirect } else { connection };
-        pushes.push((to, Push::Changed { keys, is_redirected }));
+        pushes.push((to, Push::Invalidate { keys, is_redirected }));
     }
 }
 
@@ -295,12 +295,12 @@ mod tests {
 
     fn format_pushes(pushes: Invalidations) -> Vec<String> {
         let format_push = |(to, push)| match push {
-            Push::Changed { keys: Some(keys), .. } => {
+            Push::Invalidate { keys: Some(keys), .. } => {
                 let keys: Vec<_> = keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
                 format!("{to} {}", keys.join(" "))
             }
-            Push::Changed { keys: None, .. } => format!("{to} all"),
-            Push::Unheard(lost) => format!("{to} lost {lost}"),
+            Push::Invalidate { keys: None, .. } => format!("{to} all"),
+            Push::RedirectBroken(lost) => format!("{to} lost {lost}"),
             Push::Message { .. } => panic!("no message was sent"),
         };
         pushes.into_iter().map(format_push).collect()

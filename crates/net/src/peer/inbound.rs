@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tonic::transport::server::Connected;
 
 use super::framing::{FrameReader, Rejection, reject, send_heartbeats};
-use super::{PROTOCOL_VERSION, PeerEvent, Shared, lock};
+use super::{PROTOCOL_VERSION, PeerEvent, TransportState, lock};
 use crate::auth;
 use crate::incoming::Connection;
 use crate::proto::PeerHello;
@@ -21,10 +21,10 @@ pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The receiving side of a [`PeerTransport`](crate::PeerTransport).
 #[derive(Clone)]
-pub(crate) struct PeerService(Arc<Shared>);
+pub(crate) struct PeerService(Arc<TransportState>);
 
 impl PeerService {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<TransportState>) -> Self {
         Self(shared)
     }
 
@@ -138,7 +138,7 @@ impl PeerService {
 
 /// An accepted connection.
 struct InboundLink {
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     from: NodeId,
     /// The sequence number of this connection, and that of the node's newest one.
     number: u64,

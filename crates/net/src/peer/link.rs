@@ -11,10 +11,10 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
 use super::framing::Rejection;
-use super::queue::Queue;
+use super::queue::SendQueue;
 use super::{
-    Dropped, Local, OnEvent, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerStats, Shared, framing,
-    lock, release_0_6,
+    Dropped, Local, OnEvent, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerStats, TransportState,
+    framing, lock, release_0_6,
 };
 use crate::channel::{Duplex, connect_stream};
 use crate::error_chain::chain;
@@ -32,19 +32,19 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(250);
 pub(super) struct Link {
     incarnation: Incarnation,
     address: String,
-    queue: Arc<Queue>,
+    queue: Arc<SendQueue>,
     task: Mutex<Option<AbortHandle>>,
 }
 
 impl Link {
     pub(super) fn start(
-        shared: &Arc<Shared>,
+        shared: &Arc<TransportState>,
         node: NodeId,
         incarnation: Incarnation,
         address: &str,
     ) -> Arc<Self> {
-        let queue = Arc::new(Queue::new(&shared.config));
-        let outgoing = Outgoing {
+        let queue = Arc::new(SendQueue::new(&shared.config));
+        let outgoing = Dialer {
             shared: Arc::clone(shared),
             peer: node,
             incarnation,
@@ -92,15 +92,15 @@ enum LinkDown {
     Rejected(Rejection),
 }
 
-struct Outgoing {
-    shared: Arc<Shared>,
+struct Dialer {
+    shared: Arc<TransportState>,
     peer: NodeId,
     incarnation: Incarnation,
     address: String,
-    queue: Arc<Queue>,
+    queue: Arc<SendQueue>,
 }
 
-impl Outgoing {
+impl Dialer {
     async fn run(self) {
         let config = &self.shared.config;
         let mut backoff = BACKOFF_MIN;

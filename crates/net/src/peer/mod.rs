@@ -139,9 +139,9 @@ type OnEvent = dyn Fn(PeerEvent) + Send + Sync;
 
 /// Sends frames to the other nodes, and delivers received frames. Clones share their state.
 #[derive(Clone)]
-pub struct PeerTransport(Arc<Shared>);
+pub struct PeerTransport(Arc<TransportState>);
 
-struct Shared {
+struct TransportState {
     local: Local,
     config: PeerConfig,
     security: LiveSecurity,
@@ -178,7 +178,7 @@ impl PeerTransport {
         if let Some(tls) = &security.now().tls {
             tls.client()?;
         }
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(TransportState {
             local,
             config,
             security,

@@ -25,15 +25,15 @@ pub enum Dropped {
 }
 
 /// A multi-producer queue, drained by one connection at a time.
-pub(super) struct Queue {
+pub(super) struct SendQueue {
     frame_bytes_max: usize,
     frames_max: usize,
     bytes_max: usize,
-    state: Mutex<QueueState>,
+    state: Mutex<SendQueueState>,
 }
 
 #[derive(Default)]
-struct QueueState {
+struct SendQueueState {
     frames: VecDeque<Bytes>,
     bytes: usize,
     /// The sequence number of the connection that may drain the queue.
@@ -42,7 +42,7 @@ struct QueueState {
     stats: PeerStats,
 }
 
-impl QueueState {
+impl SendQueueState {
     fn pop(&mut self) -> Option<Bytes> {
         let frame = self.frames.pop_front()?;
         self.bytes -= frame.len();
@@ -58,7 +58,7 @@ impl QueueState {
     }
 }
 
-impl Queue {
+impl SendQueue {
     pub(super) fn new(config: &PeerConfig) -> Self {
         Self {
             frame_bytes_max: config.frame_bytes_max,
@@ -132,7 +132,7 @@ impl Queue {
 
 /// The frames that one connection sends. The stream ends when another connection replaces it.
 pub(super) struct Frames {
-    queue: Arc<Queue>,
+    queue: Arc<SendQueue>,
     number: u64,
 }
 

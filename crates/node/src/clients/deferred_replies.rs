@@ -16,7 +16,7 @@ use kontiki_commands::command::Read;
 use kontiki_routing::{Ask, Request};
 use kontiki_types::SlidingMap;
 
-use super::ledger::SMALL_BYTES;
+use super::memory_pool::SMALL_BYTES;
 
 /// Bytes of replies that are fetched at a time.
 const FETCH_BYTES: usize = 8 << 20;

@@ -1,13 +1,13 @@
-//! The node's [`Ledger`], shared between threads, and each connection's account in it.
+//! The node's [`MemoryPool`], shared between threads, and each connection's account in it.
 
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use super::ledger::{Ledger, Need, Purpose};
+use super::memory_pool::{MemoryPool, Need, Purpose};
 
-/// A connection in the ledger's queue.
+/// A connection in the pool's queue.
 #[derive(Clone, Default)]
 pub(crate) struct Waiter(Arc<WaiterState>);
 
@@ -25,31 +25,31 @@ impl PartialEq for Waiter {
 }
 
 pub(crate) struct ClientMemory {
-    ledger: Mutex<Ledger<Waiter>>,
-    /// A copy of [`Ledger::allowance`], which is checked for every command.
+    pool: Mutex<MemoryPool<Waiter>>,
+    /// A copy of [`MemoryPool::allowance`], which is checked for every command.
     allowance: AtomicUsize,
 }
 
 impl ClientMemory {
     pub(crate) fn new(capacity: usize, output_max: usize) -> Arc<Self> {
-        let ledger = Ledger::new(capacity, output_max);
-        Arc::new(Self { allowance: ledger.allowance().into(), ledger: Mutex::new(ledger) })
+        let pool = MemoryPool::new(capacity, output_max);
+        Arc::new(Self { allowance: pool.allowance().into(), pool: Mutex::new(pool) })
     }
 
-    pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger<Waiter>> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn pool(&self) -> MutexGuard<'_, MemoryPool<Waiter>> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn allowance(&self) -> usize {
         self.allowance.load(Relaxed)
     }
 
-    /// Changes the ledger, and wakes the connections that may then proceed.
-    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Ledger<Waiter>) -> T) -> T {
-        let mut ledger = self.ledger();
-        let result = change(&mut ledger);
-        self.allowance.store(ledger.allowance(), Relaxed);
-        for (Waiter(waiter), need) in ledger.admissible() {
+    /// Changes the pool, and wakes the connections that may then proceed.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut MemoryPool<Waiter>) -> T) -> T {
+        let mut pool = self.pool();
+        let result = change(&mut pool);
+        self.allowance.store(pool.allowance(), Relaxed);
+        for (Waiter(waiter), need) in pool.admissible() {
             let bit = 1 << need.class();
             if waiter.asleep.fetch_and(!bit, Relaxed) & bit != 0 {
                 waiter.woken.notify_one();
@@ -84,19 +84,19 @@ impl Account {
     #[inline]
     pub(crate) fn set(&self, purpose: Purpose, bytes: usize) {
         if self.charged(purpose) != bytes {
-            self.memory.update(|ledger| self.charge(ledger, purpose, bytes));
+            self.memory.update(|pool| self.charge(pool, purpose, bytes));
         }
     }
 
-    fn charge(&self, ledger: &mut Ledger<Waiter>, purpose: Purpose, bytes: usize) {
-        ledger.charge(purpose, self.charged[purpose as usize].swap(bytes, Relaxed), bytes);
+    fn charge(&self, pool: &mut MemoryPool<Waiter>, purpose: Purpose, bytes: usize) {
+        pool.charge(purpose, self.charged[purpose as usize].swap(bytes, Relaxed), bytes);
     }
 
     /// Sets a charge if `need` is admitted now. Returns whether it is.
     pub(crate) fn try_acquire(&self, need: Need, purpose: Purpose, bytes: usize) -> bool {
-        self.memory.update(|ledger| {
-            let is_admitted = ledger.admits(&self.waiter, need);
-            is_admitted.then(|| self.charge(ledger, purpose, bytes)).is_some()
+        self.memory.update(|pool| {
+            let is_admitted = pool.admits(&self.waiter, need);
+            is_admitted.then(|| self.charge(pool, purpose, bytes)).is_some()
         })
     }
 
@@ -104,12 +104,12 @@ impl Account {
     /// awaits [`Account::woken`] and asks again, or withdraws.
     pub(crate) fn acquire(&self, need: Need, charge: Option<(Purpose, usize)>) -> bool {
         let bit = 1 << need.class();
-        self.memory.update(|ledger| {
-            let is_admitted = ledger.request(&self.waiter, need);
+        self.memory.update(|pool| {
+            let is_admitted = pool.request(&self.waiter, need);
             if !is_admitted {
                 self.waiter.0.asleep.fetch_or(bit, Relaxed);
             } else if let Some((purpose, bytes)) = charge {
-                self.charge(ledger, purpose, bytes);
+                self.charge(pool, purpose, bytes);
             }
             match is_admitted && need != Need::Turn {
                 true => self.queued.fetch_and(!bit, Relaxed),
@@ -129,7 +129,7 @@ impl Account {
     fn withdraw_class(&self, class: usize) {
         if self.queued.load(Relaxed) & 1 << class != 0 {
             self.queued.fetch_and(!(1 << class), Relaxed);
-            self.memory.update(|ledger| ledger.withdraw(&self.waiter, class));
+            self.memory.update(|pool| pool.withdraw(&self.waiter, class));
         }
     }
 

@@ -16,8 +16,8 @@ use kontiki_types::Instant;
 use tokio::sync::Notify;
 use tokio::task::coop;
 
-use super::ledger::{Need, Purpose, SMALL_BYTES};
 use super::memory::{Account, ClientMemory};
+use super::memory_pool::{Need, Purpose, SMALL_BYTES};
 use crate::clients::gauges::Gauges;
 use crate::clients::output_limits::OutputLimit;
 use crate::runtime::clock;

@@ -22,7 +22,7 @@ use crate::runtime::clock;
 /// The least time between two warnings about HTTP requests, which need no password to cause.
 const HTTP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-struct Entry {
+struct RegisteredClient {
     outbox: Arc<Outbox>,
     peer: SocketAddr,
     local: SocketAddr,
@@ -45,7 +45,7 @@ pub(crate) struct Registry {
     pub(crate) chunks: Arc<SharedChunks>,
     /// The limit on the queued answers of one connection, in bytes.
     output_bytes_max: usize,
-    entries: Mutex<BTreeMap<u64, Entry>>,
+    entries: Mutex<BTreeMap<u64, RegisteredClient>>,
     /// The number of connections with a full outbox.
     full_outboxes: Arc<AtomicUsize>,
     /// Pending native calls, by ticket.
@@ -82,7 +82,7 @@ impl Registry {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Entry>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, RegisteredClient>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -119,7 +119,7 @@ impl Registry {
         let outbox = Arc::new(Outbox::new(Arc::clone(&self.full_outboxes), &self.memory));
         entries.insert(
             id,
-            Entry {
+            RegisteredClient {
                 outbox: Arc::clone(&outbox),
                 peer,
                 local,
@@ -346,7 +346,9 @@ impl Registry {
                 && kind.is_none_or(|kind| kind == entry.outbox.gauges.kind())
         });
         let mut text = String::new();
-        for (id, Entry { outbox, peer, local, connected_at: since, description }) in matching {
+        for (id, RegisteredClient { outbox, peer, local, connected_at: since, description }) in
+            matching
+        {
             let age = now.since(*since).as_secs();
             let _ = writeln!(
                 text,
@@ -360,9 +362,9 @@ impl Registry {
     /// Returns the `count` most recently active connections.
     pub(crate) fn most_active(&self, count: usize) -> Vec<ClientSummary> {
         let entries = self.lock();
-        let mut active: Vec<&Entry> = entries.values().collect();
+        let mut active: Vec<&RegisteredClient> = entries.values().collect();
         active.sort_by_cached_key(|entry| std::cmp::Reverse(entry.outbox.gauges.active_at()));
-        let summary = |entry: &Entry| ClientSummary {
+        let summary = |entry: &RegisteredClient| ClientSummary {
             peer: entry.peer,
             description: entry.description.clone(),
             connected_at: entry.connected_at,

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use bytes::Bytes;
 use kontiki_values::hash64;
 
-use super::ledger::Purpose;
 use super::memory::ClientMemory;
+use super::memory_pool::Purpose;
 
 /// The length of the samples that make up a fingerprint.
 const SAMPLE_BYTES: usize = 512;
@@ -44,7 +44,7 @@ impl SharedChunks {
         let fingerprint = samples.fold(bytes.len() as u64, hash64);
         let known = self.lock().get(&fingerprint).and_then(Weak::upgrade);
         let chunk = known.filter(|known| known.bytes == bytes).unwrap_or_else(|| {
-            self.memory.update(|ledger| ledger.charge(Purpose::Output, 0, bytes.len()));
+            self.memory.update(|pool| pool.charge(Purpose::Output, 0, bytes.len()));
             let chunk = Arc::new(Chunk { bytes, fingerprint, table: Arc::clone(self) });
             self.lock().insert(fingerprint, Arc::downgrade(&chunk));
             chunk
@@ -61,7 +61,7 @@ impl AsRef<[u8]> for Handle {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
-        self.table.memory.update(|ledger| ledger.charge(Purpose::Output, self.bytes.len(), 0));
+        self.table.memory.update(|pool| pool.charge(Purpose::Output, self.bytes.len(), 0));
         let mut table = self.table.lock();
         if table.get(&self.fingerprint).is_some_and(|chunk| chunk.strong_count() == 0) {
             table.remove(&self.fingerprint);
@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn only_equal_chunks_are_shared() {
         let chunks = SharedChunks::new(ClientMemory::new(600_000, 150_000));
-        let is_low = || chunks.memory.ledger().admits_anonymous();
+        let is_low = || chunks.memory.pool().admits_anonymous();
         let mut bytes = vec![1; 100_000];
         let equal = [(); 3].map(|()| chunks.share(bytes.clone().into()));
         assert!(is_low());

@@ -32,12 +32,12 @@ pub(crate) struct UserCache {
     /// A counter incremented on each change of `users`.
     version: AtomicU64,
     /// The `ACL LOG` entries, newest first.
-    acl_log: Mutex<VecDeque<Entry>>,
+    acl_log: Mutex<VecDeque<AclLogEntry>>,
     /// The id of the next new entry. `ACL LOG RESET` does not reset it.
     next_entry_id: AtomicU64,
 }
 
-struct Entry {
+struct AclLogEntry {
     denial: AclDenial,
     /// The client's `CLIENT LIST` line.
     client: String,
@@ -78,7 +78,7 @@ impl UserCache {
             AclDenial { object: truncate(&denial.object), user: truncate(&denial.user), ..denial };
         let now = clock::now();
         let mut log = self.acl_log();
-        let is_same = |entry: &Entry| {
+        let is_same = |entry: &AclLogEntry| {
             let logged = &entry.denial;
             (logged.reason, logged.context, &logged.object, &logged.user)
                 == (denial.reason, denial.context, &denial.object, &denial.user)
@@ -90,7 +90,7 @@ impl UserCache {
             Some(entry) => (entry.count + 1, entry.id, entry.created),
             None => (1, self.next_entry_id.fetch_add(1, Ordering::Relaxed), updated),
         };
-        log.push_front(Entry { denial, client, count, at: now, id, created, updated });
+        log.push_front(AclLogEntry { denial, client, count, at: now, id, created, updated });
         log.truncate(LOG_ENTRIES_MAX);
     }
 
@@ -112,24 +112,31 @@ impl UserCache {
         };
         let now = clock::now();
         let text = |text: &str| Reply::Bulk(Bytes::copy_from_slice(text.as_bytes()));
-        let to_reply = |Entry { denial, client, count, at, id, created, updated }: &Entry| {
-            Reply::Map(vec![
-                (text("count"), Reply::Integer(*count)),
-                (text("reason"), text(denial.reason)),
-                (text("context"), text(denial.context)),
-                (text("object"), Reply::Bulk(denial.object.clone())),
-                (text("username"), Reply::Bulk(denial.user.clone())),
-                (text("age-seconds"), Reply::Double(now.since(*at).as_millis() as f64 / 1000.0)),
-                (text("client-info"), text(client)),
-                (text("entry-id"), Reply::Integer(id.cast_signed())),
-                (text("timestamp-created"), Reply::Integer(created.millis().cast_signed())),
-                (text("timestamp-last-updated"), Reply::Integer(updated.millis().cast_signed())),
-            ])
-        };
+        let to_reply =
+            |AclLogEntry { denial, client, count, at, id, created, updated }: &AclLogEntry| {
+                Reply::Map(vec![
+                    (text("count"), Reply::Integer(*count)),
+                    (text("reason"), text(denial.reason)),
+                    (text("context"), text(denial.context)),
+                    (text("object"), Reply::Bulk(denial.object.clone())),
+                    (text("username"), Reply::Bulk(denial.user.clone())),
+                    (
+                        text("age-seconds"),
+                        Reply::Double(now.since(*at).as_millis() as f64 / 1000.0),
+                    ),
+                    (text("client-info"), text(client)),
+                    (text("entry-id"), Reply::Integer(id.cast_signed())),
+                    (text("timestamp-created"), Reply::Integer(created.millis().cast_signed())),
+                    (
+                        text("timestamp-last-updated"),
+                        Reply::Integer(updated.millis().cast_signed()),
+                    ),
+                ])
+            };
         Reply::Array(self.acl_log().iter().take(count).map(to_reply).collect())
     }
 
-    fn acl_log(&self) -> MutexGuard<'_, VecDeque<Entry>> {
+    fn acl_log(&self) -> MutexGuard<'_, VecDeque<AclLogEntry>> {
         self.acl_log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

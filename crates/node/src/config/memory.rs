@@ -106,7 +106,7 @@ fn size_of_entries(entry_bytes_max: usize, count: usize) -> u64 {
 }
 
 /// A feedback controller that shrinks the caches while the process exceeds its memory limit.
-pub(crate) struct Governor {
+pub(crate) struct MemoryGovernor {
     memory: u64,
     engine: EngineMeter,
     /// The caches' current size, as a percentage of their share.
@@ -118,7 +118,7 @@ pub(crate) struct Governor {
 const STEP_PERCENT: u32 = 10;
 const PERCENT_MIN: u32 = 10;
 
-impl Governor {
+impl MemoryGovernor {
     pub(crate) fn new(memory: u64, engine: EngineMeter) -> Self {
         Self { memory, engine, percent: 100, loan: Loan::default() }
     }

@@ -40,10 +40,10 @@ pub(crate) struct SlowEvents {
 struct SlowLog {
     next_id: i64,
     /// The entries, newest first.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<SlowLogEntry>,
 }
 
-struct Entry {
+struct SlowLogEntry {
     id: i64,
     /// Seconds since the Unix epoch.
     at: u64,
@@ -138,7 +138,7 @@ impl SlowEvents {
         let mut log = lock(&self.log);
         let number = log.next_id;
         log.next_id += 1;
-        log.entries.push_front(Entry {
+        log.entries.push_front(SlowLogEntry {
             id: number,
             at: clock::wall_clock().as_secs(),
             address,
@@ -200,16 +200,17 @@ impl SlowEvents {
             _ => return error("ERR count should be greater than or equal to -1".to_owned()),
         };
         let log = lock(&self.log);
-        let replies = log.entries.iter().take(count).map(|Entry { id, at, address, call }| {
-            Reply::Array(vec![
-                Reply::Integer(*id),
-                number(*at),
-                number(call.micros),
-                Reply::Array(call.args.iter().cloned().map(Reply::Bulk).collect()),
-                Reply::Bulk(address.map(|it| it.to_string()).unwrap_or_default().into()),
-                Reply::Bulk(call.name.clone().into()),
-            ])
-        });
+        let replies =
+            log.entries.iter().take(count).map(|SlowLogEntry { id, at, address, call }| {
+                Reply::Array(vec![
+                    Reply::Integer(*id),
+                    number(*at),
+                    number(call.micros),
+                    Reply::Array(call.args.iter().cloned().map(Reply::Bulk).collect()),
+                    Reply::Bulk(address.map(|it| it.to_string()).unwrap_or_default().into()),
+                    Reply::Bulk(call.name.clone().into()),
+                ])
+            });
         Reply::Array(replies.collect())
     }
 

@@ -57,7 +57,7 @@ pub(crate) const LEADER_CHANGED: &str = "leader changed";
 
 /// The subject of a condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Topic {
+enum AlertTopic {
     /// Some keys are unavailable.
     Keys,
     /// This node's clock is skewed.
@@ -74,7 +74,7 @@ enum Topic {
     Duplicate(NodeId),
 }
 
-impl Topic {
+impl AlertTopic {
     fn raised_message(self, reason: &str) -> String {
         match self {
             Self::Keys => format!("some keys are unavailable through this node: {reason}"),
@@ -122,7 +122,7 @@ struct Condition {
 /// The tracked conditions and leader changes.
 #[derive(Debug, Default)]
 pub(crate) struct EventLog {
-    conditions: BTreeMap<Topic, Condition>,
+    conditions: BTreeMap<AlertTopic, Condition>,
     /// The time of each rejected peer's last rejection.
     rejected_at: BTreeMap<NodeId, Instant>,
     leaders: BTreeMap<GroupId, NodeId>,
@@ -140,27 +140,27 @@ impl EventLog {
     pub(crate) fn record_peer_event(&mut self, event: PeerEvent, now: Instant) {
         match event {
             PeerEvent::Connected(node) => {
-                self.clear(Topic::Unreachable(node), now);
-                self.clear(Topic::RejectedBy(node), now);
+                self.clear(AlertTopic::Unreachable(node), now);
+                self.clear(AlertTopic::RejectedBy(node), now);
             }
             PeerEvent::Accepted(node) => {
                 self.rejected_at.remove(&node);
-                self.clear(Topic::Rejected(node), now);
+                self.clear(AlertTopic::Rejected(node), now);
             }
             PeerEvent::Disconnected(node, reason) => {
-                self.raise(Topic::Unreachable(node), reason, PEER_GRACE, now);
+                self.raise(AlertTopic::Unreachable(node), reason, PEER_GRACE, now);
             }
             PeerEvent::RemovedBy(..) => {}
             PeerEvent::RefusedBy(node, reason) => {
-                self.clear(Topic::Unreachable(node), now);
-                self.raise(Topic::RejectedBy(node), reason, Duration::ZERO, now);
+                self.clear(AlertTopic::Unreachable(node), now);
+                self.raise(AlertTopic::RejectedBy(node), reason, Duration::ZERO, now);
             }
             PeerEvent::Refused(node, reason) => {
                 if self.rejected_at.len() < REJECTED_PEERS_MAX
                     || self.rejected_at.contains_key(&node)
                 {
                     self.rejected_at.insert(node, now);
-                    self.raise(Topic::Rejected(node), reason, Duration::ZERO, now);
+                    self.raise(AlertTopic::Rejected(node), reason, Duration::ZERO, now);
                 }
             }
         }
@@ -173,7 +173,7 @@ impl EventLog {
                 format!("processes {first} and {second} run on copies of its data directory")
             });
             for (topic, reason) in
-                [(Topic::Sick(node), vitals.cause()), (Topic::Duplicate(node), duplicate)]
+                [(AlertTopic::Sick(node), vitals.cause()), (AlertTopic::Duplicate(node), duplicate)]
             {
                 match reason {
                     Some(reason) => self.raise(topic, reason, Duration::ZERO, now),
@@ -185,9 +185,9 @@ impl EventLog {
 
     /// Forgets the conditions of a removed node.
     pub(crate) fn forget(&mut self, node: NodeId) {
-        self.conditions.remove(&Topic::Unreachable(node));
-        self.conditions.remove(&Topic::RejectedBy(node));
-        self.conditions.remove(&Topic::Sick(node));
+        self.conditions.remove(&AlertTopic::Unreachable(node));
+        self.conditions.remove(&AlertTopic::RejectedBy(node));
+        self.conditions.remove(&AlertTopic::Sick(node));
     }
 
     /// Updates the conditions and returns the lines to log. Call this about once a second.
@@ -201,34 +201,34 @@ impl EventLog {
         match routing.unserved() {
             None => {
                 self.served_since.get_or_insert(now);
-                self.clear(Topic::Keys, now);
+                self.clear(AlertTopic::Keys, now);
             }
             Some(reason) => {
                 self.served_since = None;
                 let grace = if self.settled { UNSERVED_GRACE } else { START_GRACE };
-                self.raise(Topic::Keys, reason.to_string(), grace, now);
+                self.raise(AlertTopic::Keys, reason.to_string(), grace, now);
             }
         }
         match clock_ahead.filter(|ahead| ahead.unsigned_abs() >= SKEW_MILLIS_MIN) {
-            None => self.clear(Topic::Clock, now),
+            None => self.clear(AlertTopic::Clock, now),
             Some(ahead) => {
                 let side = if ahead > 0 { "ahead of" } else { "behind" };
                 let reason = format!("{} s {side}", ahead.unsigned_abs() / 1000);
-                self.raise(Topic::Clock, reason, CLOCK_GRACE, now);
+                self.raise(AlertTopic::Clock, reason, CLOCK_GRACE, now);
             }
         }
         let stale =
             self.rejected_at.iter().filter(|(_, last)| now.since(**last) >= REJECTION_EXPIRY);
         for node in stale.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.rejected_at.remove(&node);
-            self.clear(Topic::Rejected(node), now);
+            self.clear(AlertTopic::Rejected(node), now);
         }
         let mut lines = self.condition_lines(now);
         lines.extend(self.leader_change_line(routing, now));
         lines
     }
 
-    fn raise(&mut self, topic: Topic, reason: String, grace: Duration, now: Instant) {
+    fn raise(&mut self, topic: AlertTopic, reason: String, grace: Duration, now: Instant) {
         let condition = self.conditions.entry(topic).or_insert_with(|| Condition {
             reason: String::new(),
             start: now,
@@ -247,7 +247,7 @@ impl EventLog {
         }
     }
 
-    fn clear(&mut self, topic: Topic, now: Instant) {
+    fn clear(&mut self, topic: AlertTopic, now: Instant) {
         if let Some(condition) = self.conditions.get_mut(&topic) {
             condition.cleared_at.get_or_insert(now);
         }

@@ -23,7 +23,7 @@ use tokio::sync::{oneshot, watch};
 use tracing::{debug, info, warn};
 
 use crate::cluster::metadata_exchange::DriverExchanges;
-use crate::config::memory::Governor;
+use crate::config::memory::MemoryGovernor;
 use crate::input::{Input, LoopInput};
 use crate::metrics::resident_bytes;
 use crate::metrics::stages::seconds;
@@ -66,7 +66,7 @@ pub(crate) struct EventLoop {
     pub(crate) event_setting: watch::Sender<EventSetting>,
     /// The roster and the evidence about the peers, for the task that persists them.
     pub(crate) membership_state: watch::Sender<Vec<u8>>,
-    governor: Governor,
+    governor: MemoryGovernor,
     /// The startup milestones, until all are reached.
     milestones: Option<StartupMilestones>,
     iteration_start: Instant,
@@ -115,7 +115,7 @@ impl EventLoop {
         node: Arc<Shared>,
         PipelineThreads { log, log_meter, apply, scripts }: PipelineThreads,
         peers: PeerTransport,
-        governor: Governor,
+        governor: MemoryGovernor,
         milestones: StartupMilestones,
     ) -> Self {
         // Clients may connect before the first iteration.

@@ -17,12 +17,12 @@ use crate::pipeline::script_memory::MEMORY_MIN;
 pub(super) struct ExecutionMemory {
     /// The `memory` setting from which the limits are computed.
     memory: u64,
-    pool: Mutex<Pool>,
+    pool: Mutex<ExecutionPool>,
     released: Condvar,
 }
 
 #[derive(Default)]
-struct Pool {
+struct ExecutionPool {
     /// The reserved bytes, excluding those of the exclusive reservation.
     bytes: u64,
     has_exclusive: bool,
@@ -48,7 +48,7 @@ impl ExecutionMemory {
         Reservation { node: Arc::clone(self), bytes, is_exclusive }
     }
 
-    fn pool(&self) -> MutexGuard<'_, Pool> {
+    fn pool(&self) -> MutexGuard<'_, ExecutionPool> {
         self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -65,8 +65,8 @@ impl Reservation {
             return true;
         }
         let held = self.bytes.load(Relaxed);
-        let fits = |pool: &Pool| pool.bytes - held + bytes <= self.node.memory / 4;
-        let must_wait = |pool: &mut Pool| pool.has_exclusive && !fits(pool);
+        let fits = |pool: &ExecutionPool| pool.bytes - held + bytes <= self.node.memory / 4;
+        let must_wait = |pool: &mut ExecutionPool| pool.has_exclusive && !fits(pool);
         let waited = self.node.released.wait_timeout_while(self.node.pool(), timeout, must_wait);
         let (mut pool, _) = waited.unwrap_or_else(PoisonError::into_inner);
         if must_wait(&mut pool) {

@@ -33,11 +33,11 @@ pub(crate) struct ScriptMemory {
     lent_bytes_max: u64,
     /// Growth that is tolerated beyond `resident_bytes_max`, which other work may have reached.
     growth_bytes_max: u64,
-    pool: Mutex<Pool>,
+    pool: Mutex<ScriptPool>,
 }
 
 #[derive(Default)]
-struct Pool {
+struct ScriptPool {
     /// The shares by lease number, so the oldest comes first.
     shares: BTreeMap<u64, Share>,
     last_id: u64,
@@ -90,7 +90,7 @@ impl ScriptMemory {
             .max(before.saturating_add(self.growth_bytes_max))
     }
 
-    fn pool(&self) -> MutexGuard<'_, Pool> {
+    fn pool(&self) -> MutexGuard<'_, ScriptPool> {
         self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -23,7 +23,7 @@ use crate::pipeline::apply::StateAccess;
 use crate::pipeline::execution_memory::ExecutionMemory;
 use crate::pipeline::groups::{GroupState, NodeGroups};
 use crate::pipeline::script_memory::{Lease, ResidentSize, ScriptMemory};
-use crate::pipeline::script_trace::Recorder;
+use crate::pipeline::script_trace::TraceRecorder;
 use crate::runtime::mailbox::{Sender, mailbox};
 use crate::runtime::priority::lower_priority;
 use crate::shared::ClientServices;
@@ -97,7 +97,7 @@ struct Limits {
     /// The resident set size when the interpreter was created, and when the batch began.
     resident_at_start: u64,
     resident_at_batch: u64,
-    trace: Recorder,
+    trace: TraceRecorder,
 }
 
 impl Limits {
@@ -244,7 +244,7 @@ impl Runner {
             resident,
             resident_at_start,
             resident_at_batch: resident_at_start,
-            trace: Recorder::default(),
+            trace: TraceRecorder::default(),
         };
         let limits = Rc::new(RefCell::new(limits));
         match Engine::new(

@@ -20,7 +20,7 @@ const OVERHEAD_BYTES: usize = 64;
 
 /// The trace of the batch that a thread is executing.
 #[derive(Default)]
-pub(crate) struct Recorder {
+pub(crate) struct TraceRecorder {
     /// The trace of the writes accepted into the batch's entry.
     accepted: ScriptTrace,
     accepted_bytes: usize,
@@ -31,7 +31,7 @@ pub(crate) struct Recorder {
     current_calls: Vec<(CommandId, u64)>,
 }
 
-impl Recorder {
+impl TraceRecorder {
     pub(crate) fn record_call(&mut self, node: &ClientServices, database: u8, args: &[Bytes]) {
         if let Some(command) = CommandId::of(args) {
             match self.current_calls.iter_mut().find(|(known, _)| *known == command) {

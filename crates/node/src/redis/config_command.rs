@@ -16,7 +16,7 @@ use kontiki_types::{DATABASES, IndirectSort};
 
 use crate::metrics::slow_log::SLOWLOG_LEN_MAX;
 use crate::shared::Shared;
-use setting::{Effect, Set, Setting, ValueType};
+use setting::{Set, Setting, SettingEffect, ValueType};
 
 /// An unbounded integer.
 const NUMBER: ValueType = ValueType::Number(i64::MIN, i64::MAX);
@@ -36,7 +36,7 @@ fn immutable_settings(node: &Shared) -> Vec<Setting> {
         name,
         value: value.to_owned(),
         value_type: form,
-        effect: Effect::Immutable,
+        effect: SettingEffect::Immutable,
     };
     let request_bytes_max = node.local.settings.request_limits().request_bytes_max.to_string();
     let is_cluster = node.local.is_cluster_enabled();
@@ -46,14 +46,14 @@ fn immutable_settings(node: &Shared) -> Vec<Setting> {
         setting("appendonly", "yes", ValueType::Bool),
         setting("bind", &node.control.addresses.resp.ip().to_string(), ValueType::Text),
         Setting {
-            effect: Effect::ImmutableExcept("1073741824"),
+            effect: SettingEffect::ImmutableExcept("1073741824"),
             ..setting("client-query-buffer-limit", &request_bytes_max, ValueType::Memory)
         },
         setting("cluster-enabled", if is_cluster { "yes" } else { "no" }, ValueType::Bool),
         setting("daemonize", "no", ValueType::Bool),
         setting("databases", &DATABASES.to_string(), NUMBER),
         Setting {
-            effect: Effect::ImmutableExcept("1"),
+            effect: SettingEffect::ImmutableExcept("1"),
             ..setting("io-threads", &node.local.settings.io_threads.to_string(), NUMBER)
         },
         setting("latency-tracking", "yes", ValueType::Bool),
@@ -80,7 +80,7 @@ fn mutable_settings(node: &Shared) -> Vec<Setting> {
         name,
         value,
         value_type: form,
-        effect: Effect::Set(set),
+        effect: SettingEffect::Set(set),
     };
     let slow = &node.local.metrics.slow;
     vec![

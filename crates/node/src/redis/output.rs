@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::time::Instant;
 
-use crate::clients::ledger::{Awaited, Need, Purpose, SMALL_BYTES};
 use crate::clients::memory::Account;
+use crate::clients::memory_pool::{AwaitedProgress, Need, Purpose, SMALL_BYTES};
 use crate::clients::shared_chunks::SharedChunks;
 use crate::redis::stream::ClientStream;
 
@@ -129,7 +129,7 @@ impl Output {
     #[inline]
     pub(crate) fn allowance(&self) -> usize {
         let memory = &self.account.memory;
-        let should_yield = || self.written >= PROGRESS_BYTES && memory.ledger().is_turn_awaited();
+        let should_yield = || self.written >= PROGRESS_BYTES && memory.pool().is_turn_awaited();
         match self.has_turn == Some(true) && !should_yield() {
             true => self.bytes_max,
             false => memory.allowance().min(self.bytes_max),
@@ -165,10 +165,11 @@ impl Output {
     /// messages are about to be added.
     pub(crate) fn is_stalled(&self, is_pushed: bool) -> bool {
         self.has_backlog() && {
-            let (ledger, waited) = (self.account.memory.ledger(), self.written_at.elapsed());
-            let in_turn = Awaited::OutputInTurn { is_full: self.reported >= self.bytes_max };
-            ledger.is_stalled(Awaited::Output { is_pushed }, waited)
-                || self.has_turn == Some(true) && ledger.is_stalled(in_turn, waited)
+            let (pool, waited) = (self.account.memory.pool(), self.written_at.elapsed());
+            let in_turn =
+                AwaitedProgress::OutputInTurn { is_full: self.reported >= self.bytes_max };
+            pool.is_stalled(AwaitedProgress::Output { is_pushed }, waited)
+                || self.has_turn == Some(true) && pool.is_stalled(in_turn, waited)
         }
     }
 }

@@ -121,7 +121,7 @@ impl Network {
     /// Relays an invalidation from node 0 to the connection on node 1.
     fn invalidate(&mut self, key_bytes: usize) {
         let keys = Some(vec![vec![0; key_bytes].into()]);
-        let mut pushes = vec![(11, Push::Changed { keys, is_redirected: true })];
+        let mut pushes = vec![(11, Push::Invalidate { keys, is_redirected: true })];
         self.nodes[0].view.relay(&mut pushes);
         assert_eq!(pushes, []);
     }

@@ -14,7 +14,7 @@ use kontiki_values::Reply;
 
 use super::args::redact_secrets;
 use super::client::ClientState;
-use super::step::Step;
+use super::step::DispatchStep;
 use crate::host::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Clock, SlowCall, Telemetry};
 
 /// Bytes of arguments that a connection retains for its commands in flight. Beyond it, only each
@@ -99,9 +99,9 @@ impl Accounting {
     }
 
     /// Returns whether the current command, which resulted in `step`, was rejected.
-    pub(crate) fn is_rejected(&self, step: &Step) -> bool {
+    pub(crate) fn is_rejected(&self, step: &DispatchStep) -> bool {
         self.current.is_rejected
-            || matches!(step, Step::Reply(Reply::Error(line)) if is_refusal(line))
+            || matches!(step, DispatchStep::Reply(Reply::Error(line)) if is_refusal(line))
     }
 
     /// Ends the timing of a command that the connection executed locally.

@@ -20,7 +20,7 @@ pub(crate) struct Blocked {
     pub(super) attempts: Vec<Parsed>,
     /// A command that covers all keys, to be executed in place of any single attempt.
     pub(super) combined: Option<Parsed>,
-    pub(super) parts: Vec<Part>,
+    pub(super) parts: Vec<BlockedPart>,
     /// Timeout in microseconds; 0 blocks forever.
     pub(super) timeout_us: u64,
     pub(super) since: LogTime,
@@ -42,17 +42,17 @@ pub(crate) struct Blocked {
 
 /// A set of keys that share a registration, because one group owns them.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct BlockedPart {
     pub(super) to: Target,
     /// Indexes into the command's attempts.
     pub(super) attempts: Vec<usize>,
     /// Ticket of the current registration or read.
     pub(super) ticket: u64,
-    pub(super) state: PartState,
+    pub(super) state: BlockedPartState,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum PartState {
+pub(super) enum BlockedPartState {
     /// The request has not been answered yet.
     Requested,
     /// The keys are empty, and the client is in the wait queue.
@@ -144,7 +144,7 @@ impl Blocked {
             .then(|| self.started_at + grace)
     }
 
-    pub(super) fn attempts_of(&self, part: &Part) -> Vec<Parsed> {
+    pub(super) fn attempts_of(&self, part: &BlockedPart) -> Vec<Parsed> {
         part.attempts.iter().map(|&index| self.attempts[index].clone()).collect()
     }
 
@@ -156,25 +156,29 @@ impl Blocked {
 
     /// Returns whether a read-only command has not registered yet.
     pub(super) fn is_beginning(&self) -> bool {
-        self.parts.iter().all(|part| matches!(part.state, PartState::InitialRead(_)))
+        self.parts.iter().all(|part| matches!(part.state, BlockedPartState::InitialRead(_)))
     }
 
     /// Returns the part and index of the next attempt. The first listed key with data must win, so
     /// all earlier keys must have been answered.
     pub(super) fn next_attempt(&self) -> Option<(usize, usize)> {
         let woken = self.parts.iter().enumerate().filter_map(|(index, part)| match part.state {
-            PartState::Woken(attempt) => Some((attempt, index)),
+            BlockedPartState::Woken(attempt) => Some((attempt, index)),
             _ => None,
         });
         let (attempt, part) = woken.min()?;
-        let is_unanswered = |part: &Part| {
-            part.state == PartState::Requested
+        let is_unanswered = |part: &BlockedPart| {
+            part.state == BlockedPartState::Requested
                 && part.attempts.first().is_some_and(|&index| index < attempt)
         };
         (!self.parts.iter().any(is_unanswered)).then_some((part, attempt))
     }
 
-    pub(super) fn registration_request(&self, part: &Part, registration: Registration) -> Request {
+    pub(super) fn registration_request(
+        &self,
+        part: &BlockedPart,
+        registration: Registration,
+    ) -> Request {
         let attempts = match registration {
             Registration::Cancel => Vec::new(),
             _ => self.attempts_of(part),
@@ -189,8 +193,13 @@ impl Blocked {
         if let PendingOp::InitialRead | PendingOp::FinalRead = self.pending {
             return;
         }
-        let is_registered = |part: &&Part| {
-            matches!(part.state, PartState::Requested | PartState::Waiting | PartState::Woken(_))
+        let is_registered = |part: &&BlockedPart| {
+            matches!(
+                part.state,
+                BlockedPartState::Requested
+                    | BlockedPartState::Waiting
+                    | BlockedPartState::Woken(_)
+            )
         };
         let parts = self.parts.iter().filter(is_registered);
         requests.extend(parts.map(|part| self.registration_request(part, Registration::Cancel)));
@@ -198,8 +207,8 @@ impl Blocked {
 }
 
 /// Groups attempts by the target that owns their keys.
-pub(super) fn split_by_target(attempts: &[Parsed], routing: &RoutingTable) -> Vec<Part> {
-    let mut parts: Vec<Part> = Vec::new();
+pub(super) fn split_by_target(attempts: &[Parsed], routing: &RoutingTable) -> Vec<BlockedPart> {
+    let mut parts: Vec<BlockedPart> = Vec::new();
     for (index, attempt) in attempts.iter().enumerate() {
         let to = match attempt.keys().first() {
             Some(key) if routing.is_sharded() => Target::Slot(Slot::of(key)),
@@ -209,7 +218,12 @@ pub(super) fn split_by_target(attempts: &[Parsed], routing: &RoutingTable) -> Ve
             Some(part) => part.attempts.push(index),
             None => {
                 let attempts = vec![index];
-                parts.push(Part { to, attempts, ticket: 0, state: PartState::Requested });
+                parts.push(BlockedPart {
+                    to,
+                    attempts,
+                    ticket: 0,
+                    state: BlockedPartState::Requested,
+                });
             }
         }
     }

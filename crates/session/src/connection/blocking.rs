@@ -10,26 +10,24 @@
 //! - A timeout is reported only after a linearizable read of all keys, or an attempt on all keys, has
 //!   started after the deadline and found nothing.
 
-use std::time::Duration;
-
 use kontiki_commands::command::streams::{XReadGroup, combine_xreads};
 use kontiki_commands::command::{Blocking, Parsed, Read};
-use kontiki_routing::{Answer, Ask, FIRST_GROUP, Failure, Request, RoutingTable, Target};
+use kontiki_routing::{Answer, Ask, Failure, Request, Target};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, IndirectSort, Instant, LogTime, Seq, Slot};
+use kontiki_types::{IndirectSort, Instant, Slot};
 use kontiki_values::Reply;
 
 use super::Connection;
-use super::blocked::{Blocked, PartState, PendingOp, Registration, split_by_target};
+use super::blocked::{Blocked, BlockedPartState, PendingOp, Registration, split_by_target};
 use super::cluster::CROSS_SLOT;
 use super::operation::coordinated::CoordinatedTxn;
 use super::operation::snapshot_read::SnapshotRead;
-use super::operation::{OPERATION_TICKETS, Operation, Progress};
+use super::operation::{OPERATION_TICKETS, Progress};
 use super::pause::PauseState;
 use super::queue::ReplyQueue;
 use super::queue::item::{CommandState, QueueItem};
 use super::reply::errors::{error, into_reply};
-use super::step::Step;
+use super::step::DispatchStep;
 use crate::host::{CrossSlot, Host};
 
 impl Blocked {
@@ -56,7 +54,7 @@ impl Blocked {
         for index in 0..self.parts.len() {
             let attempts = self.attempts_of(&self.parts[index]);
             let part = &mut self.parts[index];
-            (part.ticket, part.state) = (queue.take_ticket(), PartState::Requested);
+            (part.ticket, part.state) = (queue.take_ticket(), BlockedPartState::Requested);
             let ask = Ask::Read(make_read(attempts));
             requests.push(Request { ticket: part.ticket, to: part.to, ask });
         }
@@ -76,7 +74,7 @@ impl Blocked {
 
 impl Connection {
     /// Routes a blocking command.
-    pub(super) fn route_blocking(&mut self, blocking: Blocking, host: &dyn Host) -> Step {
+    pub(super) fn route_blocking(&mut self, blocking: Blocking, host: &dyn Host) -> DispatchStep {
         let routing = host.routing_table();
         let is_asking = self.cluster.take_asking();
         let mut slots = Vec::new();
@@ -88,18 +86,18 @@ impl Connection {
             && !is_asking
             && let Some(moved) = self.cluster.redirect(first, false, &routing, host)
         {
-            return Step::Reply(moved);
+            return DispatchStep::Reply(moved);
         }
         let spans = || blocking.attempts.iter().any(|attempt| attempt.slot().is_none());
         if routing.is_sharded() && host.cross_slot() == CrossSlot::Refuse && spans() {
-            return Step::Reply(error(CROSS_SLOT));
+            return DispatchStep::Reply(error(CROSS_SLOT));
         }
         let may_span = routing.is_sharded() && host.cross_slot() == CrossSlot::Allow;
         let blocked = Blocked::new(self.client(), blocking, &routing, may_span);
         if blocked.attempts.iter().any(|attempt| matches!(attempt, Parsed::Write(_))) {
             slots.into_iter().for_each(|slot| self.cluster.record_write(&routing, slot));
         }
-        Step::Blocking(Box::new(blocked))
+        DispatchStep::Blocking(Box::new(blocked))
     }
 
     /// Returns whether a blocked or paused command is stalling the connection.
@@ -270,7 +268,7 @@ impl Connection {
                 // The leader has ended the registration on seeing the attempt in its log.
                 if let Some(seq) = seq {
                     self.request_ids.complete(seq);
-                    blocked.parts[part].state = PartState::Empty;
+                    blocked.parts[part].state = BlockedPartState::Empty;
                 }
                 blocked.pending = PendingOp::Idle;
                 self.on_attempt_result(&mut blocked, part, answer, host, requests)
@@ -324,7 +322,7 @@ impl Connection {
                 // The attempt may be in another group's log, so this leader has not seen it.
                 requests
                     .push(blocked.registration_request(&blocked.parts[part], Registration::Cancel));
-                blocked.parts[part].state = PartState::Empty;
+                blocked.parts[part].state = BlockedPartState::Empty;
                 self.on_attempt_result(blocked, part, Answer::Reply(reply), host, requests)
             }
             Progress::Running(operation) => {
@@ -355,10 +353,10 @@ impl Connection {
             Answer::Failed(Failure::Unavailable | Failure::NotHere) => {}
             answer => return Some(into_reply(answer)),
         }
-        blocked.parts[part].state = PartState::Empty;
+        blocked.parts[part].state = BlockedPartState::Empty;
         if blocked.final_reply.is_none() {
             blocked.parts[part].ticket = self.queue.take_ticket();
-            blocked.parts[part].state = PartState::Requested;
+            blocked.parts[part].state = BlockedPartState::Requested;
             requests.push(blocked.registration_request(&blocked.parts[part], Registration::Renew));
         }
         self.next_step(blocked, host, requests)
@@ -381,10 +379,10 @@ impl Connection {
             Answer::Reply(Reply::Array(results))
                 if matches!(blocked.pending, PendingOp::InitialRead) =>
             {
-                PartState::InitialRead(results)
+                BlockedPartState::InitialRead(results)
             }
-            Answer::Reply(Reply::Nil) => PartState::Waiting,
-            Answer::Reply(Reply::Integer(index)) => PartState::Woken(attempt_at(index)?),
+            Answer::Reply(Reply::Nil) => BlockedPartState::Waiting,
+            Answer::Reply(Reply::Integer(index)) => BlockedPartState::Woken(attempt_at(index)?),
             Answer::Reply(Reply::Array(counts)) => {
                 // A key of the wrong type fails a command, unless it has already blocked.
                 let has_data = |count: &Reply| match count {
@@ -393,11 +391,12 @@ impl Connection {
                 };
                 let first =
                     counts.iter().position(has_data).and_then(|index| attempt_at(index as i64));
-                first.map_or(PartState::Empty, PartState::Woken)
+                first.map_or(BlockedPartState::Empty, BlockedPartState::Woken)
             }
             answer => return Some(into_reply(answer)),
         };
-        blocked.has_waited |= blocked.parts.iter().all(|part| part.state == PartState::Waiting);
+        blocked.has_waited |=
+            blocked.parts.iter().all(|part| part.state == BlockedPartState::Waiting);
         self.next_step(blocked, host, requests)
     }
 
@@ -438,7 +437,7 @@ impl Connection {
             return Some(end);
         }
         if let PendingOp::FinalRead = blocked.pending {
-            let is_empty = blocked.parts.iter().all(|part| part.state == PartState::Empty);
+            let is_empty = blocked.parts.iter().all(|part| part.state == BlockedPartState::Empty);
             return is_empty.then_some(end);
         }
         blocked.cancel_registrations(requests);
@@ -460,7 +459,7 @@ impl Connection {
     ) -> Option<Reply> {
         let mut replies: Vec<(usize, Reply)> = Vec::new();
         for part in &blocked.parts {
-            let PartState::InitialRead(results) = &part.state else { return None };
+            let BlockedPartState::InitialRead(results) = &part.state else { return None };
             replies.extend(part.attempts.iter().copied().zip(results.iter().cloned()));
         }
         let has_data = replies.iter().any(|(_, results)| matches!(results, Reply::Array(_)));
@@ -510,7 +509,7 @@ impl Connection {
                 let mut txn = CoordinatedTxn::from_command(command, &host.routing_table());
                 // Only the leader that has woken the client lets it go before other writes.
                 if let (Target::Slot(slot), true) = (blocked.parts[part].to, blocked.has_waited) {
-                    txn.home = Some(slot);
+                    txn.pinned_slot = Some(slot);
                 }
                 Box::new(txn).start(first, &mut self.context(host, requests))
             }

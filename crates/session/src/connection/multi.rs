@@ -25,7 +25,7 @@ use super::reply::errors::error;
 use super::side_effects::{ExecMessage, LocalCommand, MonitorLine, PostCommit, SideEffects};
 use crate::RequestLimit;
 use acl_check::QueuedRequests;
-use queue_budget::{QueueBudget, Reservation};
+use queue_budget::{QueueBudget, QueueReservation};
 
 /// Maximum number of commands in a transaction.
 const COMMANDS_MAX: usize = 1 << 20;
@@ -42,7 +42,7 @@ pub(crate) struct MultiState {
     transaction: Option<Transaction>,
     watched: Watched,
     /// The node-wide memory reserved for `transaction` and `watched`.
-    reservation: Reservation,
+    reservation: QueueReservation,
     /// The effects of an `EXEC` that is not in the reply queue yet.
     effects: Option<Box<SideEffects>>,
 }
@@ -60,13 +60,13 @@ impl MultiState {
         Self {
             transaction: None,
             watched: Watched::default(),
-            reservation: Reservation::new(budget),
+            reservation: QueueReservation::new(budget),
             effects: None,
         }
     }
 
     pub(crate) fn set_budget(&mut self, budget: QueueBudget) {
-        self.reservation = Reservation::new(budget);
+        self.reservation = QueueReservation::new(budget);
     }
 
     /// Returns whether the client is between `MULTI` and `EXEC`.

@@ -7,7 +7,7 @@ use kontiki_values::Reply;
 use crate::subscriptions::Push;
 
 /// The invalidation of all keys, which follows a flush.
-pub(crate) const INVALIDATE_ALL: Push = Push::Changed { keys: None, is_redirected: false };
+pub(crate) const INVALIDATE_ALL: Push = Push::Invalidate { keys: None, is_redirected: false };
 
 /// The effects that wait for a command's answer. Only `EXEC`, flushes and tracked reads have any.
 #[derive(Debug, Default)]

@@ -1,8 +1,7 @@
 //! The result of interpreting a command, on which dispatch then acts.
 
 use bytes::Bytes;
-use kontiki_commands::command::{Blocking, Parsed};
-use kontiki_routing::Request;
+use kontiki_commands::command::Parsed;
 use kontiki_types::Slot;
 use kontiki_values::Reply;
 
@@ -12,7 +11,7 @@ use super::plan::Plan;
 use super::side_effects::DeferredAction;
 
 /// The result of interpreting a command.
-pub(crate) enum Step {
+pub(crate) enum DispatchStep {
     Reply(Reply),
     /// No reply, as for `CLIENT REPLY OFF` and `SKIP`.
     Silent,

@@ -9,10 +9,14 @@ use kontiki_commands::command::keys::Del;
 use kontiki_commands::command::run::ReadRun;
 use kontiki_commands::command::strings::MGet;
 use kontiki_commands::command::users::Users;
-use kontiki_routing::{Ask, Coordination, Failure, RETENTION_MILLIS, RoutingTable, Target};
+use kontiki_resp::Protocol;
+use kontiki_routing::{
+    Ask, Coordination, Failure, Message, RETENTION_MILLIS, RoutingTable, Target,
+};
 use kontiki_types::{Incarnation, NodeId};
+use kontiki_values::Reply;
 
-use kontiki_commands::command::{Read, Write};
+use kontiki_commands::command::{Parsed, Read, Write};
 use kontiki_commands::{Proposal, WriteRequest};
 use kontiki_types::{LogTime, Seq, Slot};
 

@@ -7,7 +7,7 @@ use std::sync::PoisonError;
 use kontiki_session::host::Topology;
 use tracing::level_filters::LevelFilter;
 
-use super::setting::{Effect, Setting, ValueType};
+use super::setting::{Setting, SettingEffect, ValueType};
 use crate::shared::Shared;
 
 /// A setting's name, its default in `redis-server`, and its type.
@@ -100,15 +100,18 @@ pub(super) fn settings(node: &Shared) -> Vec<Setting> {
     });
     let setting = |(name, &(canonical, value, form)): (&'static str, &Row)| {
         let value = values.get(canonical).map_or(value, String::as_str).to_owned();
-        let effect =
-            if FIXED.contains(&canonical) { Effect::Ignored } else { Effect::Stored(canonical) };
+        let effect = if FIXED.contains(&canonical) {
+            SettingEffect::Ignored
+        } else {
+            SettingEffect::Stored(canonical)
+        };
         Setting { name, value, value_type: form, effect }
     };
     let mut all: Vec<Setting> = current.chain(aliases).map(setting).collect();
     // Every write reaches this many other replicas before it is acknowledged.
     let replicas = ValueType::Number(0, node.replicas_in_quorum() as i64);
     for name in ["min-replicas-to-write", "min-slaves-to-write"] {
-        let effect = Effect::Stored("min-replicas-to-write");
+        let effect = SettingEffect::Stored("min-replicas-to-write");
         let value = values.get("min-replicas-to-write").map_or("0", String::as_str).to_owned();
         all.push(Setting { name, value, value_type: replicas, effect });
     }
@@ -125,5 +128,10 @@ fn log_level() -> Setting {
         _ => "warning",
     };
     let value_type = ValueType::Enum("debug, verbose, notice, warning, nothing");
-    Setting { name: "loglevel", value: value.to_owned(), value_type, effect: Effect::Ignored }
+    Setting {
+        name: "loglevel",
+        value: value.to_owned(),
+        value_type,
+        effect: SettingEffect::Ignored,
+    }
 }

@@ -9,7 +9,7 @@ pub(super) struct Setting {
     pub(super) name: &'static str,
     pub(super) value: String,
     pub(super) value_type: ValueType,
-    pub(super) effect: Effect,
+    pub(super) effect: SettingEffect,
 }
 
 /// A setting's value type in Redis.
@@ -32,7 +32,7 @@ pub(super) enum ValueType {
 
 /// The effect of changing a setting.
 #[derive(Clone, Copy)]
-pub(super) enum Effect {
+pub(super) enum SettingEffect {
     /// The change is rejected.
     Immutable,
     /// The change is rejected, except that this value, Redis' default, is ignored.
@@ -50,7 +50,7 @@ pub(super) type Set = fn(&Shared, &str) -> Result<(), String>;
 
 /// A planned change, with the old value for rollback.
 pub(super) struct Change {
-    effect: Effect,
+    effect: SettingEffect,
     before: String,
     after: String,
 }
@@ -66,9 +66,11 @@ impl Change {
 
     fn set(&self, node: &Shared, value: &str) -> Result<(), String> {
         match self.effect {
-            Effect::Immutable | Effect::ImmutableExcept(_) | Effect::Ignored => Ok(()),
-            Effect::Set(set) => set(node, value),
-            Effect::Stored(name) => {
+            SettingEffect::Immutable
+            | SettingEffect::ImmutableExcept(_)
+            | SettingEffect::Ignored => Ok(()),
+            SettingEffect::Set(set) => set(node, value),
+            SettingEffect::Stored(name) => {
                 let mut values = node.noop_settings.lock().unwrap_or_else(PoisonError::into_inner);
                 values.insert(name, value.to_owned());
                 Ok(())
@@ -125,9 +127,9 @@ impl Setting {
             return Ok(None);
         }
         match self.effect {
-            Effect::Ignored => Ok(None),
-            Effect::ImmutableExcept(default) if after == default => Ok(None),
-            Effect::Immutable | Effect::ImmutableExcept(_) => {
+            SettingEffect::Ignored => Ok(None),
+            SettingEffect::ImmutableExcept(default) if after == default => Ok(None),
+            SettingEffect::Immutable | SettingEffect::ImmutableExcept(_) => {
                 Err("can't set immutable config".to_owned())
             }
             effect => Ok(Some(Change { effect, before: self.value.clone(), after })),
@@ -139,7 +141,12 @@ impl Setting {
 mod tests {
     use super::*;
 
-    fn change(form: ValueType, value: &str, text: &str, effect: Effect) -> Result<bool, String> {
+    fn change(
+        form: ValueType,
+        value: &str,
+        text: &str,
+        effect: SettingEffect,
+    ) -> Result<bool, String> {
         let setting = Setting { name: "s", value: value.to_owned(), value_type: form, effect };
         setting.change(text).map(|change| change.is_some())
     }
@@ -154,8 +161,12 @@ mod tests {
             (ValueType::Memory, "0", "0b"),
             (ValueType::Text, "", ""),
         ] {
-            assert_eq!(change(form, value, text, Effect::Immutable), Ok(false), "{value}");
-            assert_eq!(change(form, "other", text, Effect::Stored("s")), Ok(true), "{value}");
+            assert_eq!(change(form, value, text, SettingEffect::Immutable), Ok(false), "{value}");
+            assert_eq!(
+                change(form, "other", text, SettingEffect::Stored("s")),
+                Ok(true),
+                "{value}"
+            );
         }
     }
 
@@ -181,7 +192,7 @@ mod tests {
             (ValueType::Text, "x", immutable),
         ] {
             assert_eq!(
-                change(form, "yes", text, Effect::Immutable),
+                change(form, "yes", text, SettingEffect::Immutable),
                 Err(expected.to_owned()),
                 "{text}"
             );

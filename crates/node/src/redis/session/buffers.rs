@@ -1,7 +1,7 @@
 //! The growth and trimming of a session's buffers.
 
 use super::{READ_BYTES, Session};
-use crate::clients::ledger::STEP_BYTES;
+use crate::clients::memory_pool::STEP_BYTES;
 
 /// The maximum number of arguments for which a connection keeps space between requests.
 const ARGS_CAPACITY_MAX: usize = 1024;

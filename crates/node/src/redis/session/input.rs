@@ -6,8 +6,8 @@ use kontiki_types::Instant;
 use tracing::warn;
 
 use super::Session;
-use crate::clients::ledger::{Awaited, Need, Purpose, SMALL_BYTES, STEP_BYTES};
 use crate::clients::memory::Account;
+use crate::clients::memory_pool::{AwaitedProgress, Need, Purpose, SMALL_BYTES, STEP_BYTES};
 use crate::runtime::clock;
 
 /// A connection's large requests.
@@ -63,7 +63,7 @@ impl Session {
         account.set(Purpose::Input, charge.unanswered_bytes + charge.admitted);
         if is_large
             && !self.connection.is_authenticated()
-            && !account.memory.ledger().admits_anonymous()
+            && !account.memory.pool().admits_anonymous()
         {
             return None;
         }
@@ -122,10 +122,10 @@ impl Session {
             charge.step = (now, buffered);
         }
         let silent_since = self.active_at.max(*charge.awaited_since.get_or_insert(now));
-        let ledger = self.outbox.account.memory.ledger();
-        ledger.is_stalled(Awaited::Input, now.since(silent_since))
+        let pool = self.outbox.account.memory.pool();
+        pool.is_stalled(AwaitedProgress::Input, now.since(silent_since))
             || buffered > STEP_BYTES
-                && ledger.is_stalled(Awaited::InputStep, now.since(charge.step.0))
+                && pool.is_stalled(AwaitedProgress::InputStep, now.since(charge.step.0))
     }
 
     fn unblock_for_input(&mut self) {

@@ -31,7 +31,7 @@ use tracing::debug;
 use crate::clients::backpressure::WriteTracker;
 use crate::clients::buffer_trim::{BufferPeak, TrimTimer};
 use crate::clients::deferred_replies::DeferredReplies;
-use crate::clients::ledger::Need;
+use crate::clients::memory_pool::Need;
 use crate::clients::outbox::{Delivery, Outbox};
 use crate::input::Input;
 use crate::metrics::stages::Sampler;

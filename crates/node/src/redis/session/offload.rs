@@ -6,7 +6,7 @@
 use std::io;
 
 use super::Session;
-use crate::clients::ledger::Purpose;
+use crate::clients::memory_pool::Purpose;
 
 /// The size from which a copy is offloaded.
 const OFFLOAD_BYTES: usize = 4 << 20;

@@ -5,7 +5,7 @@ use kontiki_session::reply_too_large;
 use tracing::warn;
 
 use super::Session;
-use crate::clients::ledger::Need;
+use crate::clients::memory_pool::Need;
 use crate::clients::outbox::{Delivery, answer_bytes};
 use crate::input::Input;
 use crate::redis::output::CHUNK_BYTES;

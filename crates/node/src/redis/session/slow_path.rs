@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::{Session, SessionEvent};
-use crate::clients::ledger::STALL_TIMEOUT;
+use crate::clients::memory_pool::STALL_TIMEOUT;
 use crate::redis::rdb_download;
 use crate::redis::stream::Ready;
 use crate::runtime::clock;

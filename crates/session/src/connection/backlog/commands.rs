@@ -13,7 +13,7 @@ const BYTES_MIN: usize = 16 << 10;
 
 /// The commands that have had no effect yet, or are in the run in flight, in the order sent.
 #[derive(Debug)]
-pub(super) struct Commands {
+pub(super) struct BacklogCommands {
     commands: VecDeque<DataCommand>,
     bytes: usize,
     bytes_max: usize,
@@ -21,13 +21,13 @@ pub(super) struct Commands {
     length_max: usize,
 }
 
-impl Default for Commands {
+impl Default for BacklogCommands {
     fn default() -> Self {
         Self { commands: VecDeque::new(), bytes: 0, bytes_max: BYTES_MIN, length_max: WEIGHT_MAX }
     }
 }
 
-impl Commands {
+impl BacklogCommands {
     pub(super) fn iter(&self) -> Iter<'_, DataCommand> {
         self.commands.iter()
     }

@@ -26,7 +26,7 @@ use super::operation::probe::ProbedWrite;
 use super::operation::reads::Reads;
 use super::operation::waiters::WaiterCheck;
 use super::plan::run::ReadPath;
-use commands::Commands;
+use commands::BacklogCommands;
 
 /// First ticket of the range reserved for runs.
 pub(super) const FIRST_RUN_TICKET: u64 = 1 << 62;
@@ -60,7 +60,7 @@ pub(crate) struct Backlogs {
 #[derive(Debug, Default)]
 struct Backlog {
     scope: Scope,
-    commands: Commands,
+    commands: BacklogCommands,
     run: Option<Run>,
     /// Whether a command is in flight alone, outside a run.
     has_operation: bool,

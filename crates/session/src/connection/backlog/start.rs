@@ -10,7 +10,7 @@ use crate::connection::args::is_whole_keyspace;
 use crate::connection::operation::Progress;
 use crate::connection::operation::reads::Reads;
 use crate::connection::operation::waiters::WaiterCheck;
-use crate::connection::plan::Planner;
+use crate::connection::plan::RequestPlanner;
 use crate::connection::plan::run::RunPlan;
 use crate::connection::queue::item::CommandState;
 use crate::host::Host;
@@ -102,7 +102,7 @@ impl Connection {
     fn start_alone(
         &mut self,
         index: usize,
-        planner: &Planner<'_>,
+        planner: &RequestPlanner<'_>,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) {

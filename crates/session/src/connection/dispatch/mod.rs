@@ -20,7 +20,7 @@ use crate::connection::queue::item::CommandState;
 use crate::connection::redis::cluster::is_reconfiguration;
 use crate::connection::redis::monitor::accesses_keys;
 use crate::connection::reply::errors::error;
-use crate::connection::step::Step;
+use crate::connection::step::DispatchStep;
 use crate::host::Host;
 
 impl Connection {
@@ -64,7 +64,7 @@ impl Connection {
     /// that was open before it.
     fn take_step(
         &mut self,
-        step: Step,
+        step: DispatchStep,
         args: &[Bytes],
         queued_bytes: usize,
         host: &dyn Host,
@@ -81,21 +81,24 @@ impl Connection {
         if !self.multi.is_open() {
             self.tracking.finish_command(&args[0]);
         }
-        if !matches!(step, Step::Data { .. } | Step::Request(..) | Step::Blocking(_)) {
+        if !matches!(
+            step,
+            DispatchStep::Data { .. } | DispatchStep::Request(..) | DispatchStep::Blocking(_)
+        ) {
             self.accounting.end_local(host);
         }
         let silent = self.queue.reply_mode_mut().finish_command();
         match self.log_message_behind_write(step, args, host) {
-            Step::Silent => {
+            DispatchStep::Silent => {
                 let record = self.accounting.take();
                 self.report(&record, None, host);
             }
-            Step::Reply(reply) => self.enqueue(CommandState::Ready(reply), 1, silent),
-            Step::Deferred(action) => {
+            DispatchStep::Reply(reply) => self.enqueue(CommandState::Ready(reply), 1, silent),
+            DispatchStep::Deferred(action) => {
                 self.last_deferred = Some(self.queue.next_ticket());
                 self.enqueue(CommandState::Deferred(action), 1, silent);
             }
-            Step::SlotMap(kind) => {
+            DispatchStep::SlotMap(kind) => {
                 let bytes = slot_map::encode_cached(
                     kind,
                     &host.routing_table(),
@@ -105,7 +108,7 @@ impl Connection {
                 );
                 self.enqueue(CommandState::Encoded(bytes), 1, silent);
             }
-            Step::Data { command, slot, may_join_run } => {
+            DispatchStep::Data { command, slot, may_join_run } => {
                 let bytes = queued_bytes + args.iter().map(Bytes::len).sum::<usize>();
                 let (ticket, weight) = (self.queue.next_ticket(), command::run::weight(&command));
                 let follows_all = self.may_publish_early(&command);
@@ -116,13 +119,13 @@ impl Connection {
                     host,
                 );
             }
-            Step::Request(plan, then) => {
+            DispatchStep::Request(plan, then) => {
                 let progress =
                     plan.start(self.queue.next_ticket(), &mut self.context(host, requests));
                 let state = self.continue_local(progress, then, host);
                 self.enqueue(state, OPERATION_TICKETS, silent);
             }
-            Step::Blocking(blocked) => {
+            DispatchStep::Blocking(blocked) => {
                 self.tracking.track_keys(self.client.id(), self.queue.next_ticket(), host);
                 let (state, tickets) = self.begin_blocking(blocked, host, requests);
                 self.enqueue(state, tickets, silent);
@@ -154,12 +157,12 @@ impl Connection {
 
     /// Validates a command, and either executes it locally or decides how to submit it.
     #[inline(never)]
-    fn interpret(&mut self, args: &[Bytes], host: &dyn Host) -> Step {
+    fn interpret(&mut self, args: &[Bytes], host: &dyn Host) -> DispatchStep {
         let Some(entry) = self.accounting.command() else {
             if is_http_request(args) {
                 host.record_http_request(self.client.id());
                 self.client.close();
-                return Step::Silent;
+                return DispatchStep::Silent;
             }
             return self.reject(unknown(args));
         };
@@ -192,7 +195,7 @@ impl Connection {
             return self.reject(refusal);
         }
         if let Some(failure) = self.topology_timeout(entry, host) {
-            return Step::Reply(failure);
+            return DispatchStep::Reply(failure);
         }
         if entry.is_local()
             && let Some(step) = self.broadcast_first(name, args, host)
@@ -209,14 +212,14 @@ impl Connection {
             "multi" => {
                 self.multi.begin();
                 self.client.description_mut().queued = 0;
-                Step::Reply(Reply::Ok)
+                DispatchStep::Reply(Reply::Ok)
             }
-            "exec" => Step::Reply(error("ERR EXEC without MULTI")),
-            "discard" => Step::Reply(error("ERR DISCARD without MULTI")),
+            "exec" => DispatchStep::Reply(error("ERR EXEC without MULTI")),
+            "discard" => DispatchStep::Reply(error("ERR DISCARD without MULTI")),
             "watch" => self.route_watch(&args[1..], host),
             "unwatch" => {
                 self.multi.unwatch();
-                Step::Reply(Reply::Ok)
+                DispatchStep::Reply(Reply::Ok)
             }
             _ if entry.is_local() => self.execute_local(name, args, host),
             _ => match parse_resolved(entry, self.client.database(), args, host) {
@@ -226,7 +229,7 @@ impl Connection {
                     self.tracking.collect_keys(std::slice::from_mut(&mut command));
                     self.route_parsed(entry, command, args, host)
                 }
-                Err(reply) => Step::Reply(reply),
+                Err(reply) => DispatchStep::Reply(reply),
             },
         }
     }
@@ -237,7 +240,7 @@ impl Connection {
         command: Parsed,
         args: &[Bytes],
         host: &dyn Host,
-    ) -> Step {
+    ) -> DispatchStep {
         if !entry.is(Flag::Blocking) {
             return self.route(command, host);
         }
@@ -247,7 +250,7 @@ impl Connection {
         ) {
             Ok(Some(_)) if self.park_until_drained(args) => {
                 self.tracking.take_keys();
-                Step::Silent
+                DispatchStep::Silent
             }
             Ok(Some(Blocking { attempts, whole, timeout_ms })) => {
                 let mark = |attempt: Parsed| attempt.with_no_touch(command.is_no_touch());
@@ -255,12 +258,12 @@ impl Connection {
                 self.route_blocking(Blocking { attempts, whole, timeout_ms }, host)
             }
             Ok(None) => self.route(command, host),
-            Err(reply) => Step::Reply(reply),
+            Err(reply) => DispatchStep::Reply(reply),
         }
     }
 
     /// Rejects an invalid command. Inside `MULTI`, this also makes `EXEC` fail.
-    pub(crate) fn reject(&mut self, reply: Reply) -> Step {
+    pub(crate) fn reject(&mut self, reply: Reply) -> DispatchStep {
         self.accounting.mark_rejected();
         if self.multi.is_open() {
             if self.accounting.is_exec() {
@@ -268,14 +271,14 @@ impl Connection {
             }
             self.multi.abort();
         }
-        Step::Reply(reply)
+        DispatchStep::Reply(reply)
     }
 
     /// Tracks the commands queued by `MULTI`, which are counted only when they execute.
-    fn account_queued(&mut self, step: &Step, args: &[Bytes]) {
+    fn account_queued(&mut self, step: &DispatchStep, args: &[Bytes]) {
         let description = self.client.description_mut();
         if self.multi.is_open() {
-            if matches!(step, Step::Reply(Reply::Simple("QUEUED"))) {
+            if matches!(step, DispatchStep::Reply(Reply::Simple("QUEUED"))) {
                 self.accounting.defer_to_exec();
                 description.queued_bytes += args.iter().map(Bytes::len).sum::<usize>();
             }

@@ -11,7 +11,7 @@ use kontiki_commands::table::{self, Entry};
 
 use crate::connection::Connection;
 use crate::connection::data_command::DataCommand;
-use crate::connection::step::Step;
+use crate::connection::step::DispatchStep;
 use crate::host::Host;
 
 impl Connection {
@@ -55,7 +55,7 @@ impl Connection {
         entry: &Entry,
         args: &[Bytes],
         host: &dyn Host,
-    ) -> Option<Step> {
+    ) -> Option<DispatchStep> {
         self.client.description_mut().last_command = entry.name;
         if let Some(refusal) = self.client.check_acl(entry, args, self.multi.acl_context(), host) {
             return Some(self.reject(refusal));
@@ -63,7 +63,7 @@ impl Connection {
         let mut command =
             match table::parse_resolved(entry, self.client.database(), args, host.random()) {
                 Ok(command) => command,
-                Err(reply) => return Some(Step::Reply(reply)),
+                Err(reply) => return Some(DispatchStep::Reply(reply)),
             };
         self.tracking.collect_keys(std::slice::from_mut(&mut command));
         let (slot, weight) = command.slot_and_weight();

@@ -10,14 +10,14 @@ use kontiki_values::Reply;
 use crate::connection::Connection;
 use crate::connection::cluster::CROSS_SLOT;
 use crate::connection::operation::scatter_gather::ScatterGather;
-use crate::connection::plan::{Plan, Planner};
+use crate::connection::plan::{Plan, RequestPlanner};
 use crate::connection::reply::errors::error;
-use crate::connection::step::{Continuation, Step};
+use crate::connection::step::{Continuation, DispatchStep};
 use crate::host::{Host, PipelineOrder};
 
 impl Connection {
     /// Routes a data command.
-    pub(crate) fn route(&mut self, command: Parsed, host: &dyn Host) -> Step {
+    pub(crate) fn route(&mut self, command: Parsed, host: &dyn Host) -> DispatchStep {
         let routing = host.routing_table();
         let command = routing.adapt_to_cluster_version(command);
         let planner = self.planner(&routing, host);
@@ -30,7 +30,7 @@ impl Connection {
     }
 
     /// Routes an `EXEC`.
-    pub(crate) fn route_exec(&mut self, commands: Vec<Parsed>, host: &dyn Host) -> Step {
+    pub(crate) fn route_exec(&mut self, commands: Vec<Parsed>, host: &dyn Host) -> DispatchStep {
         let routing = host.routing_table();
         let planner = self.planner(&routing, host);
         let is_read = commands.iter().all(|command| matches!(command, Parsed::Read(_)));
@@ -49,20 +49,20 @@ impl Connection {
         command: Parsed,
         slot: Option<Slot>,
         may_join_run: bool,
-        planner: &Planner<'_>,
+        planner: &RequestPlanner<'_>,
         host: &dyn Host,
-    ) -> Step {
+    ) -> DispatchStep {
         // Monitors and the audit log must not see a command that is refused.
         if slot.is_none()
             && !planner.may_span
             && planner.routing.is_sharded()
             && let Plan::Reply(refusal @ Reply::Error(_)) = planner.alone(command.clone(), slot)
         {
-            return Step::Reply(refusal);
+            return DispatchStep::Reply(refusal);
         }
         self.choose_order(planner.routing, host);
         let may_join_run = may_join_run && planner.admits(&command, slot);
-        Step::Data { command, slot, may_join_run }
+        DispatchStep::Data { command, slot, may_join_run }
     }
 
     /// Chooses between connection order and order per slot for the next commands.
@@ -75,11 +75,11 @@ impl Connection {
     }
 
     /// Routes a `WATCH`.
-    pub(crate) fn route_watch(&mut self, keys: &[Bytes], host: &dyn Host) -> Step {
+    pub(crate) fn route_watch(&mut self, keys: &[Bytes], host: &dyn Host) -> DispatchStep {
         if let Err(refusal) =
             keys.iter().try_for_each(|key| kontiki_commands::check_client_key(key))
         {
-            return Step::Reply(refusal);
+            return DispatchStep::Reply(refusal);
         }
         let keys: Vec<Bytes> =
             keys.iter().map(|key| key_in(self.client.database(), key).into()).collect();
@@ -91,10 +91,10 @@ impl Connection {
         }
         let planner = self.planner(&routing, host);
         match planner.single_group(slot) {
-            None if !planner.may_span => Step::Reply(error(CROSS_SLOT)),
+            None if !planner.may_span => DispatchStep::Reply(error(CROSS_SLOT)),
             to => {
                 let plan = Plan::Scatter(Box::new(ScatterGather::watch(keys.clone(), to)));
-                Step::Request(plan, Some(Box::new(Continuation::Watch(keys))))
+                DispatchStep::Request(plan, Some(Box::new(Continuation::Watch(keys))))
             }
         }
     }
@@ -106,10 +106,10 @@ impl Connection {
         is_read: bool,
         routing: &RoutingTable,
         host: &dyn Host,
-    ) -> Option<Step> {
+    ) -> Option<DispatchStep> {
         if self.cluster.take_asking() {
             return None;
         }
-        self.cluster.redirect(slot?, is_read, routing, host).map(Step::Reply)
+        self.cluster.redirect(slot?, is_read, routing, host).map(DispatchStep::Reply)
     }
 }

@@ -54,12 +54,16 @@ impl QueuedRequests {
 
     /// Checks the queued requests against the user's current rules. Fails if no command may
     /// execute.
-    pub(crate) fn recheck(self, client: &ClientState, host: &dyn Host) -> Result<Verdict, Reply> {
+    pub(crate) fn recheck(
+        self,
+        client: &ClientState,
+        host: &dyn Host,
+    ) -> Result<AclVerdict, Reply> {
         let (Some(user), Some(first)) = (client.user(), &self.user) else {
-            return Ok(Verdict::default());
+            return Ok(AclVerdict::default());
         };
         if !self.is_mixed && user == first {
-            return Ok(Verdict::default());
+            return Ok(AclVerdict::default());
         }
         let mut denied = BTreeMap::new();
         for (index, args) in self.into_requests().enumerate() {
@@ -72,7 +76,7 @@ impl QueuedRequests {
             }
             denied.insert(index, denial);
         }
-        Ok(Verdict { user: Some(Arc::clone(user)), denied })
+        Ok(AclVerdict { user: Some(Arc::clone(user)), denied })
     }
 
     fn into_requests(self) -> impl Iterator<Item = Vec<Bytes>> {
@@ -85,14 +89,14 @@ impl QueuedRequests {
 
 /// The consequences of changed rules for a transaction.
 #[derive(Debug, Default)]
-pub(crate) struct Verdict {
+pub(crate) struct AclVerdict {
     /// The user, if its rules may have changed.
     user: Option<Arc<User>>,
     /// The commands that are no longer allowed, by position.
     denied: BTreeMap<usize, Denied>,
 }
 
-impl Verdict {
+impl AclVerdict {
     pub(crate) fn denies(&self, index: usize) -> bool {
         self.denied.contains_key(&index)
     }

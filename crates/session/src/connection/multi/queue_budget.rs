@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// A limit on the memory used by all connections' transactions and watched keys, or by their
 /// subscriptions. Clones share the budget.
 #[derive(Clone, Debug)]
-pub struct QueueBudget(Arc<Budget>);
+pub struct QueueBudget(Arc<SharedBudget>);
 
 #[derive(Debug)]
-struct Budget {
+struct SharedBudget {
     max: usize,
     used: AtomicUsize,
     external: AtomicUsize,
@@ -18,7 +18,11 @@ struct Budget {
 impl QueueBudget {
     /// Creates a budget of `max` bytes.
     pub fn new(max: usize) -> Self {
-        Self(Arc::new(Budget { max, used: AtomicUsize::new(0), external: AtomicUsize::new(0) }))
+        Self(Arc::new(SharedBudget {
+            max,
+            used: AtomicUsize::new(0),
+            external: AtomicUsize::new(0),
+        }))
     }
 
     /// Returns the limit, in bytes.
@@ -40,12 +44,12 @@ impl QueueBudget {
 
 /// One connection's reservation from the budget, released on drop.
 #[derive(Debug)]
-pub(crate) struct Reservation {
+pub(crate) struct QueueReservation {
     budget: QueueBudget,
     bytes: usize,
 }
 
-impl Reservation {
+impl QueueReservation {
     pub(crate) fn new(budget: QueueBudget) -> Self {
         Self { budget, bytes: 0 }
     }
@@ -77,7 +81,7 @@ impl Reservation {
     }
 }
 
-impl Drop for Reservation {
+impl Drop for QueueReservation {
     fn drop(&mut self) {
         self.resize(0);
     }
@@ -90,7 +94,8 @@ mod tests {
     #[test]
     fn reservations_share_the_limit_and_are_released() {
         let budget = QueueBudget::new(100);
-        let (mut a, mut b) = (Reservation::new(budget.clone()), Reservation::new(budget.clone()));
+        let (mut a, mut b) =
+            (QueueReservation::new(budget.clone()), QueueReservation::new(budget.clone()));
         assert!(a.resize(60) && b.resize(40));
         assert!(!b.resize(41));
         assert_eq!(budget.used(), 100);

@@ -13,7 +13,7 @@ use kontiki_routing::{Answer, Ask, Failure, Request, RoutingTable, Target};
 use kontiki_types::{GroupId, Instant, Seq, Slot};
 use kontiki_values::Reply;
 
-use super::{Context, Operation, Progress};
+use super::{Operation, OperationContext, Progress};
 use crate::connection::cluster::CROSS_SLOT;
 use crate::connection::data_command::transaction;
 use crate::connection::reply::errors::{error, into_reply};
@@ -38,11 +38,11 @@ pub(crate) struct CoordinatedTxn {
     unsent_libraries: Option<Vec<Reply>>,
     /// The keys and scripts that the last attempt lacked.
     missing: Lacked,
-    stage: Stage,
+    stage: TxnStage,
     /// The slot that stores the completion record.
     pub(crate) record_slot: Slot,
     /// The slot whose owner must coordinate, if the choice is not free.
-    pub(crate) home: Option<Slot>,
+    pub(crate) pinned_slot: Option<Slot>,
     /// Deadline for starting another attempt.
     retry_until: Instant,
     /// The ticket of the last request, and its sequence number if it is a write.
@@ -51,7 +51,7 @@ pub(crate) struct CoordinatedTxn {
 }
 
 #[derive(Debug)]
-enum Stage {
+enum TxnStage {
     /// Fetching the libraries of this many calls.
     FetchingLibraries(usize),
     /// Fetching the script with this SHA-1 from a group. The listed groups are tried next.
@@ -73,9 +73,9 @@ impl CoordinatedTxn {
             libraries: functions::libraries_of(&write),
             unsent_libraries: None,
             missing: Lacked::default(),
-            stage: Stage::Executing,
+            stage: TxnStage::Executing,
             record_slot: routing.coordinator_slot(&write),
-            home: None,
+            pinned_slot: None,
             retry_until: Instant(0),
             ticket: 0,
             seq: None,
@@ -129,7 +129,11 @@ impl CoordinatedTxn {
 // The protocol.
 impl CoordinatedTxn {
     /// Starts the transaction, whose requests use the tickets from `ticket` on.
-    pub(crate) fn start(mut self: Box<Self>, ticket: u64, context: &mut Context<'_>) -> Progress {
+    pub(crate) fn start(
+        mut self: Box<Self>,
+        ticket: u64,
+        context: &mut OperationContext<'_>,
+    ) -> Progress {
         self.retry_until = context.now + RETRY_TIMEOUT;
         let next = self.next_action(context);
         self.advance(next, ticket, context)
@@ -140,13 +144,13 @@ impl CoordinatedTxn {
         mut self: Box<Self>,
         ticket: u64,
         answer: Answer,
-        context: &mut Context<'_>,
+        context: &mut OperationContext<'_>,
     ) -> Progress {
         if ticket != self.ticket {
             return Progress::Running(Operation::Coordinated(self));
         }
-        let next = match (std::mem::replace(&mut self.stage, Stage::Executing), answer) {
-            (Stage::FetchingLibraries(calls), Answer::Reply(Reply::Array(mut libraries))) => {
+        let next = match (std::mem::replace(&mut self.stage, TxnStage::Executing), answer) {
+            (TxnStage::FetchingLibraries(calls), Answer::Reply(Reply::Array(mut libraries))) => {
                 let references = libraries.split_off(calls.min(libraries.len()));
                 if !references.is_empty() && references != libraries {
                     self.unsent_libraries = Some(std::mem::replace(&mut libraries, references));
@@ -154,14 +158,14 @@ impl CoordinatedTxn {
                 self.write = functions::with_libraries(&self.write, libraries);
                 self.next_action(context)
             }
-            (Stage::FetchingScript(sha1, _), Answer::Reply(Reply::Bulk(text))) => {
+            (TxnStage::FetchingScript(sha1, _), Answer::Reply(Reply::Bulk(text))) => {
                 self.write = scripts::with_text(&self.write, &sha1, &text);
                 self.next_action(context)
             }
-            (Stage::FetchingScript(sha1, groups_left), Answer::Reply(Reply::Nil)) => {
+            (TxnStage::FetchingScript(sha1, groups_left), Answer::Reply(Reply::Nil)) => {
                 self.fetch_script(sha1, groups_left, context)
             }
-            (Stage::Executing, answer) => self.on_write_answer(answer, context),
+            (TxnStage::Executing, answer) => self.on_write_answer(answer, context),
             (_, answer) => TxnAction::Done(into_reply(answer)),
         };
         self.advance(next, ticket + 1, context)
@@ -171,7 +175,7 @@ impl CoordinatedTxn {
         mut self: Box<Self>,
         next: TxnAction,
         ticket: u64,
-        context: &mut Context<'_>,
+        context: &mut OperationContext<'_>,
     ) -> Progress {
         match next {
             TxnAction::Send(to, ask) => {
@@ -185,13 +189,13 @@ impl CoordinatedTxn {
     }
 
     /// Fetches the next missing library or script, or else submits the write.
-    fn next_action(&mut self, context: &mut Context<'_>) -> TxnAction {
+    fn next_action(&mut self, context: &mut OperationContext<'_>) -> TxnAction {
         if !self.missing.keys.is_empty() && context.host.cross_slot() == CrossSlot::Refuse {
             return TxnAction::Done(error(CROSS_SLOT));
         }
         if let Some(read) = self.libraries.take() {
             let calls = read.data().map_or(0, |read: &functions::LibrariesOf| read.functions.len());
-            self.stage = Stage::FetchingLibraries(calls);
+            self.stage = TxnStage::FetchingLibraries(calls);
             return TxnAction::Send(Target::Slot(read.slot().unwrap_or_default()), Ask::Read(read));
         }
         let routing = context.host.routing_table();
@@ -201,7 +205,8 @@ impl CoordinatedTxn {
             let others = others.take(SCRIPT_SEARCH_GROUPS_MAX).collect();
             return self.fetch_script(sha1, others, context);
         }
-        self.record_slot = self.home.unwrap_or_else(|| routing.coordinator_slot(&self.write));
+        self.record_slot =
+            self.pinned_slot.unwrap_or_else(|| routing.coordinator_slot(&self.write));
         match context.ids.assign(&self.write, self.record_slot, context.host) {
             Ok(write) => TxnAction::Send(Target::Slot(self.record_slot), Ask::Write(write)),
             Err(refusal) => TxnAction::Done(refusal),
@@ -213,11 +218,11 @@ impl CoordinatedTxn {
         &mut self,
         sha1: Bytes,
         mut groups_left: Vec<GroupId>,
-        context: &mut Context<'_>,
+        context: &mut OperationContext<'_>,
     ) -> TxnAction {
         if let Some(group) = groups_left.pop() {
             let read = ScriptText { sum: sha1.clone() }.into();
-            self.stage = Stage::FetchingScript(sha1, groups_left);
+            self.stage = TxnStage::FetchingScript(sha1, groups_left);
             return TxnAction::Send(Target::Group(group), Ask::Read(read));
         }
         if self.write.data::<ExecScripts>().is_none() {
@@ -228,7 +233,7 @@ impl CoordinatedTxn {
     }
 
     /// Handles the write's answer, and retries if keys or scripts were missing.
-    fn on_write_answer(&mut self, answer: Answer, context: &mut Context<'_>) -> TxnAction {
+    fn on_write_answer(&mut self, answer: Answer, context: &mut OperationContext<'_>) -> TxnAction {
         self.seq.into_iter().for_each(|seq| context.ids.complete(seq));
         let reply = into_reply(answer);
         let Some(missing) = Lacked::read(&reply) else { return TxnAction::Done(reply) };

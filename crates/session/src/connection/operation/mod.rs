@@ -28,7 +28,7 @@ use snapshot_read::SnapshotRead;
 pub(crate) const OPERATION_TICKETS: u64 = 1 << 20;
 
 /// Everything that an operation needs to send requests.
-pub(crate) struct Context<'a> {
+pub(crate) struct OperationContext<'a> {
     pub(crate) ids: &'a mut RequestIds,
     pub(crate) host: &'a dyn Host,
     pub(crate) now: Instant,
@@ -54,7 +54,7 @@ pub(crate) enum Progress {
     Done(Reply),
 }
 
-impl Context<'_> {
+impl OperationContext<'_> {
     /// Sends a command as one request. Returns its sequence number if it is a write.
     pub(crate) fn send(
         &mut self,
@@ -85,7 +85,7 @@ impl Operation {
         first: u64,
         ticket: u64,
         answer: Answer,
-        context: &mut Context<'_>,
+        context: &mut OperationContext<'_>,
     ) -> Progress {
         match self {
             Self::Single(_) if ticket != first => Progress::Running(self),

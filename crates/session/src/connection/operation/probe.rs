@@ -107,11 +107,11 @@ impl ProbePolicy {
 #[derive(Debug)]
 pub(crate) struct ProbedWrite {
     pub(crate) kind: WriteKind,
-    stage: Stage,
+    stage: ProbeStage,
 }
 
 #[derive(Debug)]
-enum Stage {
+enum ProbeStage {
     /// The operation's next write is to be probed. It may first fetch a library.
     Due,
     /// The probe is in flight, in place of this request.
@@ -126,18 +126,22 @@ enum Stage {
 
 impl ProbedWrite {
     pub(crate) fn new(kind: WriteKind, should_probe: bool) -> Self {
-        let stage = if should_probe { Stage::Due } else { Stage::Logged { had_no_effect: false } };
+        let stage = if should_probe {
+            ProbeStage::Due
+        } else {
+            ProbeStage::Logged { had_no_effect: false }
+        };
         Self { kind, stage }
     }
 
     /// Replaces the write that an operation has just requested by its probe, if one is due.
     pub(crate) fn intercept(&mut self, requests: &mut [Request]) {
-        if !matches!(self.stage, Stage::Due)
+        if !matches!(self.stage, ProbeStage::Due)
             || matches!(requests, [Request { ask: Ask::Read(_), .. }] | [])
         {
             return;
         }
-        self.stage = Stage::Declined;
+        self.stage = ProbeStage::Declined;
         if let [request] = requests
             && let Ask::Write(write) = &request.ask
             && write.proposal.len() <= WRITE_BYTES_MAX
@@ -147,7 +151,7 @@ impl ProbedWrite {
         {
             let ask = Ask::Read(WriteProbe::new(header.slot, write).into());
             let probe = Request { ticket: request.ticket | PROBE_TICKET, to: request.to, ask };
-            self.stage = Stage::Probing(Box::new(std::mem::replace(request, probe)));
+            self.stage = ProbeStage::Probing(Box::new(std::mem::replace(request, probe)));
         }
     }
 
@@ -157,8 +161,8 @@ impl ProbedWrite {
         answer: Answer,
         requests: &mut Vec<Request>,
     ) -> Option<Answer> {
-        let write = match std::mem::replace(&mut self.stage, Stage::Declined) {
-            Stage::Probing(write) => write,
+        let write = match std::mem::replace(&mut self.stage, ProbeStage::Declined) {
+            ProbeStage::Probing(write) => write,
             // A late duplicate.
             stage => {
                 self.stage = stage;
@@ -167,7 +171,7 @@ impl ProbedWrite {
         };
         match answer {
             Answer::Reply(Reply::Array(mut replies)) if replies.len() == 1 => {
-                self.stage = Stage::Accepted;
+                self.stage = ProbeStage::Accepted;
                 replies.pop().map(Answer::Reply)
             }
             // The client has already waited for `request-timeout`.
@@ -180,14 +184,14 @@ impl ProbedWrite {
     }
 
     pub(crate) fn on_hint(&mut self) {
-        if let Stage::Logged { had_no_effect } = &mut self.stage {
+        if let ProbeStage::Logged { had_no_effect } = &mut self.stage {
             *had_no_effect = true;
         }
     }
 
     /// Returns `false` after a declined probe, even if the write had no effect: probes do not pay.
     pub(crate) fn had_no_effect(&self) -> bool {
-        matches!(self.stage, Stage::Accepted | Stage::Logged { had_no_effect: true })
+        matches!(self.stage, ProbeStage::Accepted | ProbeStage::Logged { had_no_effect: true })
     }
 }
 

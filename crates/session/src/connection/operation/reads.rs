@@ -17,17 +17,17 @@ use crate::connection::data_command::{DataCommand, SlotOwner};
 /// A run of reads in flight.
 #[derive(Debug)]
 pub(crate) struct Reads {
-    parts: Vec<Part>,
+    parts: Vec<GroupReads>,
     length: usize,
     /// The source of each command's reply, if the run is validated.
-    sources: Vec<Source>,
+    sources: Vec<ReplySource>,
     is_validated: bool,
     is_first_round: bool,
 }
 
 /// The reads of one group.
 #[derive(Debug)]
-struct Part {
+struct GroupReads {
     group: GroupId,
     slot: Slot,
     reads: Vec<Parsed>,
@@ -36,7 +36,7 @@ struct Part {
     failure: Option<Failure>,
 }
 
-impl Part {
+impl GroupReads {
     fn new(SlotOwner { group, slot }: SlotOwner, reads: Vec<Parsed>) -> Self {
         let (validator, replies, failure) = Default::default();
         Self { group, slot, reads, validator, replies, failure }
@@ -44,7 +44,7 @@ impl Part {
 }
 
 #[derive(Debug)]
-enum Source {
+enum ReplySource {
     /// One read in this part, with its number of keys.
     Whole(usize, usize),
     /// A command such as `MGET`: its initial reply, and its parts with the positions of their keys.
@@ -78,7 +78,8 @@ impl Reads {
             && (!routing.is_sharded()
                 || commands.clone().all(|it| it.group(routing) == Some(owner.group)))
         {
-            run.parts = vec![Part::new(owner, commands.map(|it| it.command.clone()).collect())];
+            run.parts =
+                vec![GroupReads::new(owner, commands.map(|it| it.command.clone()).collect())];
             return run;
         }
         run.sources.reserve_exact(run.length);
@@ -97,12 +98,12 @@ impl Reads {
         self.length
     }
 
-    fn add(&mut self, waiting: &DataCommand, routing: &RoutingTable) -> Option<Source> {
+    fn add(&mut self, waiting: &DataCommand, routing: &RoutingTable) -> Option<ReplySource> {
         let command = &waiting.command;
         if let Some(owner) = waiting.owner(routing) {
             let mut keys = 0;
             command.each_key(&mut |_| keys += 1);
-            return Some(Source::Whole(self.add_to_part(owner, command.clone()), keys));
+            return Some(ReplySource::Whole(self.add_to_part(owner, command.clone()), keys));
         }
         let Spread::BySlot { part: read_of, .. } = command.spread() else { return None };
         let by_group = split_keys(command.keys(), |key| routing.owner(Slot::of(key)));
@@ -111,13 +112,13 @@ impl Reads {
             let owner = SlotOwner { group: group?, slot: Slot::of(&keys[0]) };
             Some((self.add_to_part(owner, read_of(keys)), positions))
         });
-        Some(Source::Split(initial_reply(command), parts.collect::<Option<_>>()?))
+        Some(ReplySource::Split(initial_reply(command), parts.collect::<Option<_>>()?))
     }
 
     fn add_to_part(&mut self, owner: SlotOwner, read: Parsed) -> usize {
         let index =
             self.parts.iter().position(|part| part.group == owner.group).unwrap_or_else(|| {
-                self.parts.push(Part::new(owner, Vec::new()));
+                self.parts.push(GroupReads::new(owner, Vec::new()));
                 self.parts.len() - 1
             });
         self.parts[index].reads.push(read);
@@ -191,10 +192,10 @@ impl Reads {
             };
             let reply = match source {
                 // A read of one changed key is still valid, at the later instant of its own round.
-                Source::Whole(index, keys) => {
+                ReplySource::Whole(index, keys) => {
                     next(index, keys).filter(|_| !has_conflict || keys == 1)
                 }
-                Source::Split(initial, parts) => {
+                ReplySource::Split(initial, parts) => {
                     let merged =
                         parts.iter().try_fold(initial, |mut merged, (index, positions)| {
                             let reply = next(*index, positions.len());

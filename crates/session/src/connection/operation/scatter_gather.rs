@@ -22,7 +22,7 @@ use kontiki_values::Reply;
 
 use super::coordinated::SCRIPT_SEARCH_GROUPS_MAX;
 use super::validator::split_keys;
-use super::{Context, Operation, Progress};
+use super::{Operation, OperationContext, Progress};
 use crate::connection::reply::errors::error;
 use crate::connection::reply::size::limit_size;
 
@@ -76,7 +76,7 @@ struct Scan {
 }
 
 #[derive(Debug)]
-struct Part {
+struct ScatterPart {
     /// The request to send; `None` once it is sent.
     request: Option<(Parsed, Target)>,
     /// Sequence number of the write in flight.
@@ -90,7 +90,7 @@ struct Part {
 #[derive(Debug)]
 pub(crate) struct ScatterGather {
     merge: Merge,
-    parts: Vec<Part>,
+    parts: Vec<ScatterPart>,
     /// Parts with a request to send.
     unsent: VecDeque<usize>,
     /// Number of parts in flight.
@@ -106,13 +106,13 @@ pub(crate) struct ScatterGather {
 
 impl ScatterGather {
     fn new(merge: Merge, is_write: bool, requests: Vec<(Parsed, Target, Vec<usize>)>) -> Self {
-        let part = |(parsed, to, positions)| Part {
+        let part = |(parsed, to, positions)| ScatterPart {
             request: Some((parsed, to)),
             seq: None,
             is_done: false,
             positions,
         };
-        let parts: Vec<Part> = requests.into_iter().map(part).collect();
+        let parts: Vec<ScatterPart> = requests.into_iter().map(part).collect();
         Self {
             merge,
             unsent: (0..parts.len()).collect(),
@@ -507,7 +507,11 @@ impl Scan {
 impl ScatterGather {
     /// Submits as many parts as may be in flight, and returns the command's new state. `first` is
     /// the ticket of the first part.
-    pub(crate) fn advance(mut self: Box<Self>, first: u64, context: &mut Context<'_>) -> Progress {
+    pub(crate) fn advance(
+        mut self: Box<Self>,
+        first: u64,
+        context: &mut OperationContext<'_>,
+    ) -> Progress {
         while let Some((index, command, to)) = self.next_request() {
             let ask = match command {
                 Parsed::Read(read) => Ask::Read(read),
@@ -533,7 +537,12 @@ impl ScatterGather {
         Progress::Done(limit_size(self.finish(), context.reply_bytes_max))
     }
 
-    pub(super) fn on_answer(&mut self, index: usize, answer: Answer, context: &mut Context<'_>) {
+    pub(super) fn on_answer(
+        &mut self,
+        index: usize,
+        answer: Answer,
+        context: &mut OperationContext<'_>,
+    ) {
         let Some(seq) = self.complete_part(index) else { return };
         if let Some(seq) = seq {
             context.ids.complete(seq);

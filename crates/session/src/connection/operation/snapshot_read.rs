@@ -24,7 +24,7 @@ use kontiki_values::Reply;
 use super::coordinated::CoordinatedTxn;
 use super::scatter_gather::PARTS_MAX;
 use super::validator::{Validator, initial_reply, merge, split_keys};
-use super::{Context, Operation, Progress};
+use super::{Operation, OperationContext, Progress};
 use crate::connection::args::{has_key_patterns, is_whole_keyspace};
 use crate::connection::reply::errors::{error, into_reply};
 use crate::connection::reply::size::limit_size;
@@ -409,7 +409,7 @@ impl SnapshotRead {
     pub(crate) fn start_round(
         mut self: Box<Self>,
         first: u64,
-        context: &mut Context<'_>,
+        context: &mut OperationContext<'_>,
     ) -> Progress {
         (self.sent, self.pending) = (0, self.parts.len());
         context.requests.extend((0..PARTS_MAX).map_while(|_| self.next_request(first)));
@@ -422,7 +422,7 @@ impl SnapshotRead {
         first: u64,
         index: u64,
         answer: Answer,
-        context: &mut Context<'_>,
+        context: &mut OperationContext<'_>,
     ) -> Progress {
         // Ignore late answers from earlier rounds.
         let Some(index) = index.checked_sub(self.tickets_used) else {

@@ -1,6 +1,6 @@
 //! The choice of a write's coordinator.
 //!
-//! The choice is made once for each request id. Retries go to the owner of the same home slot, which
+//! The choice is made once for each request id. Retries go to the owner of the same slot, which
 //! has the completion record.
 
 use kontiki_routing::RoutingTable;
@@ -11,7 +11,7 @@ const OUTSIDE_GROUPS_MIN: usize = 3;
 
 /// The groups that a write involves.
 #[derive(Debug, Default)]
-pub(super) struct Involved {
+pub(super) struct Participants {
     /// The owners in order, each with one of the write's slots.
     groups: Vec<(Option<GroupId>, Slot)>,
     /// The number of sequences of consecutive keys that have one owner.
@@ -19,7 +19,7 @@ pub(super) struct Involved {
     last_owner: Option<GroupId>,
 }
 
-impl Involved {
+impl Participants {
     pub(super) fn add(&mut self, slot: Slot, routing: &RoutingTable) {
         let owner = routing.owner(slot);
         if self.pieces == 0 || self.last_owner != owner {
@@ -38,7 +38,7 @@ impl Involved {
 
     /// Returns a slot of a group that `gateway` leads if there is a suitable one, and otherwise of
     /// the lowest group.
-    pub(super) fn home_slot(
+    pub(super) fn coordinator_slot(
         &self,
         gateway: Option<NodeId>,
         routing: &RoutingTable,

@@ -19,9 +19,9 @@ use crate::connection::cluster::CROSS_SLOT;
 use crate::connection::operation::coordinated::CoordinatedTxn;
 use crate::connection::operation::scatter_gather::ScatterGather;
 use crate::connection::operation::snapshot_read::SnapshotRead;
-use crate::connection::operation::{Context, Operation, Progress};
+use crate::connection::operation::{Operation, OperationContext, Progress};
 use crate::connection::reply::errors::error;
-use coordinator::Involved;
+use coordinator::Participants;
 
 /// An execution strategy.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub(crate) enum Plan {
 
 impl Plan {
     /// Starts the operation, whose requests use the tickets from `ticket` on.
-    pub(crate) fn start(self, ticket: u64, context: &mut Context<'_>) -> Progress {
+    pub(crate) fn start(self, ticket: u64, context: &mut OperationContext<'_>) -> Progress {
         match self {
             Self::Reply(reply) => Progress::Done(reply),
             Self::SingleGroup(command, to) => match context.send(command, to, ticket) {
@@ -55,7 +55,7 @@ impl Plan {
 }
 
 /// Everything besides the request that a plan depends on.
-pub(crate) struct Planner<'a> {
+pub(crate) struct RequestPlanner<'a> {
     pub(crate) routing: &'a RoutingTable,
     /// Whether the setting `cross-slot` allows atomic requests on several slots.
     pub(crate) may_span: bool,
@@ -71,7 +71,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) splits_runs: bool,
 }
 
-impl Planner<'_> {
+impl RequestPlanner<'_> {
     /// Plans a command or an `EXEC` that is sent alone. `slot` is the slot that its keys share.
     pub(crate) fn alone(&self, command: Parsed, slot: Option<Slot>) -> Plan {
         if let Some(ExecScripts { watched, commands }) = command.data() {
@@ -103,7 +103,7 @@ impl Planner<'_> {
                 // The script's source may have to come from another group.
                 Parsed::Write(write) if scripts::needs_leader(&write) => {
                     let mut txn = CoordinatedTxn::from_write(write, routing);
-                    txn.home = Some(slot);
+                    txn.pinned_slot = Some(slot);
                     Plan::Coordinated(Box::new(txn))
                 }
                 command => Plan::SingleGroup(command, Target::Slot(slot)),
@@ -192,12 +192,14 @@ impl Planner<'_> {
         if !txn.is_one_request() {
             return Plan::Coordinated(Box::new(txn));
         }
-        let mut involved = Involved::default();
+        let mut participants = Participants::default();
         if self.coordinator.is_some() {
-            txn.write.each_key(&mut |key| involved.add(Slot::of(key), self.routing));
+            txn.write.each_key(&mut |key| participants.add(Slot::of(key), self.routing));
         }
-        let home = involved.home_slot(self.coordinator, self.routing).unwrap_or(txn.record_slot);
-        Plan::SingleGroup(Parsed::Write(txn.write), Target::Slot(home))
+        let slot = participants
+            .coordinator_slot(self.coordinator, self.routing)
+            .unwrap_or(txn.record_slot);
+        Plan::SingleGroup(Parsed::Write(txn.write), Target::Slot(slot))
     }
 
     /// Splits a command by slot or by group, or rejects it if it must be atomic.

@@ -8,8 +8,8 @@ use kontiki_commands::command::{Parsed, run};
 use kontiki_routing::Coordination;
 use kontiki_types::Slot;
 
-use super::Planner;
-use super::coordinator::Involved;
+use super::RequestPlanner;
+use super::coordinator::Participants;
 use crate::connection::args::{has_key_patterns, is_whole_keyspace};
 use crate::connection::data_command::{DataCommand, SlotOwner, transaction};
 
@@ -43,7 +43,7 @@ pub(crate) enum ReadPath {
     Logged,
 }
 
-impl Planner<'_> {
+impl RequestPlanner<'_> {
     /// Returns whether a command may be part of a run. `slot` is its [`Parsed::slot`].
     pub(crate) fn admits(&self, command: &Parsed, slot: Option<Slot>) -> bool {
         let is_sharded = self.routing.is_sharded();
@@ -113,17 +113,21 @@ impl Planner<'_> {
         if !routing.is_sharded() {
             return Some((commands.count(), Slot::default(), false));
         }
-        let mut involved = Involved::default();
+        let mut participants = Participants::default();
         for waiting in commands.clone() {
-            waiting.each_slot(|slot| involved.add(slot, routing));
+            waiting.each_slot(|slot| participants.add(slot, routing));
         }
         // Commands that span groups need a coordinator anyway, and are cheaper together.
-        let is_split = involved.pieces <= PIECES_MAX
+        let is_split = participants.pieces <= PIECES_MAX
             || self.splits_runs
-                && involved.pieces <= Coordination::PIECES_MAX
+                && participants.pieces <= Coordination::PIECES_MAX
                 && commands.clone().all(|it| it.group(routing).is_some());
-        if !is_split && self.may_span && involved.are_available(routing) {
-            return Some((commands.count(), involved.home_slot(self.coordinator, routing)?, true));
+        if !is_split && self.may_span && participants.are_available(routing) {
+            return Some((
+                commands.count(),
+                participants.coordinator_slot(self.coordinator, routing)?,
+                true,
+            ));
         }
         let SlotOwner { group, slot } = commands.clone().next()?.owner(routing)?;
         Some((commands.take_while(|it| it.group(routing) == Some(group)).count(), slot, false))

@@ -20,8 +20,8 @@ use crate::connection::client::ClientState;
 use crate::connection::cluster::ClusterState;
 use crate::connection::peer_calls::{SubscriptionBarrier, with_view};
 use crate::connection::queue::item::{CommandState, QueueItem};
-use crate::connection::side_effects::{DeferredAction, ExecMessage, SubscriptionChange};
-use crate::connection::step::Step;
+use crate::connection::side_effects::{DeferredAction, ExecMessage};
+use crate::connection::step::DispatchStep;
 use crate::host::Host;
 
 impl Connection {
@@ -41,17 +41,17 @@ impl Connection {
     /// Turns a `PUBLISH` behind pipelined writes into a command of their run. Leaves other steps alone.
     pub(crate) fn log_message_behind_write(
         &mut self,
-        step: Step,
+        step: DispatchStep,
         args: &[Bytes],
         host: &dyn Host,
-    ) -> Step {
-        let Step::Deferred(DeferredAction::Publish(message)) = &step else { return step };
+    ) -> DispatchStep {
+        let DispatchStep::Deferred(DeferredAction::Publish(message)) = &step else { return step };
         let Some(slot) = self.slot_for_message(args, host) else { return step };
         let mut commands = [Parsed::Read(Read::Answer(Reply::Nil))];
         self.multi.defer_message(0, message.clone());
         self.multi.log_messages(&mut commands, |it| count_receivers(it, &self.cluster, host));
         let [command] = commands;
-        Step::Data { command, slot: Some(slot), may_join_run: true }
+        DispatchStep::Data { command, slot: Some(slot), may_join_run: true }
     }
 
     /// Returns the slot of the write with which the `PUBLISH` in `args` can be logged, if any.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::connection::multi::queue_budget::{QueueBudget, Reservation};
+use crate::connection::multi::queue_budget::{QueueBudget, QueueReservation};
 
 /// Approximate memory per name in the connection's and the node's tables, excluding the name.
 const ENTRY_BYTES: usize = 320;
@@ -10,13 +10,13 @@ const ENTRY_BYTES: usize = 320;
 /// The share of the budget for one set of names. Unlimited by default.
 #[derive(Debug, Default)]
 pub(crate) struct NameQuota {
-    reservation: Option<Reservation>,
+    reservation: Option<QueueReservation>,
     bytes: usize,
 }
 
 impl NameQuota {
     pub(crate) fn new(budget: QueueBudget) -> Self {
-        Self { reservation: Some(Reservation::new(budget)), bytes: 0 }
+        Self { reservation: Some(QueueReservation::new(budget)), bytes: 0 }
     }
 
     /// Charges for all of `names`, or for none and returns the error line.

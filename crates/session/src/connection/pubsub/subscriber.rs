@@ -100,7 +100,7 @@ impl Subscriber {
                     write_message(&mut out, message, pattern.as_ref());
                 }
             }
-            Push::Changed { keys, is_redirected } => {
+            Push::Invalidate { keys, is_redirected } => {
                 let can_receive = match protocol {
                     Protocol::Resp2 => *is_redirected && !self.is_empty(),
                     Protocol::Resp3 => true,
@@ -109,12 +109,12 @@ impl Subscriber {
                     write_invalidation(&mut out, keys.as_deref(), protocol);
                 }
             }
-            Push::Unheard(target) if protocol == Protocol::Resp3 => {
+            Push::RedirectBroken(target) if protocol == Protocol::Resp3 => {
                 out.push(2);
                 out.bulk(b"tracking-redir-broken");
                 out.integer(target.cast_signed());
             }
-            Push::Unheard(_) => {}
+            Push::RedirectBroken(_) => {}
         }
     }
 

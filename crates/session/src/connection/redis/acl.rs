@@ -18,7 +18,7 @@ use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::client::auth::requires_password;
 use crate::connection::plan::Plan;
 use crate::connection::reply::errors::error;
-use crate::connection::step::{AwaitingUsers, Continuation, Step};
+use crate::connection::step::{AwaitingUsers, Continuation, DispatchStep};
 use crate::host::Host;
 
 impl Connection {
@@ -117,7 +117,7 @@ impl Connection {
 }
 
 /// Returns the request for the current users, if a command needs them.
-pub(crate) fn request_users(name: &str, args: &[Bytes], host: &dyn Host) -> Option<Step> {
+pub(crate) fn request_users(name: &str, args: &[Bytes], host: &dyn Host) -> Option<DispatchStep> {
     let is = |word: &str| args[1].eq_ignore_ascii_case(word.as_bytes());
     let needs_users = match name {
         "auth" => args.len() == 3 && args[1] != users::DEFAULT,
@@ -135,9 +135,12 @@ pub(crate) fn request_users(name: &str, args: &[Bytes], host: &dyn Host) -> Opti
                 cache_version: host.users_version(),
                 is_write,
             };
-            Step::Request(Plan::SingleGroup(ask, to), Some(Box::new(Continuation::Users(awaiting))))
+            DispatchStep::Request(
+                Plan::SingleGroup(ask, to),
+                Some(Box::new(Continuation::Users(awaiting))),
+            )
         }
-        Err(refusal) => Step::Reply(refusal),
+        Err(refusal) => DispatchStep::Reply(refusal),
     })
 }
 

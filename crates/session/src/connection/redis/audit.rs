@@ -9,7 +9,7 @@ use kontiki_values::Reply;
 
 use crate::connection::Connection;
 use crate::connection::args::redact_secrets;
-use crate::connection::step::Step;
+use crate::connection::step::DispatchStep;
 use crate::host::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Telemetry};
 
 /// The maximum number of records per transaction.
@@ -44,8 +44,8 @@ fn redact_rule(rule: &[u8]) -> &[u8] {
 
 impl Connection {
     /// Records the current command, which resulted in `step`, or queues it until `EXEC`.
-    pub(crate) fn audit(&mut self, args: &[Bytes], step: &Step, host: &dyn Telemetry) {
-        let is_refused = matches!(step, Step::Reply(Reply::Error(_)));
+    pub(crate) fn audit(&mut self, args: &[Bytes], step: &DispatchStep, host: &dyn Telemetry) {
+        let is_refused = matches!(step, DispatchStep::Reply(Reply::Error(_)));
         let entry = self.accounting.command().filter(|_| !is_refused);
         let audited = entry.and_then(|entry| audited_args(entry, args));
         if self.multi.is_open() {

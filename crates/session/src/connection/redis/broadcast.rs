@@ -15,7 +15,7 @@ use crate::connection::Connection;
 use crate::connection::peer_calls::{Broadcast, with_view};
 use crate::connection::reply::errors::error;
 use crate::connection::side_effects::LocalCommand;
-use crate::connection::step::Step;
+use crate::connection::step::DispatchStep;
 use crate::host::Host;
 
 impl Connection {
@@ -46,7 +46,7 @@ impl Connection {
         name: &'static str,
         args: &[Bytes],
         host: &dyn Host,
-    ) -> Option<Step> {
+    ) -> Option<DispatchStep> {
         match self.broadcast {
             Broadcast::None => {}
             Broadcast::Failed(node) => return Some(self.reject(no_response(node))),
@@ -65,10 +65,10 @@ impl Connection {
                 view.start_call(self.client.id(), commands)
             });
             self.broadcast = Broadcast::Parked(call??, args.to_vec());
-            return Some(Step::Silent);
+            return Some(DispatchStep::Silent);
         }
         ((command.is_some() || needs_counts) && self.park(Vec::from_iter(command), args, host))
-            .then_some(Step::Silent)
+            .then_some(DispatchStep::Silent)
     }
 
     /// Sends the other nodes their part of a committed transaction's local commands. Returns whether

@@ -12,7 +12,7 @@ use crate::connection::peer_calls::with_view;
 use crate::connection::pubsub::tracking::redirect_target;
 use crate::connection::queue::mode::ReplySwitch;
 use crate::connection::reply::errors::error;
-use crate::connection::step::Step;
+use crate::connection::step::DispatchStep;
 use crate::host::{Host, KillFilter};
 
 /// Returns the size of a command in RESP.
@@ -27,10 +27,12 @@ fn request_bytes(args: &[Bytes]) -> usize {
 const KINDS: [&str; 5] = ["normal", "master", "pubsub", "replica", "slave"];
 
 impl Connection {
-    pub(crate) fn client_command(&mut self, args: &[Bytes], host: &dyn Host) -> Step {
+    pub(crate) fn client_command(&mut self, args: &[Bytes], host: &dyn Host) -> DispatchStep {
         match parse_client_command(self.client.id(), args, host) {
-            Some(Ok(command)) => return Step::Reply(self.execute_merged(&command, args, host)),
-            Some(Err(refusal)) => return Step::Reply(refusal),
+            Some(Ok(command)) => {
+                return DispatchStep::Reply(self.execute_merged(&command, args, host));
+            }
+            Some(Err(refusal)) => return DispatchStep::Reply(refusal),
             None => {}
         }
         let sub = to_lowercase(&args[1]);
@@ -57,7 +59,7 @@ impl Connection {
             }
             ("reply", [mode]) => match ReplySwitch::from_name(mode) {
                 Some(switch) if self.queue.reply_mode_mut().switch(switch) => Reply::Ok,
-                Some(_) => return Step::Silent,
+                Some(_) => return DispatchStep::Silent,
                 None => error("ERR syntax error"),
             },
             ("no-evict", [switch]) => match to_lowercase(switch).as_str() {
@@ -83,7 +85,7 @@ impl Connection {
             ("caching", [value]) => self.tracking.set_caching(value),
             _ => wrong_subcommand("client", &args[1]),
         };
-        Step::Reply(reply)
+        DispatchStep::Reply(reply)
     }
 
     /// Executes a command on this node, and merges in the other nodes' outcome.

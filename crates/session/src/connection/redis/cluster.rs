@@ -11,11 +11,11 @@ use crate::connection::cluster::slot_map::{self, SlotMapKind};
 use crate::connection::operation::scatter_gather::ScatterGather;
 use crate::connection::plan::Plan;
 use crate::connection::reply::errors::error;
-use crate::connection::step::Step;
+use crate::connection::step::DispatchStep;
 use crate::host::Host;
 
 impl Connection {
-    pub(crate) fn cluster_command(&mut self, args: &[Bytes], host: &dyn Host) -> Step {
+    pub(crate) fn cluster_command(&mut self, args: &[Bytes], host: &dyn Host) -> DispatchStep {
         let sub = to_lowercase(&args[1]);
         let me = host.node_id();
         let reply = match (sub.as_str(), &args[2..]) {
@@ -32,7 +32,7 @@ impl Connection {
             ("countkeysinslot", [slot]) => match parse_slot(slot) {
                 Ok(slot) => {
                     let to = host.routing_table().target(slot);
-                    return Step::Request(
+                    return DispatchStep::Request(
                         Plan::Scatter(Box::new(ScatterGather::count(slot, to))),
                         None,
                     );
@@ -43,7 +43,7 @@ impl Connection {
                 (Ok(slot), Some(count @ 0..)) => {
                     let to = host.routing_table().target(slot);
                     let parts = ScatterGather::keys(slot, count.cast_unsigned(), to);
-                    return Step::Request(Plan::Scatter(Box::new(parts)), None);
+                    return DispatchStep::Request(Plan::Scatter(Box::new(parts)), None);
                 }
                 (Ok(_), Some(_)) => error("ERR Invalid slot or number of keys"),
                 (Ok(_), None) => error("ERR value is not an integer or out of range"),
@@ -66,13 +66,13 @@ impl Connection {
                 None => unknown_subcommand(&args[1], "CLUSTER"),
             },
         };
-        Step::Reply(reply)
+        DispatchStep::Reply(reply)
     }
 
     /// Serves a slot map. The client is treated as cluster-aware from now on.
-    fn serve_slot_map(&mut self, map: SlotMapKind) -> Step {
+    fn serve_slot_map(&mut self, map: SlotMapKind) -> DispatchStep {
         self.cluster.set_cluster_aware();
-        Step::SlotMap(map)
+        DispatchStep::SlotMap(map)
     }
 
     pub(crate) fn readonly(&mut self, host: &dyn Host) -> Reply {

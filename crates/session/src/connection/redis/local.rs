@@ -13,21 +13,26 @@ use crate::connection::args::to_lowercase;
 use crate::connection::cluster::check_cluster_support;
 use crate::connection::reply::errors::error;
 use crate::connection::side_effects::DeferredAction;
-use crate::connection::step::Step;
+use crate::connection::step::DispatchStep;
 use crate::host::Host;
 
 impl Connection {
     /// Executes a command that needs no request.
-    pub(crate) fn execute_local(&mut self, name: &str, args: &[Bytes], host: &dyn Host) -> Step {
+    pub(crate) fn execute_local(
+        &mut self,
+        name: &str,
+        args: &[Bytes],
+        host: &dyn Host,
+    ) -> DispatchStep {
         if let Some(refusal) = check_cluster_support(name, host) {
-            return Step::Reply(refusal);
+            return DispatchStep::Reply(refusal);
         }
         // Every command with subcommands supports `HELP`.
         if let Some(sub) = args.get(1).filter(|sub| sub.eq_ignore_ascii_case(b"help"))
             && let Some(entry) = table::lookup(&args[0])
             && entry.subcommand(sub).is_some()
         {
-            return Step::Reply(table::help(entry));
+            return DispatchStep::Reply(table::help(entry));
         }
         if let Some(step) = request_users(name, args, host) {
             return step;
@@ -112,7 +117,7 @@ impl Connection {
             },
             _ => error("ERR unknown command"),
         };
-        Step::Reply(reply)
+        DispatchStep::Reply(reply)
     }
 
     pub(crate) fn auth(&mut self, args: &[Bytes], host: &dyn Host) -> Reply {
@@ -123,14 +128,14 @@ impl Connection {
         self.client.hello(args, self.cluster.reported_mode(host), self.multi.acl_context(), host)
     }
 
-    fn reset(&mut self, host: &dyn Host) -> Step {
+    fn reset(&mut self, host: &dyn Host) -> DispatchStep {
         self.discard_transaction();
         self.tracking.disable(&mut self.client, host);
         self.subscriber.reset();
         self.cluster.reset();
         self.queue.reply_mode_mut().reset();
         self.client.reset(host);
-        Step::Deferred(DeferredAction::Reset)
+        DispatchStep::Deferred(DeferredAction::Reset)
     }
 }
 

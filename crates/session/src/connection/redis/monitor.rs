@@ -13,7 +13,7 @@ use crate::connection::Connection;
 use crate::connection::args::redact_secrets;
 use crate::connection::queue::item::{CommandState, QueueItem};
 use crate::connection::side_effects::{DeferredAction, MonitorLine};
-use crate::connection::step::Step;
+use crate::connection::step::DispatchStep;
 use crate::host::Monitoring;
 
 /// Formats a command's arguments for `MONITOR`: each quoted and preceded by a space, with secrets
@@ -48,16 +48,21 @@ pub(crate) fn accesses_keys(entry: &Entry) -> bool {
 }
 
 impl Connection {
-    pub(crate) fn monitor(&mut self) -> Step {
+    pub(crate) fn monitor(&mut self) -> DispatchStep {
         if std::mem::replace(&mut self.client.description_mut().is_monitor, true) {
-            return Step::Silent;
+            return DispatchStep::Silent;
         }
-        Step::Deferred(DeferredAction::Monitor)
+        DispatchStep::Deferred(DeferredAction::Monitor)
     }
 
     /// Reports the current command, which resulted in `step`, or buffers it until its transaction
     /// executes.
-    pub(crate) fn feed_monitors(&mut self, args: &[Bytes], step: &Step, host: &dyn Monitoring) {
+    pub(crate) fn feed_monitors(
+        &mut self,
+        args: &[Bytes],
+        step: &DispatchStep,
+        host: &dyn Monitoring,
+    ) {
         if self.accounting.is_rejected(step) {
             return self.multi.clear_monitor_lines();
         }

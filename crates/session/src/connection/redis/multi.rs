@@ -13,7 +13,7 @@ use crate::connection::pubsub::subscriber::encode_confirmations;
 use crate::connection::queue::mode::ReplySwitch;
 use crate::connection::reply::errors::error;
 use crate::connection::side_effects::{DeferredAction, LocalCommand};
-use crate::connection::step::Step;
+use crate::connection::step::DispatchStep;
 use crate::host::Host;
 use crate::request_limit::RequestLimit;
 
@@ -28,15 +28,15 @@ impl Connection {
         name: &'static str,
         args: &[Bytes],
         host: &dyn Host,
-    ) -> Step {
+    ) -> DispatchStep {
         match name {
             "exec" => self.exec(host),
             "discard" => {
                 self.discard_transaction();
-                Step::Reply(Reply::Ok)
+                DispatchStep::Reply(Reply::Ok)
             }
-            "multi" => Step::Reply(error("ERR MULTI calls can not be nested")),
-            "watch" => Step::Reply(error("ERR WATCH inside MULTI is not allowed")),
+            "multi" => DispatchStep::Reply(error("ERR MULTI calls can not be nested")),
+            "watch" => DispatchStep::Reply(error("ERR WATCH inside MULTI is not allowed")),
             // As in Redis, these execute immediately, since they affect only the connection.
             "quit" | "reset" => self.execute_local(name, args, host),
             _ => self.queue_command(name, args, host),
@@ -45,7 +45,12 @@ impl Connection {
 
     /// Queues a command. As in Redis, only its name and arity are checked here; an invalid argument
     /// fails that one command at `EXEC`.
-    fn queue_command(&mut self, name: &'static str, args: &[Bytes], host: &dyn Host) -> Step {
+    fn queue_command(
+        &mut self,
+        name: &'static str,
+        args: &[Bytes],
+        host: &dyn Host,
+    ) -> DispatchStep {
         let entry = match table::resolve(args) {
             Ok(entry) => entry,
             Err(reply) => return self.reject(reply),
@@ -80,32 +85,32 @@ impl Connection {
         }
         match self.multi.check_limits(self.request_ids.limit()) {
             Some(refusal) => self.reject(refusal),
-            None => Step::Reply(Reply::Simple("QUEUED")),
+            None => DispatchStep::Reply(Reply::Simple("QUEUED")),
         }
     }
 
-    fn exec(&mut self, host: &dyn Host) -> Step {
+    fn exec(&mut self, host: &dyn Host) -> DispatchStep {
         let verdict = match self.multi.take_requests().recheck(&self.client, host) {
             Ok(verdict) => verdict,
             Err(refusal) => return self.abort_exec(&refusal),
         };
-        let Some(transaction) = self.multi.close() else { return Step::Reply(Reply::Nil) };
+        let Some(transaction) = self.multi.close() else { return DispatchStep::Reply(Reply::Nil) };
         self.client.description_mut().queued = -1;
         self.client.set_rollback_database(transaction.rollback_database);
         if transaction.is_aborted {
             self.multi.unwatch();
             let line = "EXECABORT Transaction discarded because of previous errors.";
-            return Step::Reply(error(line));
+            return DispatchStep::Reply(error(line));
         }
         if transaction.commands.is_empty() && self.multi.watched_count() == 0 {
-            return Step::Reply(Reply::Array(Vec::new()));
+            return DispatchStep::Reply(Reply::Array(Vec::new()));
         }
         let Ok(mut commands) = transaction.commands.into_commands() else {
-            return Step::Reply(error("ERR Command not allowed inside a transaction"));
+            return DispatchStep::Reply(error("ERR Command not allowed inside a transaction"));
         };
         if let Err(refusal) = verdict.enforce(&mut commands, self.request_ids.limit()) {
             self.multi.unwatch();
-            return Step::Reply(refusal);
+            return DispatchStep::Reply(refusal);
         }
         let mut bytes = 0;
         let mut locals = transaction.locals;
@@ -124,7 +129,7 @@ impl Connection {
             bytes += encoded.len();
             if bytes > self.limits.entry_bytes {
                 self.multi.unwatch();
-                return Step::Reply(error(&format!(
+                return DispatchStep::Reply(error(&format!(
                     "ERR the replies of the transaction need more than entry-bytes-max {} bytes; \
                      no key was written",
                     self.limits.entry_bytes
@@ -161,7 +166,7 @@ impl Connection {
         }
         match self.execute_local(name, args, host) {
             // This runs after the commit, so the `EXEC` is at the front of the queue.
-            Step::Deferred(DeferredAction::Change(changes)) => {
+            DispatchStep::Deferred(DeferredAction::Change(changes)) => {
                 if let Some(front) = self.queue.front_mut() {
                     let effects = front.effects.get_or_insert_default();
                     effects
@@ -171,24 +176,25 @@ impl Connection {
                 }
                 Reply::Ok
             }
-            Step::Reply(reply) => reply,
-            Step::SlotMap(map) => {
+            DispatchStep::Reply(reply) => reply,
+            DispatchStep::SlotMap(map) => {
                 slot_map::reply(map, &host.routing_table(), host.node_id(), self.cluster.port())
             }
-            Step::Deferred(DeferredAction::Publish(message)) => {
+            DispatchStep::Deferred(DeferredAction::Publish(message)) => {
                 self.multi.defer_message(index, message);
                 Reply::Integer(0)
             }
-            Step::Deferred(_) | Step::Request(..) | Step::Data { .. } | Step::Blocking(_) => {
-                error("ERR Command not allowed inside a transaction")
-            }
-            Step::Silent => Reply::Ok,
+            DispatchStep::Deferred(_)
+            | DispatchStep::Request(..)
+            | DispatchStep::Data { .. }
+            | DispatchStep::Blocking(_) => error("ERR Command not allowed inside a transaction"),
+            DispatchStep::Silent => Reply::Ok,
         }
     }
 
     /// Rejects an `EXEC` with the error `reason`. Like any reply to `EXEC`, this ends the
     /// transaction.
-    pub(crate) fn abort_exec(&mut self, reason: &Reply) -> Step {
+    pub(crate) fn abort_exec(&mut self, reason: &Reply) -> DispatchStep {
         self.accounting.mark_rejected();
         self.discard_transaction();
         let reason = match reason {
@@ -196,7 +202,7 @@ impl Connection {
             _ => &[],
         };
         let line = [b"EXECABORT Transaction discarded because of: ", reason].concat();
-        Step::Reply(Reply::Error(line.into()))
+        DispatchStep::Reply(Reply::Error(line.into()))
     }
 
     pub(crate) fn discard_transaction(&mut self) {

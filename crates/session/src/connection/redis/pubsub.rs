@@ -12,30 +12,30 @@ use crate::connection::args::to_lowercase;
 use crate::connection::peer_calls::with_view;
 use crate::connection::reply::errors::error;
 use crate::connection::side_effects::DeferredAction;
-use crate::connection::step::Step;
+use crate::connection::step::DispatchStep;
 use crate::host::PubSub;
 
 impl Connection {
-    pub(crate) fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Step {
+    pub(crate) fn subscribe(&mut self, command: &str, names: &[Bytes]) -> DispatchStep {
         let changes = match self.subscriber.execute(command, names) {
             Ok(changes) => changes,
-            Err(refusal) => return Step::Reply(refusal),
+            Err(refusal) => return DispatchStep::Reply(refusal),
         };
         self.client.description_mut().subscriptions = self.subscriber.counts();
-        Step::Deferred(DeferredAction::Change(changes))
+        DispatchStep::Deferred(DeferredAction::Change(changes))
     }
 
-    pub(crate) fn publish(&self, topic: Topic, channel: &[u8], payload: &[u8]) -> Step {
+    pub(crate) fn publish(&self, topic: Topic, channel: &[u8], payload: &[u8]) -> DispatchStep {
         let bytes = channel.len() + payload.len();
         if bytes > self.limits.entry_bytes && bytes > self.request_ids.limit().bytes {
             let limit = self.request_ids.limit();
-            return Step::Reply(error(&format!(
+            return DispatchStep::Reply(error(&format!(
                 "ERR the message has {bytes} bytes, more than {limit}"
             )));
         }
         // Copy, since slices would keep the whole socket buffer alive.
         let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
-        Step::Deferred(DeferredAction::Publish(Message { topic, channel, payload }))
+        DispatchStep::Deferred(DeferredAction::Publish(Message { topic, channel, payload }))
     }
 }
 

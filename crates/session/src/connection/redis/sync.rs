@@ -6,7 +6,7 @@ use kontiki_values::Reply;
 use crate::connection::Connection;
 use crate::connection::args::to_lowercase;
 use crate::connection::reply::errors::error;
-use crate::connection::step::Step;
+use crate::connection::step::DispatchStep;
 
 const NO_REPLICATION: &str = "ERR Redis replicas are not supported; `redis-cli --rdb` 6.2 or later \
     and `kontiki export` download an RDB file";
@@ -42,12 +42,12 @@ impl SyncState {
 
 impl Connection {
     /// Executes `SYNC`, which hands the socket to the driver once all earlier replies are written.
-    pub(crate) fn sync(&mut self) -> Step {
+    pub(crate) fn sync(&mut self) -> DispatchStep {
         if !(self.sync.accepts_marker && self.sync.is_rdb_only) {
-            return Step::Reply(error(NO_REPLICATION));
+            return DispatchStep::Reply(error(NO_REPLICATION));
         }
         self.sync.is_requested = true;
         self.client.close();
-        Step::Silent
+        DispatchStep::Silent
     }
 }

@@ -131,7 +131,7 @@ fn keys_read_before_tracking_began_are_invalidated() {
     }
     let ticket = client.tickets()[0];
     client.answer(ticket, Reply::Array(vec![Reply::Ok, Reply::Nil]));
-    let invalidation = Push::Changed { keys: Some(vec!["k".into()]), is_redirected: false };
+    let invalidation = Push::Invalidate { keys: Some(vec!["k".into()]), is_redirected: false };
     assert_eq!(*client.host.pushes.borrow(), [(1, invalidation)]);
 }
 

@@ -114,7 +114,7 @@ fn redirected_invalidation_is_a_resp2_message() {
     client.send("SUBSCRIBE __redis__:invalidate");
     client.output();
     let receive = |client: &mut Client, keys, is_redirected| {
-        client.connection.write_push(&Push::Changed { keys, is_redirected });
+        client.connection.write_push(&Push::Invalidate { keys, is_redirected });
         client.output()
     };
     let header = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";

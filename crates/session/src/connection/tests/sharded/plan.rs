@@ -4,7 +4,7 @@ use kontiki_commands::command::scripts::{exec, needs_leader};
 use kontiki_commands::command::{Parsed, parse};
 
 use super::*;
-use crate::connection::plan::{Plan, Planner};
+use crate::connection::plan::{Plan, RequestPlanner};
 
 /// Returns the strategy for a command, or for the `EXEC` of commands that each end with `;`.
 fn strategy(request: &str, routing: &RoutingTable, may_span: bool) -> &'static str {
@@ -13,7 +13,7 @@ fn strategy(request: &str, routing: &RoutingTable, may_span: bool) -> &'static s
         parse(&args, 0).unwrap()
     };
     let commands: Vec<Parsed> = request.split_terminator(';').map(parse).collect();
-    let planner = Planner {
+    let planner = RequestPlanner {
         routing,
         may_span,
         node: None,
@@ -79,7 +79,7 @@ fn strategy_follows_request_and_setting() {
 fn leader_executes_whole_keyspace_transactions_of_one_group() {
     let is_speculative = |request: &'static str, routing: &RoutingTable| {
         let args: Vec<Bytes> = request.split(' ').map(Bytes::from).collect();
-        let planner = Planner {
+        let planner = RequestPlanner {
             routing,
             may_span: true,
             node: None,

@@ -1,4 +1,4 @@
-//! Property tests: generated clients compete for a ledger, and retry only when it names them.
+//! Property tests: generated clients compete for a pool, and retry only when it names them.
 
 use kontiki_types::SplitMix64;
 
@@ -41,15 +41,15 @@ struct Client {
 }
 
 struct World {
-    ledger: Ledger<usize>,
+    pool: MemoryPool<usize>,
     clients: Vec<Client>,
     random: SplitMix64,
 }
 
 impl World {
     fn new(seed: u64) -> Self {
-        let ledger = Ledger::new(CAPACITY, REPLY_MAX);
-        let mut world = Self { ledger, clients: Vec::new(), random: SplitMix64::new(seed) };
+        let pool = MemoryPool::new(CAPACITY, REPLY_MAX);
+        let mut world = Self { pool, clients: Vec::new(), random: SplitMix64::new(seed) };
         for _ in 0..2 + world.random.below(24) {
             use Behavior::*;
             let behavior = [Finite, Finite, Greedy, StopsSending, StopsReading]
@@ -70,19 +70,19 @@ impl World {
 
     fn set(&mut self, id: usize, input: usize, output: usize) {
         let client = &mut self.clients[id];
-        self.ledger.charge(Purpose::Input, std::mem::replace(&mut client.input, input), input);
-        self.ledger.charge(Purpose::Output, std::mem::replace(&mut client.output, output), output);
+        self.pool.charge(Purpose::Input, std::mem::replace(&mut client.input, input), input);
+        self.pool.charge(Purpose::Output, std::mem::replace(&mut client.output, output), output);
     }
 
     fn request(&mut self, id: usize, need: Need) -> bool {
-        let is_admitted = self.ledger.request(&id, need);
+        let is_admitted = self.pool.request(&id, need);
         self.clients[id].is_waiting = !is_admitted;
         is_admitted
     }
 
-    fn stall(&mut self, id: usize, awaited: Awaited) {
+    fn stall(&mut self, id: usize, awaited: AwaitedProgress) {
         self.clients[id].waited += TICK;
-        if self.ledger.is_stalled(awaited, self.clients[id].waited) {
+        if self.pool.is_stalled(awaited, self.clients[id].waited) {
             self.set(id, 0, 0);
             self.clients[id].phase = Phase::Disconnected;
         }
@@ -90,12 +90,12 @@ impl World {
 
     fn step(&mut self, id: usize) {
         let Client { behavior, phase, input, output, is_waiting, .. } = self.clients[id];
-        if is_waiting && !self.ledger.admissible().any(|(it, _)| *it == id) {
+        if is_waiting && !self.pool.admissible().any(|(it, _)| *it == id) {
             return;
         }
         match phase {
             Phase::Sending { total } if behavior == Behavior::StopsSending && input > total / 2 => {
-                self.stall(id, Awaited::Input);
+                self.stall(id, AwaitedProgress::Input);
             }
             Phase::Sending { total } if input >= total => {
                 self.clients[id].phase = Phase::Fetching { bytes: self.size(REPLY_MAX) };
@@ -108,7 +108,7 @@ impl World {
                 self.clients[id].phase = Phase::Reading;
             }
             Phase::Reading if behavior == Behavior::StopsReading => {
-                self.stall(id, Awaited::Output { is_pushed: false });
+                self.stall(id, AwaitedProgress::Output { is_pushed: false });
             }
             Phase::Reading if output > 0 => self.set(id, 0, output.saturating_sub(STEP_BYTES)),
             Phase::Reading => {
@@ -137,7 +137,7 @@ fn total_is_bounded_and_no_client_starves() {
             assert!(steps < 200_000, "seed {seed}: {:#?}", world.clients);
             let id = world.random.below(world.clients.len() as u64) as usize;
             world.step(id);
-            let [input, _, output] = world.ledger.used;
+            let [input, _, output] = world.pool.used;
             let request_max = REQUEST_MAX + STEP_BYTES;
             assert!(input <= CAPACITY / 4 * 3 + request_max, "seed {seed}");
             assert!(output <= CAPACITY / 4 * 5 + MEDIUM_BYTES, "seed {seed}");
@@ -153,33 +153,38 @@ fn total_is_bounded_and_no_client_starves() {
 
 #[test]
 fn turns_are_granted_in_order() {
-    let mut ledger = Ledger::new(2 * CAPACITY, REPLY_MAX);
-    assert_eq!([1, 2, 3, 4].map(|id| ledger.request(&id, Need::Turn)), [true, true, false, false]);
-    let is_stalled =
-        |it: &Ledger<u8>, waited| it.is_stalled(Awaited::OutputInTurn { is_full: false }, waited);
-    assert!(is_stalled(&ledger, SLOW_TIMEOUT) && !is_stalled(&ledger, SLOW_TIMEOUT / 2));
-    assert!(!ledger.is_stalled(Awaited::Output { is_pushed: true }, SLOW_TIMEOUT));
-    ledger.withdraw(&2, Need::Turn.class());
-    assert_eq!(ledger.admissible().map(|(id, _)| *id).collect::<Vec<_>>(), [1, 3]);
-    ledger.withdraw(&4, Need::Turn.class());
-    assert!(!is_stalled(&ledger, SLOW_TIMEOUT));
+    let mut pool = MemoryPool::new(2 * CAPACITY, REPLY_MAX);
+    assert_eq!([1, 2, 3, 4].map(|id| pool.request(&id, Need::Turn)), [true, true, false, false]);
+    let is_stalled = |it: &MemoryPool<u8>, waited| {
+        it.is_stalled(AwaitedProgress::OutputInTurn { is_full: false }, waited)
+    };
+    assert!(is_stalled(&pool, SLOW_TIMEOUT) && !is_stalled(&pool, SLOW_TIMEOUT / 2));
+    assert!(!pool.is_stalled(AwaitedProgress::Output { is_pushed: true }, SLOW_TIMEOUT));
+    pool.withdraw(&2, Need::Turn.class());
+    assert_eq!(pool.admissible().map(|(id, _)| *id).collect::<Vec<_>>(), [1, 3]);
+    pool.withdraw(&4, Need::Turn.class());
+    assert!(!is_stalled(&pool, SLOW_TIMEOUT));
 }
 
 #[test]
 fn clients_stall_only_while_memory_is_short() {
-    let mut ledger = Ledger::new(CAPACITY, REPLY_MAX);
-    let all = [Awaited::Input, Awaited::InputStep, Awaited::Output { is_pushed: true }];
-    let stalled = |ledger: &Ledger<u8>, waited| all.map(|it| ledger.is_stalled(it, waited));
-    ledger.charge(Purpose::Input, 0, CAPACITY);
-    assert_eq!(stalled(&ledger, SLOW_TIMEOUT), [false; 3]);
-    assert!(!ledger.request(&1, Need::Input(0)));
-    assert_eq!(stalled(&ledger, STALL_TIMEOUT / 2), [false; 3]);
-    assert_eq!(stalled(&ledger, STALL_TIMEOUT), [true, false, true]);
-    assert_eq!(stalled(&ledger, SLOW_TIMEOUT), [true; 3]);
+    let mut pool = MemoryPool::new(CAPACITY, REPLY_MAX);
+    let all = [
+        AwaitedProgress::Input,
+        AwaitedProgress::InputStep,
+        AwaitedProgress::Output { is_pushed: true },
+    ];
+    let stalled = |pool: &MemoryPool<u8>, waited| all.map(|it| pool.is_stalled(it, waited));
+    pool.charge(Purpose::Input, 0, CAPACITY);
+    assert_eq!(stalled(&pool, SLOW_TIMEOUT), [false; 3]);
+    assert!(!pool.request(&1, Need::Input(0)));
+    assert_eq!(stalled(&pool, STALL_TIMEOUT / 2), [false; 3]);
+    assert_eq!(stalled(&pool, STALL_TIMEOUT), [true, false, true]);
+    assert_eq!(stalled(&pool, SLOW_TIMEOUT), [true; 3]);
 
-    ledger.charge(Purpose::Output, 0, CAPACITY + 1);
-    assert_eq!(stalled(&ledger, Duration::ZERO), [false, false, true]);
-    assert!(!ledger.is_stalled(Awaited::Output { is_pushed: false }, Duration::ZERO));
-    ledger.charge(Purpose::Output, 0, CAPACITY);
-    assert!(ledger.is_stalled(Awaited::Output { is_pushed: false }, Duration::ZERO));
+    pool.charge(Purpose::Output, 0, CAPACITY + 1);
+    assert_eq!(stalled(&pool, Duration::ZERO), [false, false, true]);
+    assert!(!pool.is_stalled(AwaitedProgress::Output { is_pushed: false }, Duration::ZERO));
+    pool.charge(Purpose::Output, 0, CAPACITY);
+    assert!(pool.is_stalled(AwaitedProgress::Output { is_pushed: false }, Duration::ZERO));
 }

@@ -67,7 +67,7 @@ impl Need {
 
 /// The progress that the node awaits from a client that holds memory.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Awaited {
+pub(crate) enum AwaitedProgress {
     /// Any byte of a request.
     Input,
     /// A whole step of a request.
@@ -80,7 +80,7 @@ pub(crate) enum Awaited {
 
 /// The bytes in use, and the connections `C` that wait.
 #[derive(Debug)]
-pub(crate) struct Ledger<C> {
+pub(crate) struct MemoryPool<C> {
     capacity: usize,
     /// The number of concurrent turns.
     turns: usize,
@@ -89,7 +89,7 @@ pub(crate) struct Ledger<C> {
     queue: VecDeque<(C, Need)>,
 }
 
-impl<C: Clone + PartialEq> Ledger<C> {
+impl<C: Clone + PartialEq> MemoryPool<C> {
     /// Creates a pool of `capacity` bytes, for connections that may each buffer `output_max`.
     pub(crate) fn new(capacity: usize, output_max: usize) -> Self {
         let turns = (capacity / 4 / output_max.max(1)).max(1);
@@ -132,7 +132,7 @@ impl<C: Clone + PartialEq> Ledger<C> {
         self.has_room(need, ahead.take(self.turns).count())
     }
 
-    /// Returns whether a connection may proceed. If not, it waits until [`Ledger::admissible`] names
+    /// Returns whether a connection may proceed. If not, it waits until [`MemoryPool::admissible`] names
     /// it, and then asks again.
     pub(crate) fn request(&mut self, connection: &C, need: Need) -> bool {
         let is_admitted = self.admits(connection, need);
@@ -178,15 +178,19 @@ impl<C: Clone + PartialEq> Ledger<C> {
     }
 
     /// The stall rule: returns whether to disconnect a client, after waiting this long for it.
-    pub(crate) fn is_stalled(&self, awaited: Awaited, waited: Duration) -> bool {
+    pub(crate) fn is_stalled(&self, awaited: AwaitedProgress, waited: Duration) -> bool {
         let [input, _, output] = self.used;
         let is_short = || output > self.capacity || self.queue.iter().any(|it| it.1 != Need::Turn);
         match awaited {
-            Awaited::Output { is_pushed: true } if output > self.capacity => true,
-            Awaited::Output { .. } if output > self.capacity / 2 * 3 => true,
-            Awaited::Input | Awaited::Output { .. } => waited >= STALL_TIMEOUT && is_short(),
-            Awaited::InputStep => waited >= SLOW_TIMEOUT && input > self.capacity / 4 && is_short(),
-            Awaited::OutputInTurn { is_full } => {
+            AwaitedProgress::Output { is_pushed: true } if output > self.capacity => true,
+            AwaitedProgress::Output { .. } if output > self.capacity / 2 * 3 => true,
+            AwaitedProgress::Input | AwaitedProgress::Output { .. } => {
+                waited >= STALL_TIMEOUT && is_short()
+            }
+            AwaitedProgress::InputStep => {
+                waited >= SLOW_TIMEOUT && input > self.capacity / 4 && is_short()
+            }
+            AwaitedProgress::OutputInTurn { is_full } => {
                 waited >= SLOW_TIMEOUT && (is_full || self.is_turn_awaited())
             }
         }
