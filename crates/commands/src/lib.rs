@@ -29,7 +29,7 @@ pub use proposal::consistency_check::{Check, Checked};
 pub use proposal::{Body, Proposal};
 pub use sha1::sha1_hex;
 pub use speculation::{
-    Base, Emitted, Entry, Execution, Groups, Interpreter, Plan, PlannedPart, Speculation,
-    SpeculationFailure, execute_batch, speculate,
+    Base, Emitted, Execution, Groups, Interpreter, Plan, PlannedPart, Speculation,
+    SpeculationFailure, execute_batch,
 };
 pub use write_request::WriteRequest;

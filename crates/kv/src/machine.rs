@@ -391,14 +391,9 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    /// Appends the log times between which a part of a cross-group read is valid. Gateways before
-    /// cluster version 4 would reject them.
+    /// Appends the log times between which a part of a cross-group read is valid.
     fn append_window(&self, answer: &mut Vec<Reply>, valid_until: u64) {
-        if self.state.cluster_version >= ClusterVersion::FOURTH {
-            answer.extend(
-                [self.log_time().0, valid_until].map(|at| Reply::Integer(at.cast_signed())),
-            );
-        }
+        answer.extend([self.log_time().0, valid_until].map(|at| Reply::Integer(at.cast_signed())));
     }
 
     /// Returns the read to execute, or the rejection of one that must wait or go elsewhere.

@@ -2,7 +2,7 @@
 
 use kontiki_commands::command::scripts::ExecScripts;
 use kontiki_commands::command::{Parsed, parse};
-use kontiki_commands::{Access, Base, SpeculationFailure};
+use kontiki_commands::{Access, Base, Run, ScriptEffects, SpeculationFailure};
 use kontiki_kv::Machine;
 use kontiki_types::{Index, LogTime};
 use kontiki_values::MemStore;
@@ -107,6 +107,12 @@ fn recursion_is_bounded() {
     }
 }
 
+/// Returns the effects and the reply of the first write of a speculative execution.
+fn first_run(speculation: Speculation<'_>) -> Run {
+    let effects = speculation.into_plan().unwrap().own.payload;
+    ScriptEffects::decode(&effects).unwrap().runs.remove(0)
+}
+
 fn request() -> kontiki_commands::WriteRequest {
     kontiki_commands::WriteRequest {
         client: Default::default(),
@@ -130,7 +136,7 @@ fn stopped_script_aborts_its_transaction() {
         let mut speculation = Speculation::new(&state, &mut engine, LogTime(1));
         let write = ExecScripts { watched: Vec::new(), commands }.into();
         speculation.speculate(&request(), &write, usize::MAX).unwrap();
-        let run = speculation.finish().unwrap().runs.remove(0);
+        let run = first_run(speculation);
         assert_eq!(run.commands, []);
         assert!(matches!(run.reply, Reply::Error(text) if text.starts_with(b"ERR enough")));
     }
@@ -146,5 +152,5 @@ fn deferred_script_fails_speculation() {
         speculation.speculate(&request(), &write, usize::MAX),
         Err(SpeculationFailure::Slow)
     );
-    assert_eq!(speculation.finish(), None);
+    assert!(speculation.into_plan().is_none());
 }

@@ -40,10 +40,6 @@ impl ClusterVersion {
     /// admits requests. Older versions are only replayed.
     pub const OLDEST_SERVED: Self = Self::SIXTH;
 
-    /// The last version that added a client command. From this version on, the request path skips
-    /// its version checks. Later versions still change the results of commands.
-    pub const ALL_COMMANDS: Self = Self::FOURTH;
-
     /// Returns the version with this number, if this release supports it.
     pub const fn known(number: u8) -> Option<Self> {
         if number >= Self::FIRST.0 && number <= Self::NEWEST.0 { Some(Self(number)) } else { None }

@@ -15,10 +15,8 @@ const ENTRY_POINTS: &[&str] = &[
     "commands/src/lib.rs",
     "commands/src/command/mod.rs",
     "commands/src/command/dispatch/long_writes.rs",
-    "commands/src/command/scripting/scripts.rs",
     "commands/src/command/txn/control_encoding.rs",
     "commands/src/proposal/mod.rs",
-    "commands/src/speculation/mod.rs",
     "kv/src/machine/effects.rs",
     "kv/src/machine/write.rs",
     // Old locks, and their recovery.

@@ -147,7 +147,7 @@ impl ImportOutcome {
 command! {
     /// A compare-and-set of the [`ImportState`], as the first command of its batch. Executed only by
     /// a [`Speculation`](crate::Speculation).
-    write 246 since FOURTH: ImportStep [key] {
+    write 246: ImportStep [key] {
         /// Always [`IMPORT_KEY`], whose owner thus coordinates.
         key: Bytes,
         action: ImportAction,
@@ -185,7 +185,7 @@ impl WriteCommand for ImportStep {
 command! {
     /// A precondition on the group's import epoch, which the state machine checks before it executes
     /// anything. As the first command of a native transaction, it marks a bulk write of the importer.
-    write 247 since FOURTH: ImportFence [] { epoch: u64 }
+    write 247: ImportFence [] { epoch: u64 }
 }
 
 impl ImportFence {
@@ -209,7 +209,7 @@ impl WriteCommand for ImportFence {
 
 command! {
     /// The effect that beginning or ending an import has on every group.
-    write 248 since FOURTH: RaiseImportEpoch [] { epoch: u64 }
+    write 248: RaiseImportEpoch [] { epoch: u64 }
 }
 
 impl WriteCommand for RaiseImportEpoch {

@@ -191,8 +191,7 @@ pub enum Read {
     /// command whose error is deferred until execution.
     Answer(Reply),
     /// One of two precomputed replies, depending on whether a key exists. Used for OBJECT REFCOUNT,
-    /// for OBJECT IDLETIME and FREQ at cluster version 1, and for argument errors that Redis
-    /// reports only after it has found the key.
+    /// and for argument errors that Redis reports only after it has found the key.
     IfLive {
         /// The key.
         key: Bytes,

@@ -19,13 +19,13 @@ pub(crate) const ENCODINGS: [CommandEncoding; 2] = [WriteProbe::ENCODING, Valida
 
 command! {
     /// The probe of one write, whose completion record would be in `slot`.
-    read 253 since SIXTH: WriteProbe [command] { slot: Slot, command: RunCommands }
+    read 253: WriteProbe [command] { slot: Slot, command: RunCommands }
 }
 
 command! {
     /// The validation of a group's part of a probe's read set. Replies nil on a conflict, and
     /// otherwise with the keys' versions. `keys` also has those whose versions were queried.
-    read 254 since SIXTH: ValidateReads [keys] {
+    read 254: ValidateReads [keys] {
         keys: Vec<Bytes>,
         reads: Reads,
         /// See [`Part::valid_until`](crate::command::txn::protocol::Part::valid_until).

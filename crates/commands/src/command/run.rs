@@ -4,7 +4,7 @@
 //! replies of a prefix, and the remaining commands have had no effect.
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_types::LogTime;
 use kontiki_values::Reply;
 use kontiki_values::codec::{DecodeError, Field, Reader, VERSION};
 
@@ -34,7 +34,7 @@ const SCRIPT_WEIGHT: usize = 4;
 
 command! {
     /// A run that goes through the log. The flags come first, so that they are read without decoding.
-    write 250 since FOURTH: WriteRun [commands] {
+    write 250: WriteRun [commands] {
         has_scripts: bool,
         may_be_long: bool,
         commands: RunCommands,
@@ -43,24 +43,24 @@ command! {
 
 command! {
     /// A run of reads of one state. Replies like [`Read::Dated`], for a prefix of the reads.
-    read 250 since FOURTH: ReadRun [reads] { reads: Vec<Parsed>, with_versions: bool }
+    read 250: ReadRun [reads] { reads: Vec<Parsed>, with_versions: bool }
 }
 
 command! {
     /// The versions of keys at any replica, however stale. It needs no read index, and declares no
     /// keys, so that it waits for no lock or migration.
-    read 251 since FOURTH: StaleVersions [] { keys: Vec<Bytes> }
+    read 251: StaleVersions [] { keys: Vec<Bytes> }
 }
 
 command! {
     /// Like [`StaleVersions`], but with the [versions that validate](Read::push_versions) these reads.
-    read 249 since SIXTH: StaleReadVersions [] { reads: Vec<Parsed> }
+    read 249: StaleReadVersions [] { reads: Vec<Parsed> }
 }
 
 command! {
     /// Whether clients are blocked on each of these keys, as an array of booleans. The group's leader
     /// answers from its wait queue.
-    read 252 since FOURTH: AwaitedKeys [] { keys: Vec<Bytes> }
+    read 252: AwaitedKeys [] { keys: Vec<Bytes> }
 }
 
 /// The encodings of these requests, which no table entry parses to.
@@ -267,8 +267,7 @@ impl Read {
     /// Appends a version for each key, which changes whenever the read's reply may.
     #[inline]
     pub fn push_versions(&self, state: &dyn Access, versions: &mut Vec<Reply>) {
-        let fields =
-            self.hash_fields().filter(|_| state.rules().version() >= ClusterVersion::SIXTH);
+        let fields = self.hash_fields();
         self.each_key(&mut |key| {
             let version =
                 fields.map_or_else(|| state.version(key), |it| state.fields_version(key, it));

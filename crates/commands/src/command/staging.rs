@@ -111,7 +111,7 @@ fn validate(state: &dyn AccessMut, copy: &Bytes, record: &Bytes) -> Result<(), R
 
 command! {
     /// A part of a value. Part 0 starts an upload, and ends any other one of the same key.
-    write 220 since SIXTH: StagePart [key, copy, record] {
+    write 220: StagePart [key, copy, record] {
         /// The real key.
         key: Bytes,
         /// The first of the [`staging_keys`].
@@ -239,7 +239,7 @@ impl StagePart {
 
 command! {
     /// A renewal of an upload's lease, or its release, which deletes the copy and the record.
-    write 221 since SIXTH: SetStagingLease [copy, record] {
+    write 221: SetStagingLease [copy, record] {
         copy: Bytes,
         record: Bytes,
         upload: u64,

@@ -206,21 +206,16 @@ impl Proposal {
         Ok(Self { stamp, body })
     }
 
-    /// Returns a copy of an encoded proposal for the log of a group at cluster version `level`.
-    /// From version 3 on, a write gets this release's memory and work budget.
-    pub fn for_log(encoded: &[u8], level: ClusterVersion) -> Vec<u8> {
+    /// Returns a copy of an encoded proposal for the log, in which a write has this release's memory
+    /// and work budget.
+    pub fn for_log(encoded: &[u8]) -> Vec<u8> {
         let mut logged = Vec::with_capacity(encoded.len() + Budget::ENCODED_BYTES);
         logged.extend_from_slice(encoded);
-        if level >= ClusterVersion::THIRD && encoded.starts_with(&[VERSION, WRITE]) {
+        if encoded.starts_with(&[VERSION, WRITE]) {
             logged[0] = BUDGETED;
             logged.extend(Budget::STANDARD.to_bytes());
         }
         logged
-    }
-
-    /// Returns whether an encoded proposal is a write with a budget, which needs cluster version 3.
-    pub fn has_budget(encoded: &[u8]) -> bool {
-        Self::budget(encoded).is_some()
     }
 
     /// Returns the budget of an encoded write, if it has one.
@@ -346,8 +341,8 @@ impl Proposal {
             && encoded.get(COMMAND..).is_some_and(TxnStep::is_encoded_decision)
     }
 
-    /// Returns whether an encoded proposal is a client's write, which needs at most
-    /// [`ClusterVersion::ALL_COMMANDS`]. Transaction steps and migration chunks may need more.
+    /// Returns whether an encoded proposal is a client's write, unlike a transaction step or a
+    /// migration chunk.
     pub fn is_client_write(encoded: &[u8]) -> bool {
         encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(Write::is_client_write)
     }
@@ -489,16 +484,16 @@ mod tests {
     }
 
     #[test]
-    fn budget_requires_cluster_version_3() {
+    fn logged_write_has_a_budget() {
         let write = Proposal::write(LogTime(9), request());
         let encoded = write.to_bytes();
-        assert_eq!(Proposal::for_log(&encoded, ClusterVersion::SECOND), encoded);
-        let logged = Bytes::from(Proposal::for_log(&encoded, ClusterVersion::THIRD));
+        assert_eq!(Proposal::budget(&encoded), None);
+        let logged = Bytes::from(Proposal::for_log(&encoded));
         assert_eq!(Proposal::budget(&logged), Some(Budget::STANDARD));
         assert_eq!(Proposal::decode(&logged).unwrap(), write);
-        assert_eq!(Proposal::for_log(&logged, ClusterVersion::THIRD), logged);
+        assert_eq!(Proposal::for_log(&logged), logged);
         let tick = Proposal::tick(LogTime(1)).to_bytes();
-        assert_eq!(Proposal::for_log(&tick, ClusterVersion::THIRD), tick);
+        assert_eq!(Proposal::for_log(&tick), tick);
     }
 
     #[test]

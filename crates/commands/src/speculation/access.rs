@@ -47,7 +47,7 @@ impl Access for Speculation<'_> {
     }
 
     fn rules(&self) -> Rules {
-        Rules::of(self.source.level)
+        self.source.rules
     }
 
     fn peek(&self, key: &[u8]) -> Option<Value> {

@@ -13,8 +13,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kontiki_types::GroupId;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, GroupId};
 use kontiki_values::codec::Field;
 use kontiki_values::{Kind, Reply, Value};
 
@@ -171,8 +171,6 @@ impl Speculation<'_> {
     /// Returns whether flushes and swaps are now logged as assignments.
     pub(super) fn splits_keyspace_writes(&self) -> bool {
         self.keyspace_effects >= KEYSPACE_EFFECTS_MAX
-            && self.source.level >= ClusterVersion::THIRD
-            && self.participant_keys.is_empty()
     }
 
     /// Records a flush or swap as one effect for each key that it has modified since modification

@@ -29,7 +29,10 @@ impl Speculation<'_> {
     /// fenced too, since the importer may begin to replace the keys while it reads them.
     pub(super) fn check_request(&mut self, write: &Write) -> Option<Reply> {
         let refusal = self.check_import_epoch(write);
-        if refusal.is_none() && !self.is_import && self.source.level >= ClusterVersion::SEVENTH {
+        if refusal.is_none()
+            && !self.is_import
+            && self.source.rules.version() >= ClusterVersion::SEVENTH
+        {
             self.push_effect(
                 self.source.own,
                 ImportFence { epoch: self.source.import_epoch }.into(),
@@ -40,10 +43,6 @@ impl Speculation<'_> {
 
     /// Executes a step and its commands, or none of them.
     pub(super) fn execute_import(&mut self, step: &ImportStep, commands: &[Parsed]) -> Reply {
-        // Gateways accept the commands of a cluster version just before the groups log it.
-        if self.source.level < ClusterVersion::FOURTH {
-            return self.fail_as_stale().unwrap_or(Reply::Nil);
-        }
         self.clock = step.checkpoint.updated_at;
         let outcome = self.try_import(step, commands);
         let outcome = match self.usage.rollback_error() {
@@ -65,7 +64,7 @@ impl Speculation<'_> {
         };
         let next = match (step.action, &current) {
             (ImportAction::Begin, _) if is_expected => {
-                let loads = self.source.level >= ClusterVersion::SEVENTH
+                let loads = self.source.rules.version() >= ClusterVersion::SEVENTH
                     && step.checkpoint.phase == import::COPYING_PHASE;
                 state(self.raise_epoch(true, loads), 0)
             }

@@ -41,20 +41,19 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, GroupId, LogTime, Slot, split_key};
+use kontiki_types::{GroupId, LogTime, Slot, split_key};
 use kontiki_values::{Kind, Reply};
 
-use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes, reply_weight};
+use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, reply_weight};
 use crate::command::framework::error;
 use crate::command::generic::dump::LargeRestore;
 use crate::command::import::{ImportStep, is_following, is_import};
 use crate::command::scripting::functions::{self, Fcall, Function, Library, Running};
 use crate::command::scripting::scripts::{Eval, ExecScripts, KeepScript, Lacked};
-use crate::command::txn::legacy_v2::Decision;
 use crate::command::txn::locks::Footprint;
 use crate::command::txn::publish::Publish;
 use crate::command::{LARGE, Parsed, Write};
-use crate::{Access, Body, Proposal, Record, Run, ScriptEffects, WriteRequest};
+use crate::{Access, Body, Proposal, Record, Run, WriteRequest};
 pub use base::{Base, Groups};
 use effects::{CommandTrace, PendingAssign};
 pub use expected_keys::encode_expected_keys;
@@ -153,23 +152,13 @@ pub struct Emitted {
     pub payload: Bytes,
 }
 
-/// The log entry for a batch of speculatively executed writes.
-#[derive(Clone, Debug)]
-pub struct Entry {
-    /// The encoded proposal.
-    pub proposal: Bytes,
-    /// Whether the entry is rejected when the store exceeds `maxmemory`.
-    pub needs_memory: bool,
-}
-
 /// The result of executing a batch.
 #[derive(Debug, Default)]
 pub struct Execution {
     /// The plan for the writes that succeeded, or `None` if none did.
     pub plan: Option<Plan>,
-    /// For each write, the messages that it published or the reason why it must be retried.
-    /// From cluster version 4 on, the messages are effects in the plan instead.
-    pub fates: Vec<Result<Vec<Emitted>, SpeculationFailure>>,
+    /// For each write, whether it is in the plan, or else why it must be retried.
+    pub fates: Vec<Result<(), SpeculationFailure>>,
     /// For each write, the keys that it was the first of the batch to read, and those that it wrote.
     pub footprints: Vec<Footprint>,
 }
@@ -186,25 +175,6 @@ pub fn execute_batch(
     let mut speculation = Speculation::new(base, interpreter, now);
     let (fates, footprints) = speculation.execute_all(writes, bytes_max);
     Execution { plan: speculation.into_plan(), fates, footprints }
-}
-
-/// Executes a batch like [`execute_batch`], for a single group. Returns an entry in the format of
-/// cluster version 2.
-pub fn speculate(
-    base: &dyn Base,
-    interpreter: &mut dyn Interpreter,
-    now: LogTime,
-    bytes_max: usize,
-    writes: &[Bytes],
-) -> (Option<Entry>, Vec<Result<Vec<Emitted>, SpeculationFailure>>) {
-    let mut speculation = Speculation::new(base, interpreter, now);
-    let (fates, _) = speculation.execute_all(writes, bytes_max);
-    let needs_memory = speculation.batch.needs_memory;
-    let entry = speculation.finish().map(|effects| {
-        let body = Body::Rehearsed(Box::new(effects));
-        Entry { proposal: Proposal { stamp: LogTime(0), body }.to_bytes(), needs_memory }
-    });
-    (entry, fates)
 }
 
 /// The reason why a speculative execution must be retried.
@@ -237,11 +207,10 @@ pub struct Speculation<'a> {
     /// The writes that have succeeded so far.
     batch: Batch,
     keyspace: Keyspace,
-    /// The current write's read set. Its changes, effects and messages follow.
+    /// The current write's read set. Its changes and effects follow.
     reads: RefCell<ReadSet>,
     changes: Overlay,
     effects: Vec<(GroupId, Write)>,
-    messages: Vec<Emitted>,
     accesses: Accesses,
     /// The current write's assignments on which no later effect depends, by key.
     assigns: BTreeMap<Bytes, PendingAssign>,
@@ -270,18 +239,16 @@ pub struct Speculation<'a> {
     database: Cell<Option<u8>>,
     /// The slot of the current write.
     slot: Slot,
-    /// Whether the current write may access other groups. If not, it reports what is `missing`, and
-    /// its gateway retries it with `participant_keys`, as at cluster version 2.
+    /// Whether the current write may access other groups. If not, it reports what is `missing`.
     may_span: bool,
     missing: RefCell<Lacked>,
-    participant_keys: BTreeMap<Bytes, Option<Record>>,
     /// The limit on the current write's reply, if it is a command of a run.
     run_reply_bytes_max: Option<u64>,
     /// The leader's limit on a request.
     request_bytes_max: usize,
 }
 
-type Fates = Vec<Result<Vec<Emitted>, SpeculationFailure>>;
+type Fates = Vec<Result<(), SpeculationFailure>>;
 
 impl<'a> Speculation<'a> {
     /// Starts a speculative execution at `now`, the leader's estimate of log time.
@@ -301,7 +268,6 @@ impl<'a> Speculation<'a> {
             reads: RefCell::default(),
             changes: Overlay::default(),
             effects: Vec::new(),
-            messages: Vec::new(),
             accesses: Accesses::default(),
             assigns: BTreeMap::new(),
             keyspace_effects: 0,
@@ -319,7 +285,6 @@ impl<'a> Speculation<'a> {
             slot: Slot::default(),
             may_span: false,
             missing: RefCell::default(),
-            participant_keys: BTreeMap::new(),
             run_reply_bytes_max: None,
             request_bytes_max: usize::MAX,
         }
@@ -343,7 +308,7 @@ impl<'a> Speculation<'a> {
         let (mut bytes_left, mut failed) = (bytes_max, BTreeMap::new());
         let results = writes.iter().map(|decoded| {
             let Some((write, request)) = decoded else {
-                return (Ok(Vec::new()), Footprint::default());
+                return (Ok(()), Footprint::default());
             };
             // A write whose predecessor failed would be deferred at apply time, voiding the whole
             // entry.
@@ -359,8 +324,7 @@ impl<'a> Speculation<'a> {
                 Ok(bytes) => bytes_left = bytes_left.saturating_sub(bytes),
                 Err(failure) => drop(failed.insert((request.client, request.seq), failure)),
             }
-            let messages = std::mem::take(&mut self.messages);
-            (result.map(|_| messages), std::mem::take(&mut self.footprint))
+            (result.map(drop), std::mem::take(&mut self.footprint))
         });
         let results = results.unzip();
         self.source
@@ -380,7 +344,6 @@ impl<'a> Speculation<'a> {
         write: &Write,
         bytes_max: usize,
     ) -> Result<usize, SpeculationFailure> {
-        self.messages.clear();
         let result = match self.batch.effort > BATCH_EFFORT_MAX {
             true => Err(SpeculationFailure::NotAlone),
             false => self.execute(request, write, bytes_max),
@@ -399,16 +362,11 @@ impl<'a> Speculation<'a> {
         write: &Write,
         bytes_max: usize,
     ) -> Result<usize, SpeculationFailure> {
-        let decision = match write {
-            Write::Joint { step } => step.speculative_decision(),
-            _ => None,
-        };
-        let write = decision.map_or(write, |decision| &decision.write);
-        self.begin_write(request.slot, write, decision);
+        self.begin_write(request.slot, write);
         let reply = pages::cancellable(|| {
             // A request that is cancelled by a memory limit still has to be aborted.
             let reply = self.unless_cancelled(|this| this.execute_request(write));
-            self.end_write(reply, decision)
+            self.end_write(reply)
         });
         let reply = reply.or_else(|| self.fail_as_stale()).unwrap_or(Reply::Nil);
         let (reads, changes) = (self.reads.take(), std::mem::take(&mut self.changes));
@@ -448,8 +406,7 @@ impl<'a> Speculation<'a> {
         };
         let checked = checked.map(|bytes| bytes + self.command_bytes);
         let bytes = *checked.as_ref().unwrap_or(&bytes_max);
-        let may_stage = self.may_span || self.source.level >= ClusterVersion::FOURTH;
-        let is_exempt = self.is_import || is_alone && may_stage && !runs_scripts(write);
+        let is_exempt = self.is_import || is_alone && !runs_scripts(write);
         if checked.is_ok() && (bytes <= bytes_max || is_exempt) {
             for (group, effect) in self.take_access_effects(&changes) {
                 match group == self.source.own {
@@ -458,20 +415,13 @@ impl<'a> Speculation<'a> {
                 }
             }
             // Replicas report a write without commands as one without effect.
-            if run.commands.is_empty()
-                && !others.is_empty()
-                && self.source.level >= ClusterVersion::SIXTH
-            {
+            if run.commands.is_empty() && !others.is_empty() {
                 run.commands.push(Write::Exec { watched: Vec::new(), commands: Vec::new() });
             }
             self.batch.add(changes, reads, request.client, others);
         } else if is_alone {
-            run.commands = decision.map(Decision::without_effects).into_iter().collect();
-            self.messages.clear();
+            run.commands = Vec::new();
             let cause = match checked {
-                Ok(_) if self.source.level < ClusterVersion::SIXTH => {
-                    format!("needs {bytes} bytes in the log, more than an entry takes")
-                }
                 Ok(_) => format!("needs {bytes} bytes in the log, more than request-bytes-max"),
                 Err(error) => format!("cannot be logged: {error}"),
             };
@@ -502,7 +452,7 @@ impl<'a> Speculation<'a> {
     }
 
     /// Resets the per-write state.
-    fn begin_write(&mut self, slot: Slot, write: &Write, decision: Option<&Decision>) {
+    fn begin_write(&mut self, slot: Slot, write: &Write) {
         let has_several =
             matches!(write, Write::Exec { .. } | Write::Transaction { .. }) || is_script(write);
         let scope = if has_several { Scope::Transaction } else { Scope::Command };
@@ -513,23 +463,11 @@ impl<'a> Speculation<'a> {
         self.charges.begin_write();
         self.keyspace.invalidate_changes();
         self.update_working_set();
-        self.may_span = self.source.may_span && decision.is_none();
-        self.participant_keys = match decision.map(Decision::records).transpose() {
-            Ok(foreign) => foreign.unwrap_or_default(),
-            Err(cause) => {
-                self.is_damaged(cause);
-                BTreeMap::new()
-            }
-        };
+        self.may_span = self.source.may_span;
     }
 
     /// Drops the effects of a write that was aborted, and returns the write's final reply.
-    fn end_write(&mut self, mut reply: Reply, decision: Option<&Decision>) -> Reply {
-        self.meter().transfer(|| {
-            let records =
-                self.participant_keys.keys().filter_map(|key| self.changes.get(key).flatten());
-            records.map(|record| logical_bytes(&record.value)).sum()
-        });
+    fn end_write(&mut self, mut reply: Reply) -> Reply {
         let missing = self.missing.take();
         let has_missing = !missing.keys.is_empty() || !missing.scripts.is_empty();
         let aborted = self.aborted.take().or_else(|| self.usage.rollback_error());
@@ -542,31 +480,16 @@ impl<'a> Speculation<'a> {
             self.reads.take();
         }
         if let Some(error_reply) = aborted.or_else(|| has_missing.then(|| missing.reply())) {
-            self.messages.clear();
             self.effects.clear();
             self.accesses = Accesses::default();
             self.charges.refund_effects();
             (self.changes, self.command_bytes, reply) = (Overlay::default(), 0, error_reply);
         }
-        if let Some(decision) = decision {
-            // Wrap the effects in a commit step. Later writes in the batch must not see the
-            // participants' keys.
-            let foreign = std::mem::take(&mut self.participant_keys);
-            self.changes.discard(foreign.keys());
-            self.accesses = Accesses::default();
-            let commands = self.effects.drain(..).map(|(_, write)| write).collect();
-            self.effects.push((self.source.own, decision.with_effects(commands)));
-        }
         reply
     }
 
-    /// Returns the payload of an entry of cluster version 2, or `None` if every write failed.
-    pub fn finish(self) -> Option<ScriptEffects> {
-        let as_of = self.source.validated_at();
-        self.batch.into_effects(self.source.own, self.now, as_of)
-    }
-
-    fn into_plan(self) -> Option<Plan> {
+    /// Returns the plan for the writes that have succeeded, or `None` if none has.
+    pub fn into_plan(self) -> Option<Plan> {
         self.batch.into_plan(&self.source, self.now)
     }
 
@@ -596,16 +519,13 @@ impl<'a> Speculation<'a> {
 
     /// Queues a message, which is published if the current write takes effect.
     pub fn publish(&mut self, message: Emitted) {
-        if self.source.level < ClusterVersion::FOURTH {
-            return self.messages.push(message);
-        }
         let Emitted { is_for_shard, channel, payload } = message;
         self.push_effect(self.source.own, Publish { is_for_shard, channel, payload }.into());
     }
 
     /// Returns how many commands and messages the current write has queued as its effects.
     pub fn effect_count(&self) -> usize {
-        self.effects.len() + self.messages.len()
+        self.effects.len()
     }
 
     /// Defers the current write, to be rerun where it blocks no other write.
@@ -674,20 +594,6 @@ impl<'a> Speculation<'a> {
             }
             Parsed::Write(write) => write,
         };
-        // The write becomes an effect, which every replica must be able to decode. Scripts
-        // themselves need version 2.
-        let version = self.source.level.max(ClusterVersion::SECOND);
-        if version < ClusterVersion::ALL_COMMANDS && write.min_cluster_version() > version {
-            if let Some(restore) = write.data::<LargeRestore>() {
-                return self.call(&restore.downgraded());
-            }
-            return error::cluster_version(write.min_cluster_version(), version);
-        }
-        if version < ClusterVersion::SIXTH
-            && let Some(refusal) = write.bit_offset_refusal(version)
-        {
-            return refusal;
-        }
         if effects::needs_all_groups(write)
             && self.first_unserved(Slot::default(), Slot::LAST).is_some()
         {

@@ -127,11 +127,6 @@ impl Overlay {
         }
     }
 
-    /// Discards the changes to these keys.
-    pub(super) fn discard<'a>(&mut self, keys: impl Iterator<Item = &'a Bytes>) {
-        keys.for_each(|key| drop(self.changes.remove(key)));
-    }
-
     /// Deletes the keys of one database, or of all. System keys survive.
     pub(super) fn flush(&mut self, database: Option<u8>) {
         self.count += 1;

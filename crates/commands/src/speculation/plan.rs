@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, ClusterVersion, CollectBTree, GroupId, Index, LogTime, Slot};
+use kontiki_types::{ClientId, CollectBTree, GroupId, LogTime, Slot};
 use kontiki_values::Reply;
 use kontiki_values::codec::Field;
 
@@ -15,7 +15,7 @@ use crate::command::txn::encoding::encode_field;
 use crate::command::txn::locks::{Footprint, LockSet};
 use crate::command::txn::protocol::{Part, Reads};
 use crate::command::txn::writes::Assign;
-use crate::{Body, Proposal, Run, ScriptEffects, WriteRequest};
+use crate::{Run, ScriptEffects, WriteRequest};
 
 /// Everything needed to commit a batch.
 #[derive(Clone, Debug)]
@@ -31,8 +31,6 @@ pub struct Plan {
     pub participants: BTreeMap<GroupId, PlannedPart>,
     /// Whether the batch is rejected when the store exceeds `maxmemory`.
     pub needs_memory: bool,
-    /// Whether the coordinator's payload is instead a complete proposal of cluster version 2.
-    pub is_legacy: bool,
     /// Whether a script has called `TIME`.
     pub has_read_time: bool,
 }
@@ -57,14 +55,13 @@ impl Plan {
     /// then gets this answer, so an error can promise that nothing was written.
     pub fn answering(request: &WriteRequest, reply: Reply, now: LogTime) -> Self {
         let runs = vec![Run::new(request, Vec::new(), reply)];
-        let payload = encode_field(&script_effects(Reads::default(), runs, now, None));
+        let payload = encode_field(&script_effects(Reads::default(), runs, now));
         Self {
             stamp: now,
             own: PlannedPart { slot: request.slot, frees: true, payload, ..PlannedPart::default() },
             keyspace: None,
             participants: BTreeMap::new(),
             needs_memory: false,
-            is_legacy: false,
             has_read_time: false,
         }
     }
@@ -103,19 +100,6 @@ impl Batch {
         }
     }
 
-    /// Returns the effects for cluster version 2, which has no keyspace versions. Effects that depend
-    /// on all keys must instead directly follow the entry `as_of`.
-    pub(super) fn into_effects(
-        self,
-        own: GroupId,
-        now: LogTime,
-        as_of: Option<Index>,
-    ) -> Option<ScriptEffects> {
-        let reads = reads_by_group(self.reads).remove(&own).unwrap_or_default();
-        let directly_after = as_of.filter(|_| reads.keyspace.is_some());
-        (!self.runs.is_empty()).then(|| script_effects(reads, self.runs, now, directly_after))
-    }
-
     pub(super) fn into_plan(mut self, source: &Source<'_>, now: LogTime) -> Option<Plan> {
         let slot = self.runs.first()?.slot;
         let valid_until = source.valid_until.get();
@@ -127,13 +111,8 @@ impl Batch {
         let own_capacity = payload_capacity(own_writes.clone());
         let mut own =
             PlannedPart { slot, ..planned_part(&own_reads, own_writes, (now, valid_until)) };
-        let (keyspace, is_legacy) = (own_reads.keyspace, source.level < ClusterVersion::THIRD);
-        let directly_after = source.validated_at().filter(|_| is_legacy && keyspace.is_some());
-        let effects = script_effects(own_reads, self.runs, now, directly_after);
-        own.payload = match is_legacy {
-            true => Proposal { stamp: now, body: Body::Rehearsed(Box::new(effects)) }.to_bytes(),
-            false => encode_payload(effects, own_capacity),
-        };
+        let keyspace = own_reads.keyspace;
+        own.payload = encode_payload(script_effects(own_reads, self.runs, now), own_capacity);
         if injected(InjectedBug::ReadersUnprepared) {
             reads.retain(|group, _| self.remote.contains_key(group));
         }
@@ -162,7 +141,6 @@ impl Batch {
             keyspace,
             participants: participants.collect_btree(),
             needs_memory: self.needs_memory,
-            is_legacy,
             has_read_time: self.has_read_time,
         })
     }
@@ -184,9 +162,8 @@ fn script_effects(
     Reads { keys, versions, scripts, .. }: Reads,
     runs: Vec<Run>,
     now: LogTime,
-    directly_after: Option<Index>,
 ) -> ScriptEffects {
-    ScriptEffects { now, directly_after, keys, versions, scripts, runs }
+    ScriptEffects { now, directly_after: None, keys, versions, scripts, runs }
 }
 
 fn reads_by_group(reads: ReadSet) -> BTreeMap<GroupId, Reads> {

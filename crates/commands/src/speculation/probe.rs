@@ -86,7 +86,7 @@ impl Plan {
         let is_large = parts.map(|part| part.payload.len()).sum::<usize>() > BYTES_MAX;
         // Scripts seed `math.random` with `TIME`. Keeping only the executions without effects would
         // bias them.
-        if self.is_legacy || is_large || self.has_read_time {
+        if is_large || self.has_read_time {
             return None;
         }
         let ScriptEffects { keys, versions, scripts, mut runs, .. } =

@@ -9,7 +9,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, SLOTS, Slot};
 use kontiki_values::collection::field_expiry::pages_version;
 use kontiki_values::collection::pages::{self, Pages};
-use kontiki_values::{Kind, Value};
+use kontiki_values::{Kind, Rules, Value};
 
 use super::blind_writes::each_read_key;
 use super::expected_keys::ExpectedKeys;
@@ -60,7 +60,7 @@ pub(super) struct Source<'a> {
     pub(super) working_set: Arc<WorkingSet>,
     /// The coordinator's group.
     pub(super) own: GroupId,
-    pub(super) level: ClusterVersion,
+    pub(super) rules: Rules,
     /// The own group's import epoch when the execution began.
     pub(super) import_epoch: u64,
     /// Whether accesses to keys are logged, because the eviction policy needs them.
@@ -96,11 +96,11 @@ impl<'a> Source<'a> {
     pub(super) fn new(base: &'a dyn Base, now: LogTime) -> Self {
         let groups = base.groups();
         let assumes_one_group = groups.as_ref().is_some_and(|groups| !groups.is_sharded());
-        let (mut level, mut tracks_access) = (ClusterVersion::default(), false);
+        let (mut rules, mut tracks_access) = (Rules::of(ClusterVersion::OLDEST_SERVED), false);
         let mut import_epoch = 0;
         base.look(&mut |state, _| {
             import_epoch = state.import_epoch();
-            (level, tracks_access) = (state.rules().version(), state.used(b"").is_some())
+            (rules, tracks_access) = (state.rules(), state.used(b"").is_some())
         });
         let may_span = groups.as_ref().is_some_and(|groups| groups.may_span());
         Self {
@@ -108,11 +108,11 @@ impl<'a> Source<'a> {
             own: groups.as_ref().map_or(GroupId(1), |groups| groups.own()),
             working_set: Arc::new(WorkingSet::new(groups.clone())),
             groups,
-            level,
+            rules,
             import_epoch,
-            logs_access: tracks_access && level >= ClusterVersion::FOURTH,
-            may_span: may_span && level >= ClusterVersion::THIRD,
-            assumes_one_group: assumes_one_group && level >= ClusterVersion::THIRD,
+            logs_access: tracks_access,
+            may_span,
+            assumes_one_group,
             validated_at: Cell::new(None),
             unvalidated_reads: Cell::new(0),
             has_spanned: Cell::new(false),
@@ -129,10 +129,6 @@ impl<'a> Source<'a> {
     /// Lets the batch involve other groups, even if `cross-slot` forbids that to clients.
     pub(super) fn span_all_groups(&mut self) {
         self.may_span = self.groups.as_ref().is_some_and(|groups| groups.is_sharded());
-    }
-
-    pub(super) fn validated_at(&self) -> Option<Index> {
-        self.validated_at.get()
     }
 
     /// Returns whether all reads so far are known to come from a single state.
@@ -289,7 +285,7 @@ impl Speculation<'_> {
 
     /// Returns whether a key belongs to another group, which the current write may not access.
     pub(super) fn is_out_of_reach(&self, key: &[u8]) -> bool {
-        !self.may_span && !self.participant_keys.contains_key(key) && !self.serves(Slot::of(key))
+        !self.may_span && !self.serves(Slot::of(key))
     }
 
     /// Returns whether the own group serves `slot`. If the slot migrates meanwhile, the entry has no
@@ -366,9 +362,6 @@ impl Speculation<'_> {
     /// Returns the key's record in the applied state, and adds the key to the read set. Reads no
     /// pages.
     pub(super) fn base_record(&self, key: &[u8]) -> Option<Record> {
-        if let Some(record) = self.participant_keys.get(key) {
-            return record.clone().filter(|record| self.is_live(record));
-        }
         let cached = |reads: &ReadSet| reads.keys.get(key).cloned();
         let earlier = cached(&self.reads.borrow()).or_else(|| cached(&self.batch.reads));
         if let Some(read) = earlier.as_ref().filter(|read| read.is_cached()) {

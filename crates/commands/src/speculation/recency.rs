@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, GroupId};
+use kontiki_types::GroupId;
 use kontiki_values::Reply;
 
 use super::Speculation;
@@ -52,9 +52,7 @@ impl Speculation<'_> {
 
     /// Notes the use of a script in the coordinator's cache.
     pub(super) fn note_script_access(&mut self, sha1: &[u8]) {
-        let is_first_use =
-            self.source.level >= ClusterVersion::FOURTH && !self.batch.used_scripts.contains(sha1);
-        if is_first_use {
+        if !self.batch.used_scripts.contains(sha1) {
             let sha1 = Bytes::copy_from_slice(sha1);
             if self.read_base(|state| state.is_script_cold(&sha1)) == Some(true) {
                 self.accesses.scripts.insert(sha1.clone());

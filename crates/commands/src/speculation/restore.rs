@@ -1,6 +1,5 @@
 //! Decoding of a [`LargeRestore`], whose effect is a plain `RESTORE`.
 
-use kontiki_types::ClusterVersion;
 use kontiki_values::Reply;
 
 use super::Speculation;
@@ -20,10 +19,7 @@ impl Speculation<'_> {
             return Reply::Nil;
         }
         // No string or element may be too large to be read, or to be loaded from a backup.
-        let element_bytes_max = match self.source.level < ClusterVersion::SIXTH {
-            true => MAX_VALUE_BYTES,
-            false => self.request_bytes_max.clamp(MAX_VALUE_BYTES, REQUEST_BYTES_MAX),
-        };
+        let element_bytes_max = self.request_bytes_max.clamp(MAX_VALUE_BYTES, REQUEST_BYTES_MAX);
         // A payload does not state its decoded size, so reserve memory in doubling steps.
         let mut budget = restore.payload.len().next_power_of_two().max(2 * GATEWAY_BUDGET_BYTES);
         while budget <= BUDGET_BYTES_MAX {

@@ -24,7 +24,7 @@ impl Speculation<'_> {
     ) -> Result<usize, SpeculationFailure> {
         let header = WriteRequest { command: Bytes::new(), ..*request };
         let (mut prefix, mut footprint) = (Prefix::default(), Footprint::default());
-        let (mut effects, mut messages, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut effects, mut bytes) = (Vec::new(), 0);
         for command in &run.commands.0 {
             match self.speculate_in_run(&header, command, bytes_max.saturating_sub(bytes)) {
                 Ok(more) => bytes += more,
@@ -45,13 +45,13 @@ impl Speculation<'_> {
             let reply = unwrap(reply);
             prefix.push(if matches!(command, Parsed::Read(_)) { unwrap(reply) } else { reply }, 0);
             effects.extend(commands);
-            messages.append(&mut self.messages);
+
             footprint.extend(&self.footprint);
             if prefix.is_full() {
                 break;
             }
         }
-        (self.messages, self.footprint) = (messages, footprint);
+        self.footprint = footprint;
         self.batch.runs.push(Run::new(request, effects, prefix.into_reply()));
         Ok(bytes)
     }

@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::{Read, Write};
-use kontiki_types::ClusterVersion;
 use kontiki_values::checksum::hash64;
 use kontiki_values::{Reply, Row, Store, layout};
 
@@ -20,9 +19,6 @@ const TAG: u8 = 0xff;
 pub struct Register;
 
 impl Register {
-    /// The cluster version that introduced the register.
-    pub const SINCE: ClusterVersion = ClusterVersion::FOURTH;
-
     /// Returns the read of the register.
     pub fn read() -> Read {
         Read::Steward { query: Bytes::from_static(&[TAG]) }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, Index, Slot};
+use kontiki_types::{Index, Slot};
 use kontiki_values::encoding::{BadBytes, Cursor};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
@@ -24,9 +24,6 @@ const ROWS_PER_READ: usize = 16;
 /// The maximum size of one entry's changes, unless they are a single row. An entry's changes are
 /// never split across chunks.
 const ENTRY_CHANGES_BYTES_MAX: usize = 128 << 20;
-
-/// The same before cluster version 6, when the target logs a chunk as one entry.
-const UNSTAGED_CHANGES_BYTES_MAX: usize = 8 << 20;
 
 impl<S: Store> Machine<S> {
     /// Exports about `bytes_max` bytes of the data rows of `slots`, at least one row. `from` is
@@ -91,10 +88,6 @@ impl<S: Store> Machine<S> {
         let mut out = Vec::new();
         let (mut upto, mut taken) = (self.applied().index, changes.len());
         let (mut entry_index, mut entry_offset) = (Index(0), 0);
-        let entry_bytes_max = match self.cluster_version() < ClusterVersion::SIXTH {
-            true => UNSTAGED_CHANGES_BYTES_MAX,
-            false => ENTRY_CHANGES_BYTES_MAX,
-        };
         for (position, (index, slot, key)) in changes.iter().enumerate() {
             let previous = position
                 .checked_sub(1)
@@ -107,7 +100,7 @@ impl<S: Store> Machine<S> {
             }
             if *index > entry_index {
                 (entry_index, entry_offset) = (*index, out.len());
-            } else if out.len() - entry_offset > entry_bytes_max {
+            } else if out.len() - entry_offset > ENTRY_CHANGES_BYTES_MAX {
                 let payload = Bytes::new();
                 return Ok(SlotChanges {
                     payload,

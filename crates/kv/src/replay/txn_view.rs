@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki_commands::budget::logical_bytes;
 use kontiki_commands::command::txn::legacy_v2::{Change, Decision};
 use kontiki_commands::{Access, AccessMut, EventClass, Meter, Record, TransferredValue};
-use kontiki_types::{CollectBTree, LogTime, Slot};
+use kontiki_types::{LogTime, Slot};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, Rules, Value};
 
@@ -27,10 +27,16 @@ pub(super) struct TxnView<'a> {
 impl<'a> TxnView<'a> {
     /// Creates a view of the local keys and the values that the participants sent.
     pub(super) fn new(local: &'a mut dyn AccessMut, decision: &Decision) -> Result<Self, BadBytes> {
-        let foreign = decision.records()?.into_iter();
-        let foreign =
-            foreign.map(|(key, record)| (key, ParticipantKey { record, is_changed: false }));
-        Ok(Self { local, participant_keys: foreign.collect_btree() })
+        let decode = |transferred: &TransferredValue| -> Result<Record, BadBytes> {
+            let &TransferredValue { expires, version, .. } = transferred;
+            Ok(Record { value: transferred.value()?, expires, version })
+        };
+        let mut participant_keys = BTreeMap::new();
+        for (key, transferred) in &decision.held {
+            let record = transferred.as_ref().map(decode).transpose()?;
+            participant_keys.insert(key.clone(), ParticipantKey { record, is_changed: false });
+        }
+        Ok(Self { local, participant_keys })
     }
 
     /// Returns the bytes of the values written to the participants' keys.

@@ -56,8 +56,7 @@ impl Replica {
 
     pub fn apply(&mut self, proposal: &Proposal) -> Option<Verdict> {
         let id = LogId::new(Term(1), self.machine.applied().index.next());
-        let payload: Bytes =
-            Proposal::for_log(&proposal.to_bytes(), self.machine.cluster_version()).into();
+        let payload: Bytes = Proposal::for_log(&proposal.to_bytes()).into();
         self.was_inline =
             !self.machine.takes_long(&payload) && !self.machine.expires_many(&payload);
         let mut outcomes = self.machine.apply(&[(id, Some(payload))]).unwrap().outcomes;

@@ -26,12 +26,10 @@ enum LoggedBudget {
 
 fn payload(connection: u64, write: &command::Write, logged: LoggedBudget) -> Bytes {
     let proposal = Write::from_command(connection, 1, Slot::default(), write).proposal().to_bytes();
-    let cluster_version = if logged == LoggedBudget::WithoutBudget {
-        ClusterVersion::SECOND
-    } else {
-        ClusterVersion::THIRD
-    };
-    let mut payload = Proposal::for_log(&proposal, cluster_version);
+    if logged == LoggedBudget::WithoutBudget {
+        return proposal;
+    }
+    let mut payload = Proposal::for_log(&proposal);
     if logged == LoggedBudget::Small {
         *payload.last_chunk_mut().unwrap() = [20, 20];
     }

@@ -268,7 +268,6 @@ fn backup_keeps_deadlines_and_restores_after_them() {
         for row in &rows {
             let (kind, packed) = row.packed();
             let write = KeyRow::unpacked(&row.key, kind, &packed, 0).unwrap();
-            assert_eq!(write.min_cluster_version(), ClusterVersion::FOURTH);
             assert_eq!(restored.execute(&write), Reply::Ok);
         }
         check(&mut restored, steps);
@@ -278,15 +277,12 @@ fn backup_keeps_deadlines_and_restores_after_them() {
 #[test]
 fn dump_needs_newer_versions_only_for_deadlines() {
     let mut group = sample();
-    for (now, rdb_version, version, ttls) in
-        [(10, 12, ClusterVersion::FOURTH, "-2 20 -1"), (20, 10, ClusterVersion::SECOND, "-2 -2 -1")]
-    {
+    for (now, rdb_version, ttls) in [(10, 12, "-2 20 -1"), (20, 10, "-2 -2 -1")] {
         pass_time(&mut group, now);
         let Reply::Bulk(payload) = group.query("DUMP k") else { panic!("no payload") };
         assert_eq!(payload[payload.len() - 10], rdb_version);
         let request = [args("RESTORE k 0"), vec![payload]].concat();
         let Ok(Parsed::Write(restore)) = parse(&request, 0) else { panic!("no write") };
-        assert_eq!(restore.min_cluster_version(), version);
         let mut restored = Group::upgraded();
         restored.execute(&restore);
         check(&mut restored, &format!("HPTTL k FIELDS 3 a b c -> {ttls}"));

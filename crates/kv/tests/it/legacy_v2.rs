@@ -1,6 +1,7 @@
 //! The replicated steps of version 2's two-phase commit, at the coordinator and the participants.
 
 use bytes::Bytes;
+use kontiki_commands::WriteRequest;
 use kontiki_commands::command::txn::barrier::barrier_key;
 use kontiki_commands::command::txn::legacy_v2::{Decision, RequestId, TxnStep};
 use kontiki_commands::command::{Parsed, Read, Write as Command};
@@ -22,6 +23,12 @@ fn coordinator_slot() -> Slot {
 
 fn id(seq: u64) -> TxnId {
     TxnId { client: Write::new(CLIENT, seq, "GETDEL own").request.client, seq: Seq(seq) }
+}
+
+/// Returns the id of a native client's write, whose completion record is in the coordinator slot.
+fn native_request_id() -> RequestId {
+    let WriteRequest { client, seq, low, deadline, .. } = Write::new(9, 4, "SET own x").request;
+    RequestId { client, seq, low, deadline, slot: coordinator_slot(), digest: 7 }
 }
 
 fn step(step: TxnStep) -> Command {
@@ -131,10 +138,7 @@ fn versioned_reads_see_one_state() {
 #[test]
 fn retried_transaction_executes_once() {
     let mut group = Group::new();
-    let request_id = RequestId {
-        slot: coordinator_slot(),
-        ..RequestId::of(&Write::new(9, 4, "SET own x").request)
-    };
+    let request_id = native_request_id();
     let attempt = |seq, request_id: &RequestId| {
         let (held, own) = (vec![("other".into(), None)], vec!["own".into()]);
         let (write, request_id) = (Box::new(write("RPUSH own 1")), Some(request_id.clone()));
@@ -160,10 +164,7 @@ fn retried_transaction_executes_once() {
 #[test]
 fn participant_stores_completion_record() {
     let mut group = Group::new();
-    let request_id = RequestId {
-        slot: coordinator_slot(),
-        ..RequestId::of(&Write::new(9, 4, "SET own x").request)
-    };
+    let request_id = native_request_id();
     let prepare = |seq| {
         let (deadline, request_id) = (LogTime(WINDOW), Some(request_id.clone()));
         let prepare = TxnStep::Hold {

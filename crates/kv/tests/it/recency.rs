@@ -72,11 +72,6 @@ fn script_sees_idle_time() {
 }
 
 #[test]
-fn touch_has_an_encoding_for_older_nodes() {
-    assert_eq!(parsed("TOUCH a b").downgrade_to(ClusterVersion::THIRD), parsed("EXISTS a b"));
-}
-
-#[test]
 fn script_in_use_stays_cached() {
     let eval = |group: &mut Group, text: &str| {
         let write = Write::new(group.machine.applied().index.0, 1, &format!("EVAL {text} 0"));

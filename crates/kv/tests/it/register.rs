@@ -17,7 +17,7 @@ fn swaps_only_the_expected_value_and_survives_a_flush() {
     let mut group = Group::new();
     group.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::THIRD)]);
     assert!(matches!(swap(&mut group, 1, "", "early"), Verdict::Done(Reply::Error(_))));
-    group.apply(&[Proposal::upgrade(LogTime(0), Register::SINCE)]);
+    group.apply(&[Proposal::upgrade(LogTime(0), kontiki_types::ClusterVersion::FOURTH)]);
     assert_eq!(swap(&mut group, 2, "", "one"), done(bulk("one")));
     assert_eq!(swap(&mut group, 3, "", "late"), done(bulk("one")));
     assert_eq!(swap(&mut group, 4, "one", "two"), done(bulk("two")));

@@ -7,8 +7,9 @@ use kontiki_commands::command::scripts::{self, Eval, Source};
 use kontiki_commands::command::txn::legacy_v2::TxnStep;
 use kontiki_commands::command::{self, Parsed, parse};
 use kontiki_commands::{
-    Access, Base, Interpreter, KeyRow, Proposal, Speculation, SpeculationFailure, TxnId, speculate,
+    Access, Base, Interpreter, KeyRow, Proposal, Speculation, SpeculationFailure, TxnId,
 };
+use kontiki_commands::{Body, Execution, ScriptEffects, execute_batch};
 use kontiki_kv::{KeyView, Machine, Verdict};
 use kontiki_types::{Index, LogTime, Seq, Slot};
 use kontiki_values::{MemStore, Reply, Store};
@@ -89,8 +90,8 @@ pub fn write(connection: u64, requests: &[&str]) -> Write {
     Write::from_command(connection, 1, Slot::of(b"a"), &script(&requests))
 }
 
-/// Executes the writes speculatively on the current state, and returns their entry. All of them
-/// must succeed.
+/// Executes the writes speculatively on the current state, and returns their entry in the
+/// format of cluster version 2, which needs no coordinator. All of them must succeed.
 pub fn entry(group: &Group, now: u64, writes: &[Write]) -> Proposal {
     entry_on(&Applied(&group.machine), now, writes)
 }
@@ -100,10 +101,13 @@ pub fn entry_on(base: &dyn Base, now: u64, writes: &[Write]) -> Proposal {
         writes.iter().map(|write| write.clone().proposal().to_bytes()).collect();
     // Room for a reply with the longest string, plus overhead.
     const BYTES_MAX: usize = 16 << 20;
-    let (entry, results) = speculate(base, &mut Requests, LogTime(now), BYTES_MAX, &writes);
-    assert!(results.iter().all(Result::is_ok));
-    let proposal = Proposal::decode(&entry.expect("an entry").proposal).unwrap();
-    Proposal { stamp: LogTime(now), ..proposal }
+    let Execution { plan, fates, .. } =
+        execute_batch(base, &mut Requests, LogTime(now), BYTES_MAX, &writes);
+    assert!(fates.iter().all(Result::is_ok));
+    let plan = plan.expect("a plan");
+    let mut effects = ScriptEffects::decode(&plan.own.payload).unwrap();
+    base.look(&mut |_, applied| effects.directly_after = plan.keyspace.map(|_| applied));
+    Proposal { stamp: LogTime(now), body: Body::Rehearsed(Box::new(effects)) }
 }
 
 fn replies(replies: impl IntoIterator<Item = Reply>) -> Verdict {
@@ -160,9 +164,10 @@ fn ignore_limit_is_per_script() {
         let write =
             |(at, script): (usize, &&[&str])| write(at as u64, script).proposal().to_bytes();
         let writes: Vec<Bytes> = scripts.iter().enumerate().map(write).collect();
-        let entry =
-            speculate(&Applied(&group.machine), &mut Requests, LogTime(0), 1 << 20, &writes).0;
-        entry.expect("an entry").needs_memory
+        let plan =
+            execute_batch(&Applied(&group.machine), &mut Requests, LogTime(0), 1 << 20, &writes)
+                .plan;
+        plan.expect("a plan").needs_memory
     };
     assert!(needs_memory(&[&["SET a 1"]]) && !needs_memory(&[&["DEL a", "GET a"]]));
     assert!(!needs_memory(&[&["IGNORE-LIMIT", "SET a 1"], &["GET a"]]));
@@ -199,8 +204,9 @@ fn watch_is_checked_after_an_earlier_flush_of_the_same_batch() {
         let watching = exec(2, &[(key, group.version(key))], &[script(&[args("INCR a")])]);
         let flush = write(1, &["FLUSHALL"]);
         let batch = [&flush, &watching].map(|write| write.clone().proposal().to_bytes());
-        let (_, fates) =
-            speculate(&Applied(&group.machine), &mut Requests, LogTime(0), 1 << 20, &batch);
+        let fates =
+            execute_batch(&Applied(&group.machine), &mut Requests, LogTime(0), 1 << 20, &batch)
+                .fates;
         assert_eq!(fates[1], Err(SpeculationFailure::NotAlone), "{key}");
         group.write(entry(&group, 0, &[flush]));
         let verdict = group.write(entry(&group, 0, &[watching]));
@@ -361,8 +367,9 @@ fn new_key_cannot_outlive_a_key_found_expired() {
         [("SET a 1 PXAT 10", Some(SpeculationFailure::Stale)), ("SET a 1 PXAT 11", None)]
     {
         let batch = [write(1, &[set, "GET old", "GET a"]).proposal().to_bytes()];
-        let (_, mut results) =
-            speculate(&Applied(&group.machine), &mut Requests, LogTime(5), 1 << 20, &batch);
+        let mut results =
+            execute_batch(&Applied(&group.machine), &mut Requests, LogTime(5), 1 << 20, &batch)
+                .fates;
         assert_eq!(results.remove(0).err(), expected, "{set}");
     }
 }

@@ -71,13 +71,8 @@ fn strings_grow_to_32_mib_from_version_6() {
         assert_eq!(group.run(&format!("SETRANGE key {} x", bytes - 1)), Reply::Integer(bytes));
         assert!(matches!(group.run("APPEND key x"), Reply::Error(_)));
     }
-    let is_refused = |line, version| {
-        let command = crate::support::group::parsed(line).downgrade_to(version);
-        matches!(command, kontiki_commands::command::Parsed::Read(_))
-    };
     for line in ["SETBIT key 67108864 1", "BITFIELD key GET u8 0 SET u8 67108864 1"] {
-        assert!(
-            is_refused(line, ClusterVersion::FIFTH) && !is_refused(line, ClusterVersion::SIXTH)
-        );
+        let reply = Group::upgraded().run(line);
+        assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
     }
 }

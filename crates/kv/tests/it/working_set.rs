@@ -292,7 +292,7 @@ fn pages_in_use_are_limited() {
     }
     // Each half fits, but not in one batch.
     let fates = store.execute(&[exec(&edits[..8]), exec(&edits[8..16])]).fates;
-    assert_eq!(fates, [Ok(Vec::new()), Err(SpeculationFailure::NotAlone)]);
+    assert_eq!(fates, [Ok(()), Err(SpeculationFailure::NotAlone)]);
 }
 
 #[test]
@@ -312,6 +312,6 @@ fn write_is_deferred_while_other_executions_use_the_memory() {
     store.run(OWN, "SETRANGE {own}string 1048575 x");
     store.0.available.store(0, Relaxed);
     let fates = |times| store.execute(&[exec(&repeated(&["COPY {own}string to#"], times))]).fates;
-    assert_eq!(fates(1), [Ok(Vec::new())]);
+    assert_eq!(fates(1), [Ok(())]);
     assert_eq!(fates(8), [Err(SpeculationFailure::Slow)]);
 }

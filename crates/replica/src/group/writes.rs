@@ -299,7 +299,7 @@ impl Group {
             false => None,
         };
         let logged = staged.as_ref().map_or(proposal, |(_, entry)| entry);
-        let mut entry = Proposal::for_log(logged, self.cluster_version);
+        let mut entry = Proposal::for_log(logged);
         if Proposal::restamp(&mut entry, timestamp).is_err() {
             return Err(Reason::TooLarge);
         }

@@ -126,7 +126,7 @@ fn transaction_scripts_share_the_limit() {
         let run = engine.batch(|engine| {
             let mut speculation = Speculation::new(&state, engine, LogTime(1));
             speculation.speculate(&request(), &write, usize::MAX).unwrap();
-            speculation.finish().unwrap().runs.remove(0)
+            first_run(speculation)
         });
         let failed = functions::text(&run.reply).starts_with(OUT_OF_MEMORY);
         assert_eq!((failed, run.commands.is_empty()), (!fits, !fits), "{script}");

@@ -4,8 +4,8 @@
 use std::convert::identity;
 
 use bytes::Bytes;
+use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::{Kind, Reply, Value};
 
@@ -219,8 +219,8 @@ fn execute_all(state: &mut dyn AccessMut, commands: &[Parsed]) -> Reply {
 fn export_values(state: &dyn Access, keys: &[Bytes]) -> Result<Values, Reply> {
     let export = |key: &Bytes| {
         let Some(record) = state.look_up(key) else { return Ok(None) };
-        // Fetching pages on demand is cheaper. Gateways of earlier versions cannot do that.
-        if state.rules().version() >= ClusterVersion::THIRD && record.value.root_row().is_some() {
+        // Fetching pages on demand is cheaper.
+        if record.value.root_row().is_some() {
             return Err(Values::PAGED);
         }
         state.meter().hold(logical_bytes(&record.value))?;

@@ -1,10 +1,13 @@
 //! The log encoding of commands, and the tags of the system commands.
 
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{DecodeError, Field, Reader, VERSION, decode, tagged};
 
+use crate::command::framework::declare::Declared;
+use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::table::tags;
+use crate::command::txn::barrier::RenewBarrier;
+use crate::command::txn::staged_write::StagedWrite;
 use crate::command::{Parsed, Read, Write};
 
 /// The tag of a slot ownership write.
@@ -19,6 +22,14 @@ const NATIVE_TRANSACTION_TAG: u8 = 21;
 /// The tags of the system commands that carry clients' writes.
 const CLIENT_TAGS: [u8; 6] = [20, 21, 22, 23, 26, 150];
 
+/// The tags of the data commands that no client sends on their own.
+const INTERNAL_TAGS: [u8; 4] = [
+    StagePart::ENCODING.tag,
+    SetStagingLease::ENCODING.tag,
+    StagedWrite::ENCODING.tag,
+    RenewBarrier::ENCODING.tag,
+];
+
 impl Write {
     /// Appends the encoded command to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -29,7 +40,7 @@ impl Write {
     /// Returns whether `encoded` is a client's write, by its tag alone.
     pub(crate) fn is_client_write(encoded: &[u8]) -> bool {
         encoded.get(1).is_some_and(|tag| {
-            tags::write_cluster_version(*tag) <= ClusterVersion::ALL_COMMANDS
+            tags::write_decoder(*tag).is_some() && !INTERNAL_TAGS.contains(tag)
                 || CLIENT_TAGS.contains(tag)
         })
     }

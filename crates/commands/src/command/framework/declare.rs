@@ -7,7 +7,6 @@
 pub(crate) use super::traits::{Cost, FEW, Gather, LARGE, ReadCommand, Spread, WriteCommand};
 use crate::command::{Read, Write};
 use bytes::Bytes;
-use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{DecodeError, Reader};
 
 /// The log encoding of a command type, identified by its tag.
@@ -16,8 +15,6 @@ pub(crate) struct CommandEncoding {
     /// The name of the command's type.
     pub(crate) name: &'static str,
     pub(crate) tag: u8,
-    /// The lowest cluster version whose replicas can decode the tag.
-    pub(crate) since: ClusterVersion,
     /// See [`Command::is_long`](super::traits::Command::is_long).
     pub(crate) is_long: bool,
     pub(crate) decoder: Decoder,
@@ -61,16 +58,18 @@ impl<T> Keys for Vec<(Bytes, T)> {
 
 /// Generates a command type.
 ///
-/// The syntax is: `read` or `write`, the log tag, the [`ClusterVersion`] that introduced the tag,
-/// the type's name, the key fields in brackets, and all fields in encoding order. `long` after the
-/// version marks a write that processes the entire values of its keys, and so may wake a blocked
-/// client. A command runs inline on large values only if `dispatch/pattern_table.rs` lists it.
+/// The syntax is: `read` or `write`, the log tag, the type's name, the key fields in brackets, and
+/// all fields in encoding order. `long` after the tag marks a write that processes the entire
+/// values of its keys, and so may wake a blocked client.
 ///
-/// Tags are permanent. A command whose fields change needs a new tag.
+/// A command runs inline on large values only if `dispatch/pattern_table.rs` lists it.
+///
+/// Tags are permanent. A command whose fields change needs a new tag. A new tag needs a new
+/// cluster version, which `dispatch/cluster_version.rs` must require for it.
 macro_rules! command {
     (
         $(#[$attribute:meta])*
-        $kind:ident $tag:literal since $version:ident $($long:ident)?: $name:ident [$($key:ident),*] {
+        $kind:ident $tag:literal $($long:ident)?: $name:ident [$($key:ident),*] {
             $($(#[$field_attribute:meta])* $field:ident: $type:ty),* $(,)?
         }
     ) => {
@@ -113,7 +112,6 @@ macro_rules! command {
             const ENCODING: $crate::command::framework::declare::CommandEncoding = $crate::command::framework::declare::CommandEncoding {
                 name: stringify!($name),
                 tag: $tag,
-                since: kontiki_types::ClusterVersion::$version,
                 is_long: command!(@is_long $($long)?),
                 decoder: command!(@decoder $kind |reader| {
                     let _ = &reader;

@@ -5,7 +5,6 @@
 //! encoding. It does not change the command's type. Code that derives a command from another must
 //! carry the mark over.
 
-use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{DecodeError, Field, Reader};
 
 use super::declare::{CommandEncoding, Decoder};
@@ -19,8 +18,7 @@ pub(crate) const ENCODINGS: [CommandEncoding; 2] =
 const MISPLACED: DecodeError = DecodeError::Invalid { what: "no-touch mark" };
 
 const fn encoding(decoder: Decoder) -> CommandEncoding {
-    let since = ClusterVersion::FOURTH;
-    CommandEncoding { name: "NoTouch", tag: NO_TOUCH_TAG, since, is_long: false, decoder }
+    CommandEncoding { name: "NoTouch", tag: NO_TOUCH_TAG, is_long: false, decoder }
 }
 
 fn take_read(reader: &mut Reader<'_>) -> Result<Read, DecodeError> {

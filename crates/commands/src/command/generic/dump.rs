@@ -22,8 +22,8 @@ pub const PAYLOAD_BYTES_MAX: usize = 512 << 20;
 /// The memory with which a gateway decodes a payload, on a thread that serves other clients.
 pub(crate) const GATEWAY_BUDGET_BYTES: usize = 4 << 20;
 
-/// The same budget before cluster version 4, when a gateway decodes all payloads.
-const LEGACY_BUDGET_BYTES: usize = 64 << 20;
+/// The same budget for a payload that is executed without speculation.
+const PLAIN_BUDGET_BYTES: usize = 64 << 20;
 
 /// The framing that an exported part may have beyond an element of the maximum size.
 const PART_OVERHEAD_BYTES: usize = 1 << 10;
@@ -44,7 +44,7 @@ const DUMP: Entry = Entry::new("dump", 2, Group::Generic, "2.6.0")
 
 command! {
     /// DUMP.
-    read 178 since SECOND: Dump [key] { key: Bytes }
+    read 178: Dump [key] { key: Bytes }
 }
 
 impl ReadCommand for Dump {
@@ -85,7 +85,7 @@ const RESTORE: Entry = Entry::new("restore", -4, Group::Generic, "2.6.0")
 
 command! {
     /// RESTORE. The gateway converts the payload to the row encoding, so replicas never parse RDB.
-    write 175 since SECOND: Restore [key] {
+    write 175: Restore [key] {
         key: Bytes,
         kind: Kind,
         /// The value in its row encoding.
@@ -98,7 +98,7 @@ command! {
 command! {
     /// RESTORE of a value that may exceed a log entry. It is never logged: the leader decodes the
     /// payload, and stages a [`Restore`] in chunks.
-    write 169 since FOURTH: LargeRestore [key] {
+    write 169: LargeRestore [key] {
         key: Bytes,
         payload: Bytes,
         ends: Option<Deadline>,
@@ -184,21 +184,21 @@ impl LargeRestore {
         }
     }
 
-    /// Returns the command for a cluster version before 4, whose value must fit into one entry.
-    pub(crate) fn downgraded(&self) -> Parsed {
+    /// Returns the plain command, whose value must fit into one entry.
+    fn to_plain(&self) -> Parsed {
         let too_large =
             || refuse(self.key.clone(), self.replaces, error::fixed(error::VALUE_TOO_LARGE));
         let decoded = self
-            .decode(LEGACY_BUDGET_BYTES, MAX_VALUE_BYTES, MAX_VALUE_BYTES)
+            .decode(PLAIN_BUDGET_BYTES, MAX_VALUE_BYTES, MAX_VALUE_BYTES)
             .unwrap_or_else(too_large);
         decoded.unwrap_or_else(|error| Parsed::Read(Read::Answer(error)))
     }
 }
 
 impl WriteCommand for LargeRestore {
-    /// Serves programs that embed the state machine without a leader's speculation.
+    /// Executes the command without a leader's speculation, as the simulator's models do.
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        Ok(match self.downgraded() {
+        Ok(match self.to_plain() {
             Parsed::Write(restore) => restore.execute(state),
             Parsed::Read(refusal) => refusal.execute(state),
         })

@@ -50,7 +50,7 @@ const PEXPIREAT: Entry = Entry::new("pexpireat", -3, Group::Generic, "2.6.0")
 
 command! {
     /// EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT.
-    write 17 since FIRST: Expire [key] { key: Bytes, deadline: Deadline, condition: ExpireCondition }
+    write 17: Expire [key] { key: Bytes, deadline: Deadline, condition: ExpireCondition }
 }
 
 /// The conditions of the EXPIRE family. All that are set must hold.
@@ -178,7 +178,7 @@ const PERSIST: Entry = Entry::new("persist", 2, Group::Generic, "2.2.0")
 
 command! {
     /// PERSIST.
-    write 18 since FIRST: Persist [key] { key: Bytes }
+    write 18: Persist [key] { key: Bytes }
 }
 
 impl WriteCommand for Persist {
@@ -230,7 +230,7 @@ const TTL: Entry = Entry::new("ttl", 2, Group::Generic, "1.0.0")
 
 command! {
     /// TTL, PTTL, EXPIRETIME, PEXPIRETIME.
-    read 16 since FIRST: Ttl [key] {
+    read 16: Ttl [key] {
         key: Bytes,
         /// The unit of the reply.
         unit: TimeUnit,

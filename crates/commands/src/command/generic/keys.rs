@@ -33,7 +33,7 @@ const COPY: Entry = Entry::new("copy", -3, Group::Generic, "6.2.0")
 
 command! {
     /// COPY. The copy inherits the expiry of `from`.
-    write 16 since FIRST long: Copy [from, to] {
+    write 16 long: Copy [from, to] {
         from: Bytes,
         to: Bytes,
         /// Whether to overwrite an existing `to`.
@@ -110,7 +110,7 @@ const MOVE: Entry = Entry::new("move", 3, Group::Generic, "1.0.0")
 
 command! {
     /// MOVE: renames `from` to `to`, which is in the same slot.
-    write 151 since SECOND long: Move [from, to] { from: Bytes, to: Bytes }
+    write 151 long: Move [from, to] { from: Bytes, to: Bytes }
 }
 
 impl WriteCommand for Move {
@@ -149,7 +149,7 @@ const UNLINK: Entry = Entry::new("unlink", -2, Group::Generic, "4.0.0")
 
 command! {
     /// DEL, UNLINK.
-    write 14 since FIRST: Del [keys] { keys: Vec<Bytes> }
+    write 14: Del [keys] { keys: Vec<Bytes> }
 }
 
 impl WriteCommand for Del {
@@ -194,7 +194,7 @@ const TOUCH: Entry = Entry::new("touch", -2, Group::Generic, "3.2.1")
 
 command! {
     /// EXISTS: counts the keys that exist. A repeated key counts each time.
-    read 12 since FIRST: Exists [keys] { keys: Vec<Bytes> }
+    read 12: Exists [keys] { keys: Vec<Bytes> }
 }
 
 impl ReadCommand for Exists {
@@ -215,7 +215,7 @@ impl ReadCommand for Exists {
 
 command! {
     /// TOUCH: like EXISTS, but records an access to each key.
-    read 240 since FOURTH: Touch [keys] { keys: Vec<Bytes> }
+    read 240: Touch [keys] { keys: Vec<Bytes> }
 }
 
 impl ReadCommand for Touch {
@@ -250,7 +250,7 @@ const TYPE: Entry = Entry::new("type", 2, Group::Generic, "1.0.0")
 
 command! {
     /// TYPE.
-    read 13 since FIRST: Type [key] { key: Bytes }
+    read 13: Type [key] { key: Bytes }
 }
 
 impl ReadCommand for Type {
@@ -290,7 +290,7 @@ const RENAMENX: Entry = Entry::new("renamenx", 3, Group::Generic, "1.0.0")
 
 command! {
     /// RENAME, RENAMENX: moves the value and expiry of `from` to `to`.
-    write 15 since FIRST long: Rename [from, to] {
+    write 15 long: Rename [from, to] {
         from: Bytes,
         to: Bytes,
         /// RENAMENX: only if `to` is absent, with an integer reply.
@@ -378,12 +378,12 @@ const EMBEDDED_MAX: usize = 44;
 
 command! {
     /// OBJECT ENCODING.
-    read 19 since FIRST: ObjectEncoding [key] { key: Bytes }
+    read 19: ObjectEncoding [key] { key: Bytes }
 }
 
 command! {
     /// OBJECT ENCODING on a node whose encoding thresholds differ from Redis' defaults.
-    read 179 since SECOND: EncodingBy [key] {
+    read 179: EncodingBy [key] {
         key: Bytes,
         hash: (u64, u64),
         sorted_set: (u64, u64),
@@ -441,7 +441,7 @@ fn encoding_reply(state: &dyn Access, key: &[u8], limits: &FormLimits) -> Reply 
 
 command! {
     /// OBJECT IDLETIME, or OBJECT FREQ if `counts` is set.
-    read 181 since SECOND: ObjectUse [key] { key: Bytes, counts: bool }
+    read 181: ObjectUse [key] { key: Bytes, counts: bool }
 }
 
 fn parse_object_use(args: &Args<'_>, counts: bool) -> Result<Parsed, Reply> {
@@ -520,7 +520,7 @@ const RECORD_OVERHEAD: usize = sizes::OVERHEAD;
 
 command! {
     /// MEMORY USAGE: the approximate size of the key's record.
-    read 20 since FIRST: MemoryUsage [key] { key: Bytes }
+    read 20: MemoryUsage [key] { key: Bytes }
 }
 
 impl ReadCommand for MemoryUsage {

@@ -29,7 +29,7 @@ const DBSIZE: Entry = Entry::new("dbsize", 1, Group::Server, "1.0.0")
 
 command! {
     /// DBSIZE.
-    read 18 since FIRST: DbSize [] {}
+    read 18: DbSize [] {}
 }
 
 impl ReadCommand for DbSize {
@@ -60,7 +60,7 @@ const FLUSHDB: Entry = Entry::new("flushdb", -1, Group::Server, "1.0.0")
 
 command! {
     /// FLUSHDB, FLUSHALL.
-    write 19 since FIRST: Flush [] {}
+    write 19: Flush [] {}
 }
 
 impl WriteCommand for Flush {
@@ -103,7 +103,7 @@ const KEYS: Entry = Entry::new("keys", 2, Group::Generic, "1.0.0")
 
 command! {
     /// KEYS.
-    read 14 since FIRST: Keys [] {
+    read 14: Keys [] {
         /// A glob pattern.
         pattern: Bytes,
     }
@@ -151,7 +151,7 @@ const RANDOMKEY: Entry = Entry::new("randomkey", 1, Group::Generic, "1.0.0")
 
 command! {
     /// RANDOMKEY.
-    read 15 since FIRST: RandomKey [] {
+    read 15: RandomKey [] {
         /// The random number that selects the key, chosen by the gateway.
         choice: u64,
     }
@@ -195,7 +195,7 @@ const SCAN: Entry = Entry::new("scan", -2, Group::Generic, "2.8.0")
 
 command! {
     /// SCAN.
-    read 17 since FIRST: Scan [] {
+    read 17: Scan [] {
         /// The position to resume from.
         from: ScanPosition,
         /// The glob pattern that keys must match.
@@ -209,7 +209,7 @@ command! {
 
 command! {
     /// SCAN with TYPE.
-    read 28 since SECOND: ScanKind [] {
+    read 28: ScanKind [] {
         from: ScanPosition,
         pattern: Option<Bytes>,
         count: u64,
@@ -275,7 +275,7 @@ const SWAPDB: Entry = Entry::new("swapdb", 3, Group::Server, "4.0.0")
 
 command! {
     /// SWAPDB.
-    write 152 since SECOND long: SwapDb [] { one: u8, other: u8 }
+    write 152 long: SwapDb [] { one: u8, other: u8 }
 }
 
 impl WriteCommand for SwapDb {

@@ -78,12 +78,12 @@ const OTHER_SLOTS: &str =
 
 command! {
     /// SORT without STORE, SORT_RO.
-    read 170 since SECOND: Sort [key] { key: Bytes, how: Sorting }
+    read 170: Sort [key] { key: Bytes, how: Sorting }
 }
 
 command! {
     /// SORT with STORE.
-    write 170 since SECOND long: SortStore [key, to] { key: Bytes, to: Bytes, how: Sorting }
+    write 170 long: SortStore [key, to] { key: Bytes, to: Bytes, how: Sorting }
 }
 
 /// The options of SORT.

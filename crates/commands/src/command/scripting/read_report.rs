@@ -1,4 +1,4 @@
-//! The report of the keys that a script has read, for client-side caching. Needs cluster version 5.
+//! The report of the keys that a script has read, for client-side caching.
 //!
 //! The released commands have no field for it. So the request wraps the script's encoded user, under
 //! a name that no user can have, and the report wraps the reply, in a shape that no command returns.

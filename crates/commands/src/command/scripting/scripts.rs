@@ -15,7 +15,6 @@ use crate::command::framework::error;
 use crate::command::framework::no_touch::command_tag;
 use crate::command::numeric::text;
 use crate::command::scripting::seed::Seed;
-use crate::command::txn::legacy_v2::TxnStep;
 use crate::command::{Parsed, Read, Write};
 use crate::{Access, AccessMut, sha1_hex};
 
@@ -152,7 +151,7 @@ const ONLY_SYNC_OR_ASYNC: &str = "ERR SCRIPT FLUSH only support SYNC|ASYNC optio
 command! {
     /// EVAL, EVALSHA and their read-only variants. Executed only by a
     /// [`Speculation`](crate::Speculation).
-    write 146 since SECOND: Eval [keys] {
+    write 146: Eval [keys] {
         source: Source,
         keys: Vec<Bytes>,
         args: Vec<Bytes>,
@@ -169,44 +168,44 @@ command! {
 command! {
     /// An EXEC whose commands include scripts. Executed only by a
     /// [`Speculation`](crate::Speculation).
-    write 141 since SECOND: ExecScripts [watched, commands] { watched: Vec<(Bytes, u64)>, commands: Vec<Parsed> }
+    write 141: ExecScripts [watched, commands] { watched: Vec<(Bytes, u64)>, commands: Vec<Parsed> }
 }
 
 command! {
     /// SCRIPT LOAD. Executed only by a [`Speculation`](crate::Speculation), since it compiles the
     /// script.
-    write 142 since SECOND: ScriptLoad [] { text: Bytes }
+    write 142: ScriptLoad [] { text: Bytes }
 }
 
 command! {
     /// SCRIPT KILL. Executed only by a [`Speculation`](crate::Speculation).
-    write 143 since SECOND: ScriptKill [] {}
+    write 143: ScriptKill [] {}
 }
 
 command! {
     /// The replicated effect of caching a script, on SCRIPT LOAD or its first EVAL.
-    write 144 since SECOND: KeepScript [] { text: Bytes, is_loaded: bool }
+    write 144: KeepScript [] { text: Bytes, is_loaded: bool }
 }
 
 command! {
     /// SCRIPT FLUSH.
-    write 145 since SECOND: ScriptFlush [] {}
+    write 145: ScriptFlush [] {}
 }
 
 command! {
     /// SCRIPT EXISTS.
-    read 140 since SECOND: ScriptExists [] { sums: Vec<Bytes> }
+    read 140: ScriptExists [] { sums: Vec<Bytes> }
 }
 
 command! {
     /// An internal read that fetches a cached script's source for a group that lacks it. Replies
     /// nil if it is not cached here either.
-    read 141 since SECOND: ScriptText [] { sum: Bytes }
+    read 141: ScriptText [] { sum: Bytes }
 }
 
 /// Returns whether an encoded write must be executed by a [`Speculation`](crate::Speculation).
 pub(crate) fn needs_speculation(encoded: &[u8]) -> bool {
-    command_tag(encoded).is_some_and(is_speculative_tag) || TxnStep::is_encoded_speculative(encoded)
+    command_tag(encoded).is_some_and(is_speculative_tag)
 }
 
 #[inline]

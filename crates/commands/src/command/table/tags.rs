@@ -2,7 +2,6 @@
 
 use std::sync::LazyLock;
 
-use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{DecodeError, Reader};
 
 use super::index::str_eq;
@@ -32,16 +31,6 @@ pub(crate) fn write_decoder(tag: u8) -> Option<WriteDecoder> {
         Decoder::Write(decode) => Some(decode),
         Decoder::Read(_) => None,
     }
-}
-
-/// Returns the cluster version that introduced the read with this tag.
-pub(crate) fn read_cluster_version(tag: u8) -> ClusterVersion {
-    ENCODINGS[0][usize::from(tag)].map_or(ClusterVersion::NEWEST, |encoding| encoding.since)
-}
-
-/// Returns the cluster version that introduced the write with this tag.
-pub(crate) fn write_cluster_version(tag: u8) -> ClusterVersion {
-    ENCODINGS[1][usize::from(tag)].map_or(ClusterVersion::NEWEST, |encoding| encoding.since)
 }
 
 /// Returns whether the write with this tag belongs to a `denyoom` command, or stages a value.

@@ -128,7 +128,7 @@ fn rejects_duplicate_name() {
 fn rejects_duplicate_tag() {
     command! {
         /// A command that reuses APPEND's tag.
-        write 7 since FIRST: Duplicate [key] { key: Bytes }
+        write 7: Duplicate [key] { key: Bytes }
     }
     impl WriteCommand for Duplicate {
         fn execute(&self, _: &mut dyn crate::AccessMut) -> Result<Reply, Reply> {

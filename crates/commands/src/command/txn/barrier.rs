@@ -31,7 +31,7 @@ pub struct Barrier {
 command! {
     /// The encoding of [`Control::RenewBarrier`](super::protocol::Control::RenewBarrier). It names
     /// no key, so that it does not queue behind the transactions that wait for the barrier.
-    write 249 since FIFTH: RenewBarrier [] { id: TxnId }
+    write 249: RenewBarrier [] { id: TxnId }
 }
 
 impl WriteCommand for RenewBarrier {

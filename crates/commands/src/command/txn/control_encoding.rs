@@ -1,5 +1,5 @@
 //! The encoding of control entries and barriers. Where cluster version 2 has an equivalent record,
-//! it is that record's, so that older nodes understand it.
+//! it is that record's: stored logs and states have it.
 
 use bytes::Bytes;
 use kontiki_values::{BadBytes, Reply};

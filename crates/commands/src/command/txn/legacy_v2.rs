@@ -8,20 +8,17 @@
 //! No gateway starts such a transaction, but old logs contain them, and the current protocol
 //! stores its recovery steps and snapshot barriers in this encoding.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
-use kontiki_values::checksum::hash64;
 use kontiki_values::codec::{fields, tagged};
 use kontiki_values::{BadBytes, Reply};
 
-use crate::command::framework::error;
-use crate::command::generic::keyspace::SwapDb;
+use crate::command::Write;
 use crate::command::txn::encoding::{decode_reply, encode_reply};
 use crate::command::txn::swap_db::Databases;
-use crate::command::{Parsed, Write};
-use crate::{Record, TransferredValue, TxnId, WriteRequest};
+use crate::{TransferredValue, TxnId};
 
 /// The request id of a client that may retry its write at another node. Whichever group coordinates
 /// the write, its completion record is stored in the slot of its first key.
@@ -42,14 +39,6 @@ pub struct RequestId {
 }
 
 fields!(RequestId { client, seq, low, deadline, slot, digest });
-
-impl RequestId {
-    /// Returns the id of a request.
-    pub fn of(request: &WriteRequest) -> Self {
-        let &WriteRequest { client, seq, low, deadline, slot, ref command, .. } = request;
-        Self { client, seq, low, deadline, slot, digest: hash64(0, command) }
-    }
-}
 
 /// A transaction's write to a locked key: `None` if unchanged, `Some(None)` if deleted, or the new
 /// value.
@@ -73,45 +62,6 @@ pub struct Decision {
 }
 
 fields!(Decision { id, home, own, held, write, stamp });
-
-impl Decision {
-    /// Decodes the records of the participants' keys.
-    pub fn records(&self) -> Result<BTreeMap<Bytes, Option<Record>>, BadBytes> {
-        let record = |transferred: &TransferredValue| {
-            let &TransferredValue { expires, version, .. } = transferred;
-            Ok(Record { value: transferred.value()?, expires, version })
-        };
-        let read = |(key, transferred): &(Bytes, Option<TransferredValue>)| {
-            Ok((key.clone(), transferred.as_ref().map(record).transpose()?))
-        };
-        self.held.iter().map(read).collect()
-    }
-
-    /// Returns the commit step that replicates `commands`, the effects of executing the write
-    /// speculatively.
-    pub(crate) fn with_effects(&self, commands: Vec<Write>) -> Write {
-        let Self { id, home, held, stamp, .. } = self.clone();
-        let participant_keys: BTreeSet<&Bytes> = held.iter().map(|(key, _)| key).collect();
-        let mut own = Vec::new();
-        for command in &commands {
-            command.each_key(&mut |key| {
-                if !participant_keys.contains(key) {
-                    own.push(key.clone());
-                }
-            });
-        }
-        let commands = commands.into_iter().map(Parsed::Write).collect();
-        let write = Box::new(Write::Exec { watched: Vec::new(), commands });
-        TxnStep::Decide(Self { id, home, own, held, write, stamp }).into()
-    }
-
-    /// Returns the commit step for a rejected write. It has no effects, so the participants only
-    /// unlock their keys.
-    pub(crate) fn without_effects(&self) -> Write {
-        let held = self.held.iter().map(|(key, _)| (key.clone(), None)).collect();
-        Self { held, ..self.clone() }.with_effects(Vec::new())
-    }
-}
 
 /// A two-phase commit step in one group's log.
 #[derive(Clone, Debug, PartialEq)]
@@ -141,8 +91,7 @@ pub enum TxnStep {
     },
     /// Commit: the coordinator executes the write.
     Decide(Decision),
-    /// A commit that contains scripts. The leader executes it speculatively, and proposes a
-    /// [`TxnStep::Decide`] with the effects.
+    /// A commit that contains scripts, for which its leader logged a [`TxnStep::Decide`] instead.
     Rehearse(Decision),
     /// Unlock: the participant applies the transaction's writes and releases its locks.
     Release {
@@ -191,19 +140,9 @@ impl From<TxnStep> for Write {
 }
 
 impl TxnStep {
-    /// Returns whether an encoded write is a [`TxnStep::Rehearse`].
-    pub(crate) fn is_encoded_speculative(encoded: &[u8]) -> bool {
-        matches!(encoded, [_, Self::TAG, 6, ..])
-    }
-
     /// Returns whether an encoded write is a [`TxnStep::Decide`] or a [`TxnStep::Rehearse`].
     pub(crate) fn is_encoded_decision(encoded: &[u8]) -> bool {
         matches!(encoded, [_, Self::TAG, 2 | 6, ..])
-    }
-
-    /// Returns the commit request of a [`TxnStep::Rehearse`].
-    pub(crate) fn speculative_decision(&self) -> Option<&Decision> {
-        if let Self::Rehearse(decision) = self { Some(decision) } else { None }
     }
 
     /// The log tag of `Write::Joint`.
@@ -362,18 +301,5 @@ impl TxnStep {
             _ => return false,
         };
         keys.first().is_some_and(|key| swapped_databases(key).is_some())
-    }
-}
-
-/// Returns whether a SWAPDB failed only because slots were migrating, and can be retried.
-pub fn is_missing_slots_error(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if *text == error::SLOTS_MISSING)
-}
-
-impl SwapDb {
-    /// Returns the reserved key with this number, which serves as a group-wide lock
-    /// ([`group_lock_key`]).
-    pub fn key(&self, number: u32) -> Bytes {
-        group_lock_key(number, [self.one, self.other])
     }
 }

@@ -146,7 +146,7 @@ pub enum Control {
     /// Releases the snapshot barrier on this key. Idempotent.
     ReleaseBarrier(TxnId, Bytes),
     /// Extends the lease of a snapshot barrier. Replies OK, or nil if the barrier has ended: it never
-    /// recreates one, since a transaction may have passed in between. Needs cluster version 5.
+    /// recreates one, since a transaction may have passed in between.
     RenewBarrier(TxnId),
 }
 

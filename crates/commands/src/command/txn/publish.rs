@@ -12,7 +12,7 @@ use crate::notifications::KeyEvent;
 
 command! {
     /// PUBLISH or SPUBLISH in a transaction or script. The gateway fills in the number of receivers.
-    write 245 since FOURTH: Publish [] { is_for_shard: bool, channel: Bytes, payload: Bytes }
+    write 245: Publish [] { is_for_shard: bool, channel: Bytes, payload: Bytes }
 }
 
 impl WriteCommand for Publish {

@@ -9,7 +9,7 @@ use crate::command::framework::declare::{WriteCommand, command};
 
 command! {
     /// Records an access to keys, and to cached scripts by their SHA-1.
-    write 241 since FOURTH: RecordAccess [keys] { keys: Vec<Bytes>, scripts: Vec<Bytes> }
+    write 241: RecordAccess [keys] { keys: Vec<Bytes>, scripts: Vec<Bytes> }
 }
 
 impl WriteCommand for RecordAccess {

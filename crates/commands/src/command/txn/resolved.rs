@@ -9,9 +9,8 @@ use crate::command::framework::declare::{CommandEncoding, Cost, Declared, ReadCo
 pub(crate) const ENCODINGS: [CommandEncoding; 1] = [AwaitResolved::ENCODING];
 
 command! {
-    /// Replies once the transactions that are prepared in the owner of `slot` are resolved. Below
-    /// cluster version 5, it never leaves its node.
-    read 245 since FIFTH: AwaitResolved [] { slot: Slot }
+    /// Replies once the transactions that are prepared in the owner of `slot` are resolved.
+    read 245: AwaitResolved [] { slot: Slot }
 }
 
 impl ReadCommand for AwaitResolved {

@@ -23,7 +23,7 @@ pub const fn large_bytes(chunk_bytes: usize) -> usize {
 
 command! {
     /// The last entry of a staged write.
-    write 222 since SIXTH: StagedWrite [] {
+    write 222: StagedWrite [] {
         /// The transaction that holds the chunks.
         id: TxnId,
         /// The encoded command.

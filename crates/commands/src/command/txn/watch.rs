@@ -12,7 +12,7 @@ pub const ABSENT_VERSION: u64 = 1 << 62;
 
 command! {
     /// Sets a watch marker on each absent key, and returns the versions of all keys.
-    write 240 since FOURTH: WatchAbsent [keys] { keys: Vec<Bytes> }
+    write 240: WatchAbsent [keys] { keys: Vec<Bytes> }
 }
 
 impl WriteCommand for WatchAbsent {

@@ -34,7 +34,7 @@ const EVENTS: &[(EventClass, &str)] = &[
 
 command! {
     /// Replaces or deletes the whole value of a key.
-    write 232 since THIRD: Assign [key] {
+    write 232: Assign [key] {
         key: Bytes,
         /// The new value, or `None` to delete the key.
         value: Option<TransferredValue>,
@@ -68,7 +68,7 @@ impl WriteCommand for Assign {
 command! {
     /// A group's part of SWAPDB. It names the slots, so that a slot which has migrated in from a
     /// group that has already swapped is not swapped back.
-    write 233 since THIRD long: SwapSlots [] { one: u8, other: u8, slots: SlotRanges }
+    write 233 long: SwapSlots [] { one: u8, other: u8, slots: SlotRanges }
 }
 
 impl WriteCommand for SwapSlots {

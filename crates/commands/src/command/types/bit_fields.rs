@@ -32,7 +32,7 @@ const BITFIELD: Entry = Entry::new("bitfield", -2, Group::Bitmap, "3.2.0")
 
 command! {
     /// BITFIELD with a SET or an INCRBY.
-    write 13 since FIRST: BitField [key] { key: Bytes, ops: Vec<BitFieldOp> }
+    write 13: BitField [key] { key: Bytes, ops: Vec<BitFieldOp> }
 }
 
 const BITFIELD_RO: Entry = Entry::new("bitfield_ro", -2, Group::Bitmap, "6.0.0")
@@ -48,7 +48,7 @@ const BITFIELD_RO: Entry = Entry::new("bitfield_ro", -2, Group::Bitmap, "6.0.0")
 
 command! {
     /// BITFIELD with GETs only, BITFIELD_RO.
-    read 11 since FIRST: BitFieldRo [key] { key: Bytes, ops: Vec<BitFieldOp> }
+    read 11: BitFieldRo [key] { key: Bytes, ops: Vec<BitFieldOp> }
 }
 
 /// One BITFIELD operation.

@@ -29,7 +29,7 @@ const GETBIT: Entry = Entry::new("getbit", 3, Group::Bitmap, "2.2.0")
 
 command! {
     /// GETBIT.
-    read 8 since FIRST: GetBit [key] { key: Bytes, offset: u64 }
+    read 8: GetBit [key] { key: Bytes, offset: u64 }
 }
 
 impl ReadCommand for GetBit {
@@ -82,7 +82,7 @@ const SETBIT: Entry = Entry::new("setbit", 4, Group::Bitmap, "2.2.0")
 
 command! {
     /// SETBIT.
-    write 11 since FIRST: SetBit [key] { key: Bytes, offset: u64, bit: bool }
+    write 11: SetBit [key] { key: Bytes, offset: u64, bit: bool }
 }
 
 impl WriteCommand for SetBit {
@@ -184,7 +184,7 @@ const BITCOUNT: Entry = Entry::new("bitcount", -2, Group::Bitmap, "2.6.0")
 
 command! {
     /// BITCOUNT.
-    read 9 since FIRST: BitCount [key] {
+    read 9: BitCount [key] {
         key: Bytes,
         /// The range to count; `None` for the whole string.
         range: Option<BitRange>,
@@ -239,7 +239,7 @@ const BITPOS: Entry = Entry::new("bitpos", -3, Group::Bitmap, "2.8.7")
 
 command! {
     /// BITPOS.
-    read 10 since FIRST: BitPos [key] {
+    read 10: BitPos [key] {
         key: Bytes,
         /// The bit value to find.
         bit: bool,
@@ -314,7 +314,7 @@ const BITOP: Entry = Entry::new("bitop", -4, Group::Bitmap, "2.6.0")
 
 command! {
     /// BITOP.
-    write 12 since FIRST long: BitOp [to, from] {
+    write 12 long: BitOp [to, from] {
         /// The bitwise operation.
         operation: BitOperation,
         /// The destination key.

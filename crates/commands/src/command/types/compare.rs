@@ -71,7 +71,7 @@ const DELEX: Entry = Entry::new("delex", -2, Group::String, "8.4.0")
 
 command! {
     /// DELEX.
-    write 121 since FOURTH: DelEx [key] {
+    write 121: DelEx [key] {
         key: Bytes,
         /// The comparison and its operand. An unknown comparison is `None`, because Redis reports it
         /// only after it has found a string.
@@ -122,7 +122,7 @@ const DELIFEQ: Entry = Entry::new("delifeq", 3, Group::String, "9.0.0")
 
 command! {
     /// Valkey's DELIFEQ. Unlike DELEX, it reports another type as WRONGTYPE.
-    write 122 since FOURTH: DelIfEq [key] { key: Bytes, value: Bytes }
+    write 122: DelIfEq [key] { key: Bytes, value: Bytes }
 }
 
 impl WriteCommand for DelIfEq {
@@ -147,7 +147,7 @@ const DIGEST: Entry = Entry::new("digest", 2, Group::String, "8.4.0")
 
 command! {
     /// DIGEST.
-    read 120 since FOURTH: Digest [key] { key: Bytes }
+    read 120: Digest [key] { key: Bytes }
 }
 
 impl ReadCommand for Digest {

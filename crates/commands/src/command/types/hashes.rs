@@ -49,7 +49,7 @@ const HDEL: Entry = Entry::new("hdel", -3, Group::Hash, "2.0.0")
 
 command! {
     /// HDEL.
-    write 30 since SECOND: HDel [key] { key: Bytes, fields: Vec<Bytes> }
+    write 30: HDel [key] { key: Bytes, fields: Vec<Bytes> }
 }
 
 impl WriteCommand for HDel {
@@ -96,7 +96,7 @@ const HSTRLEN: Entry = Entry::new("hstrlen", 3, Group::Hash, "3.2.0")
 
 command! {
     /// HGET, HEXISTS, HSTRLEN.
-    read 30 since SECOND: HLook [key] {
+    read 30: HLook [key] {
         key: Bytes,
         field: Bytes,
         /// The property to return.
@@ -151,7 +151,7 @@ const HLEN: Entry = Entry::new("hlen", 2, Group::Hash, "2.0.0")
 
 command! {
     /// HLEN.
-    read 31 since SECOND: HLen [key] { key: Bytes }
+    read 31: HLen [key] { key: Bytes }
 }
 
 impl ReadCommand for HLen {
@@ -176,7 +176,7 @@ const HMGET: Entry = Entry::new("hmget", -3, Group::Hash, "2.0.0")
 
 command! {
     /// HMGET.
-    read 32 since SECOND: HMGet [key] { key: Bytes, fields: Vec<Bytes> }
+    read 32: HMGet [key] { key: Bytes, fields: Vec<Bytes> }
 }
 
 impl ReadCommand for HMGet {
@@ -220,7 +220,7 @@ const HVALS: Entry = Entry::new("hvals", 2, Group::Hash, "2.0.0")
 
 command! {
     /// HGETALL, HKEYS, HVALS.
-    read 33 since SECOND: HGetAll [key] {
+    read 33: HGetAll [key] {
         key: Bytes,
         /// The parts to return.
         part: HashPart,
@@ -279,7 +279,7 @@ const HMSET: Entry = Entry::new("hmset", -4, Group::Hash, "2.0.0")
 
 command! {
     /// HSET, HMSET.
-    write 31 since SECOND: HSet [key] {
+    write 31: HSet [key] {
         key: Bytes,
         pairs: Vec<(Bytes, Bytes)>,
         /// HMSET: whether to reply OK rather than the number of new fields.
@@ -322,7 +322,7 @@ const HSETNX: Entry = Entry::new("hsetnx", 4, Group::Hash, "2.0.0")
 
 command! {
     /// HSETNX.
-    write 32 since SECOND: HSetNx [key] { key: Bytes, field: Bytes, value: Bytes }
+    write 32: HSetNx [key] { key: Bytes, field: Bytes, value: Bytes }
 }
 
 impl WriteCommand for HSetNx {
@@ -353,7 +353,7 @@ const HINCRBY: Entry = Entry::new("hincrby", 4, Group::Hash, "2.0.0")
 
 command! {
     /// HINCRBY.
-    write 33 since SECOND: HIncrBy [key] { key: Bytes, field: Bytes, by: i64 }
+    write 33: HIncrBy [key] { key: Bytes, field: Bytes, by: i64 }
 }
 
 impl WriteCommand for HIncrBy {
@@ -388,7 +388,7 @@ const HINCRBYFLOAT: Entry = Entry::new("hincrbyfloat", 4, Group::Hash, "2.6.0")
 
 command! {
     /// HINCRBYFLOAT.
-    write 34 since SECOND: HIncrByFloat [key] { key: Bytes, field: Bytes, by: Extended }
+    write 34: HIncrByFloat [key] { key: Bytes, field: Bytes, by: Extended }
 }
 
 impl WriteCommand for HIncrByFloat {
@@ -429,7 +429,7 @@ const HSCAN: Entry = Entry::new("hscan", -3, Group::Hash, "2.8.0")
 
 command! {
     /// HSCAN.
-    read 34 since SECOND: HScan [key] { key: Bytes, walk: Walk }
+    read 34: HScan [key] { key: Bytes, walk: Walk }
 }
 
 impl ReadCommand for HScan {
@@ -443,7 +443,7 @@ impl ReadCommand for HScan {
 
 command! {
     /// HSCAN with NOVALUES.
-    read 122 since FOURTH: HScanFields [key] { key: Bytes, walk: Walk }
+    read 122: HScanFields [key] { key: Bytes, walk: Walk }
 }
 
 impl ReadCommand for HScanFields {
@@ -466,7 +466,7 @@ const HRANDFIELD: Entry = Entry::new("hrandfield", -2, Group::Hash, "6.2.0")
 
 command! {
     /// HRANDFIELD.
-    read 35 since SECOND: HRandField [key] {
+    read 35: HRandField [key] {
         key: Bytes,
         draw: Draw,
         /// WITHVALUES: whether to return the values too.

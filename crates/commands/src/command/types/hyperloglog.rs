@@ -28,7 +28,7 @@ const PFADD: Entry = Entry::new("pfadd", -2, Group::HyperLogLog, "2.8.9")
 
 command! {
     /// PFADD.
-    write 171 since SECOND: PfAdd [key] { key: Bytes, elements: Vec<Bytes> }
+    write 171: PfAdd [key] { key: Bytes, elements: Vec<Bytes> }
 }
 
 /// Decodes the HyperLogLog in a string value.
@@ -72,7 +72,7 @@ const PFCOUNT: Entry = Entry::new("pfcount", -2, Group::HyperLogLog, "2.8.9")
 
 command! {
     /// PFCOUNT.
-    read 171 since SECOND: PfCount [keys] { keys: Vec<Bytes> }
+    read 171: PfCount [keys] { keys: Vec<Bytes> }
 }
 
 impl ReadCommand for PfCount {
@@ -115,7 +115,7 @@ const PFMERGE: Entry = Entry::new("pfmerge", -2, Group::HyperLogLog, "2.8.9")
 
 command! {
     /// PFMERGE.
-    write 172 since SECOND long: PfMerge [to, keys] { to: Bytes, keys: Vec<Bytes> }
+    write 172 long: PfMerge [to, keys] { to: Bytes, keys: Vec<Bytes> }
 }
 
 impl WriteCommand for PfMerge {
@@ -152,7 +152,7 @@ const PFDEBUG: Entry = Entry::new("pfdebug", 3, Group::HyperLogLog, "2.8.9")
 
 command! {
     /// PFDEBUG DECODE, ENCODING.
-    read 172 since SECOND: PfDebug [key] { key: Bytes, question: PfQuestion }
+    read 172: PfDebug [key] { key: Bytes, question: PfQuestion }
 }
 
 /// A read-only PFDEBUG subcommand.
@@ -177,7 +177,7 @@ tagged!(PfQuestion, "PFDEBUG subcommand", {
 
 command! {
     /// PFDEBUG TODENSE and GETREG, which both convert to the dense encoding.
-    write 173 since SECOND: PfToDense [key] {
+    write 173: PfToDense [key] {
         key: Bytes,
         /// GETREG: whether to reply with the register values.
         shows_registers: bool,

@@ -37,7 +37,7 @@ const LCS: Entry = Entry::new("lcs", -3, Group::String, "7.0.0")
 
 command! {
     /// LCS.
-    read 7 since FIRST: Lcs [first, second] {
+    read 7: Lcs [first, second] {
         first: Bytes,
         second: Bytes,
         /// The requested output.
@@ -96,7 +96,7 @@ fn parse_output(args: &Args<'_>) -> Result<LcsOutput, Reply> {
 
 command! {
     /// An LCS with invalid arguments. A type error on either key takes precedence.
-    read 27 since SECOND: RefusedLcs [first, second] { first: Bytes, second: Bytes, refusal: Reply }
+    read 27: RefusedLcs [first, second] { first: Bytes, second: Bytes, refusal: Reply }
 }
 
 impl ReadCommand for RefusedLcs {

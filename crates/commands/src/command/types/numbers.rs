@@ -55,7 +55,7 @@ const INCRBY: Entry = Entry::new("incrby", 3, Group::String, "1.0.0")
 
 command! {
     /// INCR, DECR, INCRBY, DECRBY.
-    write 9 since FIRST: IncrBy [key] { key: Bytes, by: i64 }
+    write 9: IncrBy [key] { key: Bytes, by: i64 }
 }
 
 impl WriteCommand for IncrBy {
@@ -86,7 +86,7 @@ const INCRBYFLOAT: Entry = Entry::new("incrbyfloat", 3, Group::String, "2.6.0")
 
 command! {
     /// INCRBYFLOAT.
-    write 10 since FIRST: IncrByFloat [key] { key: Bytes, by: Extended }
+    write 10: IncrByFloat [key] { key: Bytes, by: Extended }
 }
 
 impl WriteCommand for IncrByFloat {

@@ -37,7 +37,7 @@ const APPEND: Entry = Entry::new("append", 3, Group::String, "2.0.0")
 
 command! {
     /// APPEND.
-    write 7 since FIRST: Append [key] { key: Bytes, value: Bytes }
+    write 7: Append [key] { key: Bytes, value: Bytes }
 }
 
 impl WriteCommand for Append {
@@ -67,7 +67,7 @@ const GET: Entry = Entry::new("get", 2, Group::String, "1.0.0")
 
 command! {
     /// GET.
-    read 3 since FIRST: Get [key] { key: Bytes }
+    read 3: Get [key] { key: Bytes }
 }
 
 impl ReadCommand for Get {
@@ -90,7 +90,7 @@ const GETDEL: Entry = Entry::new("getdel", 2, Group::String, "6.2.0")
 
 command! {
     /// GETDEL.
-    write 4 since FIRST: GetDel [key] { key: Bytes }
+    write 4: GetDel [key] { key: Bytes }
 }
 
 impl WriteCommand for GetDel {
@@ -115,7 +115,7 @@ const GETEX: Entry = Entry::new("getex", -2, Group::String, "6.2.0")
 
 command! {
     /// GETEX with an option; without one it is a [`Get`].
-    write 3 since FIRST: GetEx [key] {
+    write 3: GetEx [key] {
         key: Bytes,
         /// The new expiry; [`Expiry::Clear`] for PERSIST.
         expiry: Expiry,
@@ -173,7 +173,7 @@ const GETRANGE: Entry = Entry::new("getrange", 4, Group::String, "2.4.0")
 
 command! {
     /// GETRANGE, SUBSTR. The range is inclusive, and negative indexes count from the end.
-    read 6 since FIRST: GetRange [key] { key: Bytes, start: i64, end: i64 }
+    read 6: GetRange [key] { key: Bytes, start: i64, end: i64 }
 }
 
 impl ReadCommand for GetRange {
@@ -217,7 +217,7 @@ const MGET: Entry = Entry::new("mget", -2, Group::String, "1.0.0")
 
 command! {
     /// MGET.
-    read 4 since FIRST: MGet [keys] { keys: Vec<Bytes> }
+    read 4: MGet [keys] { keys: Vec<Bytes> }
 }
 
 impl ReadCommand for MGet {
@@ -247,7 +247,7 @@ const MSET: Entry = Entry::new("mset", -3, Group::String, "1.0.1")
 
 command! {
     /// MSET: a later pair overrides an earlier one.
-    write 5 since FIRST: MSet [pairs] { pairs: Vec<(Bytes, Bytes)> }
+    write 5: MSet [pairs] { pairs: Vec<(Bytes, Bytes)> }
 }
 
 impl WriteCommand for MSet {
@@ -287,7 +287,7 @@ const MSETEX: Entry = Entry::new("msetex", -4, Group::String, "8.4.0")
 
 command! {
     /// MSETEX: sets all keys if the condition holds for each of them, otherwise none.
-    write 123 since FOURTH: MSetEx [pairs] {
+    write 123: MSetEx [pairs] {
         pairs: Vec<(Bytes, Bytes)>,
         condition: Condition,
         expiry: Expiry,
@@ -341,7 +341,7 @@ const MSETNX: Entry = Entry::new("msetnx", -3, Group::String, "1.0.1")
 
 command! {
     /// MSETNX: all or nothing.
-    write 6 since FIRST: MSetNx [pairs] { pairs: Vec<(Bytes, Bytes)> }
+    write 6: MSetNx [pairs] { pairs: Vec<(Bytes, Bytes)> }
 }
 
 impl WriteCommand for MSetNx {
@@ -391,7 +391,7 @@ const SET: Entry = Entry::new("set", -3, Group::String, "1.0.0")
 
 command! {
     /// SET, SETEX, PSETEX, GETSET.
-    write 1 since FIRST: Set [key] {
+    write 1: Set [key] {
         key: Bytes,
         value: Bytes,
         condition: Condition,
@@ -489,7 +489,7 @@ impl WriteCommand for Set {
 
 command! {
     /// SET with IFEQ, IFNE, IFDEQ or IFDNE.
-    write 120 since FOURTH: CompareAndSet [key] {
+    write 120: CompareAndSet [key] {
         key: Bytes,
         value: Bytes,
         comparison: Comparison,
@@ -597,7 +597,7 @@ const SETNX: Entry = Entry::new("setnx", 3, Group::String, "1.0.0")
 
 command! {
     /// SETNX: like SET NX, but with an integer reply.
-    write 2 since FIRST: SetNx [key] { key: Bytes, value: Bytes }
+    write 2: SetNx [key] { key: Bytes, value: Bytes }
 }
 
 impl WriteCommand for SetNx {
@@ -622,7 +622,7 @@ const SETRANGE: Entry = Entry::new("setrange", 4, Group::String, "2.2.0")
 
 command! {
     /// SETRANGE.
-    write 8 since FIRST: SetRange [key] {
+    write 8: SetRange [key] {
         key: Bytes,
         /// The offset to write `value` at. Any gap before it is padded with zero bytes.
         offset: u64,
@@ -666,7 +666,7 @@ const STRLEN: Entry = Entry::new("strlen", 2, Group::String, "2.2.0")
 
 command! {
     /// STRLEN.
-    read 5 since FIRST: StrLen [key] { key: Bytes }
+    read 5: StrLen [key] { key: Bytes }
 }
 
 impl ReadCommand for StrLen {

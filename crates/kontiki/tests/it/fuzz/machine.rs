@@ -40,7 +40,7 @@ impl Replica {
 
     fn apply(&mut self, proposal: &Proposal) -> Option<Verdict> {
         let id = LogId::new(Term(1), Index(self.0.applied().index.0 + 1));
-        let entry = Proposal::for_log(&proposal.to_bytes(), ClusterVersion::NEWEST);
+        let entry = Proposal::for_log(&proposal.to_bytes());
         let mut outcomes =
             self.0.apply(&[(id, Some(entry.into()))]).expect("apply is total").outcomes;
         outcomes.pop().map(|outcome| outcome.verdict)

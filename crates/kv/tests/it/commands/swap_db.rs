@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::txn::legacy_v2::{
-    Change, Decision, TxnStep, Unresolved, group_lock_key, is_missing_slots_error,
+    Change, Decision, TxnStep, Unresolved, group_lock_key,
 };
 use kontiki_commands::command::{Parsed, Read, Write as Command, parse_in};
 use kontiki_commands::{TxnId, Values};
@@ -218,7 +218,7 @@ fn fails_while_a_slot_is_missing() {
     let call = Command::Steward { call: Range(MIDDLE, Slot::LAST.get() - 1).to_bytes() };
     coordinator.0.write(Write::from_command(7, 1, Slot::default(), &call).proposal());
     let (reply, keys) = commit(&mut coordinator, &participant.1, values);
-    assert!(is_missing_slots_error(&reply));
+    assert!(matches!(&reply, Reply::Error(line) if line.starts_with(b"TRYAGAIN SWAPDB needs all")));
     apply_step(
         &mut participant.0,
         10,

@@ -108,7 +108,7 @@ impl Group {
         let id = LogId::new(Term(1), self.machine.applied().index.next());
         let write = Write::from_command(2_000_000 + id.index.0, 1, Slot::default(), write);
         let proposal = write.at(self.now()).proposal().to_bytes();
-        let entry = (id, Some(Proposal::for_log(&proposal, ClusterVersion::NEWEST).into()));
+        let entry = (id, Some(Proposal::for_log(&proposal).into()));
         match self.append(vec![entry]).unwrap().remove(0).verdict {
             Verdict::Done(reply) => reply,
             other => panic!("{other:?}"),

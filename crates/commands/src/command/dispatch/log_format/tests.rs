@@ -681,3 +681,20 @@ fn command_list_size_matches_exec() {
     assert_eq!((list.len(), list.is_empty()), (commands.len(), false));
     assert_eq!(list.into_commands(), Ok(commands));
 }
+
+#[test]
+fn recognizes_client_writes_by_their_tag() {
+    let is_client_write = |write: Write| {
+        let mut encoded = Vec::new();
+        write.encode(&mut encoded);
+        Write::is_client_write(&encoded)
+    };
+    for line in ["SET k v", "HEXPIRE k 1 FIELDS 1 f", "FLUSHDB"] {
+        let Parsed::Write(write) = parse_line(line) else { panic!("{line} is a write") };
+        assert!(is_client_write(write), "{line}");
+    }
+    assert!(is_client_write(Write::Exec { watched: Vec::new(), commands: Vec::new() }));
+    assert!(!is_client_write(Write::Steward { call: Bytes::new() }));
+    let id = TxnId { client: Default::default(), seq: Default::default() };
+    assert!(!is_client_write(super::RenewBarrier { id }.into()));
+}

@@ -168,7 +168,7 @@ impl Field for Home {
 
 command! {
     /// FCALL and FCALL_RO. Executed only by a [`Speculation`](crate::Speculation).
-    write 168 since SECOND: Fcall [keys] {
+    write 168: Fcall [keys] {
         function: Bytes,
         keys: Vec<Bytes>,
         args: Vec<Bytes>,
@@ -189,7 +189,7 @@ command! {
 command! {
     /// FUNCTION LOAD. Executed only by a [`Speculation`](crate::Speculation), since it runs the
     /// library's code.
-    write 161 since SECOND: FunctionLoad [home] {
+    write 161: FunctionLoad [home] {
         home: Home,
         code: Bytes,
         replaces: bool,
@@ -201,7 +201,7 @@ command! {
 command! {
     /// FUNCTION RESTORE. Executed only by a [`Speculation`](crate::Speculation), like FUNCTION
     /// LOAD.
-    write 162 since SECOND: FunctionRestore [home] {
+    write 162: FunctionRestore [home] {
         home: Home,
         dump: Bytes,
         flushes: bool,
@@ -213,18 +213,18 @@ command! {
 
 command! {
     /// FUNCTION KILL. Executed only by a [`Speculation`](crate::Speculation).
-    write 163 since SECOND: FunctionKill [home] { home: Home }
+    write 163: FunctionKill [home] { home: Home }
 }
 
 command! {
     /// FUNCTION STATS. Executed only by a [`Speculation`](crate::Speculation), which can query the
     /// running functions.
-    write 164 since SECOND: FunctionStats [home] { home: Home }
+    write 164: FunctionStats [home] { home: Home }
 }
 
 command! {
     /// The replicated effect of loading libraries.
-    write 165 since SECOND: KeepLibraries [home] {
+    write 165: KeepLibraries [home] {
         home: Home,
         libraries: Vec<Library>,
         /// Whether to delete all other libraries.
@@ -236,7 +236,7 @@ command! {
 
 command! {
     /// FUNCTION DELETE.
-    write 166 since SECOND: FunctionDelete [home] {
+    write 166: FunctionDelete [home] {
         home: Home,
         name: Bytes,
         /// See [`mark_broadcast`].
@@ -246,29 +246,29 @@ command! {
 
 command! {
     /// FUNCTION FLUSH.
-    write 167 since SECOND: FunctionFlush [home] { home: Home }
+    write 167: FunctionFlush [home] { home: Home }
 }
 
 command! {
     /// FUNCTION LIST.
-    read 160 since SECOND: FunctionList [home] { home: Home, pattern: Option<Bytes>, with_code: bool }
+    read 160: FunctionList [home] { home: Home, pattern: Option<Bytes>, with_code: bool }
 }
 
 command! {
     /// FUNCTION DUMP.
-    read 163 since SECOND: FunctionDump [home] { home: Home }
+    read 163: FunctionDump [home] { home: Home }
 }
 
 command! {
     /// An FCALL with invalid arguments. The error is reported only if the function exists.
-    read 161 since SECOND: RefusedCall [home] { home: Home, function: Bytes, refusal: Reply }
+    read 161: RefusedCall [home] { home: Home, function: Bytes, refusal: Reply }
 }
 
 command! {
     /// An internal read that fetches libraries for calls in a sharded store. Replies with each
     /// function's library, or nil for an unknown function. The gateway's cache may append a
     /// [`library_reference`] for each.
-    read 162 since SECOND: LibrariesOf [home] { home: Home, functions: Vec<Bytes> }
+    read 162: LibrariesOf [home] { home: Home, functions: Vec<Bytes> }
 }
 
 /// The error for an unknown function.

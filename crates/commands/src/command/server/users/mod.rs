@@ -144,17 +144,17 @@ impl Field for Home {
 
 command! {
     /// ACL SETUSER. Passwords are hashed before they enter the command.
-    write 180 since SECOND: ChangeUser [home] { home: Home, name: Bytes, words: Vec<Bytes> }
+    write 180: ChangeUser [home] { home: Home, name: Bytes, words: Vec<Bytes> }
 }
 
 command! {
     /// ACL DELUSER.
-    write 181 since SECOND: DeleteUsers [home] { home: Home, names: Vec<Bytes> }
+    write 181: DeleteUsers [home] { home: Home, names: Vec<Bytes> }
 }
 
 command! {
     /// An internal read that fetches the current users.
-    read 180 since SECOND: AllUsers [home] { home: Home }
+    read 180: AllUsers [home] { home: Home }
 }
 
 /// The stored form of the users: their version, and each user's name and rules.

@@ -37,7 +37,7 @@ const HGETDEL: Entry = Entry::new("hgetdel", -5, Group::Hash, "8.0.0")
 
 command! {
     /// HGETDEL.
-    write 37 since FOURTH: HGetDel [key] { key: Bytes, fields: Vec<Bytes> }
+    write 37: HGetDel [key] { key: Bytes, fields: Vec<Bytes> }
 }
 
 impl WriteCommand for HGetDel {
@@ -68,7 +68,7 @@ const HGETEX: Entry = Entry::new("hgetex", -5, Group::Hash, "8.0.0")
 
 command! {
     /// HGETEX.
-    write 38 since FOURTH: HGetEx [key] { key: Bytes, expiry: Expiry, fields: Vec<Bytes> }
+    write 38: HGetEx [key] { key: Bytes, expiry: Expiry, fields: Vec<Bytes> }
 }
 
 fn parse_get(args: &Args<'_>) -> Result<HGetEx, Reply> {
@@ -104,7 +104,7 @@ const HSETEX: Entry = Entry::new("hsetex", -6, Group::Hash, "8.0.0")
 
 command! {
     /// HSETEX.
-    write 39 since FOURTH: HSetEx [key] {
+    write 39: HSetEx [key] {
         key: Bytes,
         /// XX or NX: whether the key must exist, or must not.
         key_exists: Option<bool>,

@@ -85,7 +85,7 @@ const HPEXPIREAT: Entry = Entry::new("hpexpireat", -6, Group::Hash, "7.4.0")
 
 command! {
     /// HEXPIRE, HPEXPIRE, HEXPIREAT, HPEXPIREAT.
-    write 35 since FOURTH: HExpire [key] {
+    write 35: HExpire [key] {
         key: Bytes,
         deadline: Deadline,
         /// The unit in the request, which names the command in an error.
@@ -163,7 +163,7 @@ const HPERSIST: Entry = Entry::new("hpersist", -5, Group::Hash, "7.4.0")
 
 command! {
     /// HPERSIST.
-    write 36 since FOURTH: HPersist [key] { key: Bytes, fields: Vec<Bytes> }
+    write 36: HPersist [key] { key: Bytes, fields: Vec<Bytes> }
 }
 
 impl WriteCommand for HPersist {
@@ -216,7 +216,7 @@ const HPEXPIRETIME: Entry = Entry::new("hpexpiretime", -5, Group::Hash, "7.4.0")
 
 command! {
     /// HTTL, HPTTL, HEXPIRETIME, HPEXPIRETIME.
-    read 36 since FOURTH: HTtl [key] {
+    read 36: HTtl [key] {
         key: Bytes,
         unit: TimeUnit,
         /// Whether to return Unix times instead of TTLs.

@@ -73,7 +73,7 @@ const GEOHASH: Entry = Entry::new("geohash", -2, Group::Geo, "3.2.0")
 
 command! {
     /// GEOPOS, GEOHASH.
-    read 174 since SECOND: GeoLook [key] { key: Bytes, members: Vec<Bytes>, fact: GeoFact }
+    read 174: GeoLook [key] { key: Bytes, members: Vec<Bytes>, fact: GeoFact }
 }
 
 /// The property of a member to return.
@@ -122,7 +122,7 @@ const GEODIST: Entry = Entry::new("geodist", -4, Group::Geo, "3.2.0")
 
 command! {
     /// GEODIST.
-    read 175 since SECOND: GeoDist [key] {
+    read 175: GeoDist [key] {
         key: Bytes,
         members: (Bytes, Bytes),
         /// The unit's length in metres.

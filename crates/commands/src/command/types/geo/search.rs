@@ -117,12 +117,12 @@ const GEORADIUSBYMEMBER_RO: Entry = Entry::new("georadiusbymember_ro", -5, Group
 
 command! {
     /// A geospatial search that returns its results.
-    read 176 since SECOND: GeoSearch [key] { key: Bytes, around: Around, shows: Shows }
+    read 176: GeoSearch [key] { key: Bytes, around: Around, shows: Shows }
 }
 
 command! {
     /// A geospatial search that stores its results.
-    write 174 since SECOND long: GeoSearchStore [to, key] {
+    write 174 long: GeoSearchStore [to, key] {
         to: Bytes,
         key: Bytes,
         around: Around,
@@ -136,7 +136,7 @@ command! {
 command! {
     /// A search with invalid arguments. Redis checks the key, and any centre member, before it
     /// reports the error.
-    read 177 since SECOND: GeoRefused [key] {
+    read 177: GeoRefused [key] {
         key: Bytes,
         /// The centre member, if it preceded the invalid argument.
         member: Option<Bytes>,

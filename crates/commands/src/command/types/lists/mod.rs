@@ -65,7 +65,7 @@ const RPUSHX: Entry = Entry::new("rpushx", -3, Group::List, "2.2.0")
 
 command! {
     /// LPUSH, RPUSH, LPUSHX, RPUSHX.
-    write 70 since SECOND: Push [key] {
+    write 70: Push [key] {
         key: Bytes,
         elements: Vec<Bytes>,
         end: End,
@@ -128,7 +128,7 @@ const RPOP: Entry = Entry::new("rpop", -2, Group::List, "1.0.0")
 
 command! {
     /// LPOP, RPOP.
-    write 71 since SECOND: Pop [key] {
+    write 71: Pop [key] {
         key: Bytes,
         end: End,
         /// The number of elements. `None` pops one, and returns it without an array.
@@ -208,7 +208,7 @@ const LLEN: Entry = Entry::new("llen", 2, Group::List, "1.0.0")
 
 command! {
     /// LLEN.
-    read 70 since SECOND: LLen [key] { key: Bytes }
+    read 70: LLen [key] { key: Bytes }
 }
 
 impl ReadCommand for LLen {
@@ -233,7 +233,7 @@ const LRANGE: Entry = Entry::new("lrange", 4, Group::List, "1.0.0")
 
 command! {
     /// LRANGE.
-    read 71 since SECOND: LRange [key] { key: Bytes, start: i64, stop: i64 }
+    read 71: LRange [key] { key: Bytes, start: i64, stop: i64 }
 }
 
 impl ReadCommand for LRange {
@@ -293,7 +293,7 @@ fn if_list(key: Bytes, live: Reply, absent: Reply) -> Parsed {
 
 command! {
     /// LINDEX.
-    read 72 since SECOND: LIndex [key] { key: Bytes, index: i64 }
+    read 72: LIndex [key] { key: Bytes, index: i64 }
 }
 
 impl ReadCommand for LIndex {
@@ -323,7 +323,7 @@ const LSET: Entry = Entry::new("lset", 4, Group::List, "1.0.0")
 
 command! {
     /// LSET.
-    write 72 since SECOND: LSet [key] { key: Bytes, index: i64, element: Bytes }
+    write 72: LSet [key] { key: Bytes, index: i64, element: Bytes }
 }
 
 impl WriteCommand for LSet {
@@ -361,7 +361,7 @@ const LINSERT: Entry = Entry::new("linsert", 5, Group::List, "2.2.0")
 
 command! {
     /// LINSERT.
-    write 73 since SECOND long: LInsert [key] {
+    write 73 long: LInsert [key] {
         key: Bytes,
         /// Whether to insert after the pivot rather than before it.
         is_behind: bool,
@@ -408,7 +408,7 @@ const LREM: Entry = Entry::new("lrem", 4, Group::List, "1.0.0")
 
 command! {
     /// LREM.
-    write 74 since SECOND long: LRem [key] {
+    write 74 long: LRem [key] {
         key: Bytes,
         /// The number of occurrences to remove: from the head if positive, from the tail if
         /// negative, and all if 0.
@@ -461,7 +461,7 @@ const LTRIM: Entry = Entry::new("ltrim", 4, Group::List, "1.0.0")
 
 command! {
     /// LTRIM.
-    write 75 since SECOND: LTrim [key] { key: Bytes, start: i64, stop: i64 }
+    write 75: LTrim [key] { key: Bytes, start: i64, stop: i64 }
 }
 
 impl WriteCommand for LTrim {
@@ -491,7 +491,7 @@ const LPOS: Entry = Entry::new("lpos", -3, Group::List, "6.0.6")
 
 command! {
     /// LPOS.
-    read 73 since SECOND: LPos [key] {
+    read 73: LPos [key] {
         key: Bytes,
         element: Bytes,
         /// RANK: the first match to return, counting from 1. If negative, the search starts at the
@@ -619,7 +619,7 @@ pub(crate) fn parse_end(argument: Option<&Bytes>) -> Result<End, Reply> {
 
 command! {
     /// LMOVE, RPOPLPUSH.
-    write 76 since SECOND: LMove [from, to] {
+    write 76: LMove [from, to] {
         from: Bytes,
         to: Bytes,
         /// The end of the source to pop from.
@@ -713,7 +713,7 @@ pub(crate) fn parse_pop_count(options: &[Bytes]) -> Result<u64, Reply> {
 
 command! {
     /// LMPOP, and the attempts of BLPOP, BRPOP and BLMPOP.
-    write 77 since SECOND: PopFirst [keys] {
+    write 77: PopFirst [keys] {
         keys: Vec<Bytes>,
         end: End,
         /// The number of elements. `None` pops one, and returns it without an array.

@@ -61,7 +61,7 @@ const SDIFF: Entry = Entry::new("sdiff", -2, Group::Set, "1.0.0")
 
 command! {
     /// SUNION, SINTER, SDIFF.
-    read 96 since SECOND: SCombine [keys] { keys: Vec<Bytes>, by: Combination }
+    read 96: SCombine [keys] { keys: Vec<Bytes>, by: Combination }
 }
 
 /// A set operation.
@@ -126,7 +126,7 @@ const SDIFFSTORE: Entry = Entry::new("sdiffstore", -3, Group::Set, "1.0.0")
 
 command! {
     /// SUNIONSTORE, SINTERSTORE, SDIFFSTORE.
-    write 94 since SECOND long: SCombineStore [to, keys] { to: Bytes, keys: Vec<Bytes>, by: Combination }
+    write 94 long: SCombineStore [to, keys] { to: Bytes, keys: Vec<Bytes>, by: Combination }
 }
 
 fn parse_store(args: &Args<'_>, by: Combination) -> Result<Parsed, Reply> {
@@ -170,7 +170,7 @@ const SINTERCARD: Entry = Entry::new("sintercard", -3, Group::Set, "7.0.0")
 
 command! {
     /// SINTERCARD.
-    read 97 since SECOND: SInterCard [keys] {
+    read 97: SInterCard [keys] {
         keys: Vec<Bytes>,
         /// LIMIT: the count to stop at, or 0 for no limit.
         limit: u64,

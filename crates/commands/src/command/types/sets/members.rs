@@ -43,7 +43,7 @@ const SADD: Entry = Entry::new("sadd", -3, Group::Set, "1.0.0")
 
 command! {
     /// SADD.
-    write 90 since SECOND: SAdd [key] { key: Bytes, members: Vec<Bytes> }
+    write 90: SAdd [key] { key: Bytes, members: Vec<Bytes> }
 }
 
 impl WriteCommand for SAdd {
@@ -69,7 +69,7 @@ const SREM: Entry = Entry::new("srem", -3, Group::Set, "1.0.0")
 
 command! {
     /// SREM.
-    write 91 since SECOND: SRem [key] { key: Bytes, members: Vec<Bytes> }
+    write 91: SRem [key] { key: Bytes, members: Vec<Bytes> }
 }
 
 impl WriteCommand for SRem {
@@ -102,7 +102,7 @@ const SMOVE: Entry = Entry::new("smove", 4, Group::Set, "1.0.0")
 
 command! {
     /// SMOVE.
-    write 92 since SECOND: SMove [from, to] { from: Bytes, to: Bytes, member: Bytes }
+    write 92: SMove [from, to] { from: Bytes, to: Bytes, member: Bytes }
 }
 
 impl WriteCommand for SMove {
@@ -146,7 +146,7 @@ const SISMEMBER: Entry = Entry::new("sismember", 3, Group::Set, "1.0.0")
 
 command! {
     /// SISMEMBER.
-    read 90 since SECOND: SIsMember [key] { key: Bytes, member: Bytes }
+    read 90: SIsMember [key] { key: Bytes, member: Bytes }
 }
 
 impl ReadCommand for SIsMember {
@@ -172,7 +172,7 @@ const SMISMEMBER: Entry = Entry::new("smismember", -3, Group::Set, "6.2.0")
 
 command! {
     /// SMISMEMBER.
-    read 91 since SECOND: SMIsMember [key] { key: Bytes, members: Vec<Bytes> }
+    read 91: SMIsMember [key] { key: Bytes, members: Vec<Bytes> }
 }
 
 impl ReadCommand for SMIsMember {
@@ -193,7 +193,7 @@ const SCARD: Entry = Entry::new("scard", 2, Group::Set, "1.0.0")
 
 command! {
     /// SCARD.
-    read 92 since SECOND: SCard [key] { key: Bytes }
+    read 92: SCard [key] { key: Bytes }
 }
 
 impl ReadCommand for SCard {
@@ -217,7 +217,7 @@ const SMEMBERS: Entry = Entry::new("smembers", 2, Group::Set, "1.0.0")
 
 command! {
     /// SMEMBERS.
-    read 93 since SECOND: SMembers [key] { key: Bytes }
+    read 93: SMembers [key] { key: Bytes }
 }
 
 impl ReadCommand for SMembers {
@@ -242,7 +242,7 @@ const SPOP: Entry = Entry::new("spop", -2, Group::Set, "1.0.0")
 
 command! {
     /// SPOP.
-    write 93 since SECOND: SPop [key] { key: Bytes, draw: Draw }
+    write 93: SPop [key] { key: Bytes, draw: Draw }
 }
 
 fn parse_pop(args: &Args<'_>) -> Result<Parsed, Reply> {
@@ -300,7 +300,7 @@ const SRANDMEMBER: Entry = Entry::new("srandmember", -2, Group::Set, "1.0.0")
 
 command! {
     /// SRANDMEMBER.
-    read 94 since SECOND: SRandMember [key] { key: Bytes, draw: Draw }
+    read 94: SRandMember [key] { key: Bytes, draw: Draw }
 }
 
 impl ReadCommand for SRandMember {
@@ -333,7 +333,7 @@ const SSCAN: Entry = Entry::new("sscan", -3, Group::Set, "2.8.0")
 
 command! {
     /// SSCAN.
-    read 95 since SECOND: SScan [key] { key: Bytes, walk: Walk }
+    read 95: SScan [key] { key: Bytes, walk: Walk }
 }
 
 impl ReadCommand for SScan {

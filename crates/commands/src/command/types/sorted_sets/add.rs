@@ -36,7 +36,7 @@ const ZINCRBY: Entry = Entry::new("zincrby", 4, Group::SortedSet, "1.2.0")
 
 command! {
     /// ZADD, ZINCRBY.
-    write 40 since SECOND: ZAdd [key] {
+    write 40: ZAdd [key] {
         key: Bytes,
         /// NX, XX: whether to set only new members, only existing ones, or all.
         condition: Condition,

@@ -46,7 +46,7 @@ const BZPOPMAX: Entry = Entry::new("bzpopmax", -3, Group::SortedSet, "5.0.0")
 
 command! {
     /// BZPOPMIN, BZPOPMAX.
-    write 78 since SECOND: BZPop [keys] { keys: Vec<Bytes>, end: End }
+    write 78: BZPop [keys] { keys: Vec<Bytes>, end: End }
 }
 
 fn parse_pop(args: &Args<'_>, end: End) -> Result<Parsed, Reply> {

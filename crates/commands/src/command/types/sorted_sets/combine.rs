@@ -69,7 +69,7 @@ const ZDIFF: Entry = Entry::new("zdiff", -3, Group::SortedSet, "6.2.0")
 
 command! {
     /// ZUNION, ZINTER, ZDIFF.
-    read 48 since SECOND: ZCombine [keys] {
+    read 48: ZCombine [keys] {
         keys: Vec<Bytes>,
         merge: Merge,
         /// WITHSCORES: whether to return the scores too.
@@ -119,7 +119,7 @@ const ZINTERCARD: Entry = Entry::new("zintercard", -3, Group::SortedSet, "7.0.0"
 
 command! {
     /// ZINTERCARD.
-    read 49 since SECOND: ZInterCard [keys] {
+    read 49: ZInterCard [keys] {
         keys: Vec<Bytes>,
         /// LIMIT: the count to stop at, or 0 for no limit.
         limit: u64,
@@ -174,7 +174,7 @@ const ZDIFFSTORE: Entry = Entry::new("zdiffstore", -4, Group::SortedSet, "6.2.0"
 
 command! {
     /// ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE.
-    write 46 since SECOND long: ZCombineStore [to, keys] { to: Bytes, keys: Vec<Bytes>, merge: Merge }
+    write 46 long: ZCombineStore [to, keys] { to: Bytes, keys: Vec<Bytes>, merge: Merge }
 }
 
 impl WriteCommand for ZCombineStore {
@@ -204,7 +204,7 @@ impl WriteCommand for ZCombineStore {
 command! {
     /// A sorted set operation with invalid options. Redis checks the keys before it reports the
     /// error.
-    read 50 since SECOND: ZRefused [keys] {
+    read 50: ZRefused [keys] {
         keys: Vec<Bytes>,
         /// The error, unless a key holds the wrong type.
         refusal: Reply,

@@ -35,7 +35,7 @@ const ZLEXCOUNT: Entry = Entry::new("zlexcount", 4, Group::SortedSet, "2.8.9")
 
 command! {
     /// ZCOUNT, ZLEXCOUNT.
-    read 41 since SECOND: ZCount [key] { key: Bytes, range: Range }
+    read 41: ZCount [key] { key: Bytes, range: Range }
 }
 
 fn parse_count(args: &Args<'_>, by: RangeKind) -> Result<Parsed, Reply> {
@@ -79,7 +79,7 @@ const ZREMRANGEBYLEX: Entry = Entry::new("zremrangebylex", 4, Group::SortedSet, 
 
 command! {
     /// ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX.
-    write 42 since SECOND: ZRemRange [key] { key: Bytes, range: Range }
+    write 42: ZRemRange [key] { key: Bytes, range: Range }
 }
 
 fn parse_remove(args: &Args<'_>, by: RangeKind) -> Result<Parsed, Reply> {

@@ -32,7 +32,7 @@ const ZCARD: Entry = Entry::new("zcard", 2, Group::SortedSet, "1.2.0")
 
 command! {
     /// ZCARD.
-    read 42 since SECOND: ZCard [key] { key: Bytes }
+    read 42: ZCard [key] { key: Bytes }
 }
 
 impl ReadCommand for ZCard {
@@ -55,7 +55,7 @@ const ZSCORE: Entry = Entry::new("zscore", 3, Group::SortedSet, "1.2.0")
 
 command! {
     /// ZSCORE.
-    read 43 since SECOND: ZScore [key] { key: Bytes, member: Bytes }
+    read 43: ZScore [key] { key: Bytes, member: Bytes }
 }
 
 impl ReadCommand for ZScore {
@@ -79,7 +79,7 @@ const ZMSCORE: Entry = Entry::new("zmscore", -3, Group::SortedSet, "6.2.0")
 
 command! {
     /// ZMSCORE.
-    read 44 since SECOND: ZMScore [key] { key: Bytes, members: Vec<Bytes> }
+    read 44: ZMScore [key] { key: Bytes, members: Vec<Bytes> }
 }
 
 impl ReadCommand for ZMScore {
@@ -109,7 +109,7 @@ const ZREVRANK: Entry = Entry::new("zrevrank", -3, Group::SortedSet, "2.0.0")
 
 command! {
     /// ZRANK, ZREVRANK.
-    read 45 since SECOND: ZRank [key] {
+    read 45: ZRank [key] {
         key: Bytes,
         member: Bytes,
         /// ZREVRANK: whether to rank from the highest score.
@@ -147,7 +147,7 @@ impl ReadCommand for ZRank {
 
 command! {
     /// ZRANK and ZREVRANK with WITHSCORE.
-    read 121 since FOURTH: ZRankWithScore [key] { key: Bytes, member: Bytes, is_reversed: bool }
+    read 121: ZRankWithScore [key] { key: Bytes, member: Bytes, is_reversed: bool }
 }
 
 impl ReadCommand for ZRankWithScore {
@@ -174,7 +174,7 @@ const ZREM: Entry = Entry::new("zrem", -3, Group::SortedSet, "1.2.0")
 
 command! {
     /// ZREM.
-    write 45 since SECOND: ZRem [key] { key: Bytes, members: Vec<Bytes> }
+    write 45: ZRem [key] { key: Bytes, members: Vec<Bytes> }
 }
 
 impl WriteCommand for ZRem {
@@ -209,7 +209,7 @@ const ZRANDMEMBER: Entry = Entry::new("zrandmember", -2, Group::SortedSet, "6.2.
 
 command! {
     /// ZRANDMEMBER.
-    read 46 since SECOND: ZRandMember [key] {
+    read 46: ZRandMember [key] {
         key: Bytes,
         draw: Draw,
         /// WITHSCORES: whether to return the scores too.
@@ -247,7 +247,7 @@ const ZSCAN: Entry = Entry::new("zscan", -3, Group::SortedSet, "2.8.0")
 
 command! {
     /// ZSCAN.
-    read 47 since SECOND: ZScan [key] { key: Bytes, walk: Walk }
+    read 47: ZScan [key] { key: Bytes, walk: Walk }
 }
 
 impl ReadCommand for ZScan {

@@ -38,7 +38,7 @@ const ZPOPMAX: Entry = Entry::new("zpopmax", -2, Group::SortedSet, "5.0.0")
 
 command! {
     /// ZPOPMIN, ZPOPMAX.
-    write 43 since SECOND: ZPop [key] {
+    write 43: ZPop [key] {
         key: Bytes,
         end: End,
         /// The number of members. `None` pops one, with a flat reply.
@@ -134,7 +134,7 @@ const ZMPOP: Entry = Entry::new("zmpop", -4, Group::SortedSet, "7.0.0")
 
 command! {
     /// ZMPOP.
-    write 44 since SECOND: ZMPop [keys] { keys: Vec<Bytes>, end: End, count: u64 }
+    write 44: ZMPop [keys] { keys: Vec<Bytes>, end: End, count: u64 }
 }
 
 fn parse_pop_first(args: &Args<'_>) -> Result<Parsed, Reply> {

@@ -93,7 +93,7 @@ const ZREVRANGEBYLEX: Entry = Entry::new("zrevrangebylex", -4, Group::SortedSet,
 
 command! {
     /// ZRANGE, ZREVRANGE, ZRANGEBYSCORE, ZREVRANGEBYSCORE, ZRANGEBYLEX, ZREVRANGEBYLEX.
-    read 40 since SECOND: ZRange [key] {
+    read 40: ZRange [key] {
         key: Bytes,
         selection: Selection,
         /// WITHSCORES: whether to return the scores too.
@@ -146,7 +146,7 @@ const ZRANGESTORE: Entry = Entry::new("zrangestore", -5, Group::SortedSet, "6.2.
 
 command! {
     /// ZRANGESTORE.
-    write 41 since SECOND long: ZRangeStore [to, from] { to: Bytes, from: Bytes, selection: Selection }
+    write 41 long: ZRangeStore [to, from] { to: Bytes, from: Bytes, selection: Selection }
 }
 
 impl WriteCommand for ZRangeStore {

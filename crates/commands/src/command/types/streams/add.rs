@@ -32,7 +32,7 @@ pub(super) const XADD: Entry = Entry::new("xadd", -5, Group::Stream, "5.0.0")
 
 command! {
     /// XADD.
-    write 110 since SECOND: XAdd [key] {
+    write 110: XAdd [key] {
         key: Bytes,
         id: NewId,
         pairs: Vec<(Bytes, Bytes)>,
@@ -45,7 +45,7 @@ command! {
 
 command! {
     /// XADD that trims with DELREF or ACKED.
-    write 125 since FOURTH: XAddWithPolicy [add] { add: XAdd, policy: RemovalPolicy }
+    write 125: XAddWithPolicy [add] { add: XAdd, policy: RemovalPolicy }
 }
 
 fields!(XAdd { key, id, pairs, trim, needs_stream });
@@ -279,12 +279,12 @@ pub(super) const XTRIM: Entry = Entry::new("xtrim", -4, Group::Stream, "5.0.0")
 
 command! {
     /// XTRIM.
-    write 111 since SECOND: XTrim [key] { key: Bytes, trim: Trim }
+    write 111: XTrim [key] { key: Bytes, trim: Trim }
 }
 
 command! {
     /// XTRIM with DELREF or ACKED.
-    write 126 since FOURTH long: XTrimWithPolicy [key] { key: Bytes, trim: Trim, policy: RemovalPolicy }
+    write 126 long: XTrimWithPolicy [key] { key: Bytes, trim: Trim, policy: RemovalPolicy }
 }
 
 fn parse_trim(args: &Args<'_>) -> Result<Parsed, Reply> {
@@ -347,7 +347,7 @@ pub(super) const XDEL: Entry = Entry::new("xdel", -3, Group::Stream, "5.0.0")
 
 command! {
     /// XDEL.
-    write 112 since SECOND: XDel [key] { key: Bytes, ids: Vec<Id> }
+    write 112: XDel [key] { key: Bytes, ids: Vec<Id> }
 }
 
 impl WriteCommand for XDel {
@@ -378,7 +378,7 @@ pub(super) const XSETID: Entry = Entry::new("xsetid", -3, Group::Stream, "5.0.0"
 
 command! {
     /// XSETID.
-    write 113 since SECOND: XSetId [key] {
+    write 113: XSetId [key] {
         key: Bytes,
         last: Id,
         /// ENTRIESADDED: the number of entries ever added.

@@ -45,7 +45,7 @@ pub(super) const XACKDEL: Entry = Entry::new("xackdel", -6, Group::Stream, "8.2.
 
 command! {
     /// XDELEX, XACKDEL.
-    write 124 since FOURTH: XDelEx [key] {
+    write 124: XDelEx [key] {
         key: Bytes,
         /// XACKDEL: the group that acknowledges the entries. Ids that it has not pending are skipped.
         group: Option<Bytes>,

@@ -69,7 +69,7 @@ pub(super) const XGROUP: Entry = Entry::new("xgroup", -2, Group::Stream, "5.0.0"
 
 command! {
     /// XGROUP, except for HELP.
-    write 114 since SECOND: XGroup [key] { key: Bytes, group: Bytes, change: GroupChange }
+    write 114: XGroup [key] { key: Bytes, group: Bytes, change: GroupChange }
 }
 
 /// An XGROUP subcommand.
@@ -289,7 +289,7 @@ pub(super) const XACK: Entry = Entry::new("xack", -4, Group::Stream, "5.0.0")
 
 command! {
     /// XACK.
-    write 116 since SECOND: XAck [key] { key: Bytes, group: Bytes, ids: Vec<Id> }
+    write 116: XAck [key] { key: Bytes, group: Bytes, ids: Vec<Id> }
 }
 
 impl WriteCommand for XAck {
@@ -314,7 +314,7 @@ impl WriteCommand for XAck {
 command! {
     /// One of two precomputed replies, for argument errors that Redis reports only after it has
     /// found the consumer group.
-    read 113 since SECOND: IfGroup [key] {
+    read 113: IfGroup [key] {
         key: Bytes,
         group: Bytes,
         /// The reply if the group exists.

@@ -93,7 +93,7 @@ pub enum After {
     Last,
     /// `>`: the group's last-delivered id.
     Given,
-    /// `+`: just before the last entry. Needs cluster version 4.
+    /// `+`: just before the last entry.
     BeforeLastEntry,
     /// An invalid id. The error is deferred, because Redis checks the key first.
     Refused {

@@ -54,7 +54,7 @@ pub(super) const XINFO: Entry = Entry::new("xinfo", -2, Group::Stream, "5.0.0")
 
 command! {
     /// XINFO, except for HELP.
-    read 115 since SECOND: XInfo [key] { key: Bytes, about: About }
+    read 115: XInfo [key] { key: Bytes, about: About }
 }
 
 /// An XINFO subcommand.

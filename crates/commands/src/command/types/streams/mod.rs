@@ -13,7 +13,6 @@ mod request;
 
 pub(crate) use add::{XAdd, XAddWithPolicy};
 pub(crate) use groups::XAck;
-pub(crate) use read::XRead;
 pub use read::combine_xreads;
 pub use read_group::XReadGroup;
 

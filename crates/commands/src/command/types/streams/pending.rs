@@ -33,7 +33,7 @@ pub(super) const XPENDING: Entry = Entry::new("xpending", -3, Group::Stream, "5.
 
 command! {
     /// XPENDING.
-    read 114 since SECOND: XPending [key] { key: Bytes, group: Bytes, filter: Option<Filter> }
+    read 114: XPending [key] { key: Bytes, group: Bytes, filter: Option<Filter> }
 }
 
 /// The filter of XPENDING's extended form.
@@ -183,7 +183,7 @@ pub(super) const XCLAIM: Entry = Entry::new("xclaim", -6, Group::Stream, "5.0.0"
 
 command! {
     /// XCLAIM.
-    write 117 since SECOND: XClaim [key] {
+    write 117: XClaim [key] {
         key: Bytes,
         group: Bytes,
         consumer: Bytes,
@@ -325,7 +325,7 @@ pub(super) const XAUTOCLAIM: Entry = Entry::new("xautoclaim", -6, Group::Stream,
 
 command! {
     /// XAUTOCLAIM.
-    write 118 since SECOND: XAutoClaim [key] {
+    write 118: XAutoClaim [key] {
         key: Bytes,
         group: Bytes,
         consumer: Bytes,

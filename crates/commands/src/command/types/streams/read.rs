@@ -25,7 +25,7 @@ pub(super) const XLEN: Entry = Entry::new("xlen", 2, Group::Stream, "5.0.0")
 
 command! {
     /// XLEN.
-    read 110 since SECOND: XLen [key] { key: Bytes }
+    read 110: XLen [key] { key: Bytes }
 }
 
 impl ReadCommand for XLen {
@@ -62,7 +62,7 @@ pub(super) const XREVRANGE: Entry = Entry::new("xrevrange", -4, Group::Stream, "
 
 command! {
     /// XRANGE, XREVRANGE.
-    read 111 since SECOND: XRange [key] {
+    read 111: XRange [key] {
         key: Bytes,
         first: Id,
         last: Id,
@@ -154,19 +154,14 @@ pub(super) const XREAD: Entry = Entry::new("xread", -4, Group::Stream, "5.0.0")
 
 command! {
     /// XREAD.
-    read 112 since SECOND: XRead [streams] {
+    read 112: XRead [streams] {
         streams: Vec<(Bytes, After)>,
         /// The maximum number of entries per stream.
         count: Option<u64>,
     }
 }
 
-impl XRead {
-    /// Returns whether any position is `+`.
-    pub(crate) fn reads_last_entry(&self) -> bool {
-        self.streams.iter().any(|(_, after)| *after == After::BeforeLastEntry)
-    }
-}
+impl XRead {}
 
 /// Returns one `XREAD` for the streams of several, or `None` if another command is among them.
 pub fn combine_xreads(commands: &[Parsed]) -> Option<Parsed> {

@@ -45,7 +45,7 @@ pub(super) const XREADGROUP: Entry = Entry::new("xreadgroup", -7, Group::Stream,
 
 command! {
     /// XREADGROUP.
-    write 115 since SECOND: XReadGroup [streams] {
+    write 115: XReadGroup [streams] {
         streams: Vec<(Bytes, After)>,
         group: Bytes,
         consumer: Bytes,
