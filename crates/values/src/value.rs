@@ -405,15 +405,6 @@ impl Row {
         }
     }
 
-    /// Returns the approximate memory usage including the collection's pages, for a row that is
-    /// cached without them.
-    pub fn weight_with_pages(&self) -> usize {
-        match self {
-            Self::Held(held) => held.collection.weight().max(self.weight()),
-            _ => self.weight(),
-        }
-    }
-
     /// Returns the row's collection, if it is decoded and paged.
     #[inline]
     pub fn paged(&self) -> Option<&dyn Collection> {

@@ -95,13 +95,8 @@ impl KeyRow {
 }
 
 /// Returns the part of a value that follows its first `before` elements, and the `before` of the
-/// next part, if there is one.
-pub fn export_part(value: &Value, before: u64) -> (Bytes, Option<u64>) {
-    export_bytes(value, before, PART_BYTES)
-}
-
-/// Like [`export_part`], for a part that is added to a stored collection. Each member of a sorted set
-/// then modifies another page, so its parts are smaller.
+/// next part, if there is one. The part will be added to a stored collection. Each member of a
+/// sorted set then modifies another page, so its parts are smaller.
 pub fn restorable_part(value: &Value, before: u64) -> (Bytes, Option<u64>) {
     const MEMBERS_MAX: usize = 1024;
     let bytes = match value {

@@ -3,7 +3,7 @@
 pub mod consistency_check;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, LogTime, Seq};
+use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::codec::{Field, decode_exact};
 use kontiki_values::encoding::{BadBytes, Cursor};
 use kontiki_values::layout::read_cluster_version;
@@ -35,8 +35,6 @@ const COMMIT: u8 = 7;
 const TIMESTAMP: core::ops::Range<usize> = 2..10;
 /// The offset of a write's command.
 const COMMAND: usize = TIMESTAMP.end + WriteRequest::HEADER_BYTES;
-/// The byte range of a write's `after` field, its predecessor's sequence number.
-const AFTER: core::ops::Range<usize> = COMMAND - 10..COMMAND - 2;
 
 /// A log entry's payload, as proposed by the leader.
 #[derive(Clone, Debug, PartialEq)]
@@ -359,13 +357,6 @@ impl Proposal {
         encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(Write::is_txn_step)
     }
 
-    /// Returns the sequence number of an encoded write's predecessor, if it has one.
-    pub fn after(encoded: &[u8]) -> Option<Seq> {
-        let bytes = encoded.get(AFTER).filter(|_| encoded.get(1) == Some(&WRITE))?;
-        let after = bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
-        Some(Seq(after)).filter(|after| after.0 > 0)
-    }
-
     /// Returns whether an encoded proposal can only shrink the state: it deletes keys, or advances
     /// log time so that they expire. See [`Write::only_frees`].
     pub fn only_frees(encoded: &Bytes) -> bool {
@@ -409,7 +400,7 @@ impl Proposal {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_types::{ClientId, Incarnation, Slot};
+    use kontiki_types::{ClientId, Incarnation, Seq, Slot};
 
     use super::*;
     use crate::command::Deadline;

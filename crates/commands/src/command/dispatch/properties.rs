@@ -9,7 +9,7 @@ use super::pattern_table::pattern;
 use crate::Access;
 use crate::command::framework::access_pattern::{Operand, Pattern};
 use crate::command::framework::traits::LARGE;
-use crate::command::framework::traits::{Cost, Spread, WriteCommand};
+use crate::command::framework::traits::{Cost, Spread};
 use crate::command::generic::keyspace::SwapDb;
 use crate::command::import::{ImportAction, ImportStep};
 use crate::command::scripting::scripts::{ExecScripts, ScriptFlush};
@@ -135,34 +135,6 @@ impl Write {
             Self::Joint { step } => step.each_key(visit),
             Self::FlushSlots { .. } | Self::Steward { .. } | Self::Txn { .. } => {}
         }
-    }
-
-    /// Returns the keys whose values the write never reads. It at most checks that they exist.
-    pub fn unread_keys(&self) -> BTreeSet<&Bytes> {
-        let (mut keys, read) = (BTreeSet::new(), self.read_keys());
-        self.each_key(&mut |key| {
-            if !read.contains(key) {
-                keys.insert(key);
-            }
-        });
-        keys
-    }
-
-    fn read_keys(&self) -> BTreeSet<&Bytes> {
-        let mut read = BTreeSet::new();
-        match self {
-            Self::Data(command) => read.extend(keys_read_by(&**command)),
-            Self::Exec { commands, .. } => {
-                for command in commands {
-                    match command {
-                        Parsed::Write(Self::Data(command)) => read.extend(keys_read_by(&**command)),
-                        command => read.extend(command.keys()),
-                    }
-                }
-            }
-            _ => self.each_key(&mut |key| read.extend([key])),
-        }
-        read
     }
 
     /// Returns the slot of all keys, or `None` if there are no keys or they span slots.
@@ -460,16 +432,6 @@ impl Read {
     pub fn counts_down(&self) -> bool {
         matches!(self, Self::Data(command) if command.counts_down())
     }
-}
-
-/// Returns the keys whose values a command may read.
-fn keys_read_by(command: &dyn WriteCommand) -> BTreeSet<&Bytes> {
-    let mut keys = BTreeSet::new();
-    command.each_key(&mut |key| {
-        keys.insert(key);
-    });
-    keys.retain(|key| command.reads(key));
-    keys
 }
 
 /// An accumulator for the slot that a set of keys has in common.

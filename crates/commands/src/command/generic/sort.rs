@@ -199,16 +199,6 @@ fn may_leave_slot(pattern: &[u8], key: &[u8]) -> bool {
     })
 }
 
-/// Returns whether a command derives keys in arbitrary slots from stored data. In a sharded store,
-/// such a command can only be executed by a [`Speculation`](crate::Speculation).
-pub fn finds_other_slots(command: &Parsed) -> bool {
-    let (key, how) = match (command.data::<Sort>(), command.data::<SortStore>()) {
-        (Some(Sort { key, how }), _) | (_, Some(SortStore { key, how, .. })) => (key, how),
-        _ => return false,
-    };
-    how.by.iter().chain(&how.gets).any(|pattern| may_leave_slot(pattern, key))
-}
-
 /// An element with its sort key.
 struct SortItem {
     element: Bytes,
