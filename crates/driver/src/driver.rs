@@ -6,13 +6,14 @@ mod inputs;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kontiki_apply::SpaceBudget;
 use kontiki_kv::Limit;
 use kontiki_raft::RestartError;
 use kontiki_replica::health::SyncTotals;
 use kontiki_replica::membership::AutomationSettings;
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_replica::{Core, Effect, EventSetting, GroupConfig, MigratorLimits};
+use kontiki_replica::{Core, CoreSettings, Effect, EventSetting, GroupConfig, MigratorLimits};
 use kontiki_routing::{Answer, NodeInfo, Readiness, RoutingTable};
 use kontiki_session::host::ClientRegistry;
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
@@ -102,6 +103,8 @@ pub struct Driver {
     save_counts_at: Instant,
     housekeeping_at: Instant,
     poll_view_at: Instant,
+    /// The packets for the next step of the cluster view, each with its sender.
+    view_packets: Vec<(NodeId, Bytes)>,
     has_membership: bool,
     budget: SpaceBudget,
     /// Whether the apply stage may have snapshots.
@@ -133,19 +136,22 @@ impl Driver {
             settings.has_failpoints,
         );
         let barriers = Barriers::new(settings.group.request_timeout);
-        let mut core = Core::new(settings.me, settings.group, settings.peers, replicas.tombstones);
+        let mut core = Core::new(CoreSettings {
+            me: settings.me,
+            peers: settings.peers,
+            tombstones: replicas.tombstones,
+            group: settings.group,
+            chunk_bytes: settings.chunk_bytes,
+            limit: settings.limit,
+            events: settings.events,
+            messages_before_restart: settings.messages_before_restart,
+            spreads_coordinators_eagerly: settings.spreads_coordinators_eagerly,
+        });
         core.set_time(now, wall);
-        core.set_chunk_bytes(settings.chunk_bytes);
-        if settings.spreads_coordinators_eagerly {
-            core.spread_coordinators_eagerly();
-        }
-        core.init_limit(settings.limit);
         core.set_automation(settings.automation);
         // A first report without the free space would offer any amount.
         core.set_free_disk_bytes(replicas.budget.offered(replicas.free_bytes));
-        core.init_events(settings.events);
         clients.set_events(settings.events.flags);
-        core.set_messages_before_restart(settings.messages_before_restart);
         if let Some(configuration) = replicas.configuration {
             core.set_configuration(configuration);
         }
@@ -174,6 +180,7 @@ impl Driver {
             save_counts_at: now,
             housekeeping_at: now,
             poll_view_at: now,
+            view_packets: Vec::new(),
             has_membership: false,
             budget: replicas.budget,
             has_snapshots: true,
@@ -250,20 +257,25 @@ impl Driver {
     /// # Errors
     /// The node must stop, without executing anything further.
     pub fn flush(&mut self, host: &dyn Host, output: &mut Output) -> Result<(), Exit> {
-        // Feeds precede the view, so that a feed is live before its client is woken.
-        self.poll_change_feeds();
-        self.poll_view(host);
-        let mut effects = std::mem::take(&mut self.effects);
+        self.clients.set_has_change_subscribers(self.context.core.has_change_subscribers());
         self.context.core.set_reads_slow(host.reads_are_slow());
+        self.flush_core()?;
+        // The view follows the effects, so that a feed is live before its client is woken.
+        if self.poll_view(host) {
+            self.flush_core()?;
+        }
+        std::mem::swap(&mut self.context.output, output);
+        Ok(())
+    }
+
+    fn flush_core(&mut self) -> Result<(), Exit> {
+        let mut effects = std::mem::take(&mut self.effects);
         self.context.core.flush(&mut effects);
-        self.dispatch_membership_events()?;
-        self.context.output.frames = self.context.core.take_frames();
         self.publish_routing_table();
         for effect in effects.drain(..) {
             self.dispatch(effect)?;
         }
         self.effects = effects;
-        std::mem::swap(&mut self.context.output, output);
         Ok(())
     }
 

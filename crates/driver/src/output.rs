@@ -9,7 +9,7 @@ use kontiki_apply::{LogRequest, LostReplica};
 use kontiki_kv::Limit;
 use kontiki_net::Failure;
 use kontiki_net::proto::{Register, Resting};
-use kontiki_raft::Role;
+use kontiki_raft::{ElectionEvent, Role};
 use kontiki_replica::membership::MembershipEvent;
 use kontiki_replica::{EventSetting, FrameError, Pace, Report, ScriptTrace};
 use kontiki_routing::{Answer, Caller, ChangeFailure, Message, NodeInfo, RoutingTable};
@@ -63,6 +63,7 @@ pub enum Notice {
         term: Term,
         leader: Option<Member>,
     },
+    Election(GroupId, ElectionEvent),
     Membership(MembershipEvent),
     Migration(Report),
     Limit(Limit),

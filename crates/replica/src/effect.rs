@@ -9,9 +9,12 @@ use kontiki_commands::command::Read;
 use kontiki_commands::legacy_v2::Unresolved;
 use kontiki_commands::table::CommandId;
 use kontiki_kv::Limit;
-use kontiki_raft::{Entries, Role, SnapshotMeta, WriteBatch};
+use kontiki_raft::{ElectionEvent, Entries, Role, SnapshotMeta, WriteBatch};
 use kontiki_routing::{Answer, Caller, ChangeFailure, Message, NodeInfo, PendingRead};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Member, NodeId, Term};
+
+use crate::change_feed::FeedOutput;
+use crate::membership::MembershipEvent;
 
 /// The time limit for the speculative execution of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +76,13 @@ impl ScriptTrace {
 /// snapshot effects.
 #[derive(Debug)]
 pub enum Effect {
+    /// Send a frame to a peer. It may be lost.
+    Send {
+        /// The peer.
+        to: NodeId,
+        /// The input for its [`Core::receive`](crate::Core::receive).
+        frame: Bytes,
+    },
     /// Make the batch durable with [`kontiki_raft::persist`], then call
     /// [`Core::persisted`](crate::Core::persisted).
     Persist {
@@ -161,6 +171,13 @@ pub enum Effect {
         /// The leader, if known.
         leader: Option<Member>,
     },
+    /// A step of an election, for the operator's timeline.
+    Election {
+        /// The group.
+        group: GroupId,
+        /// The step.
+        event: ElectionEvent,
+    },
     /// Read entries from the on-disk log, then call
     /// [`Core::entries_read`](crate::Core::entries_read).
     ReadEntries {
@@ -240,6 +257,18 @@ pub enum Effect {
         from: Member,
         /// The intended recipient.
         to: Member,
+    },
+    /// An output of the control plane.
+    Membership(MembershipEvent),
+    /// Invalidate keys of the groups that this node does not serve. Do so before delivering the
+    /// answers that follow, so that no cache hides its client's own write.
+    Feed(FeedOutput),
+    /// Pass a peer's packet to the view of other nodes' clients.
+    ViewPacket {
+        /// The peer.
+        from: NodeId,
+        /// The packet.
+        packet: Bytes,
     },
     /// A node's info is new or has changed.
     Info(NodeInfo),

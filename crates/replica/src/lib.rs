@@ -35,7 +35,7 @@ mod routed_request;
 mod routing;
 mod txn;
 
-pub use self::core::{Core, Opened};
+pub use self::core::{Core, CoreSettings, Opened};
 pub use change_feed::FeedOutput;
 pub use effect::{Effect, Pace, ScriptTrace};
 pub use group::{GroupConfig, GroupStatus, required_version};

@@ -20,10 +20,11 @@ impl Driver {
     #[inline]
     pub(super) fn dispatch(&mut self, effect: Effect) -> Result<(), Exit> {
         let Context { core, now, output, .. } = &mut self.context;
-        let Output { notices, clients, scripts, log, work, answers, .. } = output;
+        let Output { frames, notices, clients, scripts, log, work, answers } = output;
         let act = &mut |action| clients.push(action);
         let mut run = |task| work.push(Work::Task(task));
         match effect {
+            Effect::Send { to, frame } => frames.push((to, frame)),
             Effect::Persist { group, batch } => log.push(LogRequest::Write(group, batch)),
             Effect::ReadEntries { group, to, from, max } => {
                 log.push(LogRequest::Read { group, to, from, max });
@@ -64,6 +65,8 @@ impl Driver {
                 self.migrations.migrator(&self.context).role(group, led_term);
                 self.wake_tasks();
             }
+            Effect::Election { group, event } => notices.push(Notice::Election(group, event)),
+            Effect::Membership(event) => return self.on_membership_event(event),
 
             // Snapshots and replicas.
             Effect::BuildSnapshot { group } => run(Task::BuildSnapshot { group }),
@@ -104,6 +107,8 @@ impl Driver {
                 self.clients.close_subscribers(act);
                 notices.push(Notice::MessagesLost);
             }
+            Effect::Feed(output) => self.clients.on_feed_output(output, act),
+            Effect::ViewPacket { from, packet } => self.view_packets.push((from, packet)),
             Effect::Skipped => self.clients.on_entries_skipped(act),
             Effect::Events(flags) => {
                 self.clients.set_events(flags);
@@ -132,44 +137,33 @@ impl Driver {
         Ok(())
     }
 
-    pub(super) fn dispatch_membership_events(&mut self) -> Result<(), Exit> {
+    #[cold]
+    fn on_membership_event(&mut self, event: MembershipEvent) -> Result<(), Exit> {
         let context = &mut self.context;
-        for event in context.core.take_membership_events() {
-            match event {
-                MembershipEvent::Stale(proof) => {
-                    error!(
-                        proof,
-                        "the data directory is a stale copy; it neither votes nor serves"
-                    );
-                    return Err(Exit::Stale(proof));
-                }
-                MembershipEvent::BootstrapController(member, voters) => {
-                    info!(%member, "bootstrapping the controller");
-                    let (group, nodes) = (CONTROLLER, voters.iter().map(|it| it.node).collect());
-                    let beginning =
-                        InitialOwnership::AdoptingController { group: FIRST_GROUP, nodes };
-                    context.submit(StageRequest::InitialVoters { group, voters });
-                    context.submit(Work::Task(Task::Begin { group, member, beginning }));
-                }
-                event => context.notify(Notice::Membership(event)),
+        match event {
+            MembershipEvent::Stale(proof) => {
+                error!(proof, "the data directory is a stale copy; it neither votes nor serves");
+                return Err(Exit::Stale(proof));
             }
+            MembershipEvent::BootstrapController(member, voters) => {
+                info!(%member, "bootstrapping the controller");
+                let (group, nodes) = (CONTROLLER, voters.iter().map(|it| it.node).collect());
+                let beginning = InitialOwnership::AdoptingController { group: FIRST_GROUP, nodes };
+                context.submit(StageRequest::InitialVoters { group, voters });
+                context.submit(Work::Task(Task::Begin { group, member, beginning }));
+            }
+            event => context.notify(Notice::Membership(event)),
         }
         Ok(())
     }
 
-    /// Delivers the remote groups' invalidations, and has the apply stage collect keys for peers.
-    pub(super) fn poll_change_feeds(&mut self) {
-        let Context { core, output, .. } = &mut self.context;
-        self.clients.set_has_change_subscribers(core.has_change_subscribers());
-        self.clients.on_feed_output(core.take_feed_output(), &mut |it| output.clients.push(it));
-    }
-
-    /// Steps the cluster view if it has packets or is due, and dispatches its output.
-    pub(super) fn poll_view(&mut self, host: &dyn Host) {
+    /// Steps the cluster view if it has packets or is due, and dispatches its output. Returns whether
+    /// it has given the core messages to send.
+    pub(super) fn poll_view(&mut self, host: &dyn Host) -> bool {
         let Context { core, now, routing, output, .. } = &mut self.context;
-        let packets = core.take_view_packets();
+        let packets = std::mem::take(&mut self.view_packets);
         if packets.is_empty() && *now < self.poll_view_at {
-            return;
+            return false;
         }
         self.poll_view_at = *now + ITERATION_INTERVAL_MAX / 2;
         let mut view = self.clients.view();
@@ -204,5 +198,6 @@ impl Driver {
         if !polled.woken.is_empty() {
             output.clients.push(ClientAction::Wake(polled.woken));
         }
+        polled.needs_change_feeds || !polled.packets.is_empty()
     }
 }

@@ -27,7 +27,6 @@ use crate::config::memory::MemoryGovernor;
 use crate::input::{Input, LoopInput};
 use crate::metrics::resident_bytes;
 use crate::metrics::stages::seconds;
-use crate::observe::elections;
 use crate::observe::event_log::{EventLog, LEADER_CHANGED};
 use crate::observe::startup_timing::StartupMilestones;
 use crate::pipeline::apply::{ApplyHandle, StageRequest};
@@ -312,9 +311,6 @@ impl EventLoop {
             self.iteration_start,
             &local.metrics.stages,
         );
-        for &(group, event) in core.election_events() {
-            elections::record(local, group, event);
-        }
         for (to, frame) in self.output.frames.drain(..) {
             local.metrics.frame_sent(frame.len());
             if self.node.control.is_isolated() || self.peers.send(to, frame).is_err() {

@@ -22,7 +22,6 @@ const INCOMPLETE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The actions that the change feeds leave to the driver.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct FeedOutput {
     /// The keys to invalidate, each batch with the transaction that alone has changed them, if any.
     pub changes: Vec<(Option<TxnId>, ChangedKeys)>,
@@ -129,8 +128,11 @@ impl Subscriber {
         }
     }
 
-    pub(crate) fn take_output(&mut self) -> FeedOutput {
-        std::mem::take(&mut self.output)
+    /// Returns the actions that the last call has left, if any.
+    pub(crate) fn take_output(&mut self) -> Option<FeedOutput> {
+        let FeedOutput { changes, live, is_incomplete } = &self.output;
+        (!changes.is_empty() || live.is_some() || *is_incomplete)
+            .then(|| std::mem::take(&mut self.output))
     }
 }
 
@@ -147,7 +149,7 @@ mod tests {
             let keys = Some(keys.iter().map(|&key| (None, key.into())).collect());
             let (after, upto) = (Index(after), Index(upto));
             subscriber.on_report(0, ChangeReport { group, after, upto, keys, txn: None }, now);
-            let changes = subscriber.take_output().changes.into_iter();
+            let changes = subscriber.take_output().unwrap_or_default().changes.into_iter();
             changes.flat_map(|(_, changed)| changed.keys).map(|(_, key)| key).collect::<Vec<_>>()
         };
         invalidated_by(10, 10, &[]);

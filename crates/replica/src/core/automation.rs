@@ -186,7 +186,7 @@ impl Core {
             let voters = voters
                 .map(|&(node, incarnation)| Member::new(node, incarnation, me.replica))
                 .collect();
-            self.membership.events.push(MembershipEvent::BootstrapController(me, voters));
+            self.report(MembershipEvent::BootstrapController(me, voters));
         }
     }
 }

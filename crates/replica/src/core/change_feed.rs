@@ -9,7 +9,7 @@ use kontiki_shard::GroupRef;
 use kontiki_types::{CollectBTree, GroupId, Index, NodeId};
 
 use super::Core;
-use crate::change_feed::FeedOutput;
+use crate::effect::Effect;
 use crate::peer::FeedMessage;
 use crate::placement::generation_of;
 
@@ -20,12 +20,6 @@ impl Core {
     pub fn subscribe_to_changes(&mut self) {
         self.feed_subscriber.want(self.now);
         self.renew_subscription();
-    }
-
-    /// Returns the invalidations for the groups that this node does not serve. Deliver them before
-    /// the answers of the next [`Core::flush`], so that no cache hides its client's own write.
-    pub fn take_feed_output(&mut self) -> FeedOutput {
-        self.feed_subscriber.take_output()
     }
 
     pub(super) fn tick_change_feeds(&mut self) {
@@ -59,6 +53,7 @@ impl Core {
         };
         groups.retain(|group| !self.replicas.serves(*group));
         let groups = self.feed_subscriber.renew(groups, self.now);
+        self.effects.extend(self.feed_subscriber.take_output().map(Effect::Feed));
         if !groups.is_empty() {
             let message = FeedMessage::Subscribe(groups);
             for peer in self.nodes.peer_ids() {
@@ -72,6 +67,7 @@ impl Core {
             FeedMessage::Subscribe(groups) => self.on_subscribe(from, &groups),
             FeedMessage::Report(generation, report) => {
                 self.feed_subscriber.on_report(generation, report, self.now);
+                self.effects.extend(self.feed_subscriber.take_output().map(Effect::Feed));
             }
         }
     }

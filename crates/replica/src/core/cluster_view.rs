@@ -1,6 +1,5 @@
 //! The transport of the packets of `ClusterView`, which is in `kontiki-session`.
 
-use bytes::Bytes;
 use kontiki_types::NodeId;
 
 use super::Core;
@@ -16,11 +15,6 @@ impl Core {
         if self.shares_view_with(to) {
             self.frames.to(to).view_packet(packet);
         }
-    }
-
-    /// Returns the packets received since the last [`Core::flush`], which discards them.
-    pub fn take_view_packets(&mut self) -> Vec<(NodeId, Bytes)> {
-        std::mem::take(&mut self.queues.view_packets)
     }
 
     fn shares_view_with(&self, peer: NodeId) -> bool {

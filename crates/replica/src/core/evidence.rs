@@ -32,7 +32,7 @@ impl Core {
     ) {
         match self.fence.check(witness, attestation, acknowledged, &self.replicas) {
             Ok(()) => self.attest(Some(witness.0)),
-            Err(proof) => self.membership.events.push(MembershipEvent::Stale(proof)),
+            Err(proof) => self.report(MembershipEvent::Stale(proof)),
         }
     }
 

@@ -37,7 +37,6 @@ pub(super) struct MembershipState {
     pub(super) has_unsaved_evidence: bool,
     saved_at: Instant,
     rejections: Rejections,
-    pub(super) events: Vec<MembershipEvent>,
 }
 
 impl Core {
@@ -81,11 +80,6 @@ impl Core {
         let is_heard = |leader| leader == self.nodes.id() || self.nodes.is_alive(leader, self.now);
         let has_leader = self.metadata_leader().is_some_and(is_heard);
         self.membership.rejections.record(has_leader, self.now)
-    }
-
-    /// Takes the events that have occurred. Call it after [`Core::flush`].
-    pub fn take_membership_events(&mut self) -> Vec<MembershipEvent> {
-        std::mem::take(&mut self.membership.events)
     }
 
     /// Returns the newest known roster.
@@ -169,6 +163,10 @@ impl Core {
         }
     }
 
+    pub(super) fn report(&mut self, event: MembershipEvent) {
+        self.effects.push(Effect::Membership(event));
+    }
+
     pub(super) fn send_membership(&mut self, to: NodeId, message: &MembershipMessage) {
         if self.nodes.peer(to).is_some() {
             self.frames.to(to).membership(message);
@@ -202,8 +200,8 @@ impl Core {
     pub(super) fn save_membership(&mut self) {
         let state = &mut self.membership;
         let saved = (Roster::clone(self.gossip.roster()), state.evidence.clone());
-        state.events.push(MembershipEvent::Save(wire::to_checked_bytes(SAVED_FORMAT, &saved)));
         (state.has_unsaved_evidence, state.saved_at) = (false, self.now);
+        self.report(MembershipEvent::Save(wire::to_checked_bytes(SAVED_FORMAT, &saved)));
     }
 
     fn broadcast_member_summary(&mut self) {
@@ -245,7 +243,7 @@ impl Core {
         }
         for (&id, entry) in roster.nodes.iter().filter(|_| before.exists()) {
             if before.state(id) != Some(entry.state) {
-                self.membership.events.push(MembershipEvent::NodeChanged(id, entry.state));
+                self.report(MembershipEvent::NodeChanged(id, entry.state));
             }
         }
         if roster.is_removed(self.nodes.id(), self.nodes.me().incarnation) {

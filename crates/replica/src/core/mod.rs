@@ -35,7 +35,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_raft::{Config, ElectionEvent, Recovered};
+use kontiki_kv::Limit;
+use kontiki_raft::{Config, Recovered};
 use kontiki_routing::{Answer, Caller, NodeInfo};
 #[cfg(feature = "plants")]
 use kontiki_types::injection::{InjectedBug, injected};
@@ -53,7 +54,10 @@ use crate::cluster::{
 use crate::effect::Effect;
 use crate::group::{Group, GroupConfig, Node};
 use crate::maxmemory::MaxMemory;
-use crate::peer::{Frame, FrameError, Frames, Notice, PeerMessage, SeenFrames, info_frame};
+use crate::peer::{
+    EventSetting, Frame, FrameError, Frames, LimitSetting, Notice, PeerMessage, SeenFrames,
+    info_frame,
+};
 use crate::pubsub::PubSub;
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
 use crate::routed_request::{Returned, Routed};
@@ -88,6 +92,46 @@ pub struct Opened {
     pub seed: u64,
 }
 
+/// A node's identity, settings and stored state, passed to [`Core::new`].
+#[derive(Debug)]
+pub struct CoreSettings {
+    /// This node.
+    pub me: NodeInfo,
+    /// The last known addresses of the other nodes.
+    pub peers: Vec<NodeInfo>,
+    /// The replicas that were removed from this node.
+    pub tombstones: Vec<(GroupId, ReplicaId)>,
+    /// Timeouts and limits.
+    pub group: GroupConfig,
+    /// The size of the chunks in which a large write is sent and logged.
+    pub chunk_bytes: usize,
+    /// `maxmemory`, until an operator changes it on any node.
+    pub limit: Limit,
+    /// `notify-keyspace-events`. A higher version on any node overrides it.
+    pub events: EventSetting,
+    /// The previous boot's [`Core::messages_sent`]. Peers without a count disconnect their subscribers.
+    pub messages_before_restart: Vec<(NodeId, u64)>,
+    /// Whether a small cluster with few clients uses every kind of coordination, for tests.
+    pub spreads_coordinators_eagerly: bool,
+}
+
+impl CoreSettings {
+    /// Returns the defaults for a node's first start.
+    pub fn new(me: NodeInfo, peers: Vec<NodeInfo>) -> Self {
+        Self {
+            me,
+            peers,
+            tombstones: Vec::new(),
+            group: GroupConfig::default(),
+            chunk_bytes: 1 << 20,
+            limit: Limit::default(),
+            events: EventSetting::default(),
+            messages_before_restart: Vec::new(),
+            spreads_coordinators_eagerly: false,
+        }
+    }
+}
+
 /// The sans-IO core of a node: its replicas, request routing and gossip.
 pub struct Core {
     config: GroupConfig,
@@ -96,7 +140,7 @@ pub struct Core {
     /// The highest log time of any group. All local groups follow it, so that a transaction's
     /// timestamp means the same in each.
     clock: GroupClock,
-    /// See [`Core::set_chunk_bytes`].
+    /// See [`CoreSettings::chunk_bytes`].
     chunk_bytes: usize,
     /// Total time that the clock has been stopped, for [`InjectedBug::LeaseClockStops`].
     #[cfg(feature = "plants")]
@@ -151,8 +195,6 @@ pub struct Core {
 struct Queues {
     /// Groups whose leader or voters have changed since the last flush.
     leader_changes: Vec<GroupId>,
-    /// The election events of the last flush.
-    election_events: Vec<(GroupId, ElectionEvent)>,
     /// Groups that are buffering committed entries, each with its deadline for applying them.
     lagging: VecDeque<(Instant, GroupId)>,
     /// Requests to reroute.
@@ -161,29 +203,25 @@ struct Queues {
     internal_answers: VecDeque<(Caller, Answer)>,
     /// The requests and messages of coordinators.
     txn_outputs: VecDeque<TxnOutput>,
-    /// The cluster view's packets since the last flush, each with its sender.
-    view_packets: Vec<(NodeId, Bytes)>,
 }
 
 impl Core {
-    /// Creates a core without groups. `peers` holds the last known addresses of the other nodes.
-    pub fn new(
-        me: NodeInfo,
-        config: GroupConfig,
-        peers: impl IntoIterator<Item = NodeInfo>,
-        tombstones: impl IntoIterator<Item = (GroupId, ReplicaId)>,
-    ) -> Self {
-        let nodes = Nodes::new(me, peers);
-        let boot_id = nodes.boot_id();
-        Self {
-            config,
+    /// Creates a core without groups.
+    pub fn new(settings: CoreSettings) -> Self {
+        let nodes = Nodes::new(settings.me, settings.peers);
+        let mut pubsub = PubSub::new(nodes.boot_id());
+        for (peer, sent) in settings.messages_before_restart {
+            pubsub.set_sent_before_restart(peer, sent);
+        }
+        let mut core = Self {
+            config: settings.group,
             now: Instant(0),
             wall: LogTime(0),
             clock: GroupClock::default(),
-            chunk_bytes: 1 << 20,
+            chunk_bytes: settings.chunk_bytes.max(1),
             #[cfg(feature = "plants")]
             stopped: Duration::ZERO,
-            replicas: Replicas::new(tombstones),
+            replicas: Replicas::new(settings.tombstones),
             failure_detector: FailureDetector::default(),
             consistency_checks: ConsistencyChecks::default(),
             maxmemory: MaxMemory::default(),
@@ -213,11 +251,15 @@ impl Core {
             held_replies: HeldReplies::default(),
             feed_publisher: Publisher::default(),
             feed_subscriber: Subscriber::default(),
-            pubsub: PubSub::new(boot_id),
+            pubsub,
             queues: Queues::default(),
             frames: Frames::default(),
             effects: Vec::new(),
-        }
+        };
+        core.contention.is_eager = settings.spreads_coordinators_eagerly;
+        core.adopt_limit(LimitSetting { version: 0, limit: settings.limit });
+        core.adopt_events(settings.events);
+        core
     }
 
     /// Sets the monotonic time and the wall clock for subsequent calls. The wall clock is only one
@@ -334,7 +376,9 @@ impl Core {
                 PeerMessage::Notice(group, notice) => {
                     self.with_group(group, |group, node| group.on_notice(from, notice, node));
                 }
-                PeerMessage::ViewPacket(packet) => self.queues.view_packets.push((from, packet)),
+                PeerMessage::ViewPacket(packet) => {
+                    self.effects.push(Effect::ViewPacket { from, packet })
+                }
                 PeerMessage::Fragment(fragment) => {
                     reassembled.extend(self.frames.on_fragment(from, fragment, self.now));
                 }
@@ -406,8 +450,6 @@ impl Core {
     /// `effects`, a reusable buffer that must be empty. Call it once per batch of inputs, so that
     /// the outputs are batched too.
     pub fn flush(&mut self, effects: &mut Vec<Effect>) {
-        self.queues.election_events.clear();
-        self.queues.view_packets.clear();
         self.enforce_limit();
         self.drain_returned();
         self.poll_router();
@@ -433,22 +475,22 @@ impl Core {
         self.batcher.record_answers(self.effects.get(recorded..).unwrap_or_default(), self.now);
         self.batcher.start_round(self.replicas.pending_writes(), self.now);
         self.record_load();
+        self.send_frames();
         std::mem::swap(&mut self.effects, effects);
     }
 
-    /// Returns the outgoing frames with their recipients. Call it after [`Core::flush`].
-    pub fn take_frames(&mut self) -> Vec<(NodeId, Bytes)> {
+    /// Closes the frames that are being built, and adds the keepalives that are due.
+    fn send_frames(&mut self) {
         for node in self.failure_detector.due_keepalives(self.now, self.config.alive_interval) {
             self.frames.to(node).keepalive();
         }
-        let mut frames = self.frames.take(self.wall);
-        for (node, frame) in &mut frames {
-            self.failure_detector.record_sent(self.now, *node);
-            if self.nodes.is_outdated(*node) {
-                *frame = info_frame(self.nodes.me(), self.wall);
+        for (to, mut frame) in self.frames.take(self.wall) {
+            self.failure_detector.record_sent(self.now, to);
+            if self.nodes.is_outdated(to) {
+                frame = info_frame(self.nodes.me(), self.wall);
             }
+            self.effects.push(Effect::Send { to, frame });
         }
-        frames
     }
 
     /// Processes changes of leaders and voters.
@@ -501,7 +543,6 @@ impl Core {
             reads_are_slow: self.forwarder.reads_are_slow(),
             is_store_full: self.maxmemory.is_full(),
             leader_changes: &mut self.queues.leader_changes,
-            election_events: &mut self.queues.election_events,
             lagging: &mut self.queues.lagging,
             returned: &mut self.queues.returned,
             internal_answers: &mut self.queues.internal_answers,

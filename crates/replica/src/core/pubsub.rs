@@ -101,7 +101,7 @@ impl Core {
     }
 
     /// Returns this boot's message count for each peer, to be passed to
-    /// [`Core::set_messages_before_restart`] after a restart.
+    /// [`Core::new`] after a restart.
     ///
     /// Omits peers that get keyspace notifications or logged messages from this node. If the node
     /// crashes, they miss those of committed entries that it has not applied, and no count would
@@ -114,24 +114,11 @@ impl Core {
         peers.into_iter().map(|peer| (peer, self.pubsub.addressed_count(peer))).collect()
     }
 
-    /// Sets the final message counts of the previous boot. Peers without a count disconnect their
-    /// subscribers.
-    pub fn set_messages_before_restart(&mut self, counts: impl IntoIterator<Item = (NodeId, u64)>) {
-        for (peer, sent) in counts {
-            self.pubsub.set_sent_before_restart(peer, sent);
-        }
-    }
-
     /// Changes `notify-keyspace-events` for the whole cluster.
     pub fn set_events(&mut self, flags: EventFlags) {
         self.pubsub.set_events(flags);
         self.effects.push(Effect::Events(flags));
         self.broadcast_gossip();
-    }
-
-    /// Sets `notify-keyspace-events` at startup. A higher version on any node overrides it.
-    pub fn init_events(&mut self, setting: EventSetting) {
-        self.adopt_events(setting);
     }
 
     /// Returns the setting `notify-keyspace-events` with its version.

@@ -325,7 +325,7 @@ impl Core {
 
     pub(super) fn start_change(&mut self, (id, status): (GroupId, &Status), kind: ChangeKind) {
         self.reconciler.led.insert(id, (status.term, self.now));
-        self.membership.events.push(MembershipEvent::ChangeStarted(id, kind));
+        self.report(MembershipEvent::ChangeStarted(id, kind));
         let call = InternalCaller::Reconciler(ReconcilerCall::Change(id, kind));
         let caller = self.internal.register(call);
         self.with_group(id, |group, node| group.begin_change(caller, kind, node));
@@ -425,9 +425,9 @@ impl Core {
                 self.reconciler.register = Some(((group, term), bytes));
                 let decisions = describe_changes(&self.roster().automation, &roster.automation);
                 if self.adopt_roster(roster.clone()) {
-                    self.membership
-                        .events
-                        .extend(decisions.into_iter().map(MembershipEvent::Decided));
+                    for decision in decisions {
+                        self.report(MembershipEvent::Decided(decision));
+                    }
                     self.broadcast_membership(&MembershipMessage::Roster { roster });
                 }
             }
@@ -446,7 +446,7 @@ impl Core {
                 self.reconciler.observed.insert(group, observed);
             }
             (ReconcilerCall::Change(group, kind), _) => {
-                self.membership.events.push(MembershipEvent::ChangeCompleted(group, kind));
+                self.report(MembershipEvent::ChangeCompleted(group, kind));
             }
             (ReconcilerCall::Share, reply) => {
                 if let Ok(Told::Shares { controller: Some(BY_ROSTER), .. }) =

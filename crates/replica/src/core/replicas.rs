@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::Checked;
 use kontiki_kv::Outcome;
-use kontiki_raft::{ElectionEvent, Entries, Raft, Receipt, RestartError, SnapshotMeta, Traffic};
+use kontiki_raft::{Entries, Raft, Receipt, RestartError, SnapshotMeta, Traffic};
 use kontiki_routing::{Caller, ChangeFailure, ChangeKind, Readiness};
 use kontiki_shard::SlotSet;
 use kontiki_types::injection::{InjectedBug, injected};
@@ -312,11 +312,6 @@ impl Core {
     /// Returns the Raft core of a local replica, for inspection.
     pub fn replica(&self, group: GroupId) -> Option<&Raft<Bytes>> {
         self.replicas.get(group).map(Group::consensus)
-    }
-
-    /// Returns the election events that the last [`Core::flush`] produced.
-    pub fn election_events(&self) -> &[(GroupId, ElectionEvent)] {
-        &self.queues.election_events
     }
 
     /// Returns the messages that a local replica has sent to each peer since it was opened.

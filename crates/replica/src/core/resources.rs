@@ -16,12 +16,6 @@ const FULL_DISK_LOG_BYTES: u64 = 8 << 20;
 
 // Memory.
 impl Core {
-    /// Sets the limit from this node's configuration. It applies until an operator changes it on
-    /// any node.
-    pub fn init_limit(&mut self, limit: Limit) {
-        self.adopt_limit(LimitSetting { version: 0, limit });
-    }
-
     /// Changes the limit for the whole cluster.
     pub fn set_limit(&mut self, limit: Limit) {
         let version = self.maxmemory.setting().version + 1;

@@ -23,7 +23,7 @@ fn replica(id: u64) -> Member {
 
 fn node() -> Core {
     let me = NodeInfo { id: NodeId(1), incarnation: Incarnation(1), ..NodeInfo::default() };
-    Core::new(me, GroupConfig::default(), [], [])
+    Core::new(CoreSettings::new(me, Vec::new()))
 }
 
 fn opened(replica: Member) -> Opened {
@@ -58,6 +58,13 @@ fn effects(core: &mut Core) -> Vec<Effect> {
     let mut effects = Vec::new();
     core.flush(&mut effects);
     effects
+}
+
+fn frames(core: &mut Core) -> impl Iterator<Item = (NodeId, Bytes)> + use<> {
+    effects(core).into_iter().filter_map(|effect| match effect {
+        Effect::Send { to, frame } => Some((to, frame)),
+        _ => None,
+    })
 }
 
 /// Otherwise, after a crash, the old replica's log records would be mistaken for the new one's.
@@ -100,7 +107,7 @@ fn read_is_repeated_if_answers_may_be_out_of_order() {
         frame.answer(asker, &ForwardedAnswer::Numbered(number, Reply::Nil));
         core.set_time(Instant(core.now.0 + 1), LogTime(0));
         core.receive(NodeId(from), frame.take(LogTime(0)).unwrap()).unwrap();
-        effects(core).iter().any(|effect| matches!(effect, Effect::Answer { .. }))
+        core.effects.drain(..).any(|effect| matches!(effect, Effect::Answer { .. }))
     };
     for (second, is_in_order) in [((2, 6), true), ((2, 4), false), ((3, 6), false)] {
         let mut core = gateway();
@@ -157,9 +164,8 @@ fn rejected_blocked_client_requests_gossip_from_suspected_peer() {
     core.on_forwarded_answer(stale_leader, asker, ForwardedAnswer::NotHere(None));
     core.set_time(Instant(0) + GroupConfig::default().retry_interval, LogTime(0));
     core.tick();
-    effects(&mut core);
     let mut recipients = Vec::new();
-    for (to, frame) in core.take_frames() {
+    for (to, frame) in frames(&mut core) {
         let (_, mut frame) = Frame::open(frame).unwrap();
         while let Some(message) = frame.next_message().unwrap() {
             recipients.extend(matches!(message, PeerMessage::News(_)).then_some(to));
@@ -255,8 +261,7 @@ fn block_on_key(core: &mut Core) {
 
 /// Returns the recipient and the id of the request that the node has just forwarded.
 fn take_forwarded(core: &mut Core) -> (NodeId, Asker) {
-    effects(core);
-    for (to, frame) in core.take_frames() {
+    for (to, frame) in frames(core) {
         let (_, mut frame) = Frame::open(frame).unwrap();
         while let Some(message) = frame.next_message().unwrap() {
             if let PeerMessage::Ask(request) = message {

@@ -39,20 +39,9 @@ impl Core {
         });
     }
 
-    /// Sets the size of the chunks in which a large write is sent and logged. Default 1 MiB. Must not
-    /// be called while writes are in progress.
-    pub fn set_chunk_bytes(&mut self, bytes: usize) {
-        self.chunk_bytes = bytes.max(1);
-    }
-
     /// Returns the policy for the cross-group writes of this node's clients.
     pub fn coordination(&self) -> Coordination {
         self.contention.coordination(self.now)
-    }
-
-    /// Makes a small cluster with few clients use every [`Coordination`], for tests.
-    pub fn spread_coordinators_eagerly(&mut self) {
-        self.contention.is_eager = true;
     }
 
     pub(super) fn record_load(&mut self) {

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_commands::Checked;
-use kontiki_raft::{ElectionEvent, EntryData, Output, Raft, Receipt, Role, Status, Traffic};
+use kontiki_raft::{EntryData, Output, Raft, Receipt, Role, Status, Traffic};
 use kontiki_routing::{Answer, Ask, Caller, Failure, GroupPlacement, PendingRead, Target};
 use kontiki_shard::{Configuration, SlotSet};
 use kontiki_types::injection::{HandoverBug, InjectedBug, injected};
@@ -153,8 +153,6 @@ pub(crate) struct Node<'a> {
     pub(crate) is_store_full: bool,
     /// Groups whose leader or voters have changed.
     pub(crate) leader_changes: &'a mut Vec<GroupId>,
-    /// The replicas' election events.
-    pub(crate) election_events: &'a mut Vec<(GroupId, ElectionEvent)>,
     /// Groups that are buffering committed entries, each with its deadline for applying them.
     pub(crate) lagging: &'a mut VecDeque<(Instant, GroupId)>,
     /// Requests returned to the router.
@@ -621,7 +619,7 @@ impl Group {
             self.handle_output(output, node);
         }
         while let Some(event) = self.raft.take_election_event() {
-            node.election_events.push((self.id, event));
+            node.effects.push(Effect::Election { group: self.id, event });
         }
         if self.has_waiting() {
             // Writes that a leader already has are resent only after `retry_after`, so check less

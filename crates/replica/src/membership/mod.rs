@@ -41,7 +41,6 @@ pub use roster::{NodeState, Roster, RosterChange};
 
 /// An output of the membership logic.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum MembershipEvent {
     /// Store these bytes for the next start, in place of the previous ones. Nothing waits for it.
     Save(Vec<u8>),

@@ -480,7 +480,7 @@ impl Migrator {
         }
     }
 
-    /// Sets the value of [`Core::set_chunk_bytes`](crate::Core::set_chunk_bytes).
+    /// Sets the value of [`CoreSettings::chunk_bytes`](crate::CoreSettings::chunk_bytes).
     #[doc(hidden)]
     pub fn set_chunk_bytes(&mut self, bytes: usize) {
         self.large_bytes = large_bytes(bytes);

@@ -297,7 +297,7 @@ mod tests {
         let (mut arrived, mut nth) = (Vec::new(), 0);
         for now in (0..=seconds).map(|second| Instant(0) + Duration::from_secs(second)) {
             frames.tick(BYTES, now);
-            while let batch @ [_, ..] = &frames.take(LogTime(0))[..] {
+            while let batch @ [_, ..] = &frames.take(LogTime(0)).collect::<Vec<_>>()[..] {
                 for (_, frame) in batch {
                     assert!(frame.len() < 4 * BYTES);
                     let mut queue = VecDeque::from(vec![frame.clone(); copies(nth)]);

@@ -125,9 +125,9 @@ impl Frames {
         }
     }
 
-    pub(crate) fn take(&mut self, wall: LogTime) -> Vec<(NodeId, Bytes)> {
-        let full = self.full.drain(..).map(|(to, mut builder)| (to, builder.take(wall)));
-        let open = self.builders.iter_mut().map(|(&to, builder)| (to, builder.take(wall)));
-        full.chain(open).filter_map(|(to, frame)| Some((to, frame?))).collect()
+    pub(crate) fn take(&mut self, wall: LogTime) -> impl Iterator<Item = (NodeId, Bytes)> {
+        let full = self.full.drain(..).map(move |(to, mut builder)| (to, builder.take(wall)));
+        let open = self.builders.iter_mut().map(move |(&to, builder)| (to, builder.take(wall)));
+        full.chain(open).filter_map(|(to, frame)| Some((to, frame?)))
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of pub/sub across a restart of the publisher's node. Subscribers are disconnected only if
 //! a message may have been lost.
 
-use kontiki_replica::{Core, Effect, GroupConfig};
+use kontiki_replica::{Core, CoreSettings, Effect, GroupConfig};
 use kontiki_routing::{Message, NodeInfo, Topic};
 use kontiki_types::{ClusterVersion, Instant, LogTime, NodeId};
 
@@ -16,18 +16,25 @@ struct Pair {
     gaps: usize,
 }
 
-fn boot(id: NodeId, boot: u32) -> Core {
+fn boot(id: NodeId, boot: u32, messages_before_restart: Vec<(NodeId, u64)>) -> Core {
     let info = |id| NodeInfo { id, level: ClusterVersion::NEWEST, ..NodeInfo::default() };
     let (me, peers) = (NodeInfo { boot, ..info(id) }, [SENDER, RECEIVER].map(info));
-    let mut core = Core::new(me, GroupConfig::default(), peers, []);
+    let mut core =
+        Core::new(CoreSettings { messages_before_restart, ..CoreSettings::new(me, peers.into()) });
     core.set_time(Instant(1_000_000), LogTime(1));
     core
+}
+
+fn flush(core: &mut Core) -> Vec<Effect> {
+    let mut effects = Vec::new();
+    core.flush(&mut effects);
+    effects
 }
 
 impl Pair {
     /// Returns a pair that has exchanged one message.
     fn new() -> Self {
-        let (sender, receiver) = (boot(SENDER, 1), boot(RECEIVER, 1));
+        let (sender, receiver) = (boot(SENDER, 1, Vec::new()), boot(RECEIVER, 1, Vec::new()));
         let mut pair = Self { sender, receiver, delivered: 0, gaps: 0 };
         pair.exchange();
         pair.publish();
@@ -41,28 +48,31 @@ impl Pair {
     }
 
     fn restart_sender(&mut self, number: u32, keeps_counts: bool) {
-        let counts = self.sender.messages_sent();
-        self.sender = boot(SENDER, number);
-        self.sender.set_messages_before_restart(counts.into_iter().filter(|_| keeps_counts));
+        let counts = if keeps_counts { self.sender.messages_sent() } else { Vec::new() };
+        self.sender = boot(SENDER, number, counts);
     }
 
     /// Exchanges frames until both nodes are idle. Returns the total deliveries and gaps so far.
     fn exchange(&mut self) -> (usize, usize) {
         self.sender.tick();
         self.receiver.tick();
-        for _ in 0..4 {
-            for (_, frame) in self.sender.take_frames() {
-                self.receiver.receive(SENDER, frame).expect("well-formed");
+        for _ in 0..5 {
+            for effect in flush(&mut self.sender) {
+                if let Effect::Send { frame, .. } = effect {
+                    self.receiver.receive(SENDER, frame).expect("well-formed");
+                }
             }
-            for (_, frame) in self.receiver.take_frames() {
-                self.sender.receive(RECEIVER, frame).expect("well-formed");
+            for effect in flush(&mut self.receiver) {
+                match effect {
+                    Effect::Send { frame, .. } => {
+                        self.sender.receive(RECEIVER, frame).expect("well-formed")
+                    }
+                    Effect::Publish(_) => self.delivered += 1,
+                    Effect::Missed => self.gaps += 1,
+                    _ => {}
+                }
             }
         }
-        let mut effects = Vec::new();
-        self.receiver.flush(&mut effects);
-        self.delivered +=
-            effects.iter().filter(|effect| matches!(effect, Effect::Publish(_))).count();
-        self.gaps += effects.iter().filter(|effect| matches!(effect, Effect::Missed)).count();
         (self.delivered, self.gaps)
     }
 }

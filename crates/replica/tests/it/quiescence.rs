@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kontiki_raft::{
     Config, Membership, Receipt, Recovered, Role, StableStorage, WriteBatch, persist,
 };
-use kontiki_replica::{Core, Effect, GroupConfig, Opened};
+use kontiki_replica::{Core, CoreSettings, Effect, Opened};
 use kontiki_routing::NodeInfo;
 use kontiki_types::{
     ClusterVersion, GroupId, Incarnation, Instant, LogId, LogTime, Member, NodeId, ReplicaId,
@@ -65,7 +65,8 @@ impl World {
         };
         let members: Vec<_> = (1..=NODES).map(member).collect();
         for node in 1..=NODES {
-            let mut core = Core::new(info(node), GroupConfig::default(), (1..=NODES).map(info), []);
+            let mut core =
+                Core::new(CoreSettings::new(info(node), (1..=NODES).map(info).collect()));
             core.set_time(world.now, LogTime(1));
             for group in 1..=GROUPS {
                 let raft = Config {
@@ -113,14 +114,14 @@ impl World {
                         let last = entries.last().expect("not empty").id;
                         core.applied(group, last, LogTime(1), None, Vec::new());
                     }
+                    Effect::Send { to, frame } => {
+                        self.frames += 1;
+                        self.net.push_back((NodeId(index as u64 + 1), to, frame));
+                    }
                     Effect::Role { role: Role::Leader, .. } => self.elections += 1,
                     _ => {}
                 }
             }
-        }
-        for (to, frame) in core.take_frames() {
-            self.frames += 1;
-            self.net.push_back((NodeId(index as u64 + 1), to, frame));
         }
     }
 

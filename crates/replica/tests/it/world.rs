@@ -18,7 +18,7 @@ use kontiki_replica::ownership::{
     self, BEGINS_AFTER, CONTROLLER, InitialOwnership, OwnershipBuilder,
 };
 use kontiki_replica::{
-    Core, Effect, GroupConfig, Migrator, MigratorLimits, MigratorOutput, Opened,
+    Core, CoreSettings, Effect, Migrator, MigratorLimits, MigratorOutput, Opened,
 };
 use kontiki_routing::{Answer, Ask, Caller, NodeInfo, Readiness, SessionWrite, Target};
 use kontiki_shard::{Answer as ShardAnswer, Limits, Query};
@@ -144,7 +144,7 @@ impl World {
         };
         for &id in &ids {
             let infos = ids.iter().map(|&id| me(id));
-            let mut core = Core::new(me(id), GroupConfig::default(), infos, []);
+            let mut core = Core::new(CoreSettings::new(me(id), infos.collect()));
             core.set_time(world.now, world.wall());
             let mut machines = BTreeMap::new();
             for (group, members) in groups {
@@ -307,19 +307,9 @@ impl World {
         core.tick();
         loop {
             let node = self.nodes.get_mut(&id).expect("a node");
-            let fed = node.core.take_feed_output();
-            for (_, changed) in fed.changes {
-                node.invalidated.extend(changed.all.then_some(None));
-                node.invalidated.extend(changed.keys.into_iter().map(|(_, key)| Some(key)));
-            }
-            node.invalidated.extend((fed.live.is_some() || fed.is_incomplete).then_some(None));
             let mut effects = Vec::new();
             node.core.flush(&mut effects);
-            let frames = node.core.take_frames();
             let is_idle = effects.is_empty();
-            for (to, frame) in frames {
-                self.send(id, to, frame);
-            }
             for effect in effects {
                 self.execute(id, effect);
             }
@@ -422,6 +412,14 @@ impl World {
         }
         let node = self.nodes.get_mut(&id).expect("a node");
         match effect {
+            Effect::Send { to, frame } => self.send(id, to, frame),
+            Effect::Feed(fed) => {
+                for (_, changed) in fed.changes {
+                    node.invalidated.extend(changed.all.then_some(None));
+                    node.invalidated.extend(changed.keys.into_iter().map(|(_, key)| Some(key)));
+                }
+                node.invalidated.extend((fed.live.is_some() || fed.is_incomplete).then_some(None));
+            }
             Effect::Persist { group, batch } => {
                 let mut receipts: Vec<(GroupId, Receipt)> = Vec::new();
                 let batches = &mut vec![(group, batch)];

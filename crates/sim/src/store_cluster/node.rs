@@ -288,9 +288,13 @@ impl Running {
 
     fn execute(&mut self, output: &mut Output) -> Result<(), Exit> {
         let Output { frames, notices, clients, scripts, log, work, answers } = output;
-        if !self.core().election_events().is_empty() {
-            self.outputs.push(NodeOutput::Elections(self.core().election_events().to_vec()));
-        }
+        // The trace shows an election's steps before the messages that they cause.
+        let elections = notices.iter().filter_map(|notice| match notice {
+            Notice::Election(group, event) => Some((*group, *event)),
+            _ => None,
+        });
+        let elections: Vec<_> = elections.collect();
+        self.outputs.extend((!elections.is_empty()).then_some(NodeOutput::Elections(elections)));
         self.outputs.extend(frames.drain(..).map(|(to, frame)| NodeOutput::Frame { to, frame }));
         clients.drain(..).for_each(|action| self.host.act(action));
         notices.drain(..).for_each(|notice| self.on_notice(notice));

@@ -15,6 +15,7 @@ use super::EventLoop;
 use crate::audit::Actor;
 use crate::cluster::{migration, state_recovery};
 use crate::input::{DATA_GROUP, LoopInput};
+use crate::observe::elections;
 use crate::pipeline::apply::StageRequest;
 use crate::pipeline::log_writer::LogJob;
 use crate::pipeline::script_trace;
@@ -44,6 +45,7 @@ impl EventLoop {
                     local.published.term.store(term.0, Ordering::Relaxed);
                 }
             }
+            Notice::Election(group, event) => elections::record(&node.local, group, event),
             Notice::Membership(event) => self.on_membership_event(event),
             Notice::Migration(report) => migration::record_report(local, report),
             Notice::Limit(limit) => local.set_limit(limit),
