@@ -37,7 +37,7 @@ impl Driver {
             Input::Ask { to, caller, ask } => core.request(to, caller, ask),
             Input::Publish(message, skipped) => {
                 self.sequenced_publishes += u64::from(!message.is_control());
-                core.publish_except(&message, &skipped);
+                core.publish(&message, &skipped);
             }
             Input::PollView => self.poll_view_at = context.now,
             Input::Frame { from, frame } => {

@@ -32,7 +32,7 @@ impl Core {
             return self.answer(caller, Answer::Failed(Failure::Overloaded));
         }
         let number = self.internal.next_number();
-        self.blocked_clients.insert(number, caller, to, read, self.now);
+        self.blocked_clients.insert(number, caller, to, read, self.context.now);
         self.register_with_leader(number);
     }
 
@@ -41,16 +41,16 @@ impl Core {
         let Some((target, tries)) = self.blocked_clients.target(number) else { return };
         if tries > 0 {
             // The announcement of a new leader may have been lost, and only that node can repeat it.
-            let peers: Vec<NodeId> = self.nodes.peer_ids().collect();
+            let peers: Vec<NodeId> = self.context.nodes.peer_ids().collect();
             peers.into_iter().for_each(|peer| self.request_gossip(peer));
         }
-        let group = self.gossip.owner(target);
+        let group = self.context.gossip.owner(target);
         let leader = group.and_then(|group| Some((group, self.presumed_leader(group, tries)?)));
         let timeout = match leader {
             Some(_) => self.config.retry_after,
             None => self.config.retry_interval,
         };
-        let read = self.blocked_clients.record_attempt(number, leader, self.now + timeout);
+        let read = self.blocked_clients.record_attempt(number, leader, self.context.now + timeout);
         if let (Some((group, node)), Some(read)) = (leader, read) {
             let read = read.clone();
             self.send_registration(group, node, number, &read);
@@ -61,20 +61,20 @@ impl Core {
     fn presumed_leader(&self, group: GroupId, tries: usize) -> Option<NodeId> {
         let local = self.leader(group).map(|leader| leader.node);
         // After a failed try, trust the local replica only if it is the leader.
-        let local = local.filter(|node| tries == 0 || *node == self.nodes.id());
+        let local = local.filter(|node| tries == 0 || *node == self.context.nodes.id());
         // Followers do not relay registrations, so every other try goes to the gossiped leader,
         // even if it is suspected: a leader sends no heartbeats to a node that has been removed.
-        let gossiped = self.gossip.remote_leader(group).filter(|_| tries.is_multiple_of(2));
+        let gossiped = self.context.gossip.remote_leader(group).filter(|_| tries.is_multiple_of(2));
         local
             .or(gossiped.map(|(leader, _)| leader))
             .or_else(|| self.next_node(group, tries.div_ceil(2)))
     }
 
     fn send_registration(&mut self, group: GroupId, node: NodeId, number: u64, read: &Read) {
-        if node != self.nodes.id() {
-            let asker = Asker { life: self.nodes.boot_id(), number };
+        if node != self.context.nodes.id() {
+            let asker = Asker { life: self.context.nodes.boot_id(), number };
             let request = Forwarded { asker, group, wait_ms: 0, what: encode_read(read) };
-            self.frames.to(node).request(&request);
+            self.context.frames.to(node).request(&request);
         } else if let Some(waiter) = Waiter::from_read(read) {
             self.enqueue_waiter(group, WakeTarget::Local(number), waiter);
         }
@@ -83,7 +83,8 @@ impl Core {
     /// Handles the leader's acknowledgement, wake-up or rejection.
     pub(super) fn on_registration_answer(&mut self, number: u64, answer: &ForwardedAnswer) {
         let retry_interval = self.config.retry_interval;
-        let reply = self.blocked_clients.on_answer(number, answer, self.now, retry_interval);
+        let reply =
+            self.blocked_clients.on_answer(number, answer, self.context.now, retry_interval);
         if let Some((caller, reply)) = reply {
             self.answer(caller, Answer::Reply(reply));
         }
@@ -91,7 +92,7 @@ impl Core {
 
     /// Refreshes the registrations that are due.
     pub(super) fn refresh_registrations(&mut self) {
-        let Some(due) = self.blocked_clients.poll(self.now) else { return };
+        let Some(due) = self.blocked_clients.poll(self.context.now) else { return };
         due.into_iter().for_each(|number| self.register_with_leader(number));
         self.blocked_clients.reschedule();
     }
@@ -106,7 +107,9 @@ impl Core {
     /// Registers clients with the new owners of their slots after a configuration change.
     pub(super) fn reregister_for_owners(&mut self) {
         if !injected(InjectedBug::WaitersLeftBehind) {
-            self.reregister(self.blocked_clients.misrouted(|target| self.gossip.owner(target)));
+            self.reregister(
+                self.blocked_clients.misrouted(|target| self.context.gossip.owner(target)),
+            );
         }
     }
 
@@ -122,10 +125,11 @@ impl Core {
 impl Core {
     /// Handles a blocked client's registration for a group that this node is believed to lead.
     pub(super) fn enqueue_waiter(&mut self, group: GroupId, target: WakeTarget, waiter: Waiter) {
-        if !self.replicas.leads(group) {
-            return self.notify_waiter(target, ForwardedAnswer::NotHere(self.gossip.epoch()));
+        if !self.context.replicas.leads(group) {
+            return self
+                .notify_waiter(target, ForwardedAnswer::NotHere(self.context.gossip.epoch()));
         }
-        let released = self.wait_queues.get_or_create(group).renew_lease(target, self.now);
+        let released = self.wait_queues.get_or_create(group).renew_lease(target, self.context.now);
         self.query_keys(group, released);
         let queue = self.wait_queues.get_or_create(group);
         if waiter.attempts.is_empty() {
@@ -153,7 +157,7 @@ impl Core {
         let to = Target::Replica(group);
         let reads = vec![PendingRead { caller, read, to, give_up: Instant::MAX }];
         let log_time = self.log_time(group);
-        self.effects.push(Effect::Query { group, log_time, reads });
+        self.context.effects.push(Effect::Query { group, log_time, reads });
     }
 
     /// Watches the keys that still have blocked clients. The queries also see any change that
@@ -167,7 +171,7 @@ impl Core {
     fn notify_waiter(&mut self, target: WakeTarget, answer: ForwardedAnswer) {
         match target {
             WakeTarget::Local(number) => self.on_registration_answer(number, &answer),
-            WakeTarget::Remote(node, asker) => self.frames.to(node).answer(asker, &answer),
+            WakeTarget::Remote(node, asker) => self.context.frames.to(node).answer(asker, &answer),
         }
     }
 
@@ -195,8 +199,8 @@ impl Core {
 
     /// Includes a group in the next flush if a change to its wait queue may end a hand-off.
     fn schedule_handoffs(&mut self, group: GroupId) {
-        if self.replicas.get(group).is_some_and(Group::has_handoffs) {
-            self.replicas.mark_dirty(group);
+        if self.context.replicas.get(group).is_some_and(Group::has_handoffs) {
+            self.context.replicas.mark_dirty(group);
         }
     }
 
@@ -210,7 +214,7 @@ impl Core {
         let counts: Vec<i64> = counts.into_iter().map(count).collect();
         let Some(queue) = self.wait_queues.get_mut(group) else { return };
         let QueryOutcome { wakeups, blocked, is_changed } =
-            queue.finish_query(key, &counts, self.now);
+            queue.finish_query(key, &counts, self.context.now);
         self.send_wakeups(group, wakeups);
         for target in blocked {
             self.notify_waiter(target, ForwardedAnswer::Reply(Reply::Nil));
@@ -225,7 +229,7 @@ impl Core {
     pub(super) fn dismiss_waiters(&mut self, group: GroupId, key: &Bytes) {
         let Some(queue) = self.wait_queues.get_mut(group) else { return };
         for target in queue.dismiss(key) {
-            self.notify_waiter(target, ForwardedAnswer::NotHere(self.gossip.epoch()));
+            self.notify_waiter(target, ForwardedAnswer::NotHere(self.context.gossip.epoch()));
         }
     }
 
@@ -246,9 +250,9 @@ impl Core {
 
     /// Resends the wake-ups that have timed out.
     pub(super) fn resend_wakeups(&mut self) {
-        for group in self.wait_queues.poll(self.now) {
+        for group in self.wait_queues.poll(self.context.now) {
             let Some(queue) = self.wait_queues.get_mut(group) else { continue };
-            let (wakeups, keys) = queue.resend_overdue(self.now);
+            let (wakeups, keys) = queue.resend_overdue(self.context.now);
             self.send_wakeups(group, wakeups);
             self.query_keys(group, keys);
         }

@@ -25,14 +25,14 @@ impl Core {
             return;
         }
         let number = self.internal.next_number();
-        self.forwarder.insert(number, group, routed, self.now);
+        self.forwarder.insert(number, group, routed, self.context.now);
         self.forward_next(number);
-        self.router.schedule(self.now + self.config.retry_interval);
+        self.router.schedule(self.context.now + self.config.retry_interval);
     }
 
     /// Resends the forwarded requests that have gone unanswered for too long.
     pub(super) fn resend_forwarded(&mut self) {
-        for number in self.forwarder.overdue(self.now, self.config.retry_after) {
+        for number in self.forwarder.overdue(self.context.now, self.config.retry_after) {
             self.forward_next(number);
         }
     }
@@ -40,7 +40,7 @@ impl Core {
     /// Resends the requests for `groups` to their new leader. The previous one may be dead, and
     /// without a local replica nothing else would notice before the requests are overdue.
     pub(super) fn resend_to_leader(&mut self, leader: NodeId, groups: &BTreeSet<GroupId>) {
-        let is_affected = |group| groups.contains(&group) && !self.replicas.serves(group);
+        let is_affected = |group| groups.contains(&group) && !self.context.replicas.serves(group);
         for number in self.forwarder.restart_tries(leader, is_affected) {
             self.forward_next(number);
         }
@@ -51,24 +51,30 @@ impl Core {
     fn forward_next(&mut self, number: u64) {
         let Some(request) = self.forwarder.get(number) else { return };
         let group = request.group();
-        if self.replicas.serves(group) && !self.prefers_leader(group, request.routed()) {
+        if self.context.replicas.serves(group) && !self.prefers_leader(group, request.routed()) {
             let request = self.forwarder.remove(number);
             return request.into_iter().for_each(|request| self.route(request.into_routed()));
         }
         let to = self.next_node(group, request.tries());
-        let to = to.filter(|node| self.fence.admits(*node));
-        let id = Asker { life: self.nodes.boot_id(), number };
-        self.forwarder.send(id, to, self.now, &self.config, &mut self.frames);
+        let to = to.filter(|node| self.control.fence.admits(*node));
+        let id = Asker { life: self.context.nodes.boot_id(), number };
+        self.forwarder.send(id, to, self.context.now, &self.config, &mut self.context.frames);
     }
 
     /// Returns the node to try for a group after `tries` attempts.
     pub(super) fn next_node(&self, group: GroupId, tries: usize) -> Option<NodeId> {
-        forwarding::next_node(group, tries, &self.nodes, &self.gossip, self.now)
+        forwarding::next_node(
+            group,
+            tries,
+            &self.context.nodes,
+            &self.context.gossip,
+            self.context.now,
+        )
     }
 
     /// Handles the answer to a forwarded request.
     pub(super) fn on_forwarded_answer(&mut self, from: NodeId, id: Asker, answer: ForwardedAnswer) {
-        if id.life != self.nodes.boot_id() {
+        if id.life != self.context.nodes.boot_id() {
             return;
         }
         let number = id.number;
@@ -80,8 +86,8 @@ impl Core {
         let is_definite = request.was_sent_only_to(from);
         // Large replies are cheaper to read locally. One that was too large to forward is retried
         // locally right away.
-        if request.is_read() && answer.is_large() && self.replicas.serves(request.group()) {
-            self.forwarder.on_large_reply(self.now);
+        if request.is_read() && answer.is_large() && self.context.replicas.serves(request.group()) {
+            self.forwarder.on_large_reply(self.context.now);
             if let ForwardedAnswer::Failed(_) = answer
                 && let Some(request) = self.forwarder.remove(number)
             {
@@ -102,9 +108,11 @@ impl Core {
                 let Some(request) = self.forwarder.remove(number) else { return };
                 self.queues.returned.push_back(request.into_returned(ReturnReason::NotAdmitted));
             }
-            ForwardedAnswer::Queued => self.forwarder.on_queued(number, self.now, &self.config),
+            ForwardedAnswer::Queued => {
+                self.forwarder.on_queued(number, self.context.now, &self.config)
+            }
             ForwardedAnswer::NotHere(epoch) => {
-                if epoch > self.gossip.epoch() {
+                if epoch > self.context.gossip.epoch() {
                     self.request_gossip(from);
                 }
                 self.retry_forwarded(number, is_definite);
@@ -131,15 +139,15 @@ impl Core {
     fn on_forwarded_reply(&mut self, source: (NodeId, u64), number: u64, reply: Reply) {
         let Some(request) = self.forwarder.remove(number) else { return };
         let (group, since, routed) = (request.group(), request.since(), request.into_routed());
-        let is_sharded = self.gossip.configuration().is_some();
+        let is_sharded = self.context.gossip.configuration().is_some();
         if let Ask::Read(read) = &routed.request
             && is_ordered(routed.caller, routed.to, read, is_sharded)
         {
-            let local = self.replicas.get(group).and_then(Group::last_read_at);
+            let local = self.context.replicas.get(group).and_then(Group::last_read_at);
             if local.max(self.forwarder.last_rival_answer(group, source)) >= Some(since) {
                 return self.route(routed);
             }
-            self.forwarder.record_answer(group, source, self.now);
+            self.forwarder.record_answer(group, source, self.context.now);
             let pending =
                 self.with_group_clean(group, |group, node| group.take_ordered_reads(node));
             pending.into_iter().flatten().for_each(|read| self.route(read.into()));
@@ -161,8 +169,8 @@ impl Core {
             self.forwarder.renumber(number, new_number);
             number = new_number;
         }
-        let retry_at = self.now + self.config.retry_interval;
-        if self.forwarder.on_rejected(number, self.nodes.peers().len(), retry_at) {
+        let retry_at = self.context.now + self.config.retry_interval;
+        if self.forwarder.on_rejected(number, self.context.nodes.peers().len(), retry_at) {
             self.forward_next(number);
         }
     }
@@ -170,14 +178,14 @@ impl Core {
     /// Handles a request forwarded by a peer.
     pub(super) fn on_forwarded_request(&mut self, from: NodeId, forwarded: Forwarded) {
         let Forwarded { asker, group, wait_ms, what: body } = forwarded;
-        let is_served = self.replicas.serves(group);
+        let is_served = self.context.replicas.serves(group);
         let request = match body {
             ForwardedRequest::Read(bytes) => Read::decode(&bytes).ok().map(Ask::Read),
             ForwardedRequest::Write(proposal) => decode_write(proposal).map(Ask::Write),
         };
         let Some(request) = request.filter(|_| is_served) else {
-            let answer = ForwardedAnswer::NotHere(self.gossip.epoch());
-            return self.frames.to(from).answer(asker, &answer);
+            let answer = ForwardedAnswer::NotHere(self.context.gossip.epoch());
+            return self.context.frames.to(from).answer(asker, &answer);
         };
         if let Ask::Read(read) = &request
             && let Some(waiter) = Waiter::from_read(read)
@@ -186,7 +194,7 @@ impl Core {
         }
         if self.internal.len() >= self.config.waiting_max {
             let answer = ForwardedAnswer::Failed(Failure::Overloaded);
-            return self.frames.to(from).answer(asker, &answer);
+            return self.context.frames.to(from).answer(asker, &answer);
         }
         let wait_max = self.config.request_timeout + staging_time(&request);
         let wait = Duration::from_millis(u64::from(wait_ms)).min(wait_max);
@@ -194,7 +202,7 @@ impl Core {
             caller: self.internal.register(InternalCaller::Peer(from, asker)),
             to: Target::Group(group),
             request,
-            deadline: self.now + wait,
+            deadline: self.context.now + wait,
             attempts: 0,
         };
         self.submit(group, routed);

@@ -8,6 +8,7 @@ use kontiki_shard::Observed;
 use kontiki_types::{GroupId, NodeId, Term};
 use kontiki_values::Reply;
 
+use crate::control::ReconcilerCall;
 use crate::peer::Asker;
 use crate::txn::messages::StepTicket;
 
@@ -46,20 +47,6 @@ pub(super) enum LibraryRead {
     Version(Vec<LibraryCall>),
     /// The libraries that the cache lacked at this version.
     Code(LibraryCall, Vec<Reply>),
-}
-
-/// The purpose of one of the reconciler's requests.
-#[derive(Debug)]
-pub(super) enum ReconcilerCall {
-    /// A read or a write of the register, by the leader of this group and term.
-    Register(GroupId, Term),
-    ReadObserved,
-    Observe(GroupId, Observed),
-    /// An operation whose result arrives as a new configuration.
-    Place,
-    /// The call that enables sharding in the first group.
-    Share,
-    Change(GroupId, ChangeKind),
 }
 
 /// The outstanding internal requests, and the source of all request numbers in this boot.

@@ -25,7 +25,6 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct HeldReplies {
-    pub(super) has_tracking_clients: bool,
     /// The replies by number, each with the number of replicas that it waits for.
     replies: BTreeMap<u64, (usize, Caller, Answer)>,
 }
@@ -33,18 +32,18 @@ pub(super) struct HeldReplies {
 impl Core {
     /// Sets whether any client of this node has `CLIENT TRACKING` on.
     pub fn set_tracking(&mut self, has_tracking_clients: bool) {
-        self.held_replies.has_tracking_clients = has_tracking_clients;
+        self.messaging.has_tracking_clients = has_tracking_clients;
     }
 
     /// Answers a request that another node has served. The participants of a write are then unknown.
     pub(super) fn answer_forwarded(&mut self, routed: &Routed, answer: Answer) {
         if let (Ask::Write(write), Target::Slot(_)) = (&routed.request, routed.to)
             && !routed.caller.is_internal()
-            && let Some(configuration) = self.gossip.configuration()
+            && let Some(configuration) = self.context.gossip.configuration()
             && let Some(groups) = possible_participants(
                 &write.proposal,
                 configuration,
-                self.held_replies.has_tracking_clients,
+                self.messaging.has_tracking_clients,
             )
         {
             return self.answer_after_resolve(&groups, routed.caller, answer);
@@ -59,25 +58,25 @@ impl Core {
         caller: Caller,
         answer: Answer,
     ) {
-        let runs = self.gossip.configuration().into_iter().flat_map(|known| known.runs());
+        let runs = self.context.gossip.configuration().into_iter().flat_map(|known| known.runs());
         let mut slots: BTreeMap<GroupId, Slot> =
             runs.filter_map(|(first, _, owner)| Some((owner?, first))).collect_btree();
         // A group without a feed is probably down, unless there is no subscription yet.
-        let awaits_all = !self.held_replies.has_tracking_clients;
+        let awaits_all = !self.messaging.has_tracking_clients;
         slots.retain(|&group, _| {
             groups.contains(&group)
                 && (awaits_all
-                    || self.replicas.serves(group)
-                    || self.feed_subscriber.is_live(group))
+                    || self.context.replicas.serves(group)
+                    || self.messaging.feed_subscriber.is_live(group))
         });
         if slots.is_empty() || self.internal.len() >= self.config.waiting_max {
             return self.answer(caller, answer);
         }
-        let (number, deadline) = (self.internal.next_number(), self.now + RESOLVE_TIMEOUT);
+        let (number, deadline) = (self.internal.next_number(), self.context.now + RESOLVE_TIMEOUT);
         self.held_replies.replies.insert(number, (slots.len(), caller, answer));
         for (group, slot) in slots {
             let caller = self.internal.register(InternalCaller::HeldReply(number));
-            let to = if self.replicas.serves(group) {
+            let to = if self.context.replicas.serves(group) {
                 Target::Replica(group)
             } else {
                 Target::Group(group)

@@ -77,8 +77,8 @@ impl VersionCache {
 impl Core {
     /// Starts a validation for the waiting calls, if it is due.
     pub(super) fn validate_libraries(&mut self) {
-        if self.libraries.deadline(self.now) <= self.now {
-            self.libraries.hold_until = self.now + HOLD_MAX;
+        if self.libraries.deadline(self.context.now) <= self.context.now {
+            self.libraries.hold_until = self.context.now + HOLD_MAX;
             let calls = std::mem::take(&mut self.libraries.waiting);
             self.read_libraries(
                 Read::Versions { keys: vec![Home::key()] },
@@ -89,8 +89,10 @@ impl Core {
 
     fn read_libraries(&mut self, read: Read, purpose: LibraryRead) {
         let caller = self.internal.register(InternalCaller::Libraries(purpose));
-        let (to, deadline) =
-            (Target::Slot(read.slot().unwrap_or_default()), self.now + self.config.request_timeout);
+        let (to, deadline) = (
+            Target::Slot(read.slot().unwrap_or_default()),
+            self.context.now + self.config.request_timeout,
+        );
         self.route(Routed { caller, to, request: Ask::Read(read), deadline, attempts: 0 });
     }
 
@@ -126,7 +128,7 @@ impl Core {
 
     fn on_library_version(&mut self, calls: Vec<LibraryCall>, version: &[Reply]) {
         let LibraryReads { hold_until, cache, .. } = &mut self.libraries;
-        *hold_until = self.now;
+        *hold_until = self.context.now;
         if cache.version != version || cache.bytes > CACHE_BYTES_MAX {
             *cache = VersionCache { version: version.to_vec(), ..VersionCache::default() };
         }

@@ -1,26 +1,20 @@
 //! The sans-IO core of a node, owned by the event loop.
 //!
-//! [`Core`] is composed of parts that each own their state, and that know nothing of the core. This
-//! module has the event loop's entry points. Its submodules coordinate the parts, one subject each,
-//! and determine the order of effects.
+//! [`Core`] is composed of parts that each own their state, and that know nothing of the core: the
+//! [control plane](crate::control), [messaging](crate::messaging), the groups and the router's tables.
+//! This module has the event loop's entry points. Its submodules coordinate the parts, one subject
+//! each, and determine the order of effects.
 
-mod automation;
 mod blocking;
-mod change_feed;
 mod cluster;
 mod cluster_view;
-mod copies;
-mod evidence;
-mod fence;
+mod control;
 mod forwarding;
 mod gossip;
-mod health;
 mod internal;
 mod invalidation;
 mod libraries;
-mod membership;
-mod pubsub;
-mod reconciler;
+mod messaging;
 mod replicas;
 mod resources;
 mod routing;
@@ -44,16 +38,18 @@ use kontiki_types::{
     ClusterVersion, CollectBTree, GroupId, Instant, LogId, LogTime, NodeId, ReplicaId,
 };
 
-use self::health::HealthState;
 use crate::blocking::{BlockedClients, WaitQueues};
 use crate::change_feed::{Publisher, Subscriber};
 use crate::clock::GroupClock;
 use crate::cluster::{
     Capacity, CatchUp, Drain, Duplicates, GossipState, LoadStats, Nodes, RemoteKeys,
 };
+use crate::context::CoreContext;
+use crate::control::ControlPlane;
 use crate::effect::Effect;
 use crate::group::{Group, GroupConfig, Node};
 use crate::maxmemory::MaxMemory;
+use crate::messaging::Messaging;
 use crate::peer::{
     EventSetting, Frame, FrameError, Frames, LimitSetting, Notice, PeerMessage, SeenFrames,
     info_frame,
@@ -64,12 +60,9 @@ use crate::routed_request::{Returned, Routed};
 use crate::routing::{Forwarder, Router, WriteBatcher};
 use crate::txn::contention::Contention;
 use crate::txn::messages::TxnOutput;
-use fence::Fence;
 use internal::InternalRequests;
 use invalidation::HeldReplies;
 use libraries::LibraryReads;
-use membership::MembershipState;
-use reconciler::Reconciler;
 
 /// A replica's recovered state, passed to [`Core::open`].
 #[derive(Debug)]
@@ -135,38 +128,23 @@ impl CoreSettings {
 /// The sans-IO core of a node: its replicas, request routing and gossip.
 pub struct Core {
     config: GroupConfig,
-    now: Instant,
-    wall: LogTime,
-    /// The highest log time of any group. All local groups follow it, so that a transaction's
-    /// timestamp means the same in each.
-    clock: GroupClock,
     /// See [`CoreSettings::chunk_bytes`].
     chunk_bytes: usize,
     /// Total time that the clock has been stopped, for [`InjectedBug::LeaseClockStops`].
     #[cfg(feature = "plants")]
     stopped: Duration,
 
+    context: CoreContext,
+    control: ControlPlane,
+    messaging: Messaging,
+
     // The local replicas.
-    replicas: Replicas,
     failure_detector: FailureDetector,
     consistency_checks: ConsistencyChecks,
     maxmemory: MaxMemory,
-
-    // The cluster.
-    nodes: Nodes,
-    gossip: GossipState,
     remote_keys: RemoteKeys,
-    load: LoadStats,
-    capacity: Capacity,
-    /// For the led groups.
-    copies: BTreeMap<GroupId, copies::Copies>,
     catch_up: CatchUp,
     drain: Drain,
-    duplicates: Duplicates,
-    health: HealthState,
-    membership: MembershipState,
-    fence: Fence,
-    reconciler: Reconciler,
 
     // Requests.
     batcher: WriteBatcher<Routed>,
@@ -180,14 +158,7 @@ pub struct Core {
     blocked_clients: BlockedClients,
     wait_queues: WaitQueues,
     held_replies: HeldReplies,
-    feed_publisher: Publisher,
-    feed_subscriber: Subscriber,
-    pubsub: PubSub,
-
-    // Outputs.
     queues: Queues,
-    frames: Frames,
-    effects: Vec<Effect>,
 }
 
 /// The work that groups leave for the core.
@@ -209,35 +180,21 @@ impl Core {
     /// Creates a core without groups.
     pub fn new(settings: CoreSettings) -> Self {
         let nodes = Nodes::new(settings.me, settings.peers);
-        let mut pubsub = PubSub::new(nodes.boot_id());
-        for (peer, sent) in settings.messages_before_restart {
-            pubsub.set_sent_before_restart(peer, sent);
-        }
+        let messaging = Messaging::new(nodes.boot_id(), settings.messages_before_restart);
         let mut core = Self {
             config: settings.group,
-            now: Instant(0),
-            wall: LogTime(0),
-            clock: GroupClock::default(),
+            context: CoreContext::new(nodes, Replicas::new(settings.tombstones)),
+            control: ControlPlane::default(),
+            messaging,
             chunk_bytes: settings.chunk_bytes.max(1),
             #[cfg(feature = "plants")]
             stopped: Duration::ZERO,
-            replicas: Replicas::new(settings.tombstones),
             failure_detector: FailureDetector::default(),
             consistency_checks: ConsistencyChecks::default(),
             maxmemory: MaxMemory::default(),
-            nodes,
-            gossip: GossipState::default(),
             remote_keys: RemoteKeys::default(),
-            load: LoadStats::default(),
-            capacity: Capacity::default(),
-            copies: BTreeMap::new(),
             catch_up: CatchUp::default(),
             drain: Drain::default(),
-            duplicates: Duplicates::default(),
-            health: HealthState::default(),
-            membership: MembershipState::default(),
-            fence: Fence::default(),
-            reconciler: Reconciler::default(),
             batcher: WriteBatcher::new(),
             contention: Contention::default(),
             libraries: LibraryReads::default(),
@@ -249,16 +206,11 @@ impl Core {
             blocked_clients: BlockedClients::default(),
             wait_queues: WaitQueues::default(),
             held_replies: HeldReplies::default(),
-            feed_publisher: Publisher::default(),
-            feed_subscriber: Subscriber::default(),
-            pubsub,
             queues: Queues::default(),
-            frames: Frames::default(),
-            effects: Vec::new(),
         };
         core.contention.is_eager = settings.spreads_coordinators_eagerly;
         core.adopt_limit(LimitSetting { version: 0, limit: settings.limit });
-        core.adopt_events(settings.events);
+        core.messaging.adopt_events(settings.events, &mut core.context);
         core
     }
 
@@ -267,8 +219,8 @@ impl Core {
     pub fn set_time(&mut self, now: Instant, wall: LogTime) {
         #[cfg(feature = "plants")]
         let now = self.stop_clock(now);
-        self.now = now;
-        self.wall = wall;
+        self.context.now = now;
+        self.context.wall = wall;
     }
 
     /// Simulates a clock that stops while the process is suspended, for
@@ -277,8 +229,8 @@ impl Core {
     fn stop_clock(&mut self, now: Instant) -> Instant {
         const GAP_MAX: Duration = Duration::from_millis(100);
         let reading = Instant(now.0.saturating_sub(self.stopped.as_micros() as u64));
-        let skipped = reading.since(self.now).saturating_sub(GAP_MAX);
-        if self.now > Instant(0) && injected(InjectedBug::LeaseClockStops) {
+        let skipped = reading.since(self.context.now).saturating_sub(GAP_MAX);
+        if self.context.now > Instant(0) && injected(InjectedBug::LeaseClockStops) {
             self.stopped += skipped;
         }
         Instant(now.0.saturating_sub(self.stopped.as_micros() as u64))
@@ -290,18 +242,18 @@ impl Core {
     /// Fails if the frame is malformed. Messages before the malformed one have been processed.
     pub fn receive(&mut self, from: NodeId, frame: Bytes) -> Result<(), FrameError> {
         let (wall, frame) = Frame::open(frame)?;
-        if self.nodes.is_outdated(from) {
+        if self.context.nodes.is_outdated(from) {
             // It may have been upgraded since, which only its own info can show.
             let own_info = frame.clone().find_info(from);
             own_info.into_iter().for_each(|info| self.on_node_info(from, info));
-            if self.nodes.is_outdated(from) {
+            if self.context.nodes.is_outdated(from) {
                 return Ok(());
             }
         }
-        if !self.nodes.record_contact(from, wall, self.now) {
-            self.gossip.routing_changed();
+        if !self.context.nodes.record_contact(from, wall, self.context.now) {
+            self.context.gossip.routing_changed();
             // Otherwise a new replica could deliver later messages before the peer's next gossip.
-            if self.nodes.peer(from).is_some() {
+            if self.context.nodes.peer(from).is_some() {
                 self.open_channel(from);
             }
         }
@@ -310,7 +262,7 @@ impl Core {
         while let Some(frame) = reassembled.pop() {
             self.handle_messages(from, Frame::open(frame)?.1, &mut reassembled)?;
         }
-        self.request_evidence(from);
+        self.control.request_evidence(from, &mut self.context);
         Ok(())
     }
 
@@ -324,15 +276,19 @@ impl Core {
         // Whether this is the first copy of the frame. Computed lazily, since only forwarded
         // requests are deduplicated.
         let mut is_first = None;
-        while !self.fence.is_stale() {
+        while !self.control.fence.is_stale() {
             let Some(message) = frame.next_message()? else { break };
             match message {
                 PeerMessage::Raft(group, _)
-                    if !self.fence.admits(from)
-                        || !self.fence.admits_group(group, &self.replicas, &self.nodes) => {}
+                    if !self.control.fence.admits(from)
+                        || !self.control.fence.admits_group(
+                            group,
+                            &self.context.replicas,
+                            &self.context.nodes,
+                        ) => {}
                 PeerMessage::Raft(group, message) => {
                     let to = message.to;
-                    if !self.replicas.deliver(group, message, self.now) {
+                    if !self.context.replicas.deliver(group, message, self.context.now) {
                         self.on_unknown_replica(from, group, to);
                     }
                 }
@@ -367,9 +323,12 @@ impl Core {
                 PeerMessage::Usage(groups) => self.receive_usage(groups),
                 PeerMessage::Lock(message) => self.on_lock_message(from, message),
                 PeerMessage::Hush => self.pause_local_io(),
-                PeerMessage::Work(report) => self.load.record_report(from, report, self.now),
+                PeerMessage::Work(report) => {
+                    self.context.load.record_report(from, report, self.context.now)
+                }
                 PeerMessage::Published(published) => self.on_published(from, published),
-                PeerMessage::Membership(message) => self.on_membership(from, message),
+                PeerMessage::Membership(message) => self
+                    .with_control(|control, context| control.on_membership(from, message, context)),
                 PeerMessage::Notice(_, Notice::NoEffect { number }) => {
                     self.on_forwarded_no_effect(number)
                 }
@@ -377,12 +336,18 @@ impl Core {
                     self.with_group(group, |group, node| group.on_notice(from, notice, node));
                 }
                 PeerMessage::ViewPacket(packet) => {
-                    self.effects.push(Effect::ViewPacket { from, packet })
+                    self.context.effects.push(Effect::ViewPacket { from, packet })
                 }
                 PeerMessage::Fragment(fragment) => {
-                    reassembled.extend(self.frames.on_fragment(from, fragment, self.now));
+                    reassembled.extend(self.context.frames.on_fragment(
+                        from,
+                        fragment,
+                        self.context.now,
+                    ));
                 }
-                PeerMessage::Feed(message) => self.on_feed_message(from, message),
+                PeerMessage::Feed(message) => {
+                    self.messaging.on_feed_message(from, message, &mut self.context)
+                }
             }
         }
         Ok(())
@@ -390,31 +355,37 @@ impl Core {
 
     /// Fires the expired timers.
     pub fn tick(&mut self) {
-        let now = self.now;
-        for group in self.replicas.due(now) {
+        let now = self.context.now;
+        for group in self.context.replicas.due(now) {
             self.with_group(group, Group::tick);
         }
         while self.queues.lagging.front().is_some_and(|(until, _)| *until <= now) {
             let Some((_, group)) = self.queues.lagging.pop_front() else { break };
             self.with_group_clean(group, Group::flush_lag);
         }
-        for node in
-            self.failure_detector.timed_out(now, self.nodes.clocks(), self.config.silent_after)
-        {
+        for node in self.failure_detector.timed_out(
+            now,
+            self.context.nodes.clocks(),
+            self.config.silent_after,
+        ) {
             self.on_peer_down(node);
         }
         self.refresh_registrations();
         self.resend_wakeups();
-        self.tick_change_feeds();
+        self.messaging.tick_change_feeds(&mut self.context);
         self.poll_catch_up();
         self.transfer_leaderships();
-        self.reconcile();
+        self.with_control(|control, context| control.reconcile(context));
         self.check_consistency();
-        self.frames.tick(self.chunk_bytes, now);
-        if self.nodes.announce_if_due(now, self.config.info_interval, &mut self.frames) {
+        self.context.frames.tick(self.chunk_bytes, now);
+        if self.context.nodes.announce_if_due(
+            now,
+            self.config.info_interval,
+            &mut self.context.frames,
+        ) {
             self.forget_removed_nodes();
             self.gossip_periodically();
-            self.gossip_membership();
+            self.control.gossip_membership(&mut self.context);
             self.report_load();
             self.gossip_usage();
             self.upgrade_cluster_version();
@@ -425,19 +396,23 @@ impl Core {
     pub fn next_deadline(&self) -> Instant {
         let GroupConfig { alive_interval, silent_after, .. } = self.config;
         let deadlines = [
-            self.replicas.deadline(),
-            self.failure_detector.deadline(self.nodes.clocks(), alive_interval, silent_after),
-            self.nodes.deadline(),
+            self.context.replicas.deadline(),
+            self.failure_detector.deadline(
+                self.context.nodes.clocks(),
+                alive_interval,
+                silent_after,
+            ),
+            self.context.nodes.deadline(),
             self.catch_up.deadline(),
             self.drain.deadline(),
-            self.health.tracker.deadline(),
-            self.reconciler_deadline(),
-            self.batcher.deadline(self.now),
+            self.control.health.tracker.deadline(),
+            self.control.reconciler_deadline(&self.context),
+            self.batcher.deadline(self.context.now),
             self.router.deadline(),
-            self.libraries.deadline(self.now),
+            self.libraries.deadline(self.context.now),
             self.blocked_clients.deadline(),
             self.wait_queues.deadline(),
-            self.feed_subscriber.deadline(),
+            self.messaging.feed_subscriber.deadline(),
             self.queues.lagging.front().map_or(Instant::MAX, |(until, _)| *until),
         ];
         let deadline = deadlines.into_iter().fold(Instant::MAX, Instant::min);
@@ -454,42 +429,47 @@ impl Core {
         self.drain_returned();
         self.poll_router();
         self.validate_libraries();
-        let recorded = self.effects.len();
-        self.batcher.record_answers(&self.effects, self.now);
-        if !self.batcher.is_holding(self.now) {
+        let recorded = self.context.effects.len();
+        self.batcher.record_answers(&self.context.effects, self.context.now);
+        if !self.batcher.is_holding(self.context.now) {
             self.release_writes();
         }
         // Flushing a group can return requests, and rerouting those can dirty other groups.
-        while let Some(dirty) = self.replicas.take_dirty() {
+        while let Some(dirty) = self.context.replicas.take_dirty() {
             for &group in &dirty {
                 self.with_group_clean(group, Group::flush);
-                self.replicas.reindex(group, self.now, &mut self.failure_detector);
-                self.subscribe_if_unserved(group);
+                self.context.replicas.reindex(group, self.context.now, &mut self.failure_detector);
+                self.messaging.subscribe_if_unserved(group, &mut self.context);
             }
-            self.replicas.recycle_dirty(dirty);
+            self.context.replicas.recycle_dirty(dirty);
             self.drain_returned();
         }
         self.process_leader_changes();
         self.broadcast_changes();
-        self.reconciler.follow(self.gossip.routing_version(), self.now);
-        self.batcher.record_answers(self.effects.get(recorded..).unwrap_or_default(), self.now);
-        self.batcher.start_round(self.replicas.pending_writes(), self.now);
+        self.control.reconciler.follow(self.context.gossip.routing_version(), self.context.now);
+        self.batcher.record_answers(
+            self.context.effects.get(recorded..).unwrap_or_default(),
+            self.context.now,
+        );
+        self.batcher.start_round(self.context.replicas.pending_writes(), self.context.now);
         self.record_load();
         self.send_frames();
-        std::mem::swap(&mut self.effects, effects);
+        std::mem::swap(&mut self.context.effects, effects);
     }
 
     /// Closes the frames that are being built, and adds the keepalives that are due.
     fn send_frames(&mut self) {
-        for node in self.failure_detector.due_keepalives(self.now, self.config.alive_interval) {
-            self.frames.to(node).keepalive();
+        for node in
+            self.failure_detector.due_keepalives(self.context.now, self.config.alive_interval)
+        {
+            self.context.frames.to(node).keepalive();
         }
-        for (to, mut frame) in self.frames.take(self.wall) {
-            self.failure_detector.record_sent(self.now, to);
-            if self.nodes.is_outdated(to) {
-                frame = info_frame(self.nodes.me(), self.wall);
+        for (to, mut frame) in self.context.frames.take(self.context.wall) {
+            self.failure_detector.record_sent(self.context.now, to);
+            if self.context.nodes.is_outdated(to) {
+                frame = info_frame(self.context.nodes.me(), self.context.wall);
             }
-            self.effects.push(Effect::Send { to, frame });
+            self.context.effects.push(Effect::Send { to, frame });
         }
     }
 
@@ -512,7 +492,7 @@ impl Core {
         action: impl FnOnce(&mut Group, &mut Node<'_>) -> R,
     ) -> Option<R> {
         let result = self.with_group_clean(group, action)?;
-        self.replicas.mark_dirty(group);
+        self.context.replicas.mark_dirty(group);
         Some(result)
     }
 
@@ -522,24 +502,25 @@ impl Core {
         group: GroupId,
         action: impl FnOnce(&mut Group, &mut Node<'_>) -> R,
     ) -> Option<R> {
-        let replica = self.replicas.get_mut(group)?;
-        if self.gossip.configuration().is_some() {
-            replica.follow_log_time(self.now, self.clock.estimate(self.now));
+        let replica = self.context.replicas.get_mut(group)?;
+        if self.context.gossip.configuration().is_some() {
+            replica
+                .follow_log_time(self.context.now, self.context.clock.estimate(self.context.now));
         }
         let mut node = Node {
-            configuration: self.gossip.configuration(),
+            configuration: self.context.gossip.configuration(),
             chunk_bytes: self.chunk_bytes,
             wait_queues: &self.wait_queues,
             contention: &mut self.contention,
             txn_outputs: &mut self.queues.txn_outputs,
-            now: self.now,
-            wall: self.wall,
-            id: self.nodes.id(),
-            clocks: self.nodes.clocks(),
-            health: &self.health.view,
-            frames: &mut self.frames,
-            effects: &mut self.effects,
-            has_tracking_clients: self.held_replies.has_tracking_clients,
+            now: self.context.now,
+            wall: self.context.wall,
+            id: self.context.nodes.id(),
+            clocks: self.context.nodes.clocks(),
+            health: &self.control.health.view,
+            frames: &mut self.context.frames,
+            effects: &mut self.context.effects,
+            has_tracking_clients: self.messaging.has_tracking_clients,
             reads_are_slow: self.forwarder.reads_are_slow(),
             is_store_full: self.maxmemory.is_full(),
             leader_changes: &mut self.queues.leader_changes,

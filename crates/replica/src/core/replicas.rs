@@ -32,18 +32,18 @@ impl Core {
         let Opened { group, raft, recovered, applied, level: version, log_time, next_due, seed } =
             opened;
         let me = raft.me;
-        let mut raft = Raft::new(raft, recovered, seed, self.now)?;
+        let mut raft = Raft::new(raft, recovered, seed, self.context.now)?;
         raft.set_read_hedge_delay(Some(READ_HEDGE_DELAY));
         let config = self.config.clone();
         let state = AppliedState { applied, cluster_version: version, log_time, next_due };
-        let mut replica = Group::new(group, config, me, raft, state, self.now);
-        replica.set_starting(self.nodes.me().readiness == Readiness::Starting);
-        replica.set_bypassed(self.health.view.should_avoid(self.nodes.id()));
+        let mut replica = Group::new(group, config, me, raft, state, self.context.now);
+        replica.set_starting(self.context.nodes.me().readiness == Readiness::Starting);
+        replica.set_bypassed(self.control.health.view.should_avoid(self.context.nodes.id()));
         // A lost state is replaced by a snapshot, which may skip any messages.
         if self.withheld().any(|withheld| withheld == group) {
-            self.effects.extend([Effect::Skipped, Effect::Missed]);
+            self.context.effects.extend([Effect::Skipped, Effect::Missed]);
         }
-        self.replicas.insert(group, replica);
+        self.context.replicas.insert(group, replica);
         self.refresh_voters(group);
         self.refresh_space_of(group);
         self.queues.leader_changes.push(group);
@@ -52,19 +52,19 @@ impl Core {
 
     /// Records whether a group has remote voters, whose wall clocks must then be sampled.
     pub(super) fn refresh_voters(&mut self, group: GroupId) {
-        self.nodes.record_voters(&self.replicas.voters(group).unwrap_or_default());
+        self.context.nodes.record_voters(&self.context.replicas.voters(group).unwrap_or_default());
     }
 
     /// Marks a replica of `group` as present in the data directory but not yet openable. Until it
     /// is opened, no leader may create a replacement: without the log, the new replica would not
     /// know the old one's promises.
     pub fn withhold(&mut self, group: GroupId) {
-        self.replicas.withhold(group);
+        self.context.replicas.withhold(group);
     }
 
     /// Returns the withheld groups.
     pub fn withheld(&self) -> impl Iterator<Item = GroupId> + '_ {
-        self.replicas.withheld()
+        self.context.replicas.withheld()
     }
 
     /// Removes a replica that the driver knows has left its group. Emits [`Effect::Removed`].
@@ -81,29 +81,32 @@ impl Core {
     /// and the replica's files are deleted; otherwise a restart could mistake them for a later
     /// replica's.
     pub fn close(&mut self, group: GroupId, tombstone: ReplicaId) {
-        if self.replicas.get(group).is_some_and(Group::owes_events) {
-            self.skip_entries(group);
+        if self.context.replicas.get(group).is_some_and(Group::owes_events) {
+            self.messaging.skip_entries(group, &mut self.context);
         }
         self.with_group(group, Group::abandon);
-        self.replicas.remove(group, tombstone, &mut self.failure_detector);
+        self.context.replicas.remove(group, tombstone, &mut self.failure_detector);
         self.queues.leader_changes.push(group);
     }
 
     /// Handles a message for a replica that does not exist locally: creates the replica, or reports
     /// its tombstone to the sender.
     pub(super) fn on_unknown_replica(&mut self, from: NodeId, group: GroupId, member: Member) {
-        let me = self.nodes.me();
+        let me = self.context.nodes.me();
         let is_local = member.node == me.id
             && (member.incarnation == me.incarnation || injected(InjectedBug::WrongMemberVotes));
         let is_leaving = self.roster().state(me.id) == Some(NodeState::Leaving);
-        let has_tombstone = self.replicas.has_tombstone(group, member.replica);
+        let has_tombstone = self.context.replicas.has_tombstone(group, member.replica);
         if is_local && has_tombstone && !injected(InjectedBug::OldSessionCounts) {
-            return self.send_membership(from, &MembershipMessage::Removed { group, member });
+            return self
+                .context
+                .send_membership(from, &MembershipMessage::Removed { group, member });
         }
         // An empty replica could never lead, which may be needed if the sender fails now.
-        let is_initial = group == CONTROLLER && self.pending_controller_replica() == Some(member);
-        if is_local && !is_leaving && !is_initial && self.replicas.begin_create(group) {
-            self.effects.push(Effect::Create { group, member });
+        let is_initial = group == CONTROLLER
+            && self.control.pending_controller_replica(&self.context) == Some(member);
+        if is_local && !is_leaving && !is_initial && self.context.replicas.begin_create(group) {
+            self.context.effects.push(Effect::Create { group, member });
         }
     }
 
@@ -111,11 +114,11 @@ impl Core {
     /// [`Effect::Changed`].
     pub fn change(&mut self, group: GroupId, caller: Caller, kind: ChangeKind) {
         if let Err(failure) = self.check_change(group, kind) {
-            return self.effects.push(Effect::Changed { caller, result: Err(failure) });
+            return self.context.effects.push(Effect::Changed { caller, result: Err(failure) });
         }
         if self.with_group(group, |group, node| group.begin_change(caller, kind, node)).is_none() {
             let result = Err(ChangeFailure::NotLeader(None));
-            self.effects.push(Effect::Changed { caller, result });
+            self.context.effects.push(Effect::Changed { caller, result });
         }
     }
 
@@ -123,11 +126,11 @@ impl Core {
     fn check_change(&self, group: GroupId, kind: ChangeKind) -> Result<(), ChangeFailure> {
         let refusal = match kind {
             ChangeKind::Add(node, incarnation) => {
-                self.versions().check_join(group, node, incarnation)?;
-                return self.check_copy(group, node);
+                self.context.versions().check_join(group, node, incarnation)?;
+                return self.control.check_copy(group, node, &self.context);
             }
-            _ if !self.replicas.leads(group) => None,
-            ChangeKind::Transfer(node) if self.health.view.should_avoid(node) => {
+            _ if !self.context.replicas.leads(group) => None,
+            ChangeKind::Transfer(node) if self.control.health.view.should_avoid(node) => {
                 Some(format!("node {node} is sick\nhint: `kontiki cluster status` shows the cause"))
             }
             ChangeKind::Transfer(node) => self.roster().is_cordoned(node).then(|| {
@@ -136,7 +139,7 @@ impl Core {
                 )
             }),
             ChangeKind::Remove(node) => {
-                let voters = self.replicas.voters(group).unwrap_or_default();
+                let voters = self.context.replicas.voters(group).unwrap_or_default();
                 let is_needed =
                     |replicas: &usize| voters.contains(&node) && voters.len() <= *replicas;
                 self.planner().fixed_replicas().filter(is_needed).map(|replicas| format!("group {group} would have fewer than {replicas} voters, the value of `replicas`"))
@@ -148,22 +151,24 @@ impl Core {
     /// Throttles writes to migrating slots of a locally led group for one second, because they are
     /// outpacing the copy.
     pub fn throttle(&mut self, group: GroupId, slots: SlotSet) {
-        if let Some(group) = self.replicas.get_mut(group) {
-            group.throttle(slots, self.now);
+        if let Some(group) = self.context.replicas.get_mut(group) {
+            group.throttle(slots, self.context.now);
         }
     }
 
     /// Limits the clients' writes to a group that this node leads, for the next two seconds.
     pub fn limit_write_rate(&mut self, group: GroupId, bytes_per_second: u64) {
-        if let Some(group) = self.replicas.get_mut(group) {
-            group.limit_write_rate(bytes_per_second, self.now);
+        if let Some(group) = self.context.replicas.get_mut(group) {
+            group.limit_write_rate(bytes_per_second, self.context.now);
         }
     }
 
     /// Proposes a consistency check for the next group in round-robin order, if one is due.
     pub(super) fn check_consistency(&mut self) {
         let interval = self.config.check_interval;
-        if let Some(group) = self.consistency_checks.poll(self.now, interval, &self.replicas) {
+        if let Some(group) =
+            self.consistency_checks.poll(self.context.now, interval, &self.context.replicas)
+        {
             self.with_group(group, Group::propose_check);
         }
     }
@@ -176,13 +181,13 @@ impl Core {
         let has_output =
             self.with_group_clean(group, |group, node| group.persisted(node.now, receipt));
         if has_output == Some(true) {
-            self.replicas.mark_dirty(group);
+            self.context.replicas.mark_dirty(group);
         }
     }
 
     /// Reports a log failure to every replica before the process exits.
     pub fn persist_failed(&mut self) {
-        self.replicas.persist_failed(self.now);
+        self.context.replicas.persist_failed(self.context.now);
     }
 
     /// Reports that the apply stage has applied all entries up to `applied`.
@@ -202,11 +207,11 @@ impl Core {
             let needs_timer_reset = group.applied(node.now, applied, log_time, next_due);
             group.on_outcomes(outcomes, log_time, node) || needs_timer_reset
         });
-        self.clock.advance(self.now, log_time);
+        self.context.clock.advance(self.context.now, log_time);
         match needs_flush {
-            Some(true) => self.replicas.mark_dirty(group),
+            Some(true) => self.context.replicas.mark_dirty(group),
             // The common case: the group needs no flush.
-            Some(false) => self.replicas.update_pending_writes(group),
+            Some(false) => self.context.replicas.update_pending_writes(group),
             None => {}
         }
     }
@@ -259,7 +264,7 @@ impl Core {
         data: Vec<u8>,
     ) {
         if offset == 0 {
-            self.check_snapshot_size(group);
+            self.with_control(|control, context| control.check_snapshot_size(group, context));
         }
         self.with_group(group, |group, node| {
             group.raft().chunk_read(node.now, to, meta, offset, data);
@@ -280,7 +285,7 @@ impl Core {
         state: Option<(LogTime, Option<LogTime>)>,
     ) {
         if state.is_some() {
-            self.skip_entries(group);
+            self.messaging.skip_entries(group, &mut self.context);
         }
         self.with_group(group, |group, node| {
             group.raft().snapshot_installed(node.now, meta, state.is_some());
@@ -300,28 +305,28 @@ impl Core {
 impl Core {
     /// Returns the status of every local replica.
     pub fn statuses(&self) -> Vec<GroupStatus> {
-        self.replicas.values().map(|group| group.status(self.now)).collect()
+        self.context.replicas.values().map(|group| group.status(self.context.now)).collect()
     }
 
     /// Returns whether this replica of the group was removed from this node.
     #[doc(hidden)]
     pub fn has_tombstone(&self, group: GroupId, replica: ReplicaId) -> bool {
-        self.replicas.has_tombstone(group, replica)
+        self.context.replicas.has_tombstone(group, replica)
     }
 
     /// Returns the Raft core of a local replica, for inspection.
     pub fn replica(&self, group: GroupId) -> Option<&Raft<Bytes>> {
-        self.replicas.get(group).map(Group::consensus)
+        self.context.replica(group)
     }
 
     /// Returns the messages that a local replica has sent to each peer since it was opened.
     pub fn traffic(&self, group: GroupId) -> &[(NodeId, Traffic)] {
-        self.replicas.get(group).map_or(&[], Group::traffic)
+        self.context.replicas.get(group).map_or(&[], Group::traffic)
     }
 
     /// Returns the number of local callers' writes that are not yet applied, over all groups.
     pub fn pending_writes(&self) -> usize {
-        self.replicas.pending_writes()
+        self.context.replicas.pending_writes()
     }
 
     /// Returns the number of quiescent groups on this node.
@@ -331,19 +336,24 @@ impl Core {
 
     /// Returns a group's leader, as known to the local replica.
     pub fn leader(&self, group: GroupId) -> Option<Member> {
-        self.replicas.get(group)?.leader()
+        self.context.leader(group)
     }
 
     /// Returns the local estimate of a group's log time, or zero for an unknown group.
     pub fn log_time(&self, group: GroupId) -> LogTime {
-        self.replicas.get(group).map_or(LogTime(0), |group| group.log_time(self.now))
+        self.context.log_time(group)
     }
 
     /// Returns the timestamp that this node would assign to an entry now if it led the group, or
     /// zero for an unknown group. Unlike [`Core::log_time`], it includes time that passed while all
     /// nodes were down.
     pub fn next_timestamp(&mut self, group: GroupId) -> LogTime {
-        let Some(replica) = self.replicas.get_mut(group) else { return LogTime(0) };
-        replica.next_timestamp(self.now, self.wall, self.nodes.id(), self.nodes.clocks())
+        let Some(replica) = self.context.replicas.get_mut(group) else { return LogTime(0) };
+        replica.next_timestamp(
+            self.context.now,
+            self.context.wall,
+            self.context.nodes.id(),
+            self.context.nodes.clocks(),
+        )
     }
 }

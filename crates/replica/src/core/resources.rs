@@ -26,13 +26,13 @@ impl Core {
     /// Adopts a limit if it is newer than the current one.
     pub(super) fn adopt_limit(&mut self, setting: LimitSetting) {
         if self.maxmemory.adopt(setting) {
-            self.effects.push(Effect::Limit(setting.limit));
+            self.context.effects.push(Effect::Limit(setting.limit));
         }
     }
 
     /// Records the size of a group's keys, as of the entries that were reported as applied.
     pub fn record_size(&mut self, group: GroupId, size: u64) {
-        self.maxmemory.record_size(group, size, &self.replicas);
+        self.maxmemory.record_size(group, size, &self.context.replicas);
     }
 
     /// Completes an [`Effect::ChooseVictims`] with the keys to evict and their versions.
@@ -48,7 +48,7 @@ impl Core {
     /// Records the usage that a peer has reported for the groups it leads.
     pub(super) fn receive_usage(&mut self, groups: Vec<GroupUsage>) {
         for usage in groups {
-            self.maxmemory.record_report(usage, &self.replicas);
+            self.maxmemory.record_report(usage, &self.context.replicas);
         }
     }
 
@@ -57,7 +57,7 @@ impl Core {
         let was_full = self.maxmemory.is_full();
         self.evaluate_limit();
         if was_full {
-            for group in self.replicas.select(Group::awaits_flush) {
+            for group in self.context.replicas.select(Group::awaits_flush) {
                 self.with_group(group, Group::resume_after_flush);
             }
         }
@@ -65,17 +65,26 @@ impl Core {
 
     /// Evicts, or marks the store as full, if sizes have changed since the last call.
     fn evaluate_limit(&mut self) {
-        let Some(evaluation) = self.maxmemory.evaluate(&self.replicas) else { return };
+        let Some(evaluation) = self.maxmemory.evaluate(&self.context.replicas) else { return };
         for (group, quota) in evaluation.quotas {
             self.with_group_clean(group, |group, node| group.evict_to(quota, node));
         }
-        self.effects.extend(evaluation.is_full.map(Effect::Full));
-        self.maxmemory.send_usage(&evaluation.urgent, &self.nodes, &mut self.frames);
+        self.context.effects.extend(evaluation.is_full.map(Effect::Full));
+        self.maxmemory.send_usage(
+            &evaluation.urgent,
+            &self.context.nodes,
+            &mut self.context.frames,
+        );
     }
 
     pub(super) fn gossip_usage(&mut self) {
-        let configuration = self.gossip.configuration();
-        self.maxmemory.gossip_usage(configuration, &self.replicas, &self.nodes, &mut self.frames);
+        let configuration = self.context.gossip.configuration();
+        self.maxmemory.gossip_usage(
+            configuration,
+            &self.context.replicas,
+            &self.context.nodes,
+            &mut self.context.frames,
+        );
     }
 }
 
@@ -83,7 +92,7 @@ impl Core {
 impl Core {
     /// Reports the local disk's free space, which determines the writes that are admitted.
     pub fn set_storage_space(&mut self, space: StorageSpace) {
-        if self.gossip.set_local_space(space) {
+        if self.context.gossip.set_local_space(space) {
             self.refresh_space();
             self.broadcast_gossip();
         }
@@ -91,15 +100,19 @@ impl Core {
 
     /// Recomputes the usable space of every local replica from its voters' disks.
     pub(super) fn refresh_space(&mut self) {
-        for group in self.replicas.ids() {
+        for group in self.context.replicas.ids() {
             self.refresh_space_of(group);
         }
     }
 
     pub(super) fn refresh_space_of(&mut self, group: GroupId) {
-        let Some(group) = self.replicas.get_mut(group) else { return };
-        let space =
-            disk_space::usable(&group.placement().nodes, &self.nodes, &self.gossip, self.now);
+        let Some(group) = self.context.replicas.get_mut(group) else { return };
+        let space = disk_space::usable(
+            &group.placement().nodes,
+            &self.context.nodes,
+            &self.context.gossip,
+            self.context.now,
+        );
         group.raft().set_storage_space(space);
     }
 
@@ -112,24 +125,24 @@ impl Core {
     /// is large.
     pub fn enforce_log_retention(&mut self) -> Vec<GroupId> {
         let bytes = self.config.log_keep_bytes;
-        let is_full = self.gossip.local_space() != StorageSpace::Enough;
+        let is_full = self.context.gossip.local_space() != StorageSpace::Enough;
         let full_disk_bytes = is_full.then(|| bytes.min(FULL_DISK_LOG_BYTES));
-        self.replicas.truncate_logs(LogRetention { bytes, full_disk_bytes });
-        self.replicas.choose_to_persist(full_disk_bytes.unwrap_or(bytes), self.now)
+        self.context.replicas.truncate_logs(LogRetention { bytes, full_disk_bytes });
+        self.context.replicas.choose_to_persist(full_disk_bytes.unwrap_or(bytes), self.context.now)
     }
 
     /// Asks all nodes to pause background work briefly, because slots led here are about to be
     /// frozen.
     pub fn pause_background_io(&mut self) {
         self.pause_local_io();
-        for peer in self.nodes.peer_ids() {
-            self.frames.to(peer).io_pause();
+        for peer in self.context.nodes.peer_ids() {
+            self.context.frames.to(peer).io_pause();
         }
     }
 
     pub(super) fn pause_local_io(&mut self) {
         // Consistency checks read a lot, so postpone them too.
-        self.consistency_checks.postpone(self.now + self.config.check_interval);
-        self.effects.push(Effect::Hush);
+        self.consistency_checks.postpone(self.context.now + self.config.check_interval);
+        self.context.effects.push(Effect::Hush);
     }
 }

@@ -55,13 +55,13 @@ impl Core {
 
     fn accept_request(&mut self, to: Target, caller: Caller, request: Ask, attempts: u32) {
         // A single-group store keeps no load statistics.
-        if let (Target::Slot(slot), Some(_)) = (to, self.gossip.epoch()) {
+        if let (Target::Slot(slot), Some(_)) = (to, self.context.gossip.epoch()) {
             if let Ask::Read(read) = &request
                 && let Some(libraries) = read.data()
             {
                 return self.libraries.push(caller, libraries);
             }
-            self.load.count(slot, &request);
+            self.context.load.count(slot, &request);
         }
         let request = match request {
             Ask::Read(read @ Read::Wait { .. }) => return self.register_blocked(to, caller, read),
@@ -74,14 +74,14 @@ impl Core {
             Ask::Write(write) if write.proposal.len() >> 20 > 0 => staging_time(&request),
             _ => Duration::ZERO,
         };
-        let deadline = self.now + self.config.request_timeout + execution_time;
+        let deadline = self.context.now + self.config.request_timeout + execution_time;
         let routed = Routed { caller, to, request, deadline, attempts };
         if let Ask::Write(write) = &routed.request {
             // Writes that name their group, such as the steps of a migration, are never held.
             let is_batched = matches!(to, Target::Slot(_))
-                && self.gossip.epoch().is_some()
+                && self.context.gossip.epoch().is_some()
                 && !caller.is_internal();
-            if is_batched && self.batcher.is_holding(self.now) {
+            if is_batched && self.batcher.is_holding(self.context.now) {
                 let bytes = write.proposal.len();
                 return self.batcher.hold(routed, bytes);
             }
@@ -122,7 +122,7 @@ impl Core {
         if self.router.is_parked(routed.to) {
             return self.park(routed, false);
         }
-        match self.gossip.owner(routed.to) {
+        match self.context.gossip.owner(routed.to) {
             Some(group) => self.submit(group, routed),
             None => {
                 self.request_configuration();
@@ -134,7 +134,7 @@ impl Core {
     /// Submits a request to the local replica. Forwards it instead if that replica is missing or
     /// lagging, or the leader should serve it.
     pub(super) fn submit(&mut self, group: GroupId, routed: Routed) {
-        if self.replicas.serves(group) {
+        if self.context.replicas.serves(group) {
             if self.repeats_local_write(group, &routed) {
                 return self.fail(routed.caller, Failure::Superseded);
             }
@@ -146,9 +146,9 @@ impl Core {
                 }
             };
         }
-        let is_local = self.replicas.get(group).is_some_and(|group| !group.is_removed());
+        let is_local = self.context.replicas.get(group).is_some_and(|group| !group.is_removed());
         if matches!(routed.to, Target::Replica(_))
-            || !is_local && !self.gossip.is_known_group(group)
+            || !is_local && !self.context.gossip.is_known_group(group)
         {
             self.fail(routed.caller, timeout_failure(routed.attempts));
         } else {
@@ -156,7 +156,7 @@ impl Core {
                 self.with_group_clean(group, |group, node| group.estimate_timestamp(node));
             self.forward(
                 group,
-                routed.with_renewed_deadline(self.nodes.me().incarnation, timestamp),
+                routed.with_renewed_deadline(self.context.nodes.me().incarnation, timestamp),
             );
         }
     }
@@ -170,7 +170,7 @@ impl Core {
                 && matches!(self.internal.get(caller.ticket), Some(InternalCaller::Peer(..)))
         };
         let Ask::Write(write) = &routed.request else { return false };
-        let waiting = || self.replicas.get(group)?.caller_of((write.client, write.seq));
+        let waiting = || self.context.replicas.get(group)?.caller_of((write.client, write.seq));
         is_peer(routed.caller) && waiting().is_some_and(|caller| !is_peer(caller))
     }
 
@@ -183,12 +183,12 @@ impl Core {
             return false;
         }
         let improves_cache_locality = || {
-            self.forwarder.prefers_leader_cache(self.now)
+            self.forwarder.prefers_leader_cache(self.context.now)
                 && matches!(routed.to, Target::Slot(_))
-                && self.gossip.leads_data_group()
+                && self.context.gossip.leads_data_group()
         };
         (needs_leader(read) || improves_cache_locality() || self.maxmemory.tracks_access())
-            && self.leader(group).is_some_and(|leader| leader.node != self.nodes.id())
+            && self.leader(group).is_some_and(|leader| leader.node != self.context.nodes.id())
     }
 
     /// Fails the request and returns `true` if too many requests are waiting.
@@ -210,7 +210,7 @@ impl Core {
         if caller.is_internal() {
             self.answer_internal(caller.ticket, answer);
         } else {
-            self.effects.push(Effect::Answer { caller, answer });
+            self.context.effects.push(Effect::Answer { caller, answer });
         }
     }
 
@@ -237,8 +237,9 @@ impl Core {
                 };
                 // A later answer that overtook this one would make the gateway repeat its read.
                 let subject = (Subject::Answer(asker), answer.bytes_max());
-                self.frames
-                    .send_in_order(node, subject, self.now, |frame| frame.answer(asker, &answer));
+                self.context.frames.send_in_order(node, subject, self.context.now, |frame| {
+                    frame.answer(asker, &answer)
+                });
             }
             Some(InternalCaller::Probe(caller, to)) => {
                 let is_served = matches!(answer, Answer::Reply(_));
@@ -255,7 +256,9 @@ impl Core {
                 };
                 self.on_step_result(group, ticket, result);
             }
-            Some(InternalCaller::Reconciler(call)) => self.on_reconciler_answer(call, Some(answer)),
+            Some(InternalCaller::Reconciler(call)) => self.with_control(|control, context| {
+                control.on_reconciler_answer(call, Some(answer), context)
+            }),
             Some(InternalCaller::Validation(batch, group)) => {
                 self.on_validation(batch, group, answer)
             }
@@ -265,7 +268,7 @@ impl Core {
 
     /// Retries reads that must wait for log time to pass a key's expiry.
     pub fn retry_expiring_reads(&mut self, group: GroupId, reads: Vec<PendingRead>) {
-        if self.replicas.get(group).is_none() {
+        if self.context.replicas.get(group).is_none() {
             // The replica was closed in the meantime, so route the reads to another one.
             return reads.into_iter().for_each(|question| self.route(question.into()));
         }
@@ -274,7 +277,7 @@ impl Core {
 
     /// Resubmits reads that were deferred on behalf of their caller, with a fresh timeout.
     pub fn resubmit_reads(&mut self, reads: Vec<PendingRead>) {
-        let deadline = self.now + self.config.request_timeout;
+        let deadline = self.context.now + self.config.request_timeout;
         for question in reads {
             self.route(Routed { deadline, ..Routed::from(question) });
         }
@@ -322,10 +325,10 @@ impl Core {
                         ReturnReason::Closed(slot, gate) => ForwardedAnswer::Closed { slot, gate },
                         ReturnReason::NotAdmitted => ForwardedAnswer::SentBack,
                         ReturnReason::Moved | ReturnReason::ReplicaUnavailable => {
-                            ForwardedAnswer::NotHere(self.gossip.epoch())
+                            ForwardedAnswer::NotHere(self.context.gossip.epoch())
                         }
                     };
-                    return self.frames.to(node).answer(asker, &answer);
+                    return self.context.frames.to(node).answer(asker, &answer);
                 }
                 Some(cache @ InternalCaller::Libraries(_)) => {
                     self.internal.insert(routed.caller.ticket, cache);
@@ -350,7 +353,9 @@ impl Core {
                 },
                 Some(InternalCaller::Validation(batch, _)) => return self.decline_probe(batch),
                 Some(InternalCaller::Reconciler(call)) => {
-                    return self.on_reconciler_answer(call, None);
+                    return self.with_control(|control, context| {
+                        control.on_reconciler_answer(call, None, context)
+                    });
                 }
             }
         }
@@ -372,7 +377,7 @@ impl Core {
     /// Handles a request for a slot that `group` does not currently serve.
     fn on_slot_closed(&mut self, group: GroupId, routed: Routed, gate: Gate) {
         match (routed.to, gate) {
-            (Target::Slot(_), Gate::Away) => match self.gossip.owner(routed.to) {
+            (Target::Slot(_), Gate::Away) => match self.context.gossip.owner(routed.to) {
                 Some(owner) if owner != group => self.route_to(owner, routed),
                 _ => {
                     self.request_configuration();
@@ -394,7 +399,7 @@ impl Core {
     /// for the slot.
     fn route_to(&mut self, group: GroupId, routed: Routed) {
         if self.router.is_parked(routed.to) {
-            self.router.reset_backoff(routed.to, self.now);
+            self.router.reset_backoff(routed.to, self.context.now);
             self.park(routed, false);
         } else {
             self.submit(group, routed);
@@ -405,7 +410,7 @@ impl Core {
     /// the slot unavailable.
     fn park(&mut self, routed: Routed, is_closed: bool) {
         if !self.reject_if_overloaded(&routed)
-            && let Some(superseded) = self.router.park(routed, is_closed, self.now)
+            && let Some(superseded) = self.router.park(routed, is_closed, self.context.now)
         {
             self.fail(superseded.caller, Failure::Superseded);
         }
@@ -414,7 +419,7 @@ impl Core {
     /// Reroutes a request after a delay.
     fn retry_later(&mut self, routed: Routed) {
         if !self.reject_if_overloaded(&routed) {
-            self.router.delay(routed, self.now, self.config.request_timeout);
+            self.router.delay(routed, self.context.now, self.config.request_timeout);
         }
     }
 }
@@ -423,27 +428,27 @@ impl Core {
 impl Core {
     /// Runs the router's due retries and timeouts.
     pub(super) fn poll_router(&mut self) {
-        if !self.router.begin_poll(self.now) {
+        if !self.router.begin_poll(self.context.now) {
             return;
         }
         if self.router.take_reroute() {
             self.apply_configuration();
         }
-        if self.router.begin_sweep(self.now, self.config.retry_interval) {
+        if self.router.begin_sweep(self.context.now, self.config.retry_interval) {
             self.expire_requests();
             self.resend_forwarded();
         }
-        for routed in self.router.take_retries(self.now) {
+        for routed in self.router.take_retries(self.context.now) {
             self.route(routed);
         }
         self.send_probes();
-        self.router.end_poll(self.now, &self.forwarder);
+        self.router.end_poll(self.context.now, &self.forwarder);
     }
 
     /// Reroutes the requests held by groups that do not own their slots in the new configuration.
     fn apply_configuration(&mut self) {
-        let Some(configuration) = self.gossip.shared_configuration() else { return };
-        for id in self.replicas.select(Group::has_requests) {
+        let Some(configuration) = self.context.gossip.shared_configuration() else { return };
+        for id in self.context.replicas.select(Group::has_requests) {
             self.with_group(id, |group, node| {
                 group.return_moved_requests(|slot| configuration.owner(slot) == Some(id), node);
             });
@@ -451,7 +456,7 @@ impl Core {
         for request in self.forwarder.take_moved(&configuration) {
             self.queues.returned.push_back(request.into_returned(ReturnReason::Moved));
         }
-        self.router.reset_backoffs(self.now, |_| true);
+        self.router.reset_backoffs(self.context.now, |_| true);
         self.reregister_for_owners();
         self.drain_returned();
     }
@@ -461,10 +466,10 @@ impl Core {
     pub(super) fn leaders_changed(&mut self, groups: &BTreeSet<GroupId>) {
         for request in self.forwarder.take_reads(groups) {
             self.queues.returned.push_back(request.into_returned(ReturnReason::Moved));
-            self.router.schedule(self.now);
+            self.router.schedule(self.context.now);
         }
         for &group in groups {
-            if !self.replicas.leads(group) {
+            if !self.context.replicas.leads(group) {
                 self.wait_queues.remove(group);
             }
         }
@@ -474,15 +479,17 @@ impl Core {
     /// Reports that a group's slot ownership state has changed, so its parked slots should be
     /// probed again.
     pub fn ownership_changed(&mut self, group: GroupId) {
-        if self.router.reset_backoffs(self.now, |target| self.gossip.owner(target) == Some(group)) {
-            self.router.schedule(self.now);
+        if self.router.reset_backoffs(self.context.now, |target| {
+            self.context.gossip.owner(target) == Some(group)
+        }) {
+            self.router.schedule(self.context.now);
         }
     }
 
     /// Fails the requests that have timed out.
     fn expire_requests(&mut self) {
-        let mut expired = self.router.take_expired(self.now);
-        let forwarded = self.forwarder.take_expired(self.now);
+        let mut expired = self.router.take_expired(self.context.now);
+        let forwarded = self.forwarder.take_expired(self.context.now);
         expired.extend(forwarded.into_iter().map(InFlight::into_routed));
         for routed in expired {
             self.fail(routed.caller, timeout_failure(routed.attempts));
@@ -491,8 +498,8 @@ impl Core {
 
     /// Sends one probe for each slot that is due.
     fn send_probes(&mut self) {
-        for target in self.router.next_probes(self.now) {
-            let Some(group) = self.gossip.owner(target) else {
+        for target in self.router.next_probes(self.context.now) {
+            let Some(group) = self.context.gossip.owner(target) else {
                 self.request_configuration();
                 continue;
             };
@@ -508,10 +515,10 @@ impl Core {
     /// requests and probes the group's other slots.
     fn on_probe_result(&mut self, target: Target, is_served: bool) {
         if !is_served {
-            return self.router.probe_failed(target, self.now);
+            return self.router.probe_failed(target, self.context.now);
         }
         let Some(parked) = self.router.unpark(target) else { return };
-        match self.gossip.owner(target) {
+        match self.context.gossip.owner(target) {
             Some(group) => {
                 parked.for_each(|routed| self.submit(group, routed));
                 self.ownership_changed(group);

@@ -105,9 +105,9 @@ fn read_is_repeated_if_answers_may_be_out_of_order() {
     let is_delivered = |core: &mut Core, (from, number): (u64, u64), asker: Asker| {
         let mut frame = FrameBuilder::default();
         frame.answer(asker, &ForwardedAnswer::Numbered(number, Reply::Nil));
-        core.set_time(Instant(core.now.0 + 1), LogTime(0));
+        core.set_time(Instant(core.context.now.0 + 1), LogTime(0));
         core.receive(NodeId(from), frame.take(LogTime(0)).unwrap()).unwrap();
-        core.effects.drain(..).any(|effect| matches!(effect, Effect::Answer { .. }))
+        core.context.effects.drain(..).any(|effect| matches!(effect, Effect::Answer { .. }))
     };
     for (second, is_in_order) in [((2, 6), true), ((2, 4), false), ((3, 6), false)] {
         let mut core = gateway();
@@ -145,7 +145,7 @@ fn blocked_client_tries_next_node() {
 fn blocked_client_tries_suspected_leader() {
     let mut core = gateway();
     core.set_time(Instant(60_000_000), LogTime(0));
-    core.nodes.record_contact(NodeId(3), LogTime(0), core.now);
+    core.context.nodes.record_contact(NodeId(3), LogTime(0), core.context.now);
     block_on_key(&mut core);
     assert_eq!(take_forwarded(&mut core).0, NodeId(2));
 }
@@ -187,7 +187,7 @@ fn blocked_client_retries_full_local_queue() {
         core.set_time(core.next_deadline(), LogTime(0));
         core.tick();
     }
-    assert!(core.replicas.leads(GROUP));
+    assert!(core.context.replicas.leads(GROUP));
     let asker = Asker { life: BootId { incarnation: Incarnation(2), boot: 1 }, number: 1 };
     let register_remote = |core: &mut Core, read: Read| {
         let mut bytes = Vec::new();
@@ -205,7 +205,7 @@ fn blocked_client_retries_full_local_queue() {
     block_on_key(&mut core);
     assert_eq!(run_until_idle(&mut core), None);
     register_remote(&mut core, wait_read(&[]));
-    core.set_time(core.now + GroupConfig::default().retry_interval, LogTime(0));
+    core.set_time(core.context.now + GroupConfig::default().retry_interval, LogTime(0));
     core.tick();
     assert!(run_until_idle(&mut core).is_some());
 }
@@ -288,7 +288,7 @@ fn disk_space_change_across_restart_is_seen() {
         (3, StorageSpace::Reserved),
     ] {
         let boot_id = BootId { incarnation: Incarnation(2), boot };
-        core.nodes.record_contact(NodeId(2), LogTime(0), core.now);
+        core.context.nodes.record_contact(NodeId(2), LogTime(0), core.context.now);
         core.on_gossip(
             NodeId(2),
             Gossip {
@@ -306,6 +306,6 @@ fn disk_space_change_across_restart_is_seen() {
                 mail_before_restart: None,
             },
         );
-        assert_eq!(core.replicas.get_mut(GROUP).unwrap().raft().storage_space(), space);
+        assert_eq!(core.context.replicas.get_mut(GROUP).unwrap().raft().storage_space(), space);
     }
 }

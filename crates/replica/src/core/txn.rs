@@ -41,17 +41,17 @@ impl Core {
 
     /// Returns the policy for the cross-group writes of this node's clients.
     pub fn coordination(&self) -> Coordination {
-        self.contention.coordination(self.now)
+        self.contention.coordination(self.context.now)
     }
 
     pub(super) fn record_load(&mut self) {
-        let requests = self.replicas.pending_writes() + self.routed_requests();
-        self.contention.record_load(requests.saturating_sub(self.internal.len()), self.now);
+        let requests = self.context.replicas.pending_writes() + self.routed_requests();
+        self.contention.record_load(requests.saturating_sub(self.internal.len()), self.context.now);
     }
 
     /// Holds reads that have found a key locked, until a transaction of the group is resolved.
     pub fn wait_for_unlock(&mut self, group: GroupId, reads: Vec<PendingRead>) {
-        if self.replicas.get(group).is_none() {
+        if self.context.replicas.get(group).is_none() {
             return reads.into_iter().for_each(|question| self.route(question.into()));
         }
         self.with_group(group, |group, _| group.hold_locked_reads(reads));
@@ -61,12 +61,13 @@ impl Core {
         match output {
             TxnOutput::Request { from, ticket, ask, timeout } => {
                 let caller = self.internal.register(InternalCaller::Coordinator(from, ticket));
-                let (to, deadline) = (Target::Group(ticket.to), self.now + timeout);
+                let (to, deadline) = (Target::Group(ticket.to), self.context.now + timeout);
                 self.route(Routed { caller, to, request: ask, deadline, attempts: 0 });
             }
             TxnOutput::ToLeader(message) => {
                 let local = self.leader(message.group).map(|leader| leader.node);
-                let gossiped = || self.gossip.remote_leader(message.group).map(|(node, _)| node);
+                let gossiped =
+                    || self.context.gossip.remote_leader(message.group).map(|(node, _)| node);
                 if let Some(leader) = local.or_else(gossiped) {
                     self.send_lock_message(leader, message);
                 }
@@ -78,16 +79,16 @@ impl Core {
             }
             TxnOutput::Queued(caller) => {
                 if let Some(&InternalCaller::Peer(node, asker)) = self.internal.get(caller.ticket) {
-                    self.frames.to(node).answer(asker, &ForwardedAnswer::Queued);
+                    self.context.frames.to(node).answer(asker, &ForwardedAnswer::Queued);
                 }
             }
         }
     }
 
     fn send_lock_message(&mut self, to: NodeId, message: LockMessage) {
-        match to == self.nodes.id() {
+        match to == self.context.nodes.id() {
             true => self.on_lock_message(to, message),
-            false => self.frames.to(to).lock(&message),
+            false => self.context.frames.to(to).lock(&message),
         }
     }
 

@@ -62,9 +62,10 @@ impl Core {
 
     fn begin_probe(&mut self, group: GroupId, caller: Caller, probe: &WriteProbe) -> bool {
         // A full store refuses a write before it could find that nothing changes.
-        let may_probe = !self.maxmemory.is_full() && self.replicas.leads(group);
+        let may_probe = !self.maxmemory.is_full() && self.context.replicas.leads(group);
         let mut is_plain = probe.write().is_some_and(|write| !scripts::needs_leader(write));
-        if let Some((write, configuration)) = probe.write().zip(self.gossip.configuration()) {
+        if let Some((write, configuration)) = probe.write().zip(self.context.gossip.configuration())
+        {
             write.each_key(&mut |key| {
                 let slot = Slot::of(key);
                 is_plain &= slot == probe.slot || configuration.owner(slot) == Some(group);
@@ -82,7 +83,7 @@ impl Core {
                 let batch = FIRST_BATCH + self.internal.next_number();
                 self.write_probes.insert(batch, PendingProbe { caller, validation: None });
                 let (pace, left, writes) = (Pace::Quick, SCRIPT_TIMEOUT, vec![proposal]);
-                self.effects.push(Effect::Rehearse {
+                self.context.effects.push(Effect::Rehearse {
                     group,
                     batch,
                     term,
@@ -123,7 +124,7 @@ impl Core {
         for (group, read) in reads {
             let caller = self.internal.register(InternalCaller::Validation(batch, group));
             let (to, request) = (Target::Group(group), Ask::Read(Read::from(read)));
-            let deadline = self.now + VALIDATION_TIMEOUT;
+            let deadline = self.context.now + VALIDATION_TIMEOUT;
             self.route(Routed { caller, to, request, deadline, attempts: 0 });
         }
     }
@@ -150,7 +151,9 @@ impl Core {
         if let Some(PendingProbe { caller, validation: Some(Validation { reply, trace, .. }) }) =
             self.write_probes.remove(&batch)
         {
-            self.effects.extend((!trace.is_empty()).then(|| Effect::Traced(Box::new(trace))));
+            self.context
+                .effects
+                .extend((!trace.is_empty()).then(|| Effect::Traced(Box::new(trace))));
             self.answer(caller, Answer::Reply(WriteProbe::accepted(reply)));
         }
     }
@@ -168,7 +171,8 @@ impl Core {
     #[doc(hidden)]
     pub fn writes_had_no_effect(&mut self, group: GroupId, writes: &[(ClientId, Seq)]) {
         for &id in writes {
-            let Some(caller) = self.replicas.get(group).and_then(|it| it.caller_of(id)) else {
+            let Some(caller) = self.context.replicas.get(group).and_then(|it| it.caller_of(id))
+            else {
                 continue;
             };
             if !caller.is_internal() {
@@ -176,7 +180,10 @@ impl Core {
             } else if let Some(&InternalCaller::Peer(node, asker)) =
                 self.internal.get(caller.ticket)
             {
-                self.frames.to(node).notice(group, &Notice::NoEffect { number: asker.number });
+                self.context
+                    .frames
+                    .to(node)
+                    .notice(group, &Notice::NoEffect { number: asker.number });
             }
         }
     }
@@ -192,7 +199,7 @@ impl Core {
 
     fn hint_no_effect(&mut self, caller: Caller, client: ClientId) {
         // Only a Redis connection writes under an id that names it.
-        let is_connection = client.incarnation == self.nodes.me().incarnation
+        let is_connection = client.incarnation == self.context.nodes.me().incarnation
             && client.connection == caller.connection
             && !caller.is_in_event_loop();
         if is_connection {

@@ -137,13 +137,9 @@ impl Group {
         self.change.is_some()
     }
 
-    /// Cancels an obsolete change, unless an operator is waiting for it.
-    pub(crate) fn cancel_planned_change(
-        &mut self,
-        is_obsolete: impl FnOnce(ChangeKind) -> bool,
-        node: &mut Node<'_>,
-    ) {
-        let Some(Change { callers, kind, .. }) = &self.change else { return };
+    /// Returns the change in progress, unless it is about to complete or an operator waits for it.
+    pub(crate) fn cancellable_change(&self) -> Option<ChangeKind> {
+        let Change { callers, kind, .. } = self.change.as_ref()?;
         let membership = self.raft.membership();
         // A change whose last entry is in the log is about to complete.
         let is_complete = match *kind {
@@ -152,9 +148,7 @@ impl Group {
             }
             _ => membership.members().all(|member| member.node != kind.node()),
         };
-        if !is_complete && callers.iter().all(|it| it.is_internal()) && is_obsolete(*kind) {
-            self.abandon_change(node);
-        }
+        (!is_complete && callers.iter().all(|it| it.is_internal())).then_some(*kind)
     }
 
     /// Returns a term by whose end this replica had been added, or `None` if it has yet to receive
@@ -180,7 +174,7 @@ impl Group {
     }
 
     /// Ends the change in progress before it has completed.
-    pub(super) fn abandon_change(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn abandon_change(&mut self, node: &mut Node<'_>) {
         if let Some(change) = self.change.take() {
             // A leader that was removing itself has succeeded.
             let has_succeeded = change.kind == ChangeKind::Remove(node.id);

@@ -1,7 +1,7 @@
 //! Tests of pub/sub across a restart of the publisher's node. Subscribers are disconnected only if
 //! a message may have been lost.
 
-use kontiki_replica::{Core, CoreSettings, Effect, GroupConfig};
+use kontiki_replica::{Core, CoreSettings, Effect};
 use kontiki_routing::{Message, NodeInfo, Topic};
 use kontiki_types::{ClusterVersion, Instant, LogTime, NodeId};
 
@@ -44,7 +44,7 @@ impl Pair {
 
     fn publish(&mut self) {
         let message = Message { topic: Topic::Channel, channel: "c".into(), payload: "m".into() };
-        self.sender.publish(&message);
+        self.sender.publish(&message, &[]);
     }
 
     fn restart_sender(&mut self, number: u32, keeps_counts: bool) {

@@ -18,8 +18,9 @@ use kontiki_shard::{Call, GroupRef, Observed, Op, Query, Told};
 use kontiki_types::{ClientId, GroupId, Instant, Member, NodeId, Seq, Slot, Term};
 use kontiki_values::Reply;
 
-use super::Core;
-use super::internal::{InternalCaller, ReconcilerCall};
+use super::ControlPlane;
+use super::directive::{Directive, ReconcilerCall};
+use crate::context::CoreContext;
 use crate::group::Group;
 use crate::membership::message::MembershipMessage;
 use crate::membership::pacing::{ControllerState, Paced, Pacing};
@@ -47,7 +48,7 @@ const CONNECTION: u64 = u64::MAX - 4;
 const BY_ROSTER: NodeId = NodeId(0);
 
 #[derive(Debug, Default)]
-pub(super) struct Reconciler {
+pub(crate) struct Reconciler {
     run_at: Instant,
     backoff: Duration,
     routing_version: u64,
@@ -81,7 +82,7 @@ impl Reconciler {
     }
 
     /// Schedules a pass if the node's view has changed.
-    pub(super) fn follow(&mut self, routing_version: u64, now: Instant) {
+    pub(crate) fn follow(&mut self, routing_version: u64, now: Instant) {
         if std::mem::replace(&mut self.routing_version, routing_version) != routing_version {
             self.wake(now);
         }
@@ -104,42 +105,42 @@ struct Pass {
     wake_at: Option<Instant>,
 }
 
-impl Core {
-    pub(super) fn reconciler_deadline(&self) -> Instant {
+impl ControlPlane {
+    pub(crate) fn reconciler_deadline(&self, context: &CoreContext) -> Instant {
         // A stopping node only transfers its leaderships.
         let is_off = self.membership.settings.nodes.is_empty()
-            || self.nodes.me().readiness == Readiness::Stopping;
+            || context.nodes.me().readiness == Readiness::Stopping;
         if is_off { Instant::MAX } else { self.reconciler.run_at }
     }
 
     /// Runs a pass, if one is due.
-    pub(super) fn reconcile(&mut self) {
-        if self.reconciler_deadline() > self.now {
+    pub(crate) fn reconcile(&mut self, context: &mut CoreContext) {
+        if self.reconciler_deadline(context) > context.now {
             return;
         }
-        self.report_new_leaderships();
-        let (mut planner, mut pass) = (self.planner(), Pass::default());
-        self.track_copies(&planner);
-        self.reconciler.led.retain(|group, _| self.replicas.leads(*group));
-        if self.replicas.leads(planner.metadata_group()) {
+        self.report_new_leaderships(context);
+        let (mut planner, mut pass) = (self.planner(context), Pass::default());
+        self.track_copies(&planner, context);
+        self.reconciler.led.retain(|group, _| context.replicas.leads(*group));
+        if context.replicas.leads(planner.metadata_group()) {
             let overdue = planner.overdue_nodes();
-            planner.seen.overdue = self.reconciler.pacing.confirm_overdue(overdue, self.now);
-            self.plan_roster(&planner, &mut pass);
+            planner.seen.overdue = self.reconciler.pacing.confirm_overdue(overdue, context.now);
+            self.plan_roster(&planner, &mut pass, context);
             plan_placements(&planner, &mut pass);
         } else {
             self.reconciler.pacing = Pacing::default();
         }
-        self.plan_controller(&mut pass);
-        let preferred = self.preferred_leaders();
-        for group in self.replicas.select(Group::is_leader) {
-            let Some(status) = self.replica(group).map(|raft| raft.status()) else { continue };
+        self.plan_controller(&mut pass, context);
+        let preferred = self.preferred_leaders(context);
+        for group in context.replicas.select(Group::is_leader) {
+            let Some(status) = context.replica(group).map(|raft| raft.status()) else { continue };
             if self.reconciler.led.get(&group).is_none_or(|(term, _)| *term != status.term) {
-                self.reconciler.led.insert(group, (status.term, self.now));
+                self.reconciler.led.insert(group, (status.term, context.now));
                 // Other leaders may have reported meanwhile.
                 self.reconciler.observed.remove(&group);
             }
             let leader = preferred.get(&group).copied();
-            pass.is_waiting |= !self.reconcile_group((group, &status), leader, &planner);
+            pass.is_waiting |= !self.reconcile_group((group, &status), leader, &planner, context);
             self.report_voters((group, &status), &planner, &mut pass);
         }
         let reconciler = &mut self.reconciler;
@@ -147,16 +148,16 @@ impl Core {
         let has_requests =
             !pass.writes.is_empty() || pass.reads_register.is_some() || pass.reads_observed;
         let wait = if pass.is_waiting || has_requests { reconciler.backoff } else { IDLE_INTERVAL };
-        reconciler.run_at = pass.wake_at.unwrap_or(Instant::MAX).min(self.now + wait);
+        reconciler.run_at = pass.wake_at.unwrap_or(Instant::MAX).min(context.now + wait);
         if reconciler.unanswered == 0 {
-            self.send_requests(planner.metadata_group(), pass);
+            self.send_requests(planner.metadata_group(), pass, context);
         }
     }
 
-    fn plan_roster(&mut self, planner: &Planner, pass: &mut Pass) {
+    fn plan_roster(&mut self, planner: &Planner, pass: &mut Pass, context: &CoreContext) {
         pass.is_waiting |= planner.may_change_with_time();
         let id = planner.metadata_group();
-        let Some(group) = self.replicas.get(id) else { return };
+        let Some(group) = context.replicas.get(id) else { return };
         let is_superseded = id != CONTROLLER && planner.roster.group() == Some(CONTROLLER);
         if !group.is_served() || is_superseded {
             return;
@@ -175,17 +176,17 @@ impl Core {
         let has_replica = |node: NodeId| {
             // A group may not have reported a new replica yet. Its node knows of it, and creates no
             // other once it has the roster in which it is leaving.
-            let reports = self.nodes.is_alive(node, self.now);
+            let reports = context.nodes.is_alive(node, context.now);
             lacks_observed
                 || status.membership_id.index > status.commit
                 || status.membership.members().any(|member| member.node == node)
                 || reconciler.observed.values().any(|observed| observed.nodes.contains(&node))
-                || reports && self.current_summary(node).is_none_or(|it| it.has_replicas)
+                || reports && self.current_summary(node, context).is_none_or(|it| it.has_replicas)
         };
         let change = reconciler.change.filter(|(version, ..)| *version == planner.roster.version);
         let change = change.map(|(_, node, change)| (node, change));
         let (next, stored) = (planner.next_roster(change, has_replica), stored.clone());
-        if let Some(next) = next.or_else(|| self.plan_reshape(planner, &status, pass)) {
+        if let Some(next) = next.or_else(|| self.plan_reshape(planner, &status, pass, context)) {
             let write = Register::compare_and_swap(&stored, &next.to_bytes());
             pass.writes.push((ReconcilerCall::Register(id, status.term), write));
         }
@@ -197,8 +198,10 @@ impl Core {
         planner: &Planner,
         status: &Status,
         pass: &mut Pass,
+        context: &CoreContext,
     ) -> Option<Roster> {
-        let is_current = |voter: &Member| self.incarnation(voter.node) == Some(voter.incarnation);
+        let is_current =
+            |voter: &Member| context.incarnation(voter.node) == Some(voter.incarnation);
         let is_settled = status.membership_id.index <= status.commit
             && !status.membership.is_joint()
             && status.membership.voters.iter().all(is_current);
@@ -209,7 +212,7 @@ impl Core {
         let mut pacing = std::mem::take(&mut self.reconciler.pacing);
         let Reconciler { is_observed_fresh, is_migrating, ref observed, .. } = self.reconciler;
         let controller = is_observed_fresh.then_some(ControllerState { is_migrating, observed });
-        let next = pacing.next(planner, controller, || self.loads(), self.now);
+        let next = pacing.next(planner, controller, || self.loads(context), context.now);
         self.reconciler.pacing = pacing;
         match next {
             Paced::Idle(until) => pass.wake_at = Some(until),
@@ -227,17 +230,20 @@ impl Core {
     }
 
     /// Enables sharding, if the roster lists this node as an initial voter of the controller.
-    fn plan_controller(&self, pass: &mut Pass) {
-        if self.pending_controller_replica().is_some() {
+    fn plan_controller(&self, pass: &mut Pass, context: &CoreContext) {
+        if self.pending_controller_replica(context).is_some() {
             // Once the store is sharded, nobody reads the first group's roster again.
-            let is_informed =
-                |node| !self.nodes.is_alive(node, self.now) || self.current_summary(node).is_some();
+            let is_informed = |node| {
+                !context.nodes.is_alive(node, context.now)
+                    || self.current_summary(node, context).is_some()
+            };
             let call = Call::Share {
                 group: GroupRef { id: FIRST_GROUP, joined: 0 },
                 controller: BY_ROSTER,
             };
             pass.writes.extend(
-                self.nodes
+                context
+                    .nodes
                     .peer_ids()
                     .all(is_informed)
                     .then(|| (ReconcilerCall::Share, ownership::encode_command(&call))),
@@ -252,8 +258,9 @@ impl Core {
         (id, status): (GroupId, &Status),
         leader: Option<NodeId>,
         planner: &Planner,
+        context: &mut CoreContext,
     ) -> bool {
-        if self.cancel_overflowing_copy((id, status), planner) {
+        if self.cancel_overflowing_copy((id, status), planner, context) {
             return false;
         }
         let Some(desired) = planner.desired(id) else {
@@ -267,11 +274,12 @@ impl Core {
                 let mut members = status.membership.members();
                 members.any(|it| it.node == info.id && it.incarnation != info.incarnation)
             };
-            let is_automatic = settings.is_automatic(info) && settings.is_automatic(self.me());
+            let is_automatic =
+                settings.is_automatic(info) && settings.is_automatic(context.nodes.me());
             is_automatic && desired.contains(&info.id) && is_replaced()
         });
         let readmission = readmission(status, &readmissible.cloned().collect::<Vec<_>>())
-            .or_else(|| self.tombstone_readmission(id, &desired));
+            .or_else(|| self.tombstone_readmission(id, &desired, context));
         if readmission.is_none() && !self.knows_placement((id, status), planner) {
             return false;
         }
@@ -295,49 +303,59 @@ impl Core {
             (ChangeKind::Add(node, _), _) => !desired.contains(&node),
             (ChangeKind::Remove(node), _) => desired.contains(&node),
         };
-        if self.replicas.get(id).is_some_and(Group::is_changing) {
+        if context.replicas.get(id).is_some_and(Group::is_changing) {
             // The next pass sees the result.
-            self.with_group(id, |group, node| group.cancel_planned_change(is_obsolete, node));
+            let running = context.replicas.get(id).and_then(Group::cancellable_change);
+            self.directives
+                .extend(running.is_some_and(is_obsolete).then_some(Directive::CancelChange(id)));
             return false;
         }
         let Placing::Change(kind) = next else { return next == Placing::Settled };
-        let since = self.reconciler.led.get(&id).map_or(self.now, |(_, since)| *since);
+        let since = self.reconciler.led.get(&id).map_or(context.now, |(_, since)| *since);
         match kind {
             ChangeKind::Add(node, incarnation) => {
-                let is_supported = self.versions().check_join(id, node, incarnation).is_ok();
-                if !is_supported || !has_space || !self.knows_all_members(node) {
+                let is_supported = context.versions().check_join(id, node, incarnation).is_ok();
+                if !is_supported || !has_space || !self.knows_all_members(node, context) {
                     return false;
                 }
             }
             ChangeKind::Transfer(_) => {
                 // Only transfers for balance are paced.
-                let stays = desired.contains(&self.nodes.id());
-                if stays && !self.reconciler.pace.allows(id, since, self.now) {
+                let stays = desired.contains(&context.nodes.id());
+                if stays && !self.reconciler.pace.allows(id, since, context.now) {
                     return false;
                 }
-                self.reconciler.pace.note(id, self.now);
+                self.reconciler.pace.note(id, context.now);
             }
             ChangeKind::Remove(_) => {}
         }
-        self.start_change((id, status), kind);
+        self.start_change((id, status), kind, context);
         false
     }
 
-    pub(super) fn start_change(&mut self, (id, status): (GroupId, &Status), kind: ChangeKind) {
-        self.reconciler.led.insert(id, (status.term, self.now));
-        self.report(MembershipEvent::ChangeStarted(id, kind));
-        let call = InternalCaller::Reconciler(ReconcilerCall::Change(id, kind));
-        let caller = self.internal.register(call);
-        self.with_group(id, |group, node| group.begin_change(caller, kind, node));
+    pub(super) fn start_change(
+        &mut self,
+        (id, status): (GroupId, &Status),
+        kind: ChangeKind,
+        context: &mut CoreContext,
+    ) {
+        self.reconciler.led.insert(id, (status.term, context.now));
+        context.report(MembershipEvent::ChangeStarted(id, kind));
+        self.directives.push(Directive::StartChange(id, kind));
     }
 
     /// Returns the change that replaces a member whose replica was deleted by a new one on the same
     /// node. That needs no opt-in, since the data directory has been admitted.
-    fn tombstone_readmission(&self, id: GroupId, desired: &[NodeId]) -> Option<ChangeKind> {
-        let member = self.replicas.get(id)?.tombstoned_members().find(|member| {
+    fn tombstone_readmission(
+        &self,
+        id: GroupId,
+        desired: &[NodeId],
+        context: &CoreContext,
+    ) -> Option<ChangeKind> {
+        let member = context.replicas.get(id)?.tombstoned_members().find(|member| {
             desired.contains(&member.node)
-                && self.nodes.is_alive(member.node, self.now)
-                && self.incarnation(member.node) == Some(member.incarnation)
+                && context.nodes.is_alive(member.node, context.now)
+                && context.incarnation(member.node) == Some(member.incarnation)
         })?;
         Some(ChangeKind::Add(member.node, member.incarnation))
     }
@@ -355,8 +373,9 @@ impl Core {
 
     /// Returns whether a node is in the roster, and has received it. Of any two voters, the later
     /// one thus has the other's address, and they can elect a leader without this node.
-    fn knows_all_members(&self, node: NodeId) -> bool {
-        self.roster().state(node) == Some(NodeState::Active) && self.current_summary(node).is_some()
+    fn knows_all_members(&self, node: NodeId, context: &CoreContext) -> bool {
+        context.roster().state(node) == Some(NodeState::Active)
+            && self.current_summary(node, context).is_some()
     }
 
     /// Reports a data group's committed voters, unless the controller has them on record.
@@ -377,7 +396,7 @@ impl Core {
         }
     }
 
-    fn send_requests(&mut self, to: GroupId, pass: Pass) {
+    fn send_requests(&mut self, to: GroupId, pass: Pass, context: &CoreContext) {
         (self.reconciler.is_observed_fresh, self.reconciler.change) = (false, None);
         let mut requests = Vec::new();
         if let Some(term) = pass.reads_register {
@@ -389,26 +408,30 @@ impl Core {
         }
         let low = Seq(self.reconciler.last_seq + 1);
         for (call, write) in pass.writes.into_iter().take(REQUESTS_MAX) {
-            requests.push((call, Ask::Write(self.encode_write(&write, low))));
+            requests.push((call, Ask::Write(self.encode_write(&write, low, context))));
         }
         self.reconciler.unanswered = requests.len();
         for (call, request) in requests {
             let to = if matches!(call, ReconcilerCall::Share) { FIRST_GROUP } else { to };
-            let caller = self.internal.register(InternalCaller::Reconciler(call));
-            self.request(Target::Group(to), caller, request);
+            self.directives.push(Directive::Request { call, to, request });
         }
     }
 
-    fn encode_write(&mut self, write: &Write, low: Seq) -> SessionWrite {
+    fn encode_write(&mut self, write: &Write, low: Seq, context: &CoreContext) -> SessionWrite {
         self.reconciler.last_seq += 1;
-        let (me, seq) = (self.nodes.me(), Seq(self.reconciler.last_seq));
+        let (me, seq) = (context.nodes.me(), Seq(self.reconciler.last_seq));
         let client =
             ClientId { incarnation: me.incarnation, boot: me.boot, connection: CONNECTION };
-        SessionWrite::new(write, client, seq, low, Slot::default(), self.latest_log_time())
+        SessionWrite::new(write, client, seq, low, Slot::default(), context.latest_log_time())
     }
 
     /// Handles the answer to a request. A later pass repeats one that has failed.
-    pub(super) fn on_reconciler_answer(&mut self, call: ReconcilerCall, answer: Option<Answer>) {
+    pub(crate) fn on_reconciler_answer(
+        &mut self,
+        call: ReconcilerCall,
+        answer: Option<Answer>,
+        context: &mut CoreContext,
+    ) {
         self.reconciler.unanswered -= usize::from(!matches!(call, ReconcilerCall::Change(..)));
         let Some(Answer::Reply(reply)) = answer else {
             // A write may have taken effect all the same.
@@ -423,12 +446,12 @@ impl Core {
             (ReconcilerCall::Register(group, term), Reply::Bulk(bytes)) => {
                 let Some(roster) = Roster::from_bytes(&bytes) else { return };
                 self.reconciler.register = Some(((group, term), bytes));
-                let decisions = describe_changes(&self.roster().automation, &roster.automation);
-                if self.adopt_roster(roster.clone()) {
+                let decisions = describe_changes(&context.roster().automation, &roster.automation);
+                if self.adopt_roster(roster.clone(), context) {
                     for decision in decisions {
-                        self.report(MembershipEvent::Decided(decision));
+                        context.report(MembershipEvent::Decided(decision));
                     }
-                    self.broadcast_membership(&MembershipMessage::Roster { roster });
+                    context.broadcast_membership(&MembershipMessage::Roster { roster });
                 }
             }
             (ReconcilerCall::ReadObserved, reply) => {
@@ -438,7 +461,7 @@ impl Core {
                 else {
                     return;
                 };
-                self.set_configuration(configuration.into());
+                self.directives.push(Directive::SetConfiguration(configuration.into()));
                 self.reconciler.is_migrating = !moves.is_empty();
                 (self.reconciler.observed, self.reconciler.is_observed_fresh) = (observed, true);
             }
@@ -446,19 +469,19 @@ impl Core {
                 self.reconciler.observed.insert(group, observed);
             }
             (ReconcilerCall::Change(group, kind), _) => {
-                self.report(MembershipEvent::ChangeCompleted(group, kind));
+                context.report(MembershipEvent::ChangeCompleted(group, kind));
             }
             (ReconcilerCall::Share, reply) => {
                 if let Ok(Told::Shares { controller: Some(BY_ROSTER), .. }) =
                     ownership::decode_command_reply(&reply)
                 {
-                    self.bootstrap_controller();
+                    self.bootstrap_controller(context);
                 }
                 return;
             }
             (ReconcilerCall::Place | ReconcilerCall::Register(..), _) => return,
         }
-        self.reconciler.wake(self.now);
+        self.reconciler.wake(context.now);
     }
 }
 

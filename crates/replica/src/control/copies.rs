@@ -9,7 +9,8 @@ use kontiki_raft::{PeerState, PeerStatus, Raft, Status};
 use kontiki_routing::{ChangeFailure, ChangeKind};
 use kontiki_types::{CollectBTree, GroupId, Index, Instant, NodeId};
 
-use super::Core;
+use super::ControlPlane;
+use crate::context::CoreContext;
 use crate::membership::Planner;
 use crate::membership::automation::GroupReport;
 use crate::membership::message::MembershipMessage;
@@ -49,46 +50,48 @@ impl Copies {
     }
 }
 
-impl Core {
-    /// Returns a voter of a group that offers no more space, so that no slots may move to the group.
-    #[doc(hidden)]
-    pub fn node_without_space(&self, group: GroupId) -> Option<NodeId> {
-        let gossiped = || Some(self.gossip.remote_leader(group)?.1.to_vec());
-        let voters = self.replicas.voters(group).or_else(gossiped)?;
-        voters.into_iter().find(|node| self.offered_space(*node) == Some(0))
+impl ControlPlane {
+    pub(crate) fn node_without_space(
+        &self,
+        group: GroupId,
+        context: &CoreContext,
+    ) -> Option<NodeId> {
+        let gossiped = || Some(context.gossip.remote_leader(group)?.1.to_vec());
+        let voters = context.replicas.voters(group).or_else(gossiped)?;
+        voters.into_iter().find(|node| self.offered_space(*node, context) == Some(0))
     }
 
     /// Sends the reports of the led groups to all nodes.
-    pub(super) fn report_groups(&mut self) {
-        self.copies.retain(|id, _| self.replicas.leads(*id));
-        let statuses = self.replicas.led().filter(|_| self.roster().exists());
+    pub(super) fn report_groups(&mut self, context: &mut CoreContext) {
+        self.copies.retain(|id, _| context.replicas.leads(*id));
+        let statuses = context.replicas.led().filter(|_| context.roster().exists());
         let statuses: Vec<_> = statuses.map(|(id, it)| (id, it.consensus().status())).collect();
         let mut reports = BTreeMap::new();
         for (id, status) in statuses {
-            self.copies.entry(id).or_default().track_progress(&status, self.now);
+            self.copies.entry(id).or_default().track_progress(&status, context.now);
             let Copies { awaiting_space, ref lagging, .. } = self.copies[&id];
-            let millis = |since| self.now.since(since).as_millis() as u64;
+            let millis = |since| context.now.since(since).as_millis() as u64;
             let stalls = lagging.iter().map(|(node, (_, since))| (*node, millis(*since)));
             let report = GroupReport {
-                replica_cost: self.replica_cost(id, &status),
+                replica_cost: self.replica_cost(id, &status, context),
                 awaiting_space,
                 stalls_ms: stalls.filter(|(_, millis)| *millis > 0).collect_btree(),
             };
             reports.insert(id, report);
         }
-        let me = self.nodes.id();
+        let me = context.nodes.id();
         if !reports.is_empty() || self.capacity.groups.get(&me).is_some_and(|it| !it.is_empty()) {
             let message = MembershipMessage::Groups { reports: reports.clone() };
-            self.broadcast_membership(&message);
-            self.on_group_reports(me, reports);
+            context.broadcast_membership(&message);
+            self.on_group_reports(me, reports, context);
         }
     }
 
     /// Reports at once if a led group has no report yet. Only its leader knows the cost of its log.
-    pub(super) fn report_new_leaderships(&mut self) {
-        let reports = self.capacity.groups.get(&self.nodes.id());
-        if self.replicas.led().any(|(id, _)| reports.is_none_or(|it| !it.contains_key(&id))) {
-            self.report_groups();
+    pub(super) fn report_new_leaderships(&mut self, context: &mut CoreContext) {
+        let reports = self.capacity.groups.get(&context.nodes.id());
+        if context.replicas.led().any(|(id, _)| reports.is_none_or(|it| !it.contains_key(&id))) {
+            self.report_groups(context);
         }
     }
 
@@ -96,25 +99,29 @@ impl Core {
         &mut self,
         from: NodeId,
         reports: BTreeMap<GroupId, GroupReport>,
+        context: &CoreContext,
     ) {
         if reports.values().any(|it| it.awaiting_space.is_some() || !it.stalls_ms.is_empty()) {
-            self.reconciler.hasten(self.now);
+            self.reconciler.hasten(context.now);
         }
         self.capacity.groups.insert(from, reports);
     }
 
     /// Returns the space that a new replica of a led group needs. That of the controller, or of a group
     /// without data, counts as nothing: the rescue of full disks needs them.
-    fn replica_cost(&self, id: GroupId, status: &Status) -> u64 {
+    fn replica_cost(&self, id: GroupId, status: &Status, context: &CoreContext) -> u64 {
         let bytes = self.capacity.sizes.get(&id).map_or(0, |it| it.bytes);
         let estimate = if bytes > 0 { replica_cost(bytes, status.log_bytes) } else { 0 };
         let measured = self.copies.get(&id).map(|it| it.measured_cost);
-        measured.filter(|(_, expiry)| self.now < *expiry).map_or(0, |(cost, _)| cost).max(estimate)
+        measured
+            .filter(|(_, expiry)| context.now < *expiry)
+            .map_or(0, |(cost, _)| cost)
+            .max(estimate)
     }
 
     /// Records the pending copies, and forgets those that their receivers have reported since.
-    pub(super) fn track_copies(&mut self, planner: &Planner) {
-        let (recent, now) = (&mut self.capacity.recent_copies, self.now);
+    pub(super) fn track_copies(&mut self, planner: &Planner, context: &CoreContext) {
+        let (recent, now) = (&mut self.capacity.recent_copies, context.now);
         recent.retain(|_, reported_at| now < *reported_at);
         recent.extend(planner.pending_copies().map(|copy| (copy, now + REPORT_DELAY)));
     }
@@ -133,15 +140,20 @@ impl Core {
     }
 
     /// Checks that an operator may add a replica on `node`.
-    pub(super) fn check_copy(&self, id: GroupId, node: NodeId) -> Result<(), ChangeFailure> {
+    pub(crate) fn check_copy(
+        &self,
+        id: GroupId,
+        node: NodeId,
+        context: &CoreContext,
+    ) -> Result<(), ChangeFailure> {
         let has_replica = |it: &Raft<Bytes>| {
-            let incarnation = self.incarnation(node);
+            let incarnation = context.incarnation(node);
             it.membership()
                 .members()
                 .any(|it| it.node == node && Some(it.incarnation) == incarnation)
         };
-        let planner = self.planner();
-        match self.replica(id).is_none_or(has_replica) || planner.may_start_copy(id, node) {
+        let planner = self.planner(context);
+        match context.replica(id).is_none_or(has_replica) || planner.may_start_copy(id, node) {
             true => Ok(()),
             false => Err(ChangeFailure::Refused(planner.describe_shortage(id, node))),
         }
@@ -149,10 +161,10 @@ impl Core {
 
     /// Checks a snapshot's exact size before its first chunk is sent. A transfer may end before the
     /// reconciler's next pass.
-    pub(super) fn check_snapshot_size(&mut self, id: GroupId) {
-        let status = self.replica(id).map(Raft::status);
-        if let Some(status) = status.filter(|_| self.reconciler_deadline() < Instant::MAX) {
-            self.cancel_overflowing_copy((id, &status), &self.planner());
+    pub(crate) fn check_snapshot_size(&mut self, id: GroupId, context: &mut CoreContext) {
+        let status = context.replica(id).map(Raft::status);
+        if let Some(status) = status.filter(|_| self.reconciler_deadline(context) < Instant::MAX) {
+            self.cancel_overflowing_copy((id, &status), &self.planner(context), context);
         }
     }
 
@@ -162,6 +174,7 @@ impl Core {
         &mut self,
         (id, status): (GroupId, &Status),
         planner: &Planner,
+        context: &mut CoreContext,
     ) -> bool {
         let cost = planner.replica_cost(id);
         let mut learners =
@@ -178,10 +191,10 @@ impl Core {
         });
         let Some((node, measured)) = overflowing else { return false };
         self.copies.entry(id).or_default().measured_cost =
-            (measured, self.now + MEASUREMENT_LIFETIME);
+            (measured, context.now + MEASUREMENT_LIFETIME);
         // The planners know only the reported costs, this node's too.
-        self.report_groups();
-        self.start_change((id, status), ChangeKind::Remove(node));
+        self.report_groups(context);
+        self.start_change((id, status), ChangeKind::Remove(node), context);
         true
     }
 }
