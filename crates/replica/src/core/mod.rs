@@ -508,6 +508,7 @@ impl Core {
                 .follow_log_time(self.context.now, self.context.clock.estimate(self.context.now));
         }
         let mut node = Node {
+            config: &self.config,
             configuration: self.context.gossip.configuration(),
             chunk_bytes: self.chunk_bytes,
             wait_queues: &self.wait_queues,

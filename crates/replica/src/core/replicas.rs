@@ -12,6 +12,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Index, LogId, LogTime, Member, NodeId, ReplicaId};
 
 use super::{Core, Opened};
+use crate::clock::GroupClock;
 use crate::effect::Effect;
 use crate::group::{AppliedState, Group, GroupStatus};
 use crate::membership::NodeState;
@@ -34,9 +35,10 @@ impl Core {
         let me = raft.me;
         let mut raft = Raft::new(raft, recovered, seed, self.context.now)?;
         raft.set_read_hedge_delay(Some(READ_HEDGE_DELAY));
-        let config = self.config.clone();
-        let state = AppliedState { applied, cluster_version: version, log_time, next_due };
-        let mut replica = Group::new(group, config, me, raft, state, self.context.now);
+        let state = AppliedState { applied, cluster_version: version, next_due, checked: None };
+        let mut clock = GroupClock::default();
+        clock.advance(self.context.now, log_time);
+        let mut replica = Group::new(group, me, raft, state, clock, self.config.log_keep_bytes);
         replica.set_starting(self.context.nodes.me().readiness == Readiness::Starting);
         replica.set_bypassed(self.control.health.view.should_avoid(self.context.nodes.id()));
         // A lost state is replaced by a snapshot, which may skip any messages.

@@ -10,7 +10,6 @@ use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_raft::Reason;
 use kontiki_types::{LogTime, NodeId, Slot};
 
-use super::write_table::Id;
 use super::{Group, Node};
 use crate::ownership::{is_chunk, is_freeze};
 use crate::peer::Refusal;
@@ -35,13 +34,15 @@ impl Group {
     pub(super) fn admit(&mut self, queued: QueuedWrite, node: &mut Node<'_>) -> Admission {
         let is_script = needs_speculation(&queued.proposal, node);
         let is_large = node.is_large(&queued.proposal);
-        let is_plain =
-            !is_script && !is_large && node.configuration.is_none() && !self.has_transactions();
+        let is_plain = !is_script
+            && !is_large
+            && node.configuration.is_none()
+            && !self.leading.has_transactions();
         let has_blocked_clients = self.has_blocked_clients(node);
         if is_plain && !has_blocked_clients || !self.is_leader() {
             return Admission::Propose(queued.proposal, None);
         }
-        if self.is_queued(queued.id) {
+        if self.leading.is_queued(queued.id) {
             return Admission::StillQueued;
         }
         let Some((request, write)) = decode(&queued.proposal) else {
@@ -51,7 +52,7 @@ impl Group {
             return self.admit_step(*step, request, queued.proposal, node);
         }
         // Only a gateway of the previous release names a predecessor.
-        if request.after.is_some_and(|after| self.is_queued((request.client, after))) {
+        if request.after.is_some_and(|after| self.leading.is_queued((request.client, after))) {
             return Admission::Later;
         }
         // The coordinator stages the effects of its requests instead.
@@ -66,14 +67,6 @@ impl Group {
             return Admission::Queued;
         }
         self.admit_write(queued, &request, write, node)
-    }
-
-    /// Returns whether the leader has accepted a write, and has yet to propose it.
-    fn is_queued(&self, id: Id) -> bool {
-        self.coordinator.queue.contains(id)
-            || self.locks.is_queued(id)
-            || self.handoffs.holds(id)
-            || self.staging.is_pending(id)
     }
 
     /// Admits a write that was held for a hand-off.
@@ -107,13 +100,13 @@ impl Group {
     ) -> Admission {
         let is_script = needs_speculation(&queued.proposal, node);
         let is_coordinated = is_script || self.spans_groups(&write, request.slot, node);
-        let locks = (!is_coordinated && !self.locks.is_idle()).then(|| lock_set(&write));
-        let is_blocked = locks.as_ref().is_some_and(|locks| self.locks.is_held(locks));
+        let locks = (!is_coordinated && !self.leading.locks.is_idle()).then(|| lock_set(&write));
+        let is_blocked = locks.as_ref().is_some_and(|locks| self.leading.locks.is_held(locks));
         if !is_coordinated && !is_blocked {
             return Admission::Propose(queued.proposal, None);
         }
-        let waiting = self.coordinator.queue.len() + self.locks.queued_writes();
-        if waiting >= self.config.waiting_max {
+        let waiting = self.leading.coordinator.queue.len() + self.leading.locks.queued_writes();
+        if waiting >= node.config.waiting_max {
             return Admission::Later;
         }
         if is_coordinated {
@@ -121,9 +114,9 @@ impl Group {
             let mut request = Request::new(queued, footprint, node.now);
             request.run_weight = write.data().map(WriteRun::weight);
             request.is_import = is_import(&write);
-            self.coordinator.push(request);
+            self.leading.coordinator.push(request);
         } else {
-            self.locks.queue_write(queued, locks.unwrap_or_default());
+            self.leading.locks.queue_write(queued, locks.unwrap_or_default());
         }
         Admission::Queued
     }
@@ -138,23 +131,23 @@ impl Group {
     ) -> Admission {
         match step {
             Step::Prepare { txn, stamp, locks, part, .. }
-                if self.locks.may_log(txn.id, &locks, true)
+                if self.leading.locks.may_log(txn.id, &locks, true)
                     && self.hand_off_prepare(&part, node) =>
             {
-                let stamp = self.locks.timestamp(&locks, stamp);
-                self.locks.logged(txn.id, locks, node.now);
+                let stamp = self.leading.locks.timestamp(&locks, stamp);
+                self.leading.locks.logged(txn.id, locks, node.now);
                 return Admission::Propose(proposal, Some(stamp));
             }
             Step::Prepare { txn, .. } => {
                 // Vote to abort: log an empty write under the request's id, whose reply is not OK.
-                self.locks.release(txn.id);
+                self.leading.locks.release(txn.id);
                 let mut command = Vec::new();
                 Write::Exec { watched: Vec::new(), commands: Vec::new() }.encode(&mut command);
                 let request = WriteRequest { command: command.into(), ..request };
                 return Admission::Propose(Proposal::write(LogTime(0), request).to_bytes(), None);
             }
             // The waiters are woken at the next flush, after this entry.
-            Step::Resolve { id, .. } => self.locks.release(id),
+            Step::Resolve { id, .. } => self.leading.locks.release(id),
             Step::Stage { .. } => {}
         }
         Admission::Propose(proposal, None)
@@ -202,22 +195,22 @@ impl Group {
             _ if !self.is_leader() => {}
             LockMessageKind::Acquire(locks) => {
                 let requester = Requester { node: from, coordinator };
-                let grant = self.locks.acquire(id, requester, locks, node.now);
+                let grant = self.leading.locks.acquire(id, requester, locks, node.now);
                 let kind = grant.map_or(LockMessageKind::Waiting, LockMessageKind::Granted);
                 let reply = LockMessage { coordinator, group: self.id, id, kind };
                 node.txn_outputs.push_back(TxnOutput::ToNode(from, reply));
             }
-            _ => self.locks.release(id),
+            _ => self.leading.locks.release(id),
         }
     }
 
     /// Proposes the writes whose locks are free, and grants locks.
     pub(super) fn wake_waiters(&mut self, node: &mut Node<'_>) {
-        if self.locks.is_idle() {
+        if self.leading.locks.is_idle() {
             return;
         }
-        for write in self.locks.wake(self.last_proposed()) {
-            self.coordinator.reschedule();
+        for write in self.leading.locks.wake(self.last_proposed()) {
+            self.leading.coordinator.reschedule();
             let is_held = self.has_blocked_clients(node)
                 && decode(&write.proposal)
                     .is_some_and(|(_, decoded)| self.hold_for_handoffs(&write, &decoded, node));
@@ -226,8 +219,10 @@ impl Group {
             }
         }
         let time = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
-        let indexes = (self.applied.index, self.last_proposed());
-        for (id, Requester { node: to, coordinator }) in self.locks.take_grants(indexes, time) {
+        let indexes = (self.state.applied.index, self.last_proposed());
+        for (id, Requester { node: to, coordinator }) in
+            self.leading.locks.take_grants(indexes, time)
+        {
             let kind = LockMessageKind::Granted(time);
             let grant = LockMessage { coordinator, group: self.id, id, kind };
             node.txn_outputs.push_back(TxnOutput::ToNode(to, grant));
@@ -250,14 +245,6 @@ impl Group {
             Some(from) => node.frames.to(from).refused(self.id, write.id.0, write.id.1, reason),
             None => self.on_refusal(node.id, write.id, reason, node),
         }
-    }
-
-    /// Returns whether the leader has any locks, batches, hand-offs or queued writes.
-    pub(super) fn has_transactions(&self) -> bool {
-        !self.locks.is_idle()
-            || !self.coordinator.is_idle()
-            || self.has_handoffs()
-            || !self.staging.is_empty()
     }
 }
 

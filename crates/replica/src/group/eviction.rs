@@ -31,7 +31,7 @@ impl Group {
         if self.is_leader()
             && self.is_served()
             && self.eviction.pending_quota.is_none()
-            && self.applied.index >= self.eviction.last_index
+            && self.state.applied.index >= self.eviction.last_index
         {
             self.eviction.pending_quota = Some(quota);
             node.effects.push(Effect::Quota { group: self.id, bytes: quota });
@@ -77,8 +77,8 @@ impl Group {
 
     /// Holds a forwarded write until the awaited flush is applied. Beyond the limit on waiting
     /// requests it is dropped, and its gateway resends it.
-    pub(super) fn hold_for_flush(&mut self, write: QueuedWrite) {
-        if self.eviction.held.len() < self.config.waiting_max {
+    pub(super) fn hold_for_flush(&mut self, write: QueuedWrite, node: &Node<'_>) {
+        if self.eviction.held.len() < node.config.waiting_max {
             self.eviction.held.push(write);
         }
     }
@@ -86,7 +86,7 @@ impl Group {
     /// Returns the forwarded writes that were held, if the wait for a flush is over.
     pub(super) fn end_flush_wait(&mut self, node: &Node<'_>) -> Option<Vec<QueuedWrite>> {
         let is_moot = !node.is_store_full || !self.is_leader();
-        self.eviction.flush_index.take_if(|index| is_moot || self.applied.index >= *index)?;
+        self.eviction.flush_index.take_if(|index| is_moot || self.state.applied.index >= *index)?;
         Some(std::mem::take(&mut self.eviction.held))
     }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::Proposal;
 use kontiki_raft::{Entries, Entry, EntryData, Role};
+use kontiki_types::Index;
 
 use super::{Group, Node};
 use crate::effect::Effect;
@@ -28,6 +29,8 @@ const BYTES_MAX: usize = 128 << 10;
 /// Committed entries not yet sent to the apply stage.
 #[derive(Debug, Default)]
 pub(super) struct Lag {
+    /// The last entry that was sent. The buffered ones follow it without a gap.
+    pub(super) last_emitted: Index,
     ranges: Vec<Entries<Bytes>>,
     entries: usize,
     bytes: usize,
@@ -36,6 +39,10 @@ pub(super) struct Lag {
 }
 
 impl Lag {
+    pub(super) fn after(last_emitted: Index) -> Self {
+        Self { last_emitted, ..Self::default() }
+    }
+
     fn push(&mut self, entries: Entries<Bytes>) {
         self.entries += entries.len();
         for entry in &entries {
@@ -90,16 +97,15 @@ impl Group {
             && !self.lag.is_urgent
             && !self.lag.is_large()
             && !self.has_waiting()
-            && self.publications.announced <= self.last_emitted
+            && self.publications.announced <= self.lag.last_emitted
     }
 
     /// Sends all buffered entries to the apply stage.
     pub(crate) fn flush_lag(&mut self, node: &mut Node<'_>) {
-        let lag = std::mem::take(&mut self.lag);
-        let Some(last) = lag.ranges.last().and_then(|entries| entries.last()) else { return };
+        let Some(last) = self.lag.ranges.last().and_then(|entries| entries.last()) else { return };
         let (index, commit) = (last.id.index, self.raft.commit());
         assert!(index <= commit, "group {} applies entry {index}, beyond {commit}", self.id);
-        self.last_emitted = index;
+        let lag = std::mem::replace(&mut self.lag, Lag::after(index));
         let group = self.id;
         let effects = lag.ranges.into_iter().map(|entries| Effect::Apply { group, entries });
         node.effects.extend(effects);

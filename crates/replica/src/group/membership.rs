@@ -30,6 +30,16 @@ const CAUGHT_UP_ENTRIES: u64 = 1024;
 /// their retries.
 const CALLERS_MAX: usize = 8;
 
+/// The state of a group's membership changes.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    pub(super) current: Option<Change>,
+    /// The time since which it has been waiting for a majority to respond.
+    blocked_at: Option<Instant>,
+    /// The members whose nodes have reported a tombstone for them.
+    tombstoned: Vec<Member>,
+}
+
 /// A change in progress.
 #[derive(Debug)]
 pub(super) struct Change {
@@ -46,7 +56,7 @@ impl Group {
             return notify_callers(node, [caller], &Err(failure));
         }
         // A duplicate request joins the change in progress.
-        if let Some(change) = self.change.as_mut().filter(|change| change.kind == kind)
+        if let Some(change) = self.changes.current.as_mut().filter(|change| change.kind == kind)
             && !matches!(kind, ChangeKind::Transfer(_))
         {
             if change.callers.len() == CALLERS_MAX {
@@ -68,8 +78,8 @@ impl Group {
             return notify_callers(node, [caller], &Err(failure));
         }
         let change = Change { callers: vec![caller], kind, deadline: node.now + CHANGE_TIMEOUT };
-        self.change_blocked_at = None;
-        if let Some(superseded) = self.change.replace(change) {
+        self.changes.blocked_at = None;
+        if let Some(superseded) = self.changes.current.replace(change) {
             notify_callers(node, superseded.callers, &Err(incomplete_error(superseded.kind)));
         }
         self.drive_change(node);
@@ -81,7 +91,7 @@ impl Group {
         }
         // A request for the same node supersedes the current change. A node being added may never
         // catch up, and it must then be possible to remove it or to add its next incarnation.
-        if self.change.as_ref().is_some_and(|change| change.kind.node() != kind.node()) {
+        if self.changes.current.as_ref().is_some_and(|change| change.kind.node() != kind.node()) {
             return Err(ChangeFailure::Busy);
         }
         let status = self.raft.status();
@@ -115,31 +125,31 @@ impl Group {
     /// Returns whether `member` is a replica that exists, or may be created, in this data directory.
     fn is_replica_of(&self, member: Member, node: NodeId, incarnation: Incarnation) -> bool {
         (member.node, member.incarnation) == (node, incarnation)
-            && !self.tombstoned.contains(&member)
+            && !self.changes.tombstoned.contains(&member)
     }
 
     /// Records that a member's node has a tombstone for it, so that only a new member can take its
     /// place. Returns whether that was unknown, and concerns the current configuration.
     pub(crate) fn record_tombstone(&mut self, member: Member) -> bool {
         let membership = self.raft.membership();
-        self.tombstoned.retain(|it| membership.contains(*it));
-        let is_new = membership.contains(member) && !self.tombstoned.contains(&member);
-        self.tombstoned.extend(is_new.then_some(member));
+        self.changes.tombstoned.retain(|it| membership.contains(*it));
+        let is_new = membership.contains(member) && !self.changes.tombstoned.contains(&member);
+        self.changes.tombstoned.extend(is_new.then_some(member));
         is_new
     }
 
     /// Returns the current members that have a tombstone.
     pub(crate) fn tombstoned_members(&self) -> impl Iterator<Item = Member> {
-        self.tombstoned.iter().copied().filter(|it| self.raft.membership().contains(*it))
+        self.changes.tombstoned.iter().copied().filter(|it| self.raft.membership().contains(*it))
     }
 
     pub(crate) fn is_changing(&self) -> bool {
-        self.change.is_some()
+        self.changes.current.is_some()
     }
 
     /// Returns the change in progress, unless it is about to complete or an operator waits for it.
     pub(crate) fn cancellable_change(&self) -> Option<ChangeKind> {
-        let Change { callers, kind, .. } = self.change.as_ref()?;
+        let Change { callers, kind, .. } = self.changes.current.as_ref()?;
         let membership = self.raft.membership();
         // A change whose last entry is in the log is about to complete.
         let is_complete = match *kind {
@@ -175,7 +185,7 @@ impl Group {
 
     /// Ends the change in progress before it has completed.
     pub(crate) fn abandon_change(&mut self, node: &mut Node<'_>) {
-        if let Some(change) = self.change.take() {
+        if let Some(change) = self.changes.current.take() {
             // A leader that was removing itself has succeeded.
             let has_succeeded = change.kind == ChangeKind::Remove(node.id);
             let result = if has_succeeded { Ok(()) } else { Err(incomplete_error(change.kind)) };
@@ -185,7 +195,7 @@ impl Group {
 
     /// Advances the change in progress.
     pub(super) fn drive_change(&mut self, node: &mut Node<'_>) {
-        let Some(change) = self.change.take() else { return };
+        let Some(change) = self.changes.current.take() else { return };
         let result = match change.kind {
             ChangeKind::Transfer(to) => match self.leader {
                 Some(leader) if leader.node == to => Ok(true),
@@ -196,15 +206,15 @@ impl Group {
             },
             ChangeKind::Remove(from) if from == node.id && self.is_removed() => Ok(true),
             _ if !self.is_leader() => Err(ChangeFailure::Unfinished),
-            ChangeKind::Add(to, incarnation) => self.drive_add(to, incarnation, node.now),
-            ChangeKind::Remove(from) => self.drive_remove(from, node.now),
+            ChangeKind::Add(to, incarnation) => self.drive_add(to, incarnation, node),
+            ChangeKind::Remove(from) => self.drive_remove(from, node),
         };
         let result = match result {
             Ok(true) => Ok(()),
             Err(failure) => Err(failure),
             Ok(false) if change.deadline <= node.now => Err(incomplete_error(change.kind)),
             Ok(false) => {
-                self.change = Some(change);
+                self.changes.current = Some(change);
                 return;
             }
         };
@@ -215,7 +225,7 @@ impl Group {
         &mut self,
         to: NodeId,
         incarnation: Incarnation,
-        now: Instant,
+        node: &Node<'_>,
     ) -> Result<bool, ChangeFailure> {
         let status = self.raft.status();
         let membership = &status.membership;
@@ -230,7 +240,7 @@ impl Group {
             // The voter's log is gone, along with its votes. Remove it first, since the node could
             // otherwise vote twice.
             voters.remove(position);
-            return self.reconfigure(now, voters, learners, status.membership_id);
+            return self.reconfigure(node, voters, learners, status.membership_id);
         }
         let learner = learners.iter().position(|learner| learner.node == to);
         // Promote the learner once it has caught up, or add it if there is none.
@@ -258,10 +268,10 @@ impl Group {
                 learners.push(Member::new(to, incarnation, replica));
             }
         }
-        self.reconfigure(now, voters, learners, status.membership_id)
+        self.reconfigure(node, voters, learners, status.membership_id)
     }
 
-    fn drive_remove(&mut self, from: NodeId, now: Instant) -> Result<bool, ChangeFailure> {
+    fn drive_remove(&mut self, from: NodeId, node: &Node<'_>) -> Result<bool, ChangeFailure> {
         let status = self.raft.status();
         let membership = &status.membership;
         if membership.is_joint() || status.membership_id.index > status.commit {
@@ -274,24 +284,25 @@ impl Group {
         if voters.len() == membership.voters.len() && learners.len() == membership.learners.len() {
             return Ok(true);
         }
-        self.reconfigure(now, voters, learners, status.membership_id)
+        self.reconfigure(node, voters, learners, status.membership_id)
     }
 
     fn reconfigure(
         &mut self,
-        now: Instant,
+        node: &Node<'_>,
         voters: Vec<Member>,
         learners: Vec<Member>,
         replaces: LogId,
     ) -> Result<bool, ChangeFailure> {
         // A quiescent leader does not track which of its peers respond.
+        let now = node.now;
         self.raft.keep_awake(now, true);
         let status = self.raft.status();
         let outgoing = status.membership.voters.clone();
         let joint = Membership { voters: voters.clone(), outgoing, learners: Vec::new() };
         // A peer remains active for an election timeout after it fails, and a new leader presumes
         // that all are. Only a reply that is newer than this step shows that the peer is up.
-        let since = *self.change_blocked_at.get_or_insert(now);
+        let since = *self.changes.blocked_at.get_or_insert(now);
         let is_active = |voter| status.peers.iter().any(|peer| peer.member == voter && peer.active);
         let responds = |voter: Member| {
             voter == status.me || is_active(voter) && self.raft.has_reply_since(voter, since)
@@ -299,12 +310,12 @@ impl Group {
         if joint.voters != joint.outgoing && !joint.majority(responds) {
             let reason =
                 "the group would lose its majority, because too many voters do not respond";
-            return match now.since(since) < self.config.request_timeout {
+            return match now.since(since) < node.config.request_timeout {
                 true => Ok(false),
                 false => Err(ChangeFailure::Refused(reason.to_owned())),
             };
         }
-        self.change_blocked_at = None;
+        self.changes.blocked_at = None;
         match self.raft.change_membership(now, voters, learners, replaces) {
             Ok(_) | Err(ChangeError::NotReady | ChangeError::InProgress) => Ok(false),
             Err(error) => Err(ChangeFailure::Refused(error.to_string())),

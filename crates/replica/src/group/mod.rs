@@ -14,6 +14,7 @@ mod eviction;
 mod expiry;
 mod handoff;
 mod lag;
+mod leader;
 mod membership;
 mod outbox;
 mod participants;
@@ -52,10 +53,12 @@ use eviction::Eviction;
 use expiry::Ticks;
 use handoff::{Handoffs, HeldReads};
 use lag::Lag;
-use membership::Change;
+use leader::Leader;
+use membership::Changes;
 use outbox::Outbox;
 use publications::Publications;
 use reads::Reads;
+use retention::Retention;
 use throttle::Throttle;
 use writes::{Pending, Writes};
 
@@ -130,6 +133,7 @@ pub struct GroupStatus {
 
 /// The node-level state that a group's methods borrow.
 pub(crate) struct Node<'a> {
+    pub(crate) config: &'a GroupConfig,
     pub(crate) now: Instant,
     /// This node's wall clock.
     pub(crate) wall: LogTime,
@@ -176,73 +180,57 @@ impl Node<'_> {
     }
 }
 
-/// The state machine's position when a replica is opened.
+/// The state machine as of the last entry that the apply stage has reported.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AppliedState {
     pub(crate) applied: LogId,
     pub(crate) cluster_version: ClusterVersion,
-    pub(crate) log_time: LogTime,
+    /// The earliest key expiry, in log time.
     pub(crate) next_due: Option<LogTime>,
+    /// The local result of the last consistency check.
+    pub(crate) checked: Option<Checked>,
 }
 
 /// A local replica, with its pending requests and timers.
 pub(crate) struct Group {
     id: GroupId,
-    config: GroupConfig,
     me: Member,
-    /// The nodes whose clocks determine log time. May briefly lag the Raft configuration.
-    voters: Vec<NodeId>,
+
+    // Consensus. The role, the term and the leader are as of the Raft core's last output.
     raft: Raft<Bytes>,
-    clock: GroupClock,
     role: Role,
     term: Term,
     leader: Option<Member>,
-    /// Whether the node is still starting; see [`Group::set_starting`].
-    is_starting: bool,
-    /// Whether the node is sick, so that a follower forwards its requests.
-    is_bypassed: bool,
-    /// The last entry sent to the apply stage. `lag` buffers the committed entries after it.
-    last_emitted: Index,
+    /// The nodes whose clocks determine log time. May briefly lag the Raft configuration.
+    voters: Vec<NodeId>,
+    clock: GroupClock,
+    changes: Changes,
+    retention: Retention,
+    /// The messages sent to each peer.
+    traffic: Vec<(NodeId, Traffic)>,
+
+    // Committed entries.
     lag: Lag,
-    applied: LogId,
-    /// The cluster version as of the last applied entry.
-    cluster_version: ClusterVersion,
-    /// Index of the last proposed version upgrade. No other is proposed until it is applied.
-    upgrade_index: Index,
-    /// The earliest key expiry, in log time.
-    next_due: Option<LogTime>,
-    ticks: Ticks,
-    writes: Writes,
-    throttle: Throttle,
-    locks: LockTable,
-    coordinator: Coordinator,
-    staging: staging::Staging,
-    handoffs: Handoffs,
-    held_reads: HeldReads,
+    state: AppliedState,
     outbox: Outbox,
     /// See [`Group::record_participants`].
     participants: BTreeMap<Index, Vec<GroupId>>,
     publications: Publications,
+
+    // Requests.
+    writes: Writes,
     reads: Reads,
-    change: Option<Change>,
-    /// The time since which the change has been waiting for a majority to respond.
-    change_blocked_at: Option<Instant>,
-    /// The members whose nodes have reported a tombstone for them.
-    tombstoned: Vec<Member>,
-    /// The local result of the last consistency check.
-    checked: Option<Checked>,
-    /// Index of the last proposed consistency check. No other is proposed until it is applied.
-    check_index: Index,
+    /// Invariant: idle unless this replica leads.
+    leading: Leader,
+    throttle: Throttle,
     eviction: Eviction,
     /// Time of the next check of waiting requests.
     retry_at: Instant,
-    log_retention: LogRetention,
-    /// The index up to which the state engine is durable.
-    persisted: Index,
-    /// The index and time of the last request to persist the state engine.
-    persist_requested: Option<(Index, Instant)>,
-    /// The messages sent to each peer.
-    traffic: Vec<(NodeId, Traffic)>,
+
+    /// Whether the node is still starting; see [`Group::set_starting`].
+    is_starting: bool,
+    /// Whether the node is sick, so that a follower forwards its requests.
+    is_bypassed: bool,
     /// This group's entries in the node-level indexes.
     pub(crate) scheduled: Scheduled,
 }
@@ -274,58 +262,39 @@ impl Default for Scheduled {
 impl Group {
     pub(crate) fn new(
         id: GroupId,
-        config: GroupConfig,
         me: Member,
         raft: Raft<Bytes>,
         state: AppliedState,
-        now: Instant,
+        clock: GroupClock,
+        log_keep_bytes: u64,
     ) -> Self {
-        let AppliedState { applied, cluster_version: version, log_time, next_due } = state;
-        let mut clock = GroupClock::default();
-        clock.advance(now, log_time);
         let mut group = Self {
             id,
             me,
-            voters: Vec::new(),
             publications: Publications::new(raft.last().index),
             raft,
-            clock,
             role: Role::Follower,
             term: Term(0),
             leader: None,
-            is_starting: false,
-            is_bypassed: false,
-            last_emitted: applied.index,
-            lag: Lag::default(),
-            applied,
-            cluster_version: version,
-            upgrade_index: Index(0),
-            next_due,
-            ticks: Ticks::default(),
-            writes: Writes::default(),
-            throttle: Throttle::default(),
-            locks: LockTable::default(),
-            coordinator: Coordinator::default(),
-            staging: staging::Staging::default(),
-            handoffs: Handoffs::default(),
-            held_reads: HeldReads::default(),
-            participants: BTreeMap::new(),
+            voters: Vec::new(),
+            clock,
+            changes: Changes::default(),
+            // A freshly opened state was read from the state engine, so it is durable.
+            retention: Retention::new(log_keep_bytes, state.applied.index),
+            traffic: Vec::new(),
+            lag: Lag::after(state.applied.index),
+            state,
             outbox: Outbox::default(),
+            participants: BTreeMap::new(),
+            writes: Writes::default(),
             reads: Reads::default(),
-            change: None,
-            change_blocked_at: None,
-            tombstoned: Vec::new(),
-            checked: None,
-            check_index: Index(0),
+            leading: Leader::default(),
+            throttle: Throttle::default(),
             eviction: Eviction::default(),
             retry_at: Instant::MAX,
-            log_retention: LogRetention { bytes: config.log_keep_bytes, full_disk_bytes: None },
-            // A freshly opened state was read from the state engine, so it is durable.
-            persisted: applied.index,
-            persist_requested: None,
-            traffic: Vec::new(),
+            is_starting: false,
+            is_bypassed: false,
             scheduled: Scheduled::default(),
-            config,
         };
         group.refresh_voters();
         group
@@ -361,7 +330,7 @@ impl Group {
     }
 
     fn is_apply_caught_up(&self) -> bool {
-        self.applied.index.0 + LAG_ENTRIES_MAX >= self.raft.last().index.0
+        self.state.applied.index.0 + LAG_ENTRIES_MAX >= self.raft.last().index.0
     }
 
     /// Returns whether the replica has a leader, possibly itself, and has caught up.
@@ -372,7 +341,7 @@ impl Group {
 
     /// Returns the index of the last applied entry.
     pub(crate) fn applied_index(&self) -> Index {
-        self.applied.index
+        self.state.applied.index
     }
 
     /// Sets whether the node is still starting.
@@ -391,7 +360,7 @@ impl Group {
     /// Returns the number of local callers' writes that are not applied yet. The leader's transactions
     /// count as one, since they too wait for entries to be applied.
     pub(crate) fn pending_writes(&self) -> usize {
-        self.writes.len().max(usize::from(self.has_transactions()))
+        self.writes.len().max(usize::from(self.leading.has_transactions()))
     }
 
     pub(crate) fn leader(&self) -> Option<Member> {
@@ -414,7 +383,7 @@ impl Group {
 
     /// Returns whether any read or write is waiting.
     pub(crate) fn has_requests(&self) -> bool {
-        self.writes.len() > 0 || self.reads.len() > 0 || !self.held_reads.is_empty()
+        self.writes.len() > 0 || self.reads.len() > 0 || !self.reads.held.is_empty()
     }
 
     /// Returns to the router the requests for slots that the group no longer owns.
@@ -496,19 +465,19 @@ impl Group {
 
     /// Returns the cluster version as of the last applied entry.
     pub(crate) fn cluster_version(&self) -> ClusterVersion {
-        self.cluster_version
+        self.state.cluster_version
     }
 
     /// Returns whether the group admits requests. A new group, and one that an old release has left,
     /// must first apply the upgrade that its leader proposes.
     #[inline]
     pub(crate) fn is_served(&self) -> bool {
-        self.cluster_version >= ClusterVersion::OLDEST_SERVED
+        self.state.cluster_version >= ClusterVersion::OLDEST_SERVED
     }
 
     /// Records an applied cluster version upgrade.
     pub(crate) fn set_cluster_version(&mut self, version: ClusterVersion) {
-        self.cluster_version = version;
+        self.state.cluster_version = version;
     }
 
     /// Handles a durable log batch. Returns whether the Raft core has new output.
@@ -527,18 +496,18 @@ impl Group {
         next_due: Option<LogTime>,
     ) -> bool {
         assert!(
-            applied.index >= self.applied.index || HandoverBug::is_any_injected(),
+            applied.index >= self.state.applied.index || HandoverBug::is_any_injected(),
             "group {}: the apply stage reported entry {} after entry {}",
             self.id,
             applied.index,
-            self.applied.index,
+            self.state.applied.index,
         );
-        self.applied = applied;
+        self.state.applied = applied;
         self.clock.advance(now, log_time);
         let has_backlog = next_due.is_some_and(|due| due <= log_time);
-        let needs_timer_reset =
-            self.ticks.applied(now, applied.index, has_backlog) || self.next_due != next_due;
-        self.next_due = next_due;
+        let needs_timer_reset = self.leading.ticks.applied(now, applied.index, has_backlog)
+            || self.state.next_due != next_due;
+        self.state.next_due = next_due;
         self.raft.applied(now, applied.index);
         if injected(InjectedBug::LogPurgedTooFar) {
             self.engine_persisted(applied);
@@ -565,8 +534,10 @@ impl Group {
     /// Proposes a tick on the leader when a key has expired, so that log time advances without
     /// writes (rule "log time").
     fn tick_log_time(&mut self, node: &mut Node<'_>) {
-        let due = |group: &Self| group.next_due.is_some_and(|due| group.log_time(node.now) >= due);
-        let may_propose = self.ticks.earliest() <= node.now && !self.locks.suspends_expiry();
+        let due =
+            |group: &Self| group.state.next_due.is_some_and(|due| group.log_time(node.now) >= due);
+        let may_propose =
+            self.leading.ticks.earliest() <= node.now && !self.leading.locks.suspends_expiry();
         if self.role == Role::Leader && may_propose && due(self) {
             self.propose_tick(node);
         }
@@ -588,13 +559,13 @@ impl Group {
     }
 
     fn own_deadline(&self, now: Instant) -> Instant {
-        let mut deadline = self.retry_at.min(self.coordinator.scan_at());
+        let mut deadline = self.retry_at.min(self.leading.coordinator.scan_at());
         if self.role == Role::Leader
-            && !self.locks.suspends_expiry()
-            && let Some(due) = self.next_due
+            && !self.leading.locks.suspends_expiry()
+            && let Some(due) = self.state.next_due
         {
             let wait = due.0.saturating_sub(self.log_time(now).0);
-            let tick_at = (now + Duration::from_millis(wait)).max(self.ticks.earliest());
+            let tick_at = (now + Duration::from_millis(wait)).max(self.leading.ticks.earliest());
             deadline = deadline.min(tick_at);
         }
         deadline
@@ -626,11 +597,11 @@ impl Group {
             // often.
             let are_dispatched = self.writes.are_dispatched()
                 && self.reads.len() == 0
-                && self.held_reads.is_empty()
-                && !self.has_transactions();
-            let wait = match are_dispatched && self.change.is_none() {
-                true => self.config.retry_after / 4,
-                false => self.config.retry_interval,
+                && self.reads.held.is_empty()
+                && !self.leading.has_transactions();
+            let wait = match are_dispatched && self.changes.current.is_none() {
+                true => node.config.retry_after / 4,
+                false => node.config.retry_interval,
             };
             self.retry_at = self.retry_at.min(node.now + wait);
         } else {
@@ -640,8 +611,8 @@ impl Group {
 
     fn has_waiting(&self) -> bool {
         self.has_requests()
-            || self.change.is_some()
-            || self.has_transactions()
+            || self.changes.current.is_some()
+            || self.leading.has_transactions()
             || self.publications.holds_answers()
     }
 
@@ -757,16 +728,13 @@ impl Group {
         if has_new_leader {
             self.end_staging(node);
             self.end_transactions(node);
-            self.handoffs = Handoffs::default();
+            self.leading = Leader::default();
         }
         (self.role, self.term, self.leader) = (role, term, leader);
         node.leader_changes.push(self.id);
         node.effects.push(Effect::Role { group: self.id, role, term, leader });
         self.refresh_voters();
         if has_new_leader {
-            self.ticks = Ticks::default();
-            self.check_index = Index(0);
-            self.upgrade_index = Index(0);
             if role == Role::Leader {
                 // Establish the new leader's log time before any write deadline is checked against
                 // it.
@@ -793,9 +761,8 @@ impl Group {
         self.refresh_voters();
         node.leader_changes.push(self.id);
         // The snapshot covers the buffered entries.
-        self.lag = Lag::default();
-        self.last_emitted = self.last_emitted.max(applied.index);
-        self.persisted = self.persisted.max(applied.index);
+        self.lag = Lag::after(self.lag.last_emitted.max(applied.index));
+        self.retention.persisted = self.retention.persisted.max(applied.index);
         self.outcomes_skipped();
         self.outbox.skipped(applied.index);
         self.applied(node.now, applied, log_time, next_due);

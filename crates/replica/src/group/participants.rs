@@ -16,7 +16,7 @@ impl Group {
             return;
         }
         self.participants.retain(|index, _| {
-            *index > self.applied.index || !self.publications.is_delivered(*index)
+            *index > self.state.applied.index || !self.publications.is_delivered(*index)
         });
         for entry in entries {
             if let EntryData::Command(command) = &entry.data

@@ -86,14 +86,14 @@ impl Group {
 
     /// Returns the configuration at the next entry to apply, and whether this replica has proposed it.
     pub(crate) fn next_entry_origin(&self) -> Option<(&Arc<Membership>, bool)> {
-        let (_, configuration) = self.raft.membership_at(self.applied.index)?;
-        let term = self.raft.term_at(self.applied.index.next());
+        let (_, configuration) = self.raft.membership_at(self.state.applied.index)?;
+        let term = self.raft.term_at(self.state.applied.index.next());
         Some((configuration, term.is_some_and(|term| self.publications.led_terms.contains(&term))))
     }
 
     /// Returns whether this replica has led a term that it has not applied to its end.
     pub(crate) fn may_have_unapplied_proposals(&self) -> bool {
-        self.publications.led_terms.front().is_some_and(|term| *term >= self.applied.term)
+        self.publications.led_terms.front().is_some_and(|term| *term >= self.state.applied.term)
     }
 
     /// Returns whether this replica has yet to apply its removal, and so may owe its node events.
@@ -113,7 +113,7 @@ impl Group {
 
     /// Returns whether an entry that is not applied here is known to have messages.
     pub(crate) fn has_undelivered_messages(&self) -> bool {
-        self.publications.announced > self.applied.index
+        self.publications.announced > self.state.applied.index
     }
 
     /// Reports the last entry with messages to a member whose snapshot may skip it. One that has
@@ -150,7 +150,7 @@ impl Group {
         let publications = &mut self.publications;
         if !publications.is_delivered(index)
             && (publications.pending.contains_key(&index) || client.connection == STEP_CONNECTION)
-            && publications.held.len() < self.config.waiting_max
+            && publications.held.len() < node.config.waiting_max
         {
             return publications.held.push_back((index, caller, answer));
         }

@@ -12,6 +12,7 @@ use kontiki_routing::{Caller, Failure, PendingRead, Target};
 use kontiki_types::injection::{InjectedBug, ServerBug, injected};
 use kontiki_types::{Index, Instant, LogTime};
 
+use super::handoff::HeldReads;
 use super::{Group, Node};
 use crate::effect::Effect;
 use crate::routed_request::{ReturnReason, Returned, is_ordered};
@@ -22,6 +23,8 @@ const ROUNDS_MAX: usize = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Reads {
+    /// The reads that wait for a hand-off before they are queued.
+    pub(super) held: HeldReads,
     queued: Vec<PendingRead>,
     in_flight: BTreeMap<u64, Vec<PendingRead>>,
     confirmed: BTreeMap<Index, Vec<PendingRead>>,
@@ -66,7 +69,7 @@ impl Reads {
 impl Group {
     /// Queues a read for the next round.
     pub(super) fn read(&mut self, question: PendingRead, node: &mut Node<'_>) {
-        if self.reads.count >= self.config.waiting_max {
+        if self.reads.count >= node.config.waiting_max {
             return node.fail(question.caller, Failure::Overloaded);
         }
         self.reads.count += 1;
@@ -94,7 +97,7 @@ impl Group {
         let (clock, pinned) = (self.clock.estimate(node.now), &mut self.reads.pinned_clocks);
         for read in &reads {
             pinned.entry((read.give_up, read.caller)).or_insert(clock);
-            if pinned.len() > self.config.waiting_max {
+            if pinned.len() > node.config.waiting_max {
                 pinned.pop_first();
             }
         }
@@ -105,7 +108,7 @@ impl Group {
         // A sole voter or a lease holder confirms a read at once, so asking again would spin. Only
         // another entry can change the result.
         self.reads.count += reads.len();
-        self.reads.confirmed.entry(self.applied.index.next()).or_default().extend(reads);
+        self.reads.confirmed.entry(self.state.applied.index.next()).or_default().extend(reads);
         self.release_reads(node);
     }
 
@@ -174,7 +177,7 @@ impl Group {
     /// Emits the reads whose index has been sent to the apply stage. The stage works in order, so
     /// it will have applied that index before it executes them.
     pub(super) fn release_reads(&mut self, node: &mut Node<'_>) {
-        let mut last_emitted = self.last_emitted;
+        let mut last_emitted = self.lag.last_emitted;
         if injected(InjectedBug::ReadBeforeApply) {
             last_emitted = Index(u64::MAX - 1);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_types::{Instant, LogId};
+use kontiki_types::{Index, Instant, LogId};
 
 use super::Group;
 
@@ -25,29 +25,48 @@ pub(crate) struct LogRetention {
     pub(crate) full_disk_bytes: Option<u64>,
 }
 
+/// The state that determines how far a group's log may be truncated.
+#[derive(Debug)]
+pub(super) struct Retention {
+    budget: LogRetention,
+    /// The index up to which the state engine is durable.
+    pub(super) persisted: Index,
+    /// The index and time of the last request to persist the state engine.
+    persist_requested: Option<(Index, Instant)>,
+}
+
+impl Retention {
+    pub(super) fn new(bytes: u64, persisted: Index) -> Self {
+        let budget = LogRetention { bytes, full_disk_bytes: None };
+        Self { budget, persisted, persist_requested: None }
+    }
+}
+
 impl Group {
     /// Records that the state engine is durable up to `applied`. Earlier entries are retained only
     /// for followers, and only within the retention limit.
     pub(crate) fn engine_persisted(&mut self, applied: LogId) {
-        self.persisted = self.persisted.max(applied.index);
+        self.retention.persisted = self.retention.persisted.max(applied.index);
         self.truncate_log();
     }
 
     pub(crate) fn set_log_retention(&mut self, retention: LogRetention) {
-        self.log_retention = retention;
+        self.retention.budget = retention;
     }
 
     /// Returns the bytes of log that a restart would replay, assuming that a recent request to
     /// persist succeeds.
     pub(crate) fn unpersisted_bytes(&self, now: Instant) -> u64 {
-        let request = self.persist_requested.filter(|(_, at)| now.since(*at) < PERSIST_TIMEOUT);
-        let persisted = request.map_or(self.persisted, |(upto, _)| upto.max(self.persisted));
+        let request =
+            self.retention.persist_requested.filter(|(_, at)| now.since(*at) < PERSIST_TIMEOUT);
+        let persisted = request
+            .map_or(self.retention.persisted, |(upto, _)| upto.max(self.retention.persisted));
         self.raft.log_bytes_after(persisted)
     }
 
     /// Records a request to persist the applied state.
     pub(crate) fn record_persist_request(&mut self, now: Instant) {
-        self.persist_requested = Some((self.applied.index, now));
+        self.retention.persist_requested = Some((self.state.applied.index, now));
     }
 
     /// Truncates the log prefix that is persisted in the state engine, and that all followers have
@@ -55,15 +74,19 @@ impl Group {
     /// follower keeps a fixed tail in case it becomes leader. Small truncations are deferred.
     /// Returns whether the log was truncated.
     pub(crate) fn truncate_log(&mut self) -> bool {
-        let LogRetention { bytes, full_disk_bytes } = self.log_retention;
+        let LogRetention { bytes, full_disk_bytes } = self.retention.budget;
         let tail = full_disk_bytes.unwrap_or(bytes) / LOG_PARTS;
         let replicated = self.raft.matched_by_all().unwrap_or_else(|| {
             let before_tail = self.raft.index_before(tail);
             // A large entry can make the tail much longer than intended.
             let is_too_long = |max| self.raft.log_bytes_after(before_tail) > max;
-            if full_disk_bytes.is_some_and(is_too_long) { self.persisted } else { before_tail }
+            if full_disk_bytes.is_some_and(is_too_long) {
+                self.retention.persisted
+            } else {
+                before_tail
+            }
         });
-        let upto = self.persisted.min(replicated.max(self.raft.index_before(bytes)));
+        let upto = self.retention.persisted.min(replicated.max(self.raft.index_before(bytes)));
         let dropped = self.raft.log_bytes().saturating_sub(self.raft.log_bytes_after(upto));
         // Each truncation costs a log record of its own.
         let is_worthwhile = dropped > tail / LOG_PARTS;

@@ -77,11 +77,11 @@ impl Group {
         request: &WriteRequest,
         node: &Node<'_>,
     ) -> Option<Admission> {
-        if let Some(upload) = self.staging.0.get(&write.id) {
+        if let Some(upload) = self.leading.staging.0.get(&write.id) {
             // A native client may reuse an id for another command.
             return (!upload.is_for(&request.command)).then_some(Admission::Later);
         }
-        if self.staging.0.len() >= self.config.waiting_max {
+        if self.leading.staging.0.len() >= node.config.waiting_max {
             return Some(Admission::Later);
         }
         let upload = Upload {
@@ -94,21 +94,21 @@ impl Group {
             is_complete: false,
             expires_at: node.now + QUEUED_MAX,
         };
-        self.staging.0.insert(write.id, upload);
+        self.leading.staging.0.insert(write.id, upload);
         Some(Admission::Queued)
     }
 
     /// Proposes the next chunk of each write whose previous one is applied.
     pub(super) fn advance_staging(&mut self, node: &mut Node<'_>) {
-        if self.staging.is_empty() {
+        if self.leading.staging.is_empty() {
             return;
         }
-        let ids: Vec<Id> = self.staging.0.keys().copied().collect();
+        let ids: Vec<Id> = self.leading.staging.0.keys().copied().collect();
         for id in ids {
-            let Some(upload) = self.staging.0.get(&id) else { continue };
+            let Some(upload) = self.leading.staging.0.get(&id) else { continue };
             if upload.expires_at <= node.now {
                 self.abandon_staging(id, node);
-            } else if !upload.is_complete && upload.last <= self.applied.index {
+            } else if !upload.is_complete && upload.last <= self.state.applied.index {
                 self.propose_chunk(id, node);
             }
         }
@@ -117,7 +117,8 @@ impl Group {
     fn propose_chunk(&mut self, id: Id, node: &mut Node<'_>) {
         // The last chunk and the write's own entry share a round.
         let room = 2 * large_bytes(node.chunk_bytes);
-        let Some(upload) = self.staging.0.get(&id).filter(|_| self.raft.has_room_for(room)) else {
+        let Some(upload) = self.leading.staging.0.get(&id).filter(|_| self.raft.has_room_for(room))
+        else {
             return;
         };
         let Upload { txn, rest: Payload { staged: number, ref tail }, frees, .. } = *upload;
@@ -132,7 +133,7 @@ impl Group {
             }
             Err(_) => return,
         };
-        let Some(upload) = self.staging.0.get_mut(&id) else { return };
+        let Some(upload) = self.leading.staging.0.get_mut(&id) else { return };
         let tail = upload.rest.tail.slice(node.chunk_bytes..);
         upload.is_complete = tail.len() <= large_bytes(node.chunk_bytes);
         (upload.rest, upload.last) = (Payload { staged: number + 1, tail }, index);
@@ -142,7 +143,7 @@ impl Group {
         let admission = self.admit(write.clone(), node);
         self.finish_admission(&write, admission, node);
         // Unless the write waits for a lock or a hand-off, any chunks that are left are of no use.
-        if !self.locks.is_queued(id) && !self.handoffs.holds(id) {
+        if !self.leading.locks.is_queued(id) && !self.leading.handoffs.holds(id) {
             self.abandon_staging(id, node);
         }
     }
@@ -152,7 +153,7 @@ impl Group {
     pub(super) fn staged_entry(&self, proposal: &Bytes) -> Option<(Id, Bytes)> {
         let Body::Write(request) = Proposal::decode(proposal).ok()?.body else { return None };
         let id = (request.client, request.seq);
-        let upload = self.staging.0.get(&id)?;
+        let upload = self.leading.staging.0.get(&id)?;
         let Upload { txn, ref rest, frees, is_complete, .. } = *upload;
         (is_complete && upload.is_for(&request.command)).then(|| {
             let mut command = Vec::new();
@@ -167,18 +168,18 @@ impl Group {
 
     /// Forgets a write whose entry is proposed, and will delete its chunks.
     pub(super) fn finish_staging(&mut self, id: Id) {
-        self.staging.0.remove(&id);
+        self.leading.staging.0.remove(&id);
     }
 
     fn abandon_staging(&mut self, id: Id, node: &mut Node<'_>) {
-        if let Some(upload) = self.staging.0.remove(&id).filter(|it| it.rest.staged > 0) {
+        if let Some(upload) = self.leading.staging.0.remove(&id).filter(|it| it.rest.staged > 0) {
             self.resolve(upload.txn.id, &[self.id].into(), false, node);
         }
     }
 
     /// Abandons all writes, at the end of a leadership.
     pub(super) fn end_staging(&mut self, node: &mut Node<'_>) {
-        while let Some(&id) = self.staging.0.keys().next() {
+        while let Some(&id) = self.leading.staging.0.keys().next() {
             self.abandon_staging(id, node);
         }
     }

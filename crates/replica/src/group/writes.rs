@@ -176,7 +176,7 @@ impl Group {
 
     /// Accepts a write and dispatches it to the leader.
     pub(super) fn write(&mut self, id: Id, mut pending: Pending, node: &mut Node<'_>) {
-        if self.writes.len() >= self.config.waiting_max {
+        if self.writes.len() >= node.config.waiting_max {
             let is_definite = pending.attempts == 0;
             let failure = if is_definite { Failure::Overloaded } else { Failure::Unknown };
             return node.fail(pending.caller, failure);
@@ -244,7 +244,7 @@ impl Group {
             }
             admission @ (Admission::Queued | Admission::StillQueued) => {
                 if matches!(admission, Admission::StillQueued) {
-                    pending.extend_deadline(self.config.request_timeout, node);
+                    pending.extend_deadline(node.config.request_timeout, node);
                 }
                 pending.last_dispatch = Some((self.term, node.id, node.now));
                 pending.attempts += 1;
@@ -289,7 +289,7 @@ impl Group {
         stamp: Option<LogTime>,
         node: &mut Node<'_>,
     ) -> Result<LogId, Reason> {
-        let timestamp = match stamp.or_else(|| self.locks.frozen_time()) {
+        let timestamp = match stamp.or_else(|| self.leading.locks.frozen_time()) {
             Some(stamp) => stamp,
             None => self.next_timestamp(node.now, node.wall, node.id, node.clocks),
         };
@@ -319,7 +319,7 @@ impl Group {
             proposed => proposed,
         };
         let id = proposed.map_err(|refused| refused.reason)?;
-        self.handoffs.proposed = id.index;
+        self.leading.handoffs.proposed = id.index;
         if let Some((write, _)) = staged {
             self.finish_staging(write);
         }
@@ -347,23 +347,23 @@ impl Group {
         let is_command =
             || Proposal::is_client_write(proposal) && !Proposal::is_native_transaction(proposal);
         let is_supported =
-            || required_version(proposal).is_some_and(|it| it <= self.cluster_version);
-        self.cluster_version == ClusterVersion::NEWEST
+            || required_version(proposal).is_some_and(|it| it <= self.state.cluster_version);
+        self.state.cluster_version == ClusterVersion::NEWEST
             || self.is_served() && (is_command() || is_supported())
             || injected(InjectedBug::LevelIgnored)
     }
 
     /// Proposes an upgrade to cluster version `version`, if the group's is lower.
     pub(crate) fn propose_upgrade(&mut self, version: ClusterVersion, node: &mut Node<'_>) {
-        if version <= self.cluster_version
+        if version <= self.state.cluster_version
             || !self.is_leader()
-            || self.applied.index < self.upgrade_index
+            || self.state.applied.index < self.leading.upgrade_index
         {
             return;
         }
         let proposal = Proposal::upgrade(LogTime(0), version).to_bytes();
         if let Ok(id) = self.propose(&proposal, node) {
-            self.upgrade_index = id.index;
+            self.leading.upgrade_index = id.index;
         }
     }
 
@@ -371,35 +371,35 @@ impl Group {
     pub(super) fn propose_tick(&mut self, node: &mut Node<'_>) {
         let tick = Proposal::tick(kontiki_types::LogTime(0)).to_bytes();
         match self.propose(&tick, node) {
-            Ok(id) => self.ticks.proposed(node.now, id.index),
+            Ok(id) => self.leading.ticks.proposed(node.now, id.index),
             // Back off after a rejection, such as on a full disk. The key is still due, so retrying
             // immediately would spin.
-            Err(_) => self.ticks.retry_at(node.now + self.config.retry_interval),
+            Err(_) => self.leading.ticks.retry_at(node.now + node.config.retry_interval),
         }
     }
 
     /// Returns whether a consistency check is worthwhile: the previous one has finished, and enough
     /// entries have been applied since.
     pub(crate) fn wants_check(&self) -> bool {
-        let last = self.checked.map_or(Index(0), |checked| checked.at);
-        let is_new = self.applied.index.0 >= last.0 + ENTRIES_BETWEEN_CHECKS;
-        self.is_leader() && is_new && self.applied.index >= self.check_index
+        let last = self.state.checked.map_or(Index(0), |checked| checked.at);
+        let is_new = self.state.applied.index.0 >= last.0 + ENTRIES_BETWEEN_CHECKS;
+        self.is_leader() && is_new && self.state.applied.index >= self.leading.check_index
     }
 
     /// Proposes a consistency check.
     pub(crate) fn propose_check(&mut self, node: &mut Node<'_>) {
-        let from = self.checked.map_or(0, |checked| checked.next);
-        let previous = self.checked.map(|checked| (checked.at, checked.sum));
+        let from = self.state.checked.map_or(0, |checked| checked.next);
+        let previous = self.state.checked.map(|checked| (checked.at, checked.sum));
         let check = Check { from, before: previous };
         let proposal = Proposal::check(kontiki_types::LogTime(0), check).to_bytes();
         if let Ok(id) = self.propose(&proposal, node) {
-            self.check_index = id.index;
+            self.leading.check_index = id.index;
         }
     }
 
     /// Records the local result of a consistency check.
     pub(crate) fn checked(&mut self, checked: Checked) {
-        self.checked = Some(checked);
+        self.state.checked = Some(checked);
     }
 
     /// Handles a write that a peer forwarded to this node as the leader.
@@ -421,7 +421,7 @@ impl Group {
         }
         let write = QueuedWrite { id, from: Some(from), proposal: proposal.clone() };
         if self.awaits_flush() {
-            return self.hold_for_flush(write);
+            return self.hold_for_flush(write, node);
         }
         if self.is_out_of_memory(proposal, node) {
             let frames = node.frames.to(from);
@@ -457,7 +457,7 @@ impl Group {
             return;
         }
         if reason == Refusal::Queued {
-            return pending.extend_deadline(self.config.request_timeout, node);
+            return pending.extend_deadline(node.config.request_timeout, node);
         }
         pending.last_dispatch = None;
         self.writes.has_undispatched = true;
@@ -465,7 +465,7 @@ impl Group {
             Refusal::NotLeader | Refusal::Queued => return,
             Refusal::Overloaded => {
                 pending.backoff_until =
-                    Some(node.now + self.config.retry_after / OVERLOAD_BACKOFF_DIVISOR);
+                    Some(node.now + node.config.retry_after / OVERLOAD_BACKOFF_DIVISOR);
                 return;
             }
             Refusal::StorageFull => Failure::StorageFull,
@@ -493,7 +493,7 @@ impl Group {
             // If the entry took effect, its side effects were released before.
             self.outbox.take(outcome.index);
             let id = (outcome.client, outcome.seq);
-            if outcome.verdict != Verdict::Stale && self.coordinator.queue.contains(id) {
+            if outcome.verdict != Verdict::Stale && self.leading.coordinator.queue.contains(id) {
                 answered.insert(id);
             }
             if !matches!(outcome.verdict, Verdict::Done(_)) {
@@ -539,7 +539,7 @@ impl Group {
         if needs_dispatch {
             self.dispatch_pending(node);
         }
-        let has_transactions = self.has_transactions();
+        let has_transactions = self.leading.has_transactions();
         if has_transactions {
             self.finish_applied_batches(&answered, node);
         }
@@ -613,7 +613,7 @@ impl Group {
     pub(super) fn retry_writes(&mut self, node: &mut Node<'_>) {
         let bytes = self.writes.pending.sum(|write| retry_weight(&write.proposal));
         let factor = u32::try_from(bytes / BYTES_PER_RETRY_EXTENSION).unwrap_or(u32::MAX);
-        let retry_after = self.config.retry_after.saturating_mul(factor.saturating_add(1));
+        let retry_after = node.config.retry_after.saturating_mul(factor.saturating_add(1));
         for id in self.writes.pending.select(|pending| pending.deadline <= node.now) {
             if let Some(pending) = self.writes.pending.remove(&id) {
                 node.fail(pending.caller, pending.failure());

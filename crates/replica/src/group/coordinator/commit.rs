@@ -50,7 +50,7 @@ impl Group {
         }
         if self.defer_overtaking(&mut batch, &plan, node) {
             self.release(&batch, node);
-            return self.coordinator.queue.requeue(batch.requests);
+            return self.leading.coordinator.queue.requeue(batch.requests);
         }
         if batch.lane != Lane::Slow && !plan.participants.is_empty() {
             batch.lane = Lane::Distributed;
@@ -118,7 +118,7 @@ impl Group {
         result: StepResult,
         node: &mut Node<'_>,
     ) {
-        let batch = self.coordinator.batches.remove(&number);
+        let batch = self.leading.coordinator.batches.remove(&number);
         let mut batch = batch.expect("a leader keeps a batch until its steps have their results");
         assert!(batch.awaited.remove(&from), "batch {number} has sent no step to group {from}");
         let setback = match result {
@@ -130,7 +130,7 @@ impl Group {
                 Some(Setback::Refused(failure))
             }
             StepResult::Failed(_) => {
-                self.coordinator.queue.suspect(from);
+                self.leading.coordinator.queue.suspect(from);
                 Some(Setback::Unavailable)
             }
         };
@@ -166,7 +166,7 @@ impl Group {
     fn propose_commit(&mut self, mut batch: Batch, mut planned: Box<Planned>, node: &mut Node<'_>) {
         let Plan { own, keyspace, participants, .. } = &planned.plan;
         let is_distributed = !participants.is_empty();
-        if !self.locks.may_log(batch.id, &own.locks, is_distributed) {
+        if !self.leading.locks.may_log(batch.id, &own.locks, is_distributed) {
             batch.phase = Phase::Preparing(planned);
             return self.abort(batch, Setback::Conflict, node);
         }
@@ -175,7 +175,7 @@ impl Group {
         let record = self.commit_record(&planned, node);
         let PlannedPart { valid_until, frees, .. } = *own;
         let commit = Commit { record, keyspace: *keyspace, valid_until, frees, effects };
-        let stamp = self.locks.timestamp(&own.locks, planned.plan.stamp);
+        let stamp = self.leading.locks.timestamp(&own.locks, planned.plan.stamp);
         let proposal = Proposal { stamp, body: Body::Commit(Box::new(commit)) }.to_bytes();
         let entry = match self.propose_at(&proposal, Some(stamp), node) {
             Ok(entry) => entry,
@@ -198,8 +198,8 @@ impl Group {
         // Later entries follow the commit, so the own keys are free at once.
         batch.leased.remove(&self.id);
         match is_distributed {
-            true => self.locks.logged(batch.id, LockSet::default(), node.now),
-            false => self.locks.release(batch.id),
+            true => self.leading.locks.logged(batch.id, LockSet::default(), node.now),
+            false => self.leading.locks.release(batch.id),
         }
         for group in std::mem::take(&mut batch.leased) {
             self.send_lock_message(batch.id, group, LockMessageKind::Release, node);
@@ -230,7 +230,7 @@ impl Group {
     }
 
     fn record_decision(&mut self, entry: Index, verdict: Decision) {
-        for batch in self.coordinator.batches.values_mut() {
+        for batch in self.leading.coordinator.batches.values_mut() {
             if let Phase::Committing { index, decision, .. } = &mut batch.phase
                 && *index == entry
             {
@@ -246,7 +246,7 @@ impl Group {
         answered: &BTreeSet<(ClientId, Seq)>,
         node: &mut Node<'_>,
     ) {
-        let applied = self.applied.index;
+        let applied = self.state.applied.index;
         let is_applied = |(_, batch): &(u64, Batch)| match &batch.phase {
             // The participants' next messages must not overtake those of this group.
             Phase::Committing { planned, index, decision: Decision::Committed }
@@ -257,13 +257,13 @@ impl Group {
             phase => matches!(phase, Phase::Committing { index, .. } if *index <= applied),
         };
         let finished: BTreeMap<_, _>;
-        (finished, self.coordinator.batches) =
-            std::mem::take(&mut self.coordinator.batches).into_iter().partition(is_applied);
+        (finished, self.leading.coordinator.batches) =
+            std::mem::take(&mut self.leading.coordinator.batches).into_iter().partition(is_applied);
         for mut batch in finished.into_values() {
-            self.coordinator.reschedule();
+            self.leading.coordinator.reschedule();
             let took_effect =
                 matches!(batch.phase, Phase::Committing { decision: Decision::Committed, .. });
-            let queue = &mut self.coordinator.queue;
+            let queue = &mut self.leading.coordinator.queue;
             batch.requests.retain(|request| {
                 let is_done = took_effect || answered.contains(&request.write.id);
                 is_done.then(|| queue.finish(request.write.id)).is_none()
@@ -287,19 +287,20 @@ impl Group {
     /// Releases a batch that is not known to have committed, and retries its requests.
     pub(super) fn abort(&mut self, mut batch: Batch, setback: Setback, node: &mut Node<'_>) {
         self.release(&batch, node);
-        self.coordinator.reschedule();
+        self.leading.coordinator.reschedule();
         let is_alone = batch.requests.len() == 1;
         if setback == Setback::Conflict && batch.lane == Lane::Distributed {
-            self.coordinator.pessimistic_until = node.now + PESSIMISTIC_FOR;
-            self.coordinator.cautious_until = node.now + CAUTIOUS_FOR;
+            self.leading.coordinator.pessimistic_until = node.now + PESSIMISTIC_FOR;
+            self.leading.coordinator.cautious_until = node.now + CAUTIOUS_FOR;
             let backs_off = batch.locks.0.is_empty() && node.contention.record_conflict(node.now);
             if backs_off && node.contention.coordination(node.now) == Coordination::SplitRuns {
-                let others = self.coordinator.batches.values_mut().flat_map(|it| &mut it.requests);
+                let others =
+                    self.leading.coordinator.batches.values_mut().flat_map(|it| &mut it.requests);
                 let requests = batch
                     .requests
                     .iter_mut()
                     .chain(others)
-                    .chain(self.coordinator.queue.waiting_mut());
+                    .chain(self.leading.coordinator.queue.waiting_mut());
                 requests.for_each(Request::decline_if_splittable);
             }
         }
@@ -313,13 +314,13 @@ impl Group {
         }
         match (setback, batch.requests.pop_if(|_| is_alone)) {
             (Setback::Refused(Failure::StorageFull), Some(request)) => {
-                self.coordinator.queue.finish(request.write.id);
+                self.leading.coordinator.queue.finish(request.write.id);
                 self.refuse(&request.write, Refusal::StorageFull, node);
             }
             (Setback::Refused(failure), Some(request)) => self.fail_request(request, failure, node),
             (_, alone) => {
                 batch.requests.extend(alone);
-                self.coordinator.queue.requeue(batch.requests);
+                self.leading.coordinator.queue.requeue(batch.requests);
             }
         }
     }
@@ -327,9 +328,9 @@ impl Group {
     /// Aborts a batch that the own log does not accept, and returns its requests to their gateways.
     fn refuse_batch(&mut self, batch: Batch, reason: Refusal, node: &mut Node<'_>) {
         self.release(&batch, node);
-        self.coordinator.reschedule();
+        self.leading.coordinator.reschedule();
         for request in batch.requests {
-            self.coordinator.queue.finish(request.write.id);
+            self.leading.coordinator.queue.finish(request.write.id);
             self.refuse(&request.write, reason, node);
         }
     }
@@ -337,7 +338,7 @@ impl Group {
     /// Releases everything that a batch holds in any group. This is the only place that aborts
     /// participants without asking the log.
     pub(super) fn release(&mut self, batch: &Batch, node: &mut Node<'_>) {
-        self.locks.release(batch.id);
+        self.leading.locks.release(batch.id);
         match &batch.phase {
             Phase::Locking { .. } | Phase::Syncing | Phase::Executing => {}
             Phase::Committing {

@@ -86,19 +86,19 @@ impl Decisions {
 impl Group {
     /// Looks for the transactions that the previous leader has left unfinished.
     pub(in crate::group) fn begin_recovery(&mut self, node: &Node<'_>) {
-        self.coordinator.decisions.eager_until = node.now + SCAN_INTERVAL;
+        self.leading.coordinator.decisions.eager_until = node.now + SCAN_INTERVAL;
         self.schedule_recovery(node);
     }
 
     /// Schedules a scan for unfinished transactions, if this replica leads.
     pub(crate) fn schedule_recovery(&mut self, node: &Node<'_>) {
         if self.is_leader() {
-            self.coordinator.decisions.schedule_scan(node.now);
+            self.leading.coordinator.decisions.schedule_scan(node.now);
         }
     }
 
     pub(in crate::group) fn scan_if_due(&mut self, node: &mut Node<'_>) {
-        if self.coordinator.decisions.scan_at.take_if(|at| *at <= node.now).is_some() {
+        if self.leading.coordinator.decisions.scan_at.take_if(|at| *at <= node.now).is_some() {
             self.send_read(self.id, Read::Unsettled {}, Purpose::BarrierScan, node);
             self.send_read(self.id, Read::InDoubt {}, Purpose::Scan, node);
         }
@@ -114,7 +114,7 @@ impl Group {
         let told = if injected(InjectedBug::DecisionHalfTold) { 1 } else { usize::MAX };
         let pending =
             record.participants.iter().take(told).map(|group| (*group, false)).collect_btree();
-        let deliveries = &mut self.coordinator.decisions.deliveries;
+        let deliveries = &mut self.leading.coordinator.decisions.deliveries;
         deliveries.entry(record.txn.id).or_insert(Delivery { record, footprint, pending });
         self.retry_decisions(node);
     }
@@ -122,7 +122,9 @@ impl Group {
     /// Sends the steps of all deliveries that are not in flight.
     pub(super) fn retry_decisions(&mut self, node: &mut Node<'_>) {
         let mut steps = Vec::new();
-        for (&id, Delivery { record, pending, .. }) in &mut self.coordinator.decisions.deliveries {
+        for (&id, Delivery { record, pending, .. }) in
+            &mut self.leading.coordinator.decisions.deliveries
+        {
             // A group is removed only after its slots, and they do not move while they have locks.
             let newer = node.configuration.filter(|known| known.epoch().0 >= record.epoch);
             pending.retain(|group, _| newer.is_none_or(|known| known.group(*group).is_some()));
@@ -137,7 +139,7 @@ impl Group {
         for (id, group, home) in steps {
             if group == self.id {
                 let since = (self.last_proposed(), node.now);
-                let decisions = &mut self.coordinator.decisions;
+                let decisions = &mut self.leading.coordinator.decisions;
                 if decisions.acknowledged.is_empty() {
                     decisions.acknowledged_since = since;
                 }
@@ -153,14 +155,14 @@ impl Group {
     /// a migration's freeze may be waiting for them, or they are overdue.
     pub(in crate::group) fn forget_if_due(&mut self, node: &mut Node<'_>) {
         let Decisions { acknowledged, acknowledged_since: (index, since), .. } =
-            &self.coordinator.decisions;
+            &self.leading.coordinator.decisions;
         let is_due = || {
             self.last_proposed() > *index
-                || self.locks.has_group_waiter()
+                || self.leading.locks.has_group_waiter()
                 || node.now >= *since + FORGET_DELAY
         };
         if !acknowledged.is_empty() && is_due() {
-            for (id, home) in std::mem::take(&mut self.coordinator.decisions.acknowledged) {
+            for (id, home) in std::mem::take(&mut self.leading.coordinator.decisions.acknowledged) {
                 let write = Write::from(Control::Forget { id, home });
                 self.send_write((self.id, home), &write, Purpose::Forget(id), node);
             }
@@ -174,7 +176,7 @@ impl Group {
         result: StepResult,
         node: &mut Node<'_>,
     ) {
-        let decisions = &mut self.coordinator.decisions;
+        let decisions = &mut self.leading.coordinator.decisions;
         match (purpose, result) {
             (Purpose::Deliver(id), result) => {
                 let Some(delivery) = decisions.deliveries.get_mut(&id) else { return };
@@ -185,17 +187,17 @@ impl Group {
                         delivery.footprint = Footprint::default();
                         self.retry_decisions(node);
                     }
-                    self.coordinator.reschedule();
+                    self.leading.coordinator.reschedule();
                 } else {
                     delivery.pending.insert(from, false);
-                    self.coordinator.queue.suspect(from);
+                    self.leading.coordinator.queue.suspect(from);
                 }
             }
             (Purpose::Forget(id), _) => {
                 // If the record is still there, the next scan finds it.
                 decisions.deliveries.remove(&id);
                 decisions.schedule_scan(node.now);
-                self.locks.release(id);
+                self.leading.locks.release(id);
             }
             (Purpose::Scan, StepResult::Reply(Reply::Bulk(bytes))) => {
                 self.recover(decode_field(&bytes).unwrap_or_default(), node);
@@ -225,14 +227,14 @@ impl Group {
     /// Takes over the group's commit records, and queries the transactions that are in doubt.
     fn recover(&mut self, in_doubt: InDoubt, node: &mut Node<'_>) {
         if in_doubt != InDoubt::default() {
-            self.coordinator.decisions.rescan(node.now);
+            self.leading.coordinator.decisions.rescan(node.now);
         }
         let InDoubt { prepared, staged, committed } = in_doubt;
         let own_term = self.client(super::TXN_CONNECTION);
         for record in committed {
             // The batch of a commit that has only just been applied delivers it.
             let id = record.txn.id;
-            if id.client != own_term || !self.coordinator.batches.contains_key(&id.seq.0) {
+            if id.client != own_term || !self.leading.coordinator.batches.contains_key(&id.seq.0) {
                 self.deliver(record, Footprint::default(), node);
             }
         }
@@ -252,7 +254,7 @@ impl Group {
     /// Releases the barriers whose lease has lapsed. That needs no query, because a barrier never commits.
     fn expire_barriers(&mut self, status: BarrierStatus, node: &mut Node<'_>) {
         for barrier in status.barriers {
-            self.coordinator.decisions.rescan(node.now);
+            self.leading.coordinator.decisions.rescan(node.now);
             let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
             if Duration::from_millis(now.0.saturating_sub(barrier.since.0)) >= DOUBT_AFTER {
                 let write = Write::from(Control::ReleaseBarrier(barrier.txn.id, barrier.key));
@@ -275,7 +277,7 @@ impl Group {
         let Txn { id, home, .. } = txn;
         let owner = node.configuration.map_or(Some(self.id), |known| known.owner(home));
         let Some(coordinator) = owner.filter(|_| !groups.is_empty()) else { return };
-        let waiting = self.coordinator.decisions.queried.entry(id).or_default();
+        let waiting = self.leading.coordinator.decisions.queried.entry(id).or_default();
         let is_in_flight = !waiting.is_empty();
         waiting.extend(groups);
         if !is_in_flight {

@@ -245,19 +245,19 @@ impl Group {
         // Replicas validate an execution's reads, but not the cluster version and the log time that it
         // has assumed. A restarted node can be elected before it has replayed an upgrade or a clock
         // jump, and a follower can apply an upgrade before its leader.
-        let is_upgrading = self.cluster_version < ClusterVersion::NEWEST
-            && self.applied.index < self.upgrade_index;
-        if (self.applied.term < self.term || is_upgrading)
+        let is_upgrading = self.state.cluster_version < ClusterVersion::NEWEST
+            && self.state.applied.index < self.leading.upgrade_index;
+        if (self.state.applied.term < self.term || is_upgrading)
             && !ServerBug::ScriptAtOldVersion.is_injected()
         {
             return;
         }
-        if !std::mem::take(&mut self.coordinator.may_start) || !self.is_leader() {
+        if !std::mem::take(&mut self.leading.coordinator.may_start) || !self.is_leader() {
             return;
         }
-        while self.coordinator.queue.has_waiting() {
-            let mut queue = std::mem::take(&mut self.coordinator.queue);
-            let coordinator = &self.coordinator;
+        while self.leading.coordinator.queue.has_waiting() {
+            let mut queue = std::mem::take(&mut self.leading.coordinator.queue);
+            let coordinator = &self.leading.coordinator;
             // Other writes do not wait for a slow request until it has lost to them.
             let is_exclusive =
                 |batch: &&Batch| batch.lane != Lane::Slow || !batch.locks.0.is_empty();
@@ -268,16 +268,16 @@ impl Group {
                 now: node.now,
                 active: active.chain(coordinator.decisions.footprints()).collect(),
                 has_room: &|lane| coordinator.has_room(lane),
-                is_held: &|locks| self.locks.is_held(locks),
+                is_held: &|locks| self.leading.locks.is_held(locks),
             });
-            self.coordinator.queue = queue;
+            self.leading.coordinator.queue = queue;
             let Some((lane, requests)) = next else { break };
             let batch = self.new_batch(lane, requests, node);
             self.lock_next(batch, None, node);
         }
         // Only a waiting request starts a probe, so runs are declined afterwards.
         self.probe_suspects(node);
-        for run in self.coordinator.queue.take_declined(node.now) {
+        for run in self.leading.coordinator.queue.take_declined(node.now) {
             self.fail_request(run, Failure::Overloaded, node);
         }
     }
@@ -286,7 +286,7 @@ impl Group {
         let (mut footprint, mut locks) = (Footprint::default(), Footprint::default());
         requests.iter().for_each(|request| footprint.extend(&request.footprint));
         let is_pessimistic = lane == Lane::Blocked
-            || lane == Lane::Distributed && node.now < self.coordinator.pessimistic_until
+            || lane == Lane::Distributed && node.now < self.leading.coordinator.pessimistic_until
             || requests.iter().any(|request| request.conflicts > 0)
             || footprint.0.values().any(|locks| *locks == LockSet::Group);
         if is_pessimistic {
@@ -308,8 +308,8 @@ impl Group {
     }
 
     fn next_txn_id(&mut self) -> TxnId {
-        self.coordinator.last_batch += 1;
-        TxnId { client: self.client(TXN_CONNECTION), seq: Seq(self.coordinator.last_batch) }
+        self.leading.coordinator.last_batch += 1;
+        TxnId { client: self.client(TXN_CONNECTION), seq: Seq(self.leading.coordinator.last_batch) }
     }
 
     /// Returns a transaction that holds only chunks, and never commits.
@@ -333,7 +333,7 @@ impl Group {
         batch.phase = Phase::Syncing;
         let may_skip = batch.lane == Lane::Distributed && batch.locks.0.is_empty();
         let must_sync =
-            |group: &GroupId| !may_skip || !self.coordinator.is_synced(*group, node.now);
+            |group: &GroupId| !may_skip || !self.leading.coordinator.is_synced(*group, node.now);
         batch.awaited = batch.footprint.others(self.id).filter(must_sync).collect_btree();
         if batch.awaited.is_empty() {
             return self.execute(batch, node);
@@ -363,7 +363,7 @@ impl Group {
     /// Handles a leader's reply to a request for locks.
     pub(crate) fn on_lock_reply(&mut self, message: LockMessage, node: &mut Node<'_>) {
         let LockMessage { group, id, kind, .. } = message;
-        let Some(batch) = self.coordinator.batches.get_mut(&id.seq.0) else { return };
+        let Some(batch) = self.leading.coordinator.batches.get_mut(&id.seq.0) else { return };
         if batch.id != id
             || !matches!(batch.phase, Phase::Locking { group: next, .. } if next == group)
         {
@@ -371,7 +371,7 @@ impl Group {
         }
         batch.phase = Phase::Locking { group, heard_at: node.now };
         if let LockMessageKind::Granted(time) = kind
-            && let Some(batch) = self.coordinator.batches.remove(&id.seq.0)
+            && let Some(batch) = self.leading.coordinator.batches.remove(&id.seq.0)
         {
             self.clock.advance(node.now, time);
             self.lock_next(batch, Some(group), node);
@@ -399,7 +399,7 @@ impl Group {
     }
 
     fn keep(&mut self, batch: Batch) {
-        let (number, batches) = (batch.id.seq.0, &mut self.coordinator.batches);
+        let (number, batches) = (batch.id.seq.0, &mut self.leading.coordinator.batches);
         assert!(batches.insert(number, batch).is_none(), "batch {number} exists twice");
     }
 
@@ -416,9 +416,9 @@ impl Group {
             return;
         }
         // A leader that has stepped down within its term has dropped its batches.
-        let Some(mut batch) = self.coordinator.batches.remove(&number) else { return };
+        let Some(mut batch) = self.leading.coordinator.batches.remove(&number) else { return };
         assert!(matches!(batch.phase, Phase::Executing), "batch {number} was not executing");
-        self.coordinator.reschedule();
+        self.leading.coordinator.reschedule();
         let mut side_effects = Vec::new();
         if !trace.is_empty() {
             side_effects.push(Effect::Traced(Box::new(trace)));
@@ -443,7 +443,7 @@ impl Group {
             }
             retried.push(request);
         }
-        self.coordinator.queue.requeue(retried);
+        self.leading.coordinator.queue.requeue(retried);
         match plan {
             Some(mut plan) => {
                 if batch.is_import() {
@@ -478,7 +478,7 @@ impl Group {
         purpose: Purpose,
         node: &mut Node<'_>,
     ) {
-        let (client, coordinator) = (self.client(STEP_CONNECTION), &mut self.coordinator);
+        let (client, coordinator) = (self.client(STEP_CONNECTION), &mut self.leading.coordinator);
         coordinator.last_step += 1;
         coordinator.unanswered.insert(coordinator.last_step);
         let seq = Seq(coordinator.last_step);
@@ -488,7 +488,7 @@ impl Group {
         // A participant with a large write to log or to apply is slow, not unavailable.
         let timeout = match write.proposal.len() < node.chunk_bytes / 4 {
             true => STEP_TIMEOUT,
-            false => self.config.request_timeout,
+            false => node.config.request_timeout,
         };
         let ticket = StepTicket { term: self.term, to, seq: Some(seq.0), purpose };
         let (from, ask) = (self.id, Ask::Write(write));
@@ -511,17 +511,20 @@ impl Group {
             return;
         }
         if let Some(seq) = seq {
-            assert!(self.coordinator.unanswered.remove(&seq), "step {seq} has a second result");
+            assert!(
+                self.leading.coordinator.unanswered.remove(&seq),
+                "step {seq} has a second result"
+            );
         }
         if matches!(result, StepResult::Reply(_)) {
-            self.coordinator.answered_at.insert(to, node.now);
+            self.leading.coordinator.answered_at.insert(to, node.now);
         }
         match purpose {
             Purpose::Batch(number) => self.on_batch_result(number, to, result, node),
             Purpose::Probe => {
                 let is_available = matches!(result, StepResult::Reply(_));
-                self.coordinator.queue.probed(to, is_available);
-                self.coordinator.may_start |= is_available;
+                self.leading.coordinator.queue.probed(to, is_available);
+                self.leading.coordinator.may_start |= is_available;
             }
             Purpose::BestEffort => {}
             purpose => self.on_decision_result(purpose, to, result, node),
@@ -529,9 +532,9 @@ impl Group {
     }
 
     fn probe_suspects(&mut self, node: &mut Node<'_>) {
-        for group in self.coordinator.queue.begin_probes() {
+        for group in self.leading.coordinator.queue.begin_probes() {
             if node.configuration.is_some_and(|known| known.group(group).is_none()) {
-                self.coordinator.queue.remove_group(group);
+                self.leading.coordinator.queue.remove_group(group);
             } else {
                 self.ping(group, Purpose::Probe, node);
             }
@@ -540,15 +543,15 @@ impl Group {
 
     /// Renews leases, and gives up on unavailable groups.
     pub(super) fn tick_transactions(&mut self, node: &mut Node<'_>) {
-        if !self.has_transactions() {
+        if !self.leading.has_transactions() {
             return;
         }
-        self.locks.expire(node.now);
-        for (_, mut batch) in std::mem::take(&mut self.coordinator.batches) {
+        self.leading.locks.expire(node.now);
+        for (_, mut batch) in std::mem::take(&mut self.leading.coordinator.batches) {
             if let Phase::Locking { group, heard_at } = batch.phase
                 && node.now.since(heard_at) >= STEP_TIMEOUT
             {
-                self.coordinator.queue.suspect(group);
+                self.leading.coordinator.queue.suspect(group);
                 self.abort(batch, Setback::Unavailable, node);
                 continue;
             }
@@ -560,18 +563,19 @@ impl Group {
         }
         self.fail_expired_requests(node);
         self.retry_decisions(node);
-        self.coordinator.reschedule();
+        self.leading.coordinator.reschedule();
     }
 
     fn fail_expired_requests(&mut self, node: &mut Node<'_>) {
-        let limits = (self.config.request_timeout.saturating_sub(STEP_TIMEOUT), QUEUED_MAX);
+        let limits = (node.config.request_timeout.saturating_sub(STEP_TIMEOUT), QUEUED_MAX);
         // A native client retries under the same request id, and would get a logged error for good.
         let should_fail = |request: &Request, expiry| {
             let write = decode(&request.write.proposal).map(|(_, write)| write);
             let is_native = request.is_import || matches!(write, Some(Write::Transaction { .. }));
             expiry == Expiry::TooOld || !is_native
         };
-        for (request, expiry) in self.coordinator.queue.take_expired(node.now, limits, should_fail)
+        for (request, expiry) in
+            self.leading.coordinator.queue.take_expired(node.now, limits, should_fail)
         {
             let failure = match expiry {
                 Expiry::Stalled => Failure::Unavailable,
@@ -585,27 +589,26 @@ impl Group {
     /// other copy of the request takes effect.
     fn fail_request(&mut self, request: Request, failure: Failure, node: &mut Node<'_>) {
         let Some((write, _)) = decode(&request.write.proposal) else {
-            return self.coordinator.queue.finish(request.write.id);
+            return self.leading.coordinator.queue.finish(request.write.id);
         };
         let reply = match request.run_weight {
             Some(_) => Reply::Array(Vec::new()),
             None => Reply::Error(Bytes::from_static(failure.line().as_bytes())),
         };
         let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
-        let now = self.locks.frozen_time().unwrap_or(now);
+        let now = self.leading.locks.frozen_time().unwrap_or(now);
         let mut batch = self.new_batch(Lane::Blocked, vec![request], node);
         (batch.locks, batch.footprint) = Default::default();
         self.begin_commit(batch, Plan::answering(&write, reply, now), Vec::new(), node);
     }
 
-    /// Aborts the batches that cannot commit anymore, and drops all soft state. Must be called before
+    /// Aborts the batches that cannot commit anymore. Must be called before
     /// the term changes, since the steps that it sends are numbered within the term.
     pub(super) fn end_transactions(&mut self, node: &mut Node<'_>) {
-        for (_, batch) in std::mem::take(&mut self.coordinator.batches) {
+        for (_, batch) in std::mem::take(&mut self.leading.coordinator.batches) {
             if !matches!(batch.phase, Phase::Committing { .. }) {
                 self.release(&batch, node);
             }
         }
-        (self.coordinator, self.locks) = Default::default();
     }
 }

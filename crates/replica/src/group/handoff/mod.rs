@@ -147,13 +147,13 @@ impl Group {
     }
 
     pub(crate) fn has_handoffs(&self) -> bool {
-        !self.handoffs.is_idle()
+        !self.leading.handoffs.is_idle()
     }
 
     /// Returns whether a client is blocked on a pop from `key`, or is being served from it. Only the
     /// leader knows.
     pub(super) fn is_awaited(&self, key: &Bytes, node: &Node<'_>) -> bool {
-        self.handoffs.is_active(key)
+        self.leading.handoffs.is_active(key)
             || node.wait_queues.get(self.id).is_some_and(|queue| queue.has_consumers(key))
     }
 
@@ -165,7 +165,7 @@ impl Group {
         let mut uses = Uses::default();
         for write in writes {
             if write.covers_keyspace() {
-                uses.takes.extend(self.handoffs.keys.keys().cloned());
+                uses.takes.extend(self.leading.handoffs.keys.keys().cloned());
             }
             if write.data::<SwapDb>().is_some() {
                 let keys = node.wait_queues.get(self.id).into_iter().flat_map(WaitQueue::keys);
@@ -190,13 +190,13 @@ impl Group {
         node: &mut Node<'_>,
     ) -> bool {
         let (uses, client) = (self.uses([write], node), queued.id.0);
-        let must_wait = self.handoffs.conflicts(&uses) && !self.is_woken(client, node);
-        if !must_wait || self.handoffs.held.len() >= self.config.waiting_max {
+        let must_wait = self.leading.handoffs.conflicts(&uses) && !self.is_woken(client, node);
+        if !must_wait || self.leading.handoffs.held.len() >= node.config.waiting_max {
             self.begin_handoffs(uses, node);
             return false;
         }
         let (write, until) = (queued.clone(), node.now + HOLD_MAX);
-        self.handoffs.hold(HeldWrite { write, uses, until });
+        self.leading.handoffs.hold(HeldWrite { write, uses, until });
         true
     }
 
@@ -206,7 +206,7 @@ impl Group {
         for key in uses.adds {
             // Copied, since a slice would keep the whole request alive.
             let (key, pushed) = (Bytes::copy_from_slice(&key), last.next());
-            let handoff = self.handoffs.keys.entry(key.clone());
+            let handoff = self.leading.handoffs.keys.entry(key.clone());
             let handoff = handoff.or_insert_with(|| Handoff::new(pushed, last, node.now));
             // A write that was queued instead of proposed has left its index to this one.
             if handoff.serving >= pushed {
@@ -220,7 +220,7 @@ impl Group {
 
     /// Returns the index of the last proposal. The Raft log includes it only after the next flush.
     pub(super) fn last_proposed(&self) -> Index {
-        self.handoffs.proposed.max(self.raft.last().index)
+        self.leading.handoffs.proposed.max(self.raft.last().index)
     }
 
     fn announce_handoff(&mut self, key: Bytes, progress: (Index, Index), node: &mut Node<'_>) {
@@ -232,9 +232,9 @@ impl Group {
     /// Advances the hand-offs, and releases the requests that no longer have to wait.
     pub(super) fn poll_handoffs(&mut self, node: &mut Node<'_>) {
         if self.has_handoffs() {
-            for (key, handoff) in std::mem::take(&mut self.handoffs.keys) {
+            for (key, handoff) in std::mem::take(&mut self.leading.handoffs.keys) {
                 let handoff = self.advance_handoff(&key, handoff, node);
-                self.handoffs.keys.extend(handoff.map(|handoff| (key, handoff)));
+                self.leading.handoffs.keys.extend(handoff.map(|handoff| (key, handoff)));
             }
             // Writes that add nothing go first. Each push among them would start a new hand-off.
             self.release_held_writes(|uses| uses.adds.is_empty(), node);
@@ -259,7 +259,7 @@ impl Group {
             handoff = (pushed > serving).then(|| Handoff::new(pushed, serving, node.now))?;
         }
         if matches!(handoff.phase, Phase::Applying)
-            && handoff.serving.min(self.last_proposed()) <= self.applied.index
+            && handoff.serving.min(self.last_proposed()) <= self.state.applied.index
         {
             // If the entry was a prepare, the query waits for the transaction's decision.
             handoff.phase = Phase::Querying;
@@ -269,16 +269,16 @@ impl Group {
     }
 
     fn release_held_writes(&mut self, is_eligible: fn(&Uses) -> bool, node: &mut Node<'_>) {
-        self.handoffs.contended.clear();
-        for held in std::mem::take(&mut self.handoffs.held) {
-            let is_free = held.until <= node.now || !self.handoffs.conflicts(&held.uses);
+        self.leading.handoffs.contended.clear();
+        for held in std::mem::take(&mut self.leading.handoffs.held) {
+            let is_free = held.until <= node.now || !self.leading.handoffs.conflicts(&held.uses);
             if is_free && is_eligible(&held.uses) {
-                self.handoffs.held_ids.remove(&held.write.id);
+                self.leading.handoffs.held_ids.remove(&held.write.id);
                 self.begin_handoffs(held.uses, node);
-                self.coordinator.reschedule();
+                self.leading.coordinator.reschedule();
                 self.readmit(held.write, node);
             } else {
-                self.handoffs.hold(held);
+                self.leading.handoffs.hold(held);
             }
         }
     }
@@ -292,7 +292,7 @@ impl Group {
         let (mut overtaking, mut added) = (BTreeSet::new(), BTreeSet::new());
         for run in self.runs_of(plan, node) {
             let Uses { adds, takes } = self.uses(&run.commands, node);
-            if takes.iter().any(|key| self.handoffs.is_active(key) || added.contains(key))
+            if takes.iter().any(|key| self.leading.handoffs.is_active(key) || added.contains(key))
                 && !self.is_woken(run.client, node)
             {
                 overtaking.insert((run.client, run.seq));
@@ -326,8 +326,9 @@ impl Group {
         let others = writes.iter().filter(|(client, _)| !self.is_woken(*client, node));
         let takes = self.uses(others.map(|(_, write)| write), node).takes;
         // A transaction that keeps failing takes a group-wide lock, which bounds its attempts.
-        let has_group_lock = self.locks.frozen_time().is_some();
-        let may_prepare = has_group_lock || !takes.iter().any(|key| self.handoffs.is_active(key));
+        let has_group_lock = self.leading.locks.frozen_time().is_some();
+        let may_prepare =
+            has_group_lock || !takes.iter().any(|key| self.leading.handoffs.is_active(key));
         if may_prepare {
             self.begin_handoffs(self.uses(writes.iter().map(|(_, write)| write), node), node);
         }

@@ -47,9 +47,9 @@ impl Group {
                 keys.iter().map(|key| Reply::Boolean(self.is_awaited(key, node))).collect();
             return node.answer(read.caller, Answer::Reply(Reply::Array(awaited)));
         }
-        let HeldReads { keys, reads } = &mut self.held_reads;
+        let HeldReads { keys, reads } = &mut self.reads.held;
         let mut pushed = None;
-        if !keys.is_empty() && reads.len() < self.config.waiting_max {
+        if !keys.is_empty() && reads.len() < node.config.waiting_max {
             read.read.each_key(&mut |key| pushed = pushed.max(keys.get(key).map(|it| it.pushed)));
         }
         match pushed {
@@ -65,27 +65,27 @@ impl Group {
         (pushed, served): (Index, Index),
         node: &mut Node<'_>,
     ) {
-        let keys = &mut self.held_reads.keys;
+        let keys = &mut self.reads.held.keys;
         if served >= pushed {
             keys.remove(&key);
             // At once, since a later read of the key would overtake them.
             self.release_held_reads(node.now, node);
-        } else if keys.len() < self.config.waiting_max {
+        } else if keys.len() < node.config.waiting_max {
             keys.insert(key, Progress { pushed, served, expires: node.now + ROUND_MAX });
         }
     }
 
     /// Forgets the hand-offs whose final notice was lost, and releases the reads that are due.
     pub(super) fn poll_held_reads(&mut self, node: &mut Node<'_>) {
-        if !self.held_reads.keys.is_empty() {
-            self.held_reads.keys.retain(|_, progress| progress.expires > node.now);
+        if !self.reads.held.keys.is_empty() {
+            self.reads.held.keys.retain(|_, progress| progress.expires > node.now);
             self.release_held_reads(node.now, node);
         }
     }
 
     /// Releases the reads whose hand-offs have ended, or whose hold ends by `now`.
     pub(in crate::group) fn release_held_reads(&mut self, now: Instant, node: &mut Node<'_>) {
-        let HeldReads { keys, reads } = &mut self.held_reads;
+        let HeldReads { keys, reads } = &mut self.reads.held;
         let is_due = |held: &mut HeldRead| {
             let mut is_served = true;
             held.read.read.each_key(&mut |key| {
