@@ -81,7 +81,7 @@ pub fn set_log_created<D: Disk>(directory: &mut Directory<D>) -> Result<(), Dire
 /// Returns the version that all initial members' directories had at bootstrap.
 pub fn bootstrap_version<D: Disk>(directory: &Directory<D>) -> ClusterVersion {
     let version = directory.note(BOOTSTRAP_VERSION_NOTE).and_then(|version| version.parse().ok());
-    version.map_or(ClusterVersion::FIRST, ClusterVersion::at_most)
+    version.map(ClusterVersion::at_most).unwrap_or_default()
 }
 
 /// Durably records the version of the initial members' directories, so that a new store can use it
@@ -93,10 +93,7 @@ pub fn set_bootstrap_version<D: Disk>(
     directory: &mut Directory<D>,
     version: ClusterVersion,
 ) -> Result<(), DirectoryError> {
-    match version {
-        ClusterVersion::FIRST => Ok(()),
-        version => directory.set_note(BOOTSTRAP_VERSION_NOTE, &version.to_string()),
-    }
+    directory.set_note(BOOTSTRAP_VERSION_NOTE, &version.to_string())
 }
 
 /// Returns the state read error that made the node exit, if one is recorded for `group`.

@@ -659,7 +659,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             raft: Config { me: member, ..self.raft.clone() },
             recovered: Recovered::default(),
             applied: LogId::ZERO,
-            level: ClusterVersion::FIRST,
+            level: ClusterVersion::default(),
             log_time: LogTime(0),
             next_due: None,
             seed: self.seed ^ member.replica.0,

@@ -16,9 +16,9 @@ pub use change::{ChangeFailure, ChangeKind};
 pub use coordination::Coordination;
 pub use failure::Failure;
 pub use message::{Message, Topic};
-pub use node_info::{ClientKind, NodeInfo, Readiness};
+pub use node_info::{NodeInfo, Readiness};
 pub use request::{
     Answer, Ask, CONTROLLER, Caller, FIRST_GROUP, PendingRead, RETENTION_MILLIS, Request,
     SessionWrite, Target,
 };
-pub use table::{GroupPlacement, Laggard, RoutingTable, SlotMapCache, Unserved};
+pub use table::{GroupPlacement, RoutingTable, SlotMapCache, Unserved};

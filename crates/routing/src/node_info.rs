@@ -66,15 +66,6 @@ pub enum Readiness {
     Stopping,
 }
 
-/// A client's identity across connections.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ClientKind {
-    /// The client's host.
-    pub address: String,
-    /// The library name from `CLIENT SETINFO LIB-NAME`. Never empty.
-    pub library: String,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -74,22 +74,10 @@ pub struct RoutingTable {
     pub groups: BTreeMap<GroupId, GroupPlacement>,
     /// All nodes, each with whether it is alive.
     pub nodes: BTreeMap<NodeId, (NodeInfo, bool)>,
-    /// The node that blocks the newest cluster version, if any.
-    pub laggard: Option<Laggard>,
+    /// The cluster version at which some node holds the store, unless all support the newest.
+    pub held_version: Option<ClusterVersion>,
     /// The cached slot map replies.
     pub encoded: SlotMapCache,
-}
-
-/// A node that blocks the upgrade to the newest cluster version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Laggard {
-    /// The store's cluster version.
-    pub level: ClusterVersion,
-    /// The node.
-    pub node: NodeId,
-    /// Whether the node is unreachable. If not, its release or its `cluster-version-max` setting
-    /// blocks the upgrade.
-    pub is_silent: bool,
 }
 
 /// The encoded slot map replies, by port, command and protocol. Each is computed once per routing
@@ -126,8 +114,7 @@ impl RoutingTable {
     /// Returns the cluster version whose protocol the gateway uses. A group that is still below the
     /// oldest served version delays its requests until it has upgraded.
     pub fn cluster_version(&self) -> ClusterVersion {
-        let version = self.laggard.map_or(ClusterVersion::NEWEST, |laggard| laggard.level);
-        version.max(ClusterVersion::OLDEST_SERVED)
+        self.held_version.unwrap_or(ClusterVersion::NEWEST)
     }
 
     /// Returns the slot whose owner should coordinate a write. Writes that involve the same groups

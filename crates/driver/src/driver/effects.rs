@@ -160,7 +160,7 @@ impl Driver {
     /// Steps the cluster view if it has packets or is due, and dispatches its output. Returns whether
     /// it has given the core messages to send.
     pub(super) fn poll_view(&mut self, host: &dyn Host) -> bool {
-        let Context { core, now, routing, output, .. } = &mut self.context;
+        let Context { core, now, output, .. } = &mut self.context;
         let packets = std::mem::take(&mut self.view_packets);
         if packets.is_empty() && *now < self.poll_view_at {
             return false;
@@ -168,7 +168,6 @@ impl Driver {
         self.poll_view_at = *now + ITERATION_INTERVAL_MAX / 2;
         let mut view = self.clients.view();
         view.set_peers(&core.view_peers());
-        view.enable_leases(routing.cluster_version() >= ClusterVersion::FIFTH);
         for (from, packet) in &packets {
             view.receive(*from, packet, host.registry(), *now);
         }

@@ -140,11 +140,11 @@ impl Setting for ClusterVersion {
         let number = value.unsigned().and_then(|number| u8::try_from(number).ok());
         let error = || {
             type_error(
-                &format!("a cluster version from {} to {}", Self::FIRST, Self::NEWEST),
+                &format!("a cluster version from {} to {}", Self::OLDEST_SERVED, Self::NEWEST),
                 value,
             )
         };
-        number.and_then(Self::known).ok_or_else(error)
+        number.and_then(Self::known).filter(|it| *it >= Self::OLDEST_SERVED).ok_or_else(error)
     }
 
     fn to_toml(&self) -> Option<String> {

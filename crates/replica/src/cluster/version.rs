@@ -14,7 +14,7 @@
 //! version at startup, and exchanges only node infos with a peer that has not. So no older release
 //! can receive the entry that raises a group to it, and a majority suffices for that entry.
 
-use kontiki_routing::{ChangeFailure, Laggard};
+use kontiki_routing::ChangeFailure;
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, Member, NodeId};
 
 use super::gossip::GossipState;
@@ -89,22 +89,17 @@ impl<'a> VersionView<'a> {
         members.chain(others).min().unwrap_or_default()
     }
 
-    /// Returns the node that blocks the upgrade to the newest version, if any.
-    pub(crate) fn laggard(&self, now: Instant) -> Option<Laggard> {
-        let level = self.replicas.values().map(Group::cluster_version).max().unwrap_or_default();
-        let level = level.max(ClusterVersion::OLDEST_SERVED);
-        if level == ClusterVersion::NEWEST {
-            return None;
-        }
-        let laggards = self.hosting_nodes().filter_map(|node| {
+    /// Returns the version at which some node holds the store, unless all support the newest.
+    pub(crate) fn held_version(&self, now: Instant) -> Option<ClusterVersion> {
+        let reachable = self.hosting_nodes().filter_map(|node| {
             let info = self.nodes.get(node)?;
             let is_silent = node != self.nodes.id() && !self.nodes.is_alive(node, now);
             // A live node is about to upgrade to the highest version that it allows.
-            let reachable = if is_silent { info.level } else { info.level.max(info.level_max) };
-            let laggard = Laggard { level: level.max(reachable), node, is_silent };
-            (reachable < ClusterVersion::NEWEST).then_some(laggard)
+            Some(if is_silent { info.level } else { info.level.max(info.level_max) })
         });
-        laggards.min_by_key(|laggard| laggard.level)
+        let reached = self.replicas.values().map(Group::cluster_version);
+        let version = reached.fold(reachable.min()?, Ord::max).max(ClusterVersion::OLDEST_SERVED);
+        (version < ClusterVersion::NEWEST).then_some(version)
     }
 
     fn directory_version(&self, node: NodeId, incarnation: Incarnation) -> ClusterVersion {

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_kv::KeyCounts;
-use kontiki_routing::{FIRST_GROUP, RoutingTable};
+use kontiki_routing::RoutingTable;
 use kontiki_shard::Configuration;
-use kontiki_shard::balance::Loads;
 use kontiki_types::{CollectBTree, GroupId, LogTime, Member, NodeId};
 
 use super::Core;
@@ -49,7 +48,7 @@ impl Core {
             configuration: self.context.gossip.shared_configuration(),
             groups: self.context.gossip.group_locations(&self.context.replicas),
             nodes: nodes.collect_btree(),
-            laggard: self.context.versions().laggard(self.context.now),
+            held_version: self.context.versions().held_version(self.context.now),
             ..RoutingTable::default()
         }
     }

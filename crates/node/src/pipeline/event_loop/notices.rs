@@ -7,7 +7,7 @@ use std::time::Duration;
 use kontiki_driver::{Call, Completion, Notice};
 use kontiki_replica::membership::{MembershipEvent, NodeState};
 use kontiki_routing::{ChangeKind, RoutingTable};
-use kontiki_types::GroupId;
+use kontiki_types::{ClusterVersion, GroupId};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
@@ -67,6 +67,9 @@ impl EventLoop {
 
             Notice::PeerUpdated(peer) => {
                 info!(node = %peer.id, grpc = peer.grpc, boot = peer.boot, "peer info updated");
+                if peer.level < ClusterVersion::OLDEST_SERVED {
+                    warn!(node = %peer.id, cluster_version = %peer.level, "ignoring an outdated node until it runs this release");
+                }
                 // It may have crashed between changing a user and broadcasting the change.
                 node.clients.users_are_stale.notify_one();
                 self.peers.set_peer(peer.id, peer.incarnation, &peer.grpc);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kontiki_commands::command::SlotRanges;
-use kontiki_routing::{GroupPlacement, Laggard, NodeInfo, Readiness};
+use kontiki_routing::{GroupPlacement, NodeInfo, Readiness};
 use kontiki_shard::{Command, Controller, Op, SlotSet};
 use kontiki_types::{ClusterVersion, GroupId, Index, NodeId};
 

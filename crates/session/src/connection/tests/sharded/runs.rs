@@ -199,8 +199,9 @@ fn coordination_chooses_the_group_and_splits_only_runs() {
 fn script_has_a_seed_only_from_version_7() {
     for (level, is_unseeded) in [(ClusterVersion::SIXTH, true), (ClusterVersion::SEVENTH, false)] {
         let mut client = Client::new();
-        let laggard = Some(Laggard { level, node: NodeId(2), is_silent: false });
-        client.host.routing_table = Arc::new(RoutingTable { laggard, ..RoutingTable::default() });
+        let held_version = Some(level);
+        client.host.routing_table =
+            Arc::new(RoutingTable { held_version, ..RoutingTable::default() });
         client.pipeline("EVAL x 0");
         let (.., Parsed::Write(write)) = client.single_request() else { panic!("not a write") };
         assert_eq!(write.has_unseeded_call(), is_unseeded, "{level:?}");
