@@ -36,6 +36,7 @@ mod pubsub;
 mod replicas;
 mod routed_request;
 mod routing;
+mod silence;
 mod txn;
 
 pub use self::core::{Core, CoreSettings, Opened};

@@ -4,6 +4,7 @@
 //! announcing itself, which a restarted process cannot. Its info is then restored, unless the clone
 //! has passed the fence (rule "stale copies"): it may have voted since, so the original is the stale one.
 
+use crate::silence;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,9 +14,6 @@ use kontiki_types::{CollectBTree, Instant, NodeId};
 /// The time for which a superseded process must keep announcing itself. Delayed frames from before a
 /// restart arrive in one burst.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(1);
-
-/// The silence after which a restored original is presumed gone, so that its successor is accepted.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The time for which a conflict is remembered and reported after its last sign.
 const RETENTION: Duration = Duration::from_secs(10);
@@ -73,7 +71,7 @@ impl Duplicates {
                 *original_at = now;
             } else if !is_same_process
                 && attested == Some(known.boot)
-                && now.since(*original_at) < SILENCE_MAX
+                && now.since(*original_at) < silence::DOWN
             {
                 *last_at = if is_direct { now } else { *last_at };
                 return Origin::Clone;

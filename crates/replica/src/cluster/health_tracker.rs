@@ -12,11 +12,9 @@ use crate::health::{
     HealthMessage, HealthReport, NodeVitals, Pauses, Reports, Sickness, SyncSamples, SyncTotals,
     judge, needs_samples,
 };
+use crate::silence;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The silence after which a link counts as broken, and a report expires.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The consecutive rounds that make a node sick. Peers notice a crash up to three rounds apart, which
 /// looks like a broken link. Counting rounds instead of time discounts a pause of the observer.
@@ -117,9 +115,7 @@ impl HealthTracker {
     ) -> bool {
         let due = self.round_at.replace(now + ROUND_INTERVAL).unwrap_or(now);
         self.tracked.retain(|node, it| is_current(&it.report, nodes) || *node == nodes.id());
-        let is_sender = |peer: &NodeId| {
-            nodes.clocks().last_contact(*peer).is_some_and(|at| now.since(at) < SILENCE_MAX)
-        };
+        let is_sender = |peer: &NodeId| nodes.silence(*peer, now) < silence::LINK_BROKEN;
         let round_trip = |peer| (peer, self.tracked.get(&peer).and_then(|it| it.round_trip_micros));
         let senders = nodes.peer_ids().filter(is_sender).map(round_trip).collect_btree();
         let is_idle = self.samples.is_idle(totals);
@@ -173,7 +169,7 @@ impl HealthTracker {
             }
             // A relayed copy must not renew a report, or that of a dead node would circulate for ever.
             if report.round > known.report.round
-                || is_direct && now.since(known.received_at) >= SILENCE_MAX
+                || is_direct && now.since(known.received_at) >= silence::LINK_BROKEN
             {
                 (known.report, known.received_at) = (report, now);
             }
@@ -211,8 +207,10 @@ impl HealthTracker {
                 next_boot: None,
             };
             let progress = self.progress.entry(node).or_insert(unknown);
-            if let Some(it) =
-                self.tracked.get(&node).filter(|it| now.since(it.received_at) < SILENCE_MAX)
+            if let Some(it) = self
+                .tracked
+                .get(&node)
+                .filter(|it| now.since(it.received_at) < silence::LINK_BROKEN)
             {
                 progress.record(&it.report, it.received_at, stable_after);
             }
@@ -225,7 +223,8 @@ impl HealthTracker {
     }
 
     fn reports(&self, now: Instant) -> Reports<'_> {
-        let fresh = self.tracked.iter().filter(|(_, it)| now.since(it.received_at) < SILENCE_MAX);
+        let fresh =
+            self.tracked.iter().filter(|(_, it)| now.since(it.received_at) < silence::LINK_BROKEN);
         fresh.map(|(node, it)| (*node, &it.report)).collect_btree()
     }
 }

@@ -8,9 +8,7 @@ use kontiki_types::{ClusterVersion, CollectBTree, Instant, LogTime, NodeId};
 
 use crate::clock::WallClocks;
 use crate::peer::{BootId, Frames};
-
-/// How long a peer counts as alive after its last frame. Not used for elections.
-const LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::silence;
 
 /// The result of merging a peer's info.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,16 +79,18 @@ impl Nodes {
         &self.clocks
     }
 
-    /// Returns whether a frame from `peer` arrived recently.
+    /// Returns the time since the last frame from `peer`, which is unbounded if there was none.
+    pub(crate) fn silence(&self, peer: NodeId, now: Instant) -> Duration {
+        self.clocks.last_contact(peer).map_or(Duration::MAX, |at| now.since(at))
+    }
+
     pub(crate) fn is_alive(&self, peer: NodeId, now: Instant) -> bool {
-        self.clocks.last_contact(peer).is_some_and(|at| now.since(at) < LIVENESS_TIMEOUT)
+        self.silence(peer, now) < silence::DOWN
     }
 
     /// Records a frame from `peer` with its wall clock. Returns whether the peer was alive before.
     pub(crate) fn record_contact(&mut self, peer: NodeId, wall: LogTime, now: Instant) -> bool {
-        self.clocks
-            .record_sample(now, peer, wall)
-            .is_some_and(|at| now.since(at) < LIVENESS_TIMEOUT)
+        self.clocks.record_sample(now, peer, wall).is_some_and(|at| now.since(at) < silence::DOWN)
     }
 
     /// Records a local group's voters. If any is remote, wall clocks must be sampled.

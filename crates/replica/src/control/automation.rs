@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kontiki_raft::StorageSpace;
 use kontiki_routing::{CONTROLLER, FIRST_GROUP};
+use kontiki_shard::balance::Loads;
 use kontiki_types::{CollectBTree, GroupId, Member, NodeId, ReplicaId, SLOTS, Slot};
 
 use super::ControlPlane;
@@ -13,6 +14,7 @@ use crate::membership::automation::CapacityReport;
 use crate::membership::message::MembershipMessage;
 use crate::membership::space::copy_cost;
 use crate::membership::{AutoGroups, AutomationSettings, MembershipEvent, Observations, Stall};
+use crate::silence;
 
 /// The replica id of the controller's initial voters.
 const INITIAL_REPLICA: ReplicaId = ReplicaId(1);
@@ -127,11 +129,11 @@ impl ControlPlane {
     }
 
     pub(super) fn observations(&self, context: &CoreContext) -> Observations {
-        // A dead node's settings hold up a change only while it may be restarting.
-        const REPORT_LIFETIME: Duration = Duration::from_secs(60);
         let (me, health, capacity) = (context.nodes.id(), &self.health.view, &self.capacity);
-        let peers =
-            capacity.peers.iter().filter(|(id, _)| self.silence(**id, context) < REPORT_LIFETIME);
+        let peers = capacity
+            .peers
+            .iter()
+            .filter(|(id, _)| self.silence(**id, context) < silence::SETTINGS_EXPIRED);
         let reports = peers.map(|(id, it)| (*id, *it)).chain([(me, self.capacity_report(context))]);
         let reporting = || health.nodes.keys().copied();
         let mut seen = Observations {

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_routing::{CONTROLLER, FIRST_GROUP};
 use kontiki_shard::wire;
-use kontiki_types::{GroupId, IndirectSort, Instant, NodeId, Term};
+use kontiki_types::{IndirectSort, Instant, NodeId, Term};
 
 use super::ControlPlane;
 use super::directive::Directive;
@@ -17,9 +16,9 @@ use crate::membership::evidence::{Attestation, Evidence};
 use crate::membership::message::{MemberSummary, MembershipMessage};
 use crate::membership::removal::Rejections;
 use crate::membership::{
-    BootTokens, ClusterSettings, MembershipEvent, Planner, RESTART_TIME, Roster, RosterChange,
-    RosterEntry,
+    BootTokens, ClusterSettings, MembershipEvent, Planner, Roster, RosterChange, RosterEntry,
 };
+use crate::silence;
 
 /// The version of the encoding of [`MembershipEvent::Save`].
 const SAVED_FORMAT: u8 = 1;
@@ -101,7 +100,7 @@ impl ControlPlane {
             (local.or_else(gossiped).unwrap_or_default(), context.metadata_leader());
         voters.sort_indirect_by_key(|voter| Some(*voter) != leader);
         let is_long_down =
-            |node| node != context.nodes.id() && self.silence(node, context) >= RESTART_TIME;
+            |node| node != context.nodes.id() && self.silence(node, context) >= silence::STOPPED;
         let planner = Planner {
             roster: Arc::clone(context.gossip.roster()),
             configuration: context.gossip.shared_configuration(),
@@ -115,9 +114,7 @@ impl ControlPlane {
 
     /// Returns the time since a peer's last frame, or since this node's start.
     pub(super) fn silence(&self, peer: NodeId, context: &CoreContext) -> Duration {
-        context
-            .now
-            .since(context.nodes.clocks().last_contact(peer).unwrap_or(self.membership.enabled_at))
+        context.nodes.silence(peer, context.now).min(context.now.since(self.membership.enabled_at))
     }
 }
 

@@ -33,7 +33,7 @@ use kontiki_types::{GroupId, Member, NodeId};
 pub use automation::{AutoGroups, AutomationSettings, auto_group_count};
 pub use evidence::BootTokens;
 pub use planner::{ClusterSettings, NodeSettings, Planner, SHARDED_REPLICAS};
-pub(crate) use planner::{Observations, RESTART_TIME, Stall};
+pub(crate) use planner::{Observations, Stall};
 pub use progress::BlockedMoves;
 pub(crate) use progress::describe_changes;
 pub(crate) use roster::RosterEntry;

@@ -17,9 +17,6 @@ use crate::placement::controller_nodes_in_zones;
 /// The default replication factor of a sharded store.
 pub const SHARDED_REPLICAS: usize = 3;
 
-/// The time after which a node that is down is presumed to be stopped, and not to be restarting.
-pub(crate) const RESTART_TIME: Duration = Duration::from_secs(10);
-
 /// The time without progress from which a node counts as failing. Its reports are fresher than that.
 const STALL_MIN: Duration = Duration::from_secs(2);
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 use kontiki_types::{CollectBTree, GroupId, NodeId};
 
 use super::automation::Automation;
-use super::planner::{Draft, Planner, RESTART_TIME};
+use super::planner::{Draft, Planner};
+use crate::silence;
 
 /// The reason why a replica stays where it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +38,7 @@ impl Planner {
     /// anyway, so it need not wait for `replace-after`.
     fn superseded_nodes(&self, draft: &Draft) -> Vec<NodeId> {
         let is_stopped =
-            |node: &NodeId| !self.is_alive(*node) && self.stall(*node).total >= RESTART_TIME;
+            |node: &NodeId| !self.is_alive(*node) && self.stall(*node).total >= silence::STOPPED;
         let is_new =
             |node: &NodeId| replica_count(draft, *node) == 0 && !self.policy.retired.contains(node);
         let applies = self.roster.has_auto_groups()
