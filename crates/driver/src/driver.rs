@@ -257,6 +257,10 @@ impl Driver {
     /// # Errors
     /// The node must stop, without executing anything further.
     pub fn flush(&mut self, host: &dyn Host, output: &mut Output) -> Result<(), Exit> {
+        debug_assert!(
+            output.frames.is_empty() && output.log.is_empty() && output.work.is_empty(),
+            "the last output was not executed"
+        );
         self.clients.set_has_change_subscribers(self.context.core.has_change_subscribers());
         self.context.core.set_reads_slow(host.reads_are_slow());
         self.flush_core()?;

@@ -73,8 +73,6 @@ pub struct ClusterView {
     polled_at: Option<Instant>,
     /// The clock for timeouts. It skips this node's stalls, which are not the peers' fault.
     time: Instant,
-    /// Whether all nodes support leases.
-    has_leases: bool,
     /// The connections that wait to subscribe until no peer has a lease.
     subscribing: BTreeSet<u64>,
     /// The earliest time of the next grant.
@@ -155,7 +153,6 @@ impl ClusterView {
             catch_up: None,
             polled_at: None,
             time: Instant(0),
-            has_leases: false,
             subscribing: BTreeSet::new(),
             quiet_until: Instant(0),
             needs_poll: false,
@@ -312,16 +309,11 @@ impl ClusterView {
         self.reachable_counts().map(|counts| counts.receivers(message)).sum()
     }
 
-    /// Sets whether all nodes support the leases that [`ClusterView::peers_to_skip`] needs.
-    pub fn enable_leases(&mut self, is_enabled: bool) {
-        self.has_leases = is_enabled;
-    }
-
     /// Returns the peers that are certain to have no subscriber for a message.
     pub fn peers_to_skip(&mut self, message: &Message, now: Instant) -> Vec<NodeId> {
         let mut skipped = Vec::with_capacity(self.peers.len());
         for (&node, peer) in &mut self.peers {
-            if self.has_leases && peer.is_reachable() && peer.counts.receivers(message) == 0 {
+            if peer.is_reachable() && peer.counts.receivers(message) == 0 {
                 if let Some(id) = peer.held.renew(message.payload.len(), now) {
                     peer.sender.push(&StreamItem::LeaseRequest(id));
                     self.needs_poll = true;

@@ -7,7 +7,6 @@ use kontiki_replica::Effect;
 use kontiki_replica::membership::MembershipEvent;
 use kontiki_replica::ownership::{CONTROLLER, InitialOwnership};
 use kontiki_routing::FIRST_GROUP;
-use kontiki_types::ClusterVersion;
 use tracing::{error, info, warn};
 
 use super::{Driver, Host, ITERATION_INTERVAL_MAX};
@@ -48,7 +47,10 @@ impl Driver {
                 });
             }
             Effect::Answer { caller, answer } => match Requester::of(caller) {
-                None => answers.push((caller, answer)),
+                None => {
+                    debug_assert!(!caller.is_internal(), "the core has emitted its own answer");
+                    answers.push((caller, answer));
+                }
                 Some(task) => self.on_task_answer((task, caller.ticket), answer),
             },
             Effect::ResolveLeftovers { group, leftovers } => {

@@ -131,6 +131,7 @@ impl Barriers {
         let queued = |lock| HeldLock { lock, phase: LockPhase::Queued, renew_at: Instant::MAX };
         let locks = locks_of(client, &barrier).map(queued).collect();
         let deadline = context.now + self.pause_max;
+        debug_assert!(!self.held.contains_key(&call), "call {call} acquires two barriers");
         self.held.insert(call, HeldBarrier { reply: Some(barrier), locks, deadline });
         self.lock_next_groups(context, call);
     }
@@ -149,7 +150,9 @@ impl Barriers {
                     self.requests.send(context, (call, position), lock, LockStep::Verify);
                 }
                 let remaining = locks.len();
-                self.releases.insert(call, Release { locks, remaining, result: Ok(true) });
+                let previous =
+                    self.releases.insert(call, Release { locks, remaining, result: Ok(true) });
+                debug_assert!(previous.is_none(), "call {call} releases two barriers");
                 return;
             }
         };
@@ -246,6 +249,11 @@ impl Barriers {
         let drained = locks.iter().take_while(|held| held.phase == LockPhase::Drained).count();
         let Some(next) = locks.get(drained) else {
             if let Some(reply) = reply.take() {
+                debug_assert_eq!(
+                    reply.groups.len(),
+                    drained,
+                    "a barrier is established without a group"
+                );
                 complete(context, call, Completion::BarrierAcquired(Ok(reply)));
             }
             return;

@@ -170,6 +170,11 @@ impl GossipState {
     }
 
     pub(crate) fn set_roster(&mut self, roster: Arc<Roster>) {
+        debug_assert!(
+            roster.version >= self.roster.version,
+            "the roster falls back to version {}",
+            roster.version
+        );
         self.roster = roster;
         self.routing_changed();
     }

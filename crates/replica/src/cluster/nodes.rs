@@ -131,12 +131,17 @@ impl Nodes {
 
     /// Sets this node's readiness, to be announced at the next tick.
     pub(crate) fn set_readiness(&mut self, readiness: Readiness, now: Instant) {
+        debug_assert!(readiness >= self.me.readiness, "the node falls back to {readiness:?}");
         self.me.readiness = readiness;
         self.announce_at = now;
     }
 
     /// Sets the cluster version of this node's data directory, to be announced at the next tick.
     pub(crate) fn set_cluster_version(&mut self, version: ClusterVersion, now: Instant) {
+        assert!(
+            version >= self.me.level,
+            "the data directory falls back to cluster version {version}"
+        );
         self.me.level = version;
         self.announce_at = now;
     }

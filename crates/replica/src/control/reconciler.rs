@@ -11,9 +11,7 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_kv::Register;
 use kontiki_raft::Status;
-use kontiki_routing::{
-    Answer, Ask, CONTROLLER, ChangeKind, FIRST_GROUP, Readiness, SessionWrite, Target,
-};
+use kontiki_routing::{Answer, Ask, CONTROLLER, ChangeKind, FIRST_GROUP, Readiness, SessionWrite};
 use kontiki_shard::{Call, GroupRef, Observed, Op, Query, Told};
 use kontiki_types::{ClientId, GroupId, Instant, Member, NodeId, Seq, Slot, Term};
 use kontiki_values::Reply;
@@ -410,6 +408,8 @@ impl ControlPlane {
         for (call, write) in pass.writes.into_iter().take(REQUESTS_MAX) {
             requests.push((call, Ask::Write(self.encode_write(&write, low, context))));
         }
+        // The new requests' low-water mark says that no earlier write awaits its answer.
+        assert_eq!(self.reconciler.unanswered, 0, "two passes have requests in flight");
         self.reconciler.unanswered = requests.len();
         for (call, request) in requests {
             let to = if matches!(call, ReconcilerCall::Share) { FIRST_GROUP } else { to };

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_routing::{Caller, ChangeKind, Target};
-use kontiki_shard::Observed;
-use kontiki_types::{GroupId, NodeId, Term};
+use kontiki_routing::{Caller, Target};
+use kontiki_types::{GroupId, NodeId};
 use kontiki_values::Reply;
 
 use crate::control::ReconcilerCall;
@@ -74,7 +73,11 @@ impl InternalRequests {
 
     /// Registers an internal request under `number`, and returns its caller.
     pub(super) fn insert(&mut self, number: u64, recipient: InternalCaller) -> Caller {
-        self.callers.insert(number, recipient);
+        let previous = self.callers.insert(number, recipient);
+        debug_assert!(
+            previous.is_none() && number <= self.last_number,
+            "request number {number} is not fresh"
+        );
         Caller::internal(number)
     }
 

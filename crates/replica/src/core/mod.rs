@@ -39,11 +39,7 @@ use kontiki_types::{
 };
 
 use crate::blocking::{BlockedClients, WaitQueues};
-use crate::change_feed::{Publisher, Subscriber};
-use crate::clock::GroupClock;
-use crate::cluster::{
-    Capacity, CatchUp, Drain, Duplicates, GossipState, LoadStats, Nodes, RemoteKeys,
-};
+use crate::cluster::{CatchUp, Drain, Nodes, RemoteKeys};
 use crate::context::CoreContext;
 use crate::control::ControlPlane;
 use crate::effect::Effect;
@@ -51,10 +47,8 @@ use crate::group::{Group, GroupConfig, Node};
 use crate::maxmemory::MaxMemory;
 use crate::messaging::Messaging;
 use crate::peer::{
-    EventSetting, Frame, FrameError, Frames, LimitSetting, Notice, PeerMessage, SeenFrames,
-    info_frame,
+    EventSetting, Frame, FrameError, LimitSetting, Notice, PeerMessage, SeenFrames, info_frame,
 };
-use crate::pubsub::PubSub;
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
 use crate::routed_request::{Returned, Routed};
 use crate::routing::{Forwarder, Router, WriteBatcher};
@@ -425,6 +419,8 @@ impl Core {
     /// `effects`, a reusable buffer that must be empty. Call it once per batch of inputs, so that
     /// the outputs are batched too.
     pub fn flush(&mut self, effects: &mut Vec<Effect>) {
+        debug_assert!(effects.is_empty(), "the last effects were not executed");
+        debug_assert!(self.control.directives.is_empty(), "a directive was not executed");
         self.enforce_limit();
         self.drain_returned();
         self.poll_router();

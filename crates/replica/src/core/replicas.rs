@@ -32,6 +32,7 @@ impl Core {
     pub fn open(&mut self, opened: Opened) -> Result<(), RestartError> {
         let Opened { group, raft, recovered, applied, level: version, log_time, next_due, seed } =
             opened;
+        assert!(self.context.replicas.get(group).is_none(), "group {group} is opened twice");
         let me = raft.me;
         let mut raft = Raft::new(raft, recovered, seed, self.context.now)?;
         raft.set_read_hedge_delay(Some(READ_HEDGE_DELAY));

@@ -44,6 +44,11 @@ impl Lag {
     }
 
     fn push(&mut self, entries: Entries<Bytes>) {
+        let next = Index(self.last_emitted.0 + self.entries as u64 + 1);
+        debug_assert!(
+            entries.iter().next().is_none_or(|first| first.id.index == next),
+            "the committed entries do not continue at {next}"
+        );
         self.entries += entries.len();
         for entry in &entries {
             self.bytes += command(entry).map_or(0, Bytes::len);

@@ -477,6 +477,11 @@ impl Group {
 
     /// Records an applied cluster version upgrade.
     pub(crate) fn set_cluster_version(&mut self, version: ClusterVersion) {
+        debug_assert!(
+            version >= self.state.cluster_version,
+            "group {} falls back to cluster version {version}",
+            self.id
+        );
         self.state.cluster_version = version;
     }
 
@@ -501,6 +506,12 @@ impl Group {
             self.id,
             applied.index,
             self.state.applied.index,
+        );
+        debug_assert!(
+            applied.index <= self.lag.last_emitted,
+            "group {} has applied entry {}, which was never emitted",
+            self.id,
+            applied.index
         );
         self.state.applied = applied;
         self.clock.advance(now, log_time);
@@ -607,6 +618,25 @@ impl Group {
         } else {
             self.retry_at = Instant::MAX;
         }
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+    }
+
+    /// Checks what must hold once the Raft core has no more output.
+    fn check_invariants(&mut self) {
+        let (id, commit) = (self.id, self.raft.commit());
+        assert!(
+            self.is_leader() || !self.leading.has_transactions(),
+            "group {id} has locks or batches on a follower"
+        );
+        assert!(
+            self.state.applied.index <= self.lag.last_emitted,
+            "group {id} has applied entries that it never emitted"
+        );
+        assert!(self.lag.last_emitted <= commit, "group {id} has emitted entries beyond {commit}");
+        self.reads.check_invariants();
+        self.leading.locks.check_invariants();
     }
 
     fn has_waiting(&self) -> bool {
@@ -724,6 +754,17 @@ impl Group {
         leader: Option<Member>,
         node: &mut Node<'_>,
     ) {
+        assert!(
+            term >= self.term,
+            "group {} falls back from term {} to {term}",
+            self.id,
+            self.term
+        );
+        debug_assert!(
+            role != Role::Leader || leader == Some(self.me),
+            "group {} is led by this replica and by {leader:?}",
+            self.id
+        );
         let has_new_leader = leader != self.leader || term != self.term;
         if has_new_leader {
             self.end_staging(node);

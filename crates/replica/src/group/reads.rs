@@ -44,6 +44,16 @@ impl Reads {
         self.count
     }
 
+    pub(super) fn check_invariants(&mut self) {
+        let waiting: usize = self.lists().map(|list| list.len()).sum();
+        assert_eq!(self.count, waiting, "a read was lost or counted twice");
+        assert!(self.in_flight.len() <= ROUNDS_MAX, "too many read rounds are in flight");
+        assert!(
+            self.in_flight.keys().all(|token| *token < self.next_token),
+            "a read round's token was not issued"
+        );
+    }
+
     /// Groups reads by their pinned clock, or else by `clock`.
     fn by_clock(
         &self,

@@ -121,6 +121,7 @@ impl Group {
         else {
             return;
         };
+        debug_assert!(!upload.is_complete, "a complete write is staged further");
         let Upload { txn, rest: Payload { staged: number, ref tail }, frees, .. } = *upload;
         let step = Step::Stage { txn, number, chunk: tail.slice(..node.chunk_bytes), frees };
         let (client, seq, write) = (txn.id.client, txn.id.seq, upload.write.clone());

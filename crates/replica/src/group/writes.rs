@@ -319,6 +319,18 @@ impl Group {
             proposed => proposed,
         };
         let id = proposed.map_err(|refused| refused.reason)?;
+        debug_assert!(
+            id.index > self.leading.handoffs.proposed,
+            "group {} proposes entry {id} twice",
+            self.id
+        );
+        debug_assert!(
+            self.is_served()
+                || !Proposal::is_client_write(proposal)
+                || injected(InjectedBug::LevelIgnored),
+            "group {} logs a write before its upgrade",
+            self.id
+        );
         self.leading.handoffs.proposed = id.index;
         if let Some((write, _)) = staged {
             self.finish_staging(write);
@@ -490,6 +502,12 @@ impl Group {
         let (mut needs_dispatch, mut was_returned) = (false, false);
         let mut answered = BTreeSet::new();
         for outcome in outcomes {
+            debug_assert!(
+                outcome.index <= self.state.applied.index,
+                "group {} reports the outcome of unapplied entry {}",
+                self.id,
+                outcome.index
+            );
             // If the entry took effect, its side effects were released before.
             self.outbox.take(outcome.index);
             let id = (outcome.client, outcome.seq);

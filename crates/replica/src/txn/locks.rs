@@ -83,6 +83,16 @@ impl LockTable {
         self.holders.is_empty() && self.queue.is_empty()
     }
 
+    pub(crate) fn check_invariants(&self) {
+        let writes = self.queue.iter().filter(|(_, waiter)| matches!(waiter, Waiter::Write(_)));
+        assert_eq!(writes.count(), self.queued_writes.len(), "a queued write was lost");
+        let is_waiting = |id: &TxnId| self.queue.iter().any(|(_, waiter)| waiter.is(*id));
+        assert!(
+            !self.holders.keys().any(is_waiting),
+            "a transaction holds locks and waits in one group"
+        );
+    }
+
     pub(crate) fn queued_writes(&self) -> usize {
         self.queued_writes.len()
     }
@@ -126,7 +136,8 @@ impl LockTable {
 
     /// Queues a write until `locks` are free.
     pub(crate) fn queue_write(&mut self, write: QueuedWrite, locks: LockSet) {
-        self.queued_writes.insert(write.id);
+        let is_new = self.queued_writes.insert(write.id);
+        debug_assert!(is_new, "a write waits for locks twice");
         self.queue.push_back((locks, Waiter::Write(write)));
     }
 

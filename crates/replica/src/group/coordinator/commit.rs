@@ -165,6 +165,17 @@ impl Group {
 
     fn propose_commit(&mut self, mut batch: Batch, mut planned: Box<Planned>, node: &mut Node<'_>) {
         let Plan { own, keyspace, participants, .. } = &planned.plan;
+        // The atomic commit rule: every participant has voted to commit.
+        assert!(
+            batch.awaited.is_empty() && batch.setback.is_none(),
+            "batch {} commits without all votes",
+            batch.id.seq
+        );
+        debug_assert!(
+            !participants.contains_key(&self.id),
+            "group {} is its own participant",
+            self.id
+        );
         let is_distributed = !participants.is_empty();
         if !self.leading.locks.may_log(batch.id, &own.locks, is_distributed) {
             batch.phase = Phase::Preparing(planned);
@@ -234,6 +245,10 @@ impl Group {
             if let Phase::Committing { index, decision, .. } = &mut batch.phase
                 && *index == entry
             {
+                debug_assert!(
+                    [Decision::Unknown, verdict].contains(decision),
+                    "entry {entry} has both committed and aborted"
+                );
                 *decision = verdict;
             }
         }
@@ -286,6 +301,11 @@ impl Group {
 
     /// Releases a batch that is not known to have committed, and retries its requests.
     pub(super) fn abort(&mut self, mut batch: Batch, setback: Setback, node: &mut Node<'_>) {
+        assert!(
+            !matches!(batch.phase, Phase::Committing { decision: Decision::Committed, .. }),
+            "batch {} is aborted after its commit",
+            batch.id.seq
+        );
         self.release(&batch, node);
         self.leading.coordinator.reschedule();
         let is_alone = batch.requests.len() == 1;

@@ -399,6 +399,7 @@ impl Group {
     }
 
     fn keep(&mut self, batch: Batch) {
+        debug_assert!(self.is_leader(), "group {} keeps a batch on a follower", self.id);
         let (number, batches) = (batch.id.seq.0, &mut self.leading.coordinator.batches);
         assert!(batches.insert(number, batch).is_none(), "batch {number} exists twice");
     }
@@ -419,6 +420,10 @@ impl Group {
         let Some(mut batch) = self.leading.coordinator.batches.remove(&number) else { return };
         assert!(matches!(batch.phase, Phase::Executing), "batch {number} was not executing");
         self.leading.coordinator.reschedule();
+        debug_assert!(
+            fates.len() >= batch.requests.len(),
+            "batch {number} has requests without a result"
+        );
         let mut side_effects = Vec::new();
         if !trace.is_empty() {
             side_effects.push(Effect::Traced(Box::new(trace)));
