@@ -17,7 +17,7 @@ use kontiki_routing::{Message, RoutingTable, Unserved};
 use kontiki_session::cluster_view::ClusterView;
 use kontiki_session::{Invalidations, Push, Subscriptions, Tracking};
 use kontiki_storage::engine::Engine;
-use kontiki_types::injection::ServerBug;
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Incarnation, Index, Instant, LogTime, NodeId, Slot};
 use kontiki_wal::disk::Disk;
 use tracing::info;
@@ -244,7 +244,7 @@ impl ClientTables {
 
     /// Delivers the invalidations of the groups that this node does not serve.
     pub(crate) fn on_feed_output(&self, output: FeedOutput, act: Actions<'_>) {
-        if ServerBug::BroadcastWithoutRemoteGroups.is_injected() {
+        if injected(InjectedBug::BroadcastWithoutRemoteGroups) {
             return;
         }
         for (txn, changed) in output.changes {

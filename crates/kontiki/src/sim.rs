@@ -4,7 +4,6 @@
 //! stderr.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,7 +23,7 @@ use kontiki_sim::timeline;
 use kontiki_sim::{mapreduce_cluster, oracle};
 use kontiki_terminal::check_outputs;
 use kontiki_terminal::progress::ProgressLine;
-use kontiki_types::injection::{HandoverBug, InjectedBug, PLANTABLE, ServerBug};
+use kontiki_types::injection::{InjectedBug, PLANTABLE};
 
 /// Returns the swarm scenarios with their descriptions. The first is the default.
 fn swarms() -> [(SwarmConfig, &'static str); 4] {
@@ -98,7 +97,7 @@ pub(crate) struct SimArgs {
     /// one that detects it. An unknown name lists the bugs. Requires a build with the feature
     /// `plants`.
     #[arg(long = "inject", value_name = "NAME", value_parser = parse_bug, conflicts_with = "all")]
-    injected: Option<Bug>,
+    injected: Option<InjectedBug>,
     /// Print the messages and state changes of the run, except heartbeats and gossip.
     /// Requires --seed.
     #[arg(long, requires = "seed")]
@@ -127,34 +126,6 @@ impl SimArgs {
     }
 }
 
-/// A bug for `--inject`.
-#[derive(Clone, Copy, Debug)]
-enum Bug {
-    Protocol(InjectedBug),
-    Handover(HandoverBug),
-    Server(ServerBug),
-}
-
-impl Bug {
-    fn scenario(self) -> Scenario {
-        match self {
-            Self::Protocol(bug) => Scenario::of(bug),
-            Self::Handover(_) => Scenario::of_handovers(),
-            Self::Server(bug) => Scenario::of_server(bug),
-        }
-    }
-}
-
-impl fmt::Display for Bug {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Protocol(bug) => bug.name(),
-            Self::Handover(bug) => bug.name(),
-            Self::Server(bug) => bug.name(),
-        })
-    }
-}
-
 /// Runs a seed, and turns a panic, whose message is already printed, into an error that names it.
 fn guarded<T>(seed: u64, run: impl FnOnce(u64) -> T) -> Result<T> {
     let result = catch_unwind(AssertUnwindSafe(|| run(seed)));
@@ -169,31 +140,22 @@ fn parse_voters(text: &str) -> Result<u64, String> {
     }
 }
 
-fn parse_bug(text: &str) -> Result<Bug, String> {
-    let protocol = InjectedBug::ALL.iter().copied().map(Bug::Protocol);
-    let all = protocol.chain(HandoverBug::ALL.iter().copied().map(Bug::Handover));
-    let all = all.chain(ServerBug::ALL.iter().copied().map(Bug::Server));
-    all.clone().find(|bug| bug.to_string() == text).ok_or_else(|| {
-        let names: Vec<_> = all.map(|bug| bug.to_string()).collect();
+fn parse_bug(text: &str) -> Result<InjectedBug, String> {
+    InjectedBug::named(text).ok_or_else(|| {
+        let names: Vec<_> = InjectedBug::ALL.iter().map(|bug| bug.name()).collect();
         format!("the injectable bugs are {}", names.join(", "))
     })
 }
 
 /// Enables the injected bug for the whole process.
-fn inject_bug(bug: Bug) -> Result<()> {
+fn inject_bug(bug: InjectedBug) -> Result<()> {
     ensure!(
         PLANTABLE,
         "this binary was built without injectable bugs\nhint: cargo run --release -p kontiki \
          --features plants -- sim --inject {bug}"
     );
-    match bug {
-        Bug::Protocol(bug) => {
-            kontiki_types::injection::plant(Some(bug));
-            println!("injected bug: {bug}: {}", bug.about());
-        }
-        Bug::Handover(bug) => HandoverBug::inject(Some(bug)),
-        Bug::Server(bug) => ServerBug::inject(Some(bug)),
-    }
+    kontiki_types::injection::plant(Some(bug));
+    println!("injected bug: {bug}: {}", bug.about());
     Ok(())
 }
 
@@ -262,7 +224,7 @@ enum ScenarioSelection {
 fn select(args: &SimArgs) -> Result<ScenarioSelection> {
     let name = args.scenario.as_deref();
     // A bug's own scenario may be a variant of the listed one with that name, or not be listed.
-    let own = args.injected.map(Bug::scenario);
+    let own = args.injected.map(Scenario::of);
     if let Some(own) = own.filter(|own| name.is_none_or(|name| name == own.lab.name)) {
         return Ok(own
             .swarm
@@ -547,9 +509,7 @@ mod tests {
 
     #[test]
     fn printed_commands_select_the_run_that_printed_them() {
-        let protocol = InjectedBug::ALL.iter().map(|bug| bug.name());
-        let bugs = protocol.chain(HandoverBug::ALL.iter().map(|bug| bug.name()));
-        let bugs = bugs.chain(ServerBug::ALL.iter().map(|bug| bug.name()));
+        let bugs = InjectedBug::ALL.iter().map(|bug| bug.name());
         let names = swarms().map(|(config, _)| config.scenario_name());
         let mut choices: Vec<_> = names.iter().map(|name| format!("--scenario {name}")).collect();
         for bug in bugs {

@@ -4,7 +4,7 @@
 //! - Output is deleted only after the coordinator has reported a failure or a cancellation.
 //! - A sealed output is never deleted, and a foreign one is never touched.
 
-use kontiki_types::injection::ServerBug;
+use kontiki_types::injection::{InjectedBug, injected};
 
 use crate::JobId;
 
@@ -155,7 +155,7 @@ impl Ending {
     /// workers, and then decide again, since one may have sealed the output meanwhile.
     pub fn cleanup(self, output: OutputState) -> Cleanup {
         match (self, output) {
-            (Self::Forgotten, _) if ServerBug::ForgottenJobDeleted.is_injected() => Cleanup::Delete,
+            (Self::Forgotten, _) if injected(InjectedBug::ForgottenJobDeleted) => Cleanup::Delete,
             (Self::Running, _) | (_, OutputState::Foreign) => Cleanup::Keep,
             (Self::Done, _) | (_, OutputState::Sealed) => Cleanup::Complete,
             (Self::Failed, _) => Cleanup::Delete,

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_routing::{Message, Topic};
-use kontiki_types::injection::ServerBug;
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Instant, NodeId};
 use kontiki_values::codec::decode_exact;
 
@@ -318,8 +318,7 @@ impl ClusterView {
                     peer.sender.push(&StreamItem::LeaseRequest(id));
                     self.needs_poll = true;
                 }
-                let is_leased =
-                    peer.held.is_valid(now) || ServerBug::SubscriberSkipped.is_injected();
+                let is_leased = peer.held.is_valid(now) || injected(InjectedBug::SubscriberSkipped);
                 skipped.extend(is_leased.then_some(node));
             }
         }

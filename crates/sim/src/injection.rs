@@ -14,9 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 
-#[doc(hidden)]
-pub use kontiki_types::injection::ServerBug;
-pub use kontiki_types::injection::{HandoverBug, InjectedBug};
+pub use kontiki_types::injection::InjectedBug;
 
 use crate::invariants::{Checked, Violation};
 use crate::labs::Lab;
@@ -40,11 +38,9 @@ pub struct Found {
 
 /// The number of seeds within which a search must detect a bug. The rarest bugs show in about one
 /// seed of a thousand.
-#[doc(hidden)]
 pub const SEEDS_MAX: u64 = 10_000;
 
 /// The scenario that detects an injected bug, in the mutation tests and in `kontiki sim --inject`.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Scenario {
     /// The name, and the run of one seed.
@@ -70,7 +66,7 @@ impl Scenario {
         Self { lab: Lab { name, about: "", run }, swarm: None }
     }
 
-    /// Returns the scenario for a bug in a protocol.
+    /// Returns the scenario for a bug.
     pub fn of(bug: InjectedBug) -> Self {
         use InjectedBug::*;
         match bug {
@@ -80,6 +76,17 @@ impl Scenario {
             AnyErrorIsDamage => Self::named("unreadable-file", files::one_is_refused),
             LevelIgnored => Self::named("upgrade", |seed| Upgrade { shards: 0 }.run(seed)),
             PairReordered => Self::named("request-chains", chains::keeps_its_order),
+            DigestIgnored => Self::named("mr-random", mapreduce_cluster::random),
+            ForgottenJobDeleted => Self::named("mr-short-jobs", mapreduce_cluster::short_jobs),
+            BarrierLapseUnnoticed => swarm_with!(is_sharded),
+            ReplicaDeletesItself | ScriptAtOldVersion => {
+                Self::named("operations-churn", operations::churn::run)
+            }
+            _ if bug.affects_handovers() || bug == ProbeWithoutReadRound => {
+                Self::named("oracle-shards", |seed| {
+                    oracle::run(seed, &oracle::OracleConfig::all(3)).map(drop)
+                })
+            }
             _ if bug.affects_migration() => swarm_with!(is_sharded),
             LastServedFirst | WaitersLeftBehind | WaitersOfOldLeader | ChangeMissed
             | CalledForEver => Self::named("blocked-clients", |seed| BlockedClients.run(seed)),
@@ -90,29 +97,6 @@ impl Scenario {
             _ if bug.affects_data_types() || bug.affects_paging() => swarm_with!(has_types),
             _ => swarm_with!(),
         }
-    }
-
-    /// Returns the scenario for a [`ServerBug`].
-    pub fn of_server(bug: ServerBug) -> Self {
-        match bug {
-            ServerBug::ProbeWithoutReadRound => Self::of_handovers(),
-            ServerBug::DigestIgnored => Self::named("mr-random", mapreduce_cluster::random),
-            ServerBug::ForgottenJobDeleted => {
-                Self::named("mr-short-jobs", mapreduce_cluster::short_jobs)
-            }
-            ServerBug::BarrierLapseUnnoticed => swarm_with!(is_sharded),
-            ServerBug::ReplicaDeletesItself | ServerBug::ScriptAtOldVersion => {
-                Self::named("operations-churn", operations::churn::run)
-            }
-            _ => swarm_with!(),
-        }
-    }
-
-    /// Returns the scenario for all bugs in a hand-over between threads.
-    pub fn of_handovers() -> Self {
-        Self::named("oracle-shards", |seed| {
-            oracle::run(seed, &oracle::OracleConfig::all(3)).map(drop)
-        })
     }
 }
 
@@ -133,29 +117,9 @@ pub fn search(
     bound: u64,
     run: impl Fn(u64) -> Checked + Sync,
 ) -> Option<Found> {
-    search_with(|| kontiki_types::injection::plant(Some(bug)), from, bound, run)
-}
-
-/// Like [`search`], for a bug in a hand-over between threads. It runs the oracle on three groups.
-pub fn search_handover(bug: HandoverBug, from: u64, bound: u64) -> Option<Found> {
-    search_with(|| HandoverBug::inject(Some(bug)), from, bound, Scenario::of_handovers().lab.run)
-}
-
-/// Like [`search`], for a [`ServerBug`].
-#[doc(hidden)]
-pub fn search_server(bug: ServerBug, from: u64, bound: u64) -> Option<Found> {
-    search_with(|| ServerBug::inject(Some(bug)), from, bound, Scenario::of_server(bug).lab.run)
-}
-
-fn search_with(
-    inject: impl FnOnce(),
-    from: u64,
-    bound: u64,
-    run: impl Fn(u64) -> Checked + Sync,
-) -> Option<Found> {
     let lock = SEARCHING.lock().unwrap_or_else(PoisonError::into_inner);
     let injected = InjectionGuard(&lock);
-    inject();
+    kontiki_types::injection::plant(Some(bug));
     let next = AtomicU64::new(1);
     let first: Mutex<Option<(u64, Violation)>> = Mutex::new(None);
     let first_offset = AtomicU64::new(u64::MAX);
@@ -189,8 +153,6 @@ struct InjectionGuard<'a>(
 impl Drop for InjectionGuard<'_> {
     fn drop(&mut self) {
         kontiki_types::injection::plant(None);
-        HandoverBug::inject(None);
-        ServerBug::inject(None);
     }
 }
 

@@ -6,9 +6,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use kontiki_sim::injection::{
-    HandoverBug, InjectedBug, SEEDS_MAX, ServerBug, run_of, search, search_handover, search_server,
-};
+use kontiki_sim::injection::{InjectedBug, SEEDS_MAX, run_of, search};
 use kontiki_sim::invariants::Checked;
 use kontiki_sim::oracle;
 
@@ -20,6 +18,7 @@ enum Area {
     DataTypes,
     Transactions,
     Serializability,
+    Handovers,
     Other,
 }
 
@@ -30,6 +29,7 @@ impl Area {
             _ if bug.affects_data_types() || bug.affects_paging() => Self::DataTypes,
             _ if bug.affects_transactions() => Self::Transactions,
             _ if bug.affects_serializability() => Self::Serializability,
+            _ if bug.affects_handovers() => Self::Handovers,
             _ => Self::Other,
         }
     }
@@ -83,9 +83,9 @@ fn oracle_detects_the_bugs_of_the_bank_workload() {
 fn detects_handover_bugs() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let first = first_seed();
-    for &bug in HandoverBug::ALL {
+    for bug in Area::Handovers.bugs() {
         let start = Instant::now();
-        let next = |from| search_handover(bug, from, first + SEEDS_MAX - from);
+        let next = |from| search(bug, from, first + SEEDS_MAX - from, run_of(bug));
         let mut found = next(first);
         while let Some(internal) = found.take_if(|found| {
             ["No assertion fails", "A node keeps running"].contains(&found.violation.property)
@@ -95,21 +95,6 @@ fn detects_handover_bugs() {
         let found = found.unwrap_or_else(|| panic!("{bug:?} is not found"));
         let (name, seeds) = (bug.name(), found.seed - first);
         println!("{name}: {seeds} seeds in {:.1?}: {}", start.elapsed(), found.violation.property);
-        assert!(found.passes_without, "seed {} also fails without {bug:?}", found.seed);
-    }
-}
-
-#[test]
-#[ignore = "nightly"]
-fn detects_server_bugs() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let first = first_seed();
-    for &bug in ServerBug::ALL {
-        let start = Instant::now();
-        let found = search_server(bug, first, SEEDS_MAX);
-        let found = found.unwrap_or_else(|| panic!("{bug:?} is not found"));
-        let (name, property) = (bug.name(), found.violation.property);
-        println!("{name}: {} seeds in {:.1?}: {property}", found.seeds, start.elapsed());
         assert!(found.passes_without, "seed {} also fails without {bug:?}", found.seed);
     }
 }

@@ -6,13 +6,6 @@
 //!
 //! `.ci/full mutations` prints the checker that detects each bug, and the number of seeds it takes.
 
-mod handover;
-mod server;
-
-pub use handover::HandoverBug;
-#[doc(hidden)]
-pub use server::ServerBug;
-
 macro_rules! injected_bugs {
     ($($variant:ident $name:literal $about:literal;)+) => {
         /// A bug that can be injected.
@@ -43,7 +36,6 @@ macro_rules! injected_bugs {
     };
 }
 
-// The enum is released and exhaustive, so new bugs go into `ServerBug`.
 injected_bugs! {
     VoteBeforeSync "vote-before-sync"
         "A vote is granted before it is durable.";
@@ -228,12 +220,8 @@ injected_bugs! {
     // Detected by the runs on real files in the simulator's `injection/files.rs`.
     AnyErrorIsDamage "any-error-is-damage"
         "Any error reading a state file is treated as corruption.";
-    HeldKeysWritten "held-keys-written"
-        "A single-group write modifies a key locked by a cross-group transaction.";
     HeldKeysRead "held-keys-read"
         "A read of a locked key returns its value from before the transaction.";
-    HeldKeysDecided "held-keys-decided"
-        "The coordinator commits a transaction on keys locked by another one.";
     HoldsForgottenAtStart "holds-forgotten-at-start"
         "A restarted node loses its locks and commit records.";
     DecisionUnkept "decision-unkept"
@@ -246,12 +234,6 @@ injected_bugs! {
         "The coordinator aborts a transaction without storing an abort record.";
     FrozenWhileHeld "frozen-while-held"
         "A slot migrates while one of its keys is locked.";
-    LateReleaseCounts "late-release-counts"
-        "A duplicate unlock message applies its writes again.";
-    ReleasedInDoubt "released-in-doubt"
-        "The gateway unlocks keys without knowing the commit decision.";
-    StampUncompared "stamp-uncompared"
-        "A retried cross-group transaction is not deduplicated.";
     ReadGroupByGroup "read-group-by-group"
         "A cross-group read does not validate its key versions.";
     SlotsUncounted "slots-uncounted"
@@ -276,6 +258,36 @@ injected_bugs! {
         "The coordinator commits if any participant has voted to.";
     WaitingReadPassesLock "waiting-read-passes-lock"
         "A read that has waited once ignores the lock that it was waiting for.";
+    // The hand-overs between a node's threads.
+    InlineOvertakes "inline-overtakes"
+        "Inline results overtake those of the apply thread, and a coordinator takes a missing result for an abort.";
+    ReadPassesBacklog "read-passes-backlog"
+        "A read runs inline while earlier entries of its group are queued.";
+    ReadWhileOffloaded "read-while-offloaded"
+        "A read runs while its group's state is offloaded.";
+    LateReadsDropped "late-reads-dropped"
+        "The reads that remain when inline work runs out of time are dropped.";
+    ResumeLost "resume-lost"
+        "A background job that finishes before its group is blocked never resumes the group.";
+    ResultsOverwritten "results-overwritten"
+        "New results replace those that the event loop has not taken yet.";
+    // Slow background jobs, subscribers, caches, backups, pollers and MapReduce jobs.
+    ReplicaDeletesItself "replica-deletes-itself"
+        "A snapshot that the log overtakes during its installation is taken for a removal.";
+    BarrierLapseUnnoticed "barrier-lapse-unnoticed"
+        "The release of a snapshot barrier reports that it has held, although a lock has lapsed.";
+    BroadcastWithoutRemoteGroups "bcast-without-remote-groups"
+        "A `BCAST` client gets no invalidations for groups without a replica on its node.";
+    SubscriberSkipped "subscriber-skipped"
+        "A subscription is confirmed while a publisher's node may still skip the subscriber's.";
+    ScriptAtOldVersion "script-at-old-version"
+        "A leader executes scripts before it has applied its group's upgrade.";
+    ProbeWithoutReadRound "probe-without-read-round"
+        "A leader answers a write without effect from its own state, without a read round.";
+    DigestIgnored "digest-ignored"
+        "Reducers mix two different outputs of one map task.";
+    ForgottenJobDeleted "forgotten-job-deleted"
+        "A MapReduce driver deletes the output of a job that its coordinator no longer knows.";
 }
 
 impl InjectedBug {
@@ -339,25 +351,25 @@ impl InjectedBug {
     pub const fn affects_transactions(self) -> bool {
         matches!(
             self,
-            Self::HeldKeysWritten
-                | Self::HeldKeysRead
-                | Self::HeldKeysDecided
+            Self::HeldKeysRead
                 | Self::HoldsForgottenAtStart
                 | Self::DecisionUnkept
                 | Self::DecisionHalfTold
                 | Self::ReleasedByTimer
                 | Self::WithdrawnWithoutTrace
                 | Self::FrozenWhileHeld
-                | Self::LateReleaseCounts
-                | Self::ReleasedInDoubt
                 | Self::ReadGroupByGroup
-                | Self::StampUncompared
         )
     }
 
     /// Returns whether the bug shows only in combinations of commands, which the oracle generates.
     pub const fn affects_serializability(self) -> bool {
-        self as u8 >= Self::SlotsUncounted as u8
+        self as u8 >= Self::SlotsUncounted as u8 && self as u8 <= Self::WaitingReadPassesLock as u8
+    }
+
+    /// Returns whether the bug is in a hand-over between a node's threads.
+    pub const fn affects_handovers(self) -> bool {
+        self as u8 >= Self::InlineOvertakes as u8 && self as u8 <= Self::ResultsOverwritten as u8
     }
 
     /// Looks up a bug by name.
@@ -377,6 +389,12 @@ impl core::fmt::Display for InjectedBug {
 #[inline(always)]
 pub const fn injected(_: InjectedBug) -> bool {
     false
+}
+
+/// Returns whether a bug in a hand-over is injected. The assertions on that path are then off, so that
+/// only a checker can detect it.
+pub fn is_handover_broken() -> bool {
+    PLANTABLE && InjectedBug::ALL.iter().any(|bug| bug.affects_handovers() && injected(*bug))
 }
 
 /// Whether this build can inject bugs, which requires the `plants` feature.

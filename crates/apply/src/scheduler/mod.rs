@@ -23,7 +23,7 @@ mod work;
 use std::collections::VecDeque;
 
 use kontiki_types::GroupId;
-use kontiki_types::injection::HandoverBug;
+use kontiki_types::injection::{InjectedBug, injected};
 
 use fair_queue::FairQueue;
 pub use slice::{Completion, Executor, InlineLimits, Slice};
@@ -50,9 +50,9 @@ impl<R: DriverRequest, T> Scheduler<R, T> {
 
     /// Returns `work` as a slice to run inline, or queues it for the apply thread.
     pub fn submit(&mut self, work: Vec<Work<R>>) -> Option<Slice<R>> {
-        let may_overtake = (HandoverBug::ReadPassesBacklog.is_injected()
+        let may_overtake = (injected(InjectedBug::ReadPassesBacklog)
             && !self.backlog.has_blocked()
-            || HandoverBug::ReadWhileOffloaded.is_injected() && self.backlog.is_empty())
+            || injected(InjectedBug::ReadWhileOffloaded) && self.backlog.is_empty())
             && work.iter().all(|work| matches!(work, Work::Query { .. }));
         let is_idle = self.backlog.is_empty() && !self.backlog.has_blocked();
         if !self.is_slice_out && (is_idle || may_overtake) && self.limits.admit(&work) {
@@ -66,7 +66,7 @@ impl<R: DriverRequest, T> Scheduler<R, T> {
 
     /// Reports the end of the background job that blocks `group`.
     pub fn job_finished(&mut self, group: GroupId) {
-        if !HandoverBug::ResumeLost.is_injected() || self.backlog.is_blocked(group) {
+        if !injected(InjectedBug::ResumeLost) || self.backlog.is_blocked(group) {
             self.finished.push_back(group);
         }
     }
@@ -109,10 +109,10 @@ impl<R: DriverRequest, T> Scheduler<R, T> {
     pub fn complete(&mut self, completion: Completion<R>, results: &mut Vec<T>) {
         assert!(std::mem::take(&mut self.is_slice_out), "no slice is out");
         let Completion { is_inline, blocked, remaining } = completion;
-        if HandoverBug::ResultsOverwritten.is_injected() {
+        if injected(InjectedBug::ResultsOverwritten) {
             self.results.clear();
         }
-        if HandoverBug::InlineOvertakes.is_injected() && is_inline {
+        if injected(InjectedBug::InlineOvertakes) && is_inline {
             std::mem::swap(&mut self.results, results);
         }
         self.results.append(results);

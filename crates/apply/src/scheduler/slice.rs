@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_commands::command::{Cost, Read};
 use kontiki_raft::{Entries, Entry};
 use kontiki_routing::PendingRead;
-use kontiki_types::injection::HandoverBug;
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, LogTime};
 use kontiki_values::hash64;
 
@@ -192,7 +192,7 @@ impl<R: DriverRequest> Slice<R> {
                 }
                 Work::Query { group, log_time, reads } => {
                     let reads = executor.query(group, log_time, reads)?;
-                    if !reads.is_empty() && !HandoverBug::LateReadsDropped.is_injected() {
+                    if !reads.is_empty() && !injected(InjectedBug::LateReadsDropped) {
                         done.remaining.push(Work::Query { group, log_time, reads });
                     }
                 }

@@ -20,7 +20,7 @@ use kontiki_commands::command::{Read, Write};
 use kontiki_net::proto::{Resting, RestingGroup};
 use kontiki_net::{Failure, FailureCode};
 use kontiki_routing::{Answer, Ask, RETENTION_MILLIS, SessionWrite, Target};
-use kontiki_types::injection::ServerBug;
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -300,7 +300,7 @@ impl Barriers {
         if let (LockStep::Verify, Some(lock)) = (step, release.locks.get(position)) {
             let is_held = reply.and_then(|reply| status(&reply)).map(|status| {
                 status.barriers.iter().any(|barrier| barrier.txn.id == lock.id)
-                    || ServerBug::BarrierLapseUnnoticed.is_injected()
+                    || injected(InjectedBug::BarrierLapseUnnoticed)
             });
             if let Ok(has_lasted) = release.result {
                 release.result = is_held.map(|is_held| has_lasted && is_held);

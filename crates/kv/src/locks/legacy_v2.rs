@@ -145,9 +145,6 @@ impl TxnTable {
         now: LogTime,
         overlay: &mut Overlay,
     ) -> Vec<&'a (Bytes, Change)> {
-        if injected(InjectedBug::LateReleaseCounts) && !self.locks.contains_key(&id) {
-            return keys.iter().collect();
-        }
         let Some(held) = self.locks.get_mut(&id) else { return Vec::new() };
         let by_key = &mut self.by_key;
         let is_released = |(key, _): &&(Bytes, Change)| {
@@ -210,13 +207,10 @@ impl TxnTable {
                 {
                     return Some(slot);
                 }
-                if step.is_decision() && injected(InjectedBug::HeldKeysDecided) {
-                    return None;
-                }
                 Some(step.id())
             }
             Write::Joint { .. } | Write::Txn { .. } => return None,
-            _ if self.is_empty() || injected(InjectedBug::HeldKeysWritten) => return None,
+            _ if self.is_empty() => return None,
             _ => None,
         };
         let mut locked = self.group_lock_slot(own_txn);

@@ -19,7 +19,6 @@ use kontiki_commands::command::txn::legacy_v2::{
 };
 use kontiki_commands::command::txn::swap_db::{self, SwapShare};
 use kontiki_commands::{Access as _, AccessMut as _, Meter, TransferredValue, Values};
-use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::{BadBytes, Kind, Reply, Store};
 
@@ -250,9 +249,6 @@ impl<S: Store> Machine<S> {
     fn recorded_reply(&mut self, request_id: &RequestId) -> Result<Option<Reply>, MachineError> {
         let &RequestId { client, seq, deadline, slot, digest, .. } = request_id;
         let now = self.state.tables.log_time;
-        if injected(InjectedBug::StampUncompared) {
-            return Ok(None);
-        }
         let session = self.state.tables.clients.get_or_create(client);
         if let Some(record) = session.record(seq, slot, now) {
             if record.digest != digest {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kontiki_apply::scheduler::InlineLimits;
-use kontiki_types::injection::{HandoverBug, PLANTABLE};
+use kontiki_types::injection::{InjectedBug, PLANTABLE, plant};
 use kontiki_values::hash64;
 
 static SEED: LazyLock<Option<u64>> =
@@ -22,7 +22,7 @@ pub(crate) fn inline_limits() -> InlineLimits {
 /// Injects the requested bug, in a test build.
 pub(crate) fn inject_bug() {
     if PLANTABLE && let Ok(name) = std::env::var("KONTIKI_CHAOS_BUG") {
-        HandoverBug::inject(HandoverBug::named(&name));
+        plant(InjectedBug::named(&name));
     }
 }
 

@@ -10,7 +10,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use kontiki_types::injection::{InjectedBug, ServerBug, injected};
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Index, Instant, LogId, Member};
 
 use super::Raft;
@@ -400,7 +400,7 @@ impl<P: Payload> Raft<P> {
         let index = base.id.index;
         // Appends may have overtaken the snapshot during its installation. It can then predate this
         // replica's addition, and the log has already shown any removal.
-        let is_new = index > self.commit || ServerBug::ReplicaDeletesItself.is_injected();
+        let is_new = index > self.commit || injected(InjectedBug::ReplicaDeletesItself);
         let was_member = is_new && self.log.membership_at(self.commit).1.contains(me);
         self.removed |= was_member && !base.membership.contains(me);
         if self.log.install(base) {

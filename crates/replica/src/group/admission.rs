@@ -8,6 +8,7 @@ use kontiki_commands::command::txn::locks::{Footprint, LockSet};
 use kontiki_commands::command::txn::protocol::Step;
 use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_raft::Reason;
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, NodeId, Slot};
 
 use super::{Group, Node};
@@ -276,7 +277,9 @@ fn lock_set(write: &Write) -> LockSet {
     let mut locks = LockSet::default();
     match write {
         // A freeze fails while its slots have locks, so it would starve without a place in the queue.
-        Write::Steward { call } if is_freeze(call) => locks = LockSet::Group,
+        Write::Steward { call } if is_freeze(call) && !injected(InjectedBug::FrozenWhileHeld) => {
+            locks = LockSet::Group
+        }
         _ if write.unlocks_keys() => {}
         _ if write.covers_keyspace() => locks = LockSet::Group,
         _ => write.each_key(&mut |key| locks.insert(key)),

@@ -34,7 +34,7 @@ use kontiki_commands::Checked;
 use kontiki_raft::{EntryData, Output, Raft, Receipt, Role, Status, Traffic};
 use kontiki_routing::{Answer, Ask, Caller, Failure, GroupPlacement, PendingRead, Target};
 use kontiki_shard::{Configuration, SlotSet};
-use kontiki_types::injection::{HandoverBug, InjectedBug, injected};
+use kontiki_types::injection::{InjectedBug, injected, is_handover_broken};
 use kontiki_types::{
     ClusterVersion, GroupId, Index, Instant, LogId, LogTime, Member, NodeId, Slot, Term,
 };
@@ -46,12 +46,8 @@ use crate::health::ClusterHealth;
 use crate::peer::{Frames, Notice};
 use crate::routed_request::{ReturnReason, Returned, Routed};
 use crate::txn::contention::Contention;
-use crate::txn::locks::LockTable;
 use crate::txn::messages::TxnOutput;
-use coordinator::Coordinator;
 use eviction::Eviction;
-use expiry::Ticks;
-use handoff::{Handoffs, HeldReads};
 use lag::Lag;
 use leader::Leader;
 use membership::Changes;
@@ -501,7 +497,7 @@ impl Group {
         next_due: Option<LogTime>,
     ) -> bool {
         assert!(
-            applied.index >= self.state.applied.index || HandoverBug::is_any_injected(),
+            applied.index >= self.state.applied.index || is_handover_broken(),
             "group {}: the apply stage reported entry {} after entry {}",
             self.id,
             applied.index,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use kontiki_commands::command::probe::{ValidateReads, WriteProbe};
 use kontiki_routing::{Caller, Failure, PendingRead, Target};
-use kontiki_types::injection::{InjectedBug, ServerBug, injected};
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Index, Instant, LogTime};
 
 use super::handoff::HeldReads;
@@ -88,7 +88,7 @@ impl Group {
             self.reads.confirmed.entry(index).or_default().push(question);
             return self.release_reads(node);
         }
-        if ServerBug::ProbeWithoutReadRound.is_injected()
+        if injected(InjectedBug::ProbeWithoutReadRound)
             && (question.read.data::<WriteProbe>().is_some()
                 || question.read.data::<ValidateReads>().is_some())
         {

@@ -10,7 +10,7 @@
 //! - The reduce phase does not restart while the job commit may be in progress.
 
 use kontiki_types::Instant;
-use kontiki_types::injection::ServerBug;
+use kontiki_types::injection::{InjectedBug, injected};
 
 use crate::job::Job;
 use crate::{
@@ -38,7 +38,7 @@ impl Scheduler {
         let previous = job.task(id.task).and_then(|task| task.digest.known());
         let Some((old, new)) = previous.zip(MapDigest::of(counters)) else { return true };
         // No reducer starts before every map has finished once.
-        if old == new || !job.maps.all_counted() || ServerBug::DigestIgnored.is_injected() {
+        if old == new || !job.maps.all_counted() || injected(InjectedBug::DigestIgnored) {
             return true;
         }
         if job.limits.has_copy_phase && (!self.needs_map_output(job) || is_committing(job)) {

@@ -286,7 +286,6 @@ impl Network {
             channel: channel.to_owned().into(),
             payload: Bytes::new(),
         };
-        self.nodes[0].view.enable_leases(true);
         (0..burst).fold(Vec::new(), |_, _| self.nodes[0].view.peers_to_skip(&message, self.now))
     }
 }

@@ -7,7 +7,7 @@ use kontiki_commands::command::txn::protocol::{Commit, CommitRecord, Payload, St
 use kontiki_commands::{Body, Plan, PlannedPart, Proposal};
 use kontiki_raft::Reason;
 use kontiki_routing::{Coordination, Failure};
-use kontiki_types::injection::{HandoverBug, InjectedBug, injected};
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Index, Seq};
 use kontiki_values::Reply;
 
@@ -365,7 +365,7 @@ impl Group {
                 planned,
                 decision: Decision::Unknown | Decision::Committed,
                 ..
-            } if !HandoverBug::InlineOvertakes.is_injected() => {
+            } if !injected(InjectedBug::InlineOvertakes) => {
                 self.query_coordinator(planned.txn, planned.involved.clone(), node);
             }
             Phase::Staging(planned)

@@ -239,8 +239,10 @@ impl Group {
             }
         }
         let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+        // An early query is safe. This bug needs one, since a coordinator times out before its participants.
+        let is_impatient = injected(InjectedBug::WithdrawnWithoutTrace);
         for (txn, since) in prepared {
-            if Duration::from_millis(now.0.saturating_sub(since.0)) >= DOUBT_AFTER {
+            if is_impatient || Duration::from_millis(now.0.saturating_sub(since.0)) >= DOUBT_AFTER {
                 self.query_coordinator(txn, [self.id].into(), node);
             }
         }

@@ -28,7 +28,7 @@ use kontiki_commands::command::txn::protocol::Txn;
 use kontiki_commands::command::{Read, Write};
 use kontiki_commands::{Execution, Plan, SpeculationFailure, TxnId};
 use kontiki_routing::{Ask, Failure, RETENTION_MILLIS, SessionWrite};
-use kontiki_types::injection::ServerBug;
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{
     ClientId, ClusterVersion, CollectBTree, GroupId, Incarnation, Index, Instant, LogTime, Seq,
     Slot, Term,
@@ -248,7 +248,7 @@ impl Group {
         let is_upgrading = self.state.cluster_version < ClusterVersion::NEWEST
             && self.state.applied.index < self.leading.upgrade_index;
         if (self.state.applied.term < self.term || is_upgrading)
-            && !ServerBug::ScriptAtOldVersion.is_injected()
+            && !injected(InjectedBug::ScriptAtOldVersion)
         {
             return;
         }
