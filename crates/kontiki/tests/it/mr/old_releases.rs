@@ -14,10 +14,11 @@ use super::support::directory::Directory;
 use super::{kontiki, merged_output, sorted, until};
 use crate::support::PREVIOUS_VERSION;
 
-/// The first cluster versions whose releases mark unfinished outputs, have `mr each`, and commit a
-/// job without its driver.
+/// The first cluster versions whose releases mark unfinished outputs, have `mr each`, write
+/// `.output.json`, and commit a job without its driver.
 const MARKS_OUTPUTS: u8 = 2;
 const HAS_EACH: u8 = 3;
+const HAS_DESCRIPTOR: u8 = 4;
 const COMMITS_WITHOUT_DRIVER: u8 = 5;
 
 fn input(dir: &Directory) -> Vec<u8> {
@@ -70,14 +71,15 @@ fn coordinator_resumes_the_journal_of_every_release() {
         if version >= HAS_EACH {
             let (address, _processes) = resume(&dir, "each-running");
             // The next run contacts the coordinator of the killed one, which has moved.
-            let lock = dir.read("each-running/_running");
-            let (job, _) = lock.split_once(' ').expect("a job and a URL");
-            dir.write("each-running/_running", &format!("{job} http://{address}\n"));
+            dir.succeed(&format!(
+                r"find each-running -name _running -o -name 'job-*' |
+                  xargs sed -i 's/127\.0\.0\.1:[0-9]*/{address}/'"
+            ));
             let (_, log) = dir.succeed(
                 r#"mr each --input in --output each-running -- sh -c \
                 '[ "$2" != 2 ] || [ -z "$HOLD" ] || { touch "$HOLD"; sleep 600; }; cat "$1"' sh {} {/}"#,
             );
-            assert!(log.contains("3 of 3 items are done"), "{log}");
+            assert!(log.contains("3 of 3 items are done") && !log.contains("warning"), "{log}");
             assert!(cat(&dir, "each-running") == input(&dir));
         }
     }
@@ -89,8 +91,14 @@ fn partial_outputs_of_every_release_are_rejected_until_finished() {
         println!("version {version}");
         let dir = Directory::of_release(version);
         dir.fail("mr cat killed", &["killed is not complete"]);
-        dir.succeed("mr run --mapper cat --reduces 0 --input in --output killed");
-        assert!(cat(&dir, "killed") == input(&dir));
+        let rerun = "mr run --mapper cat --reduces 0 --input in --output killed";
+        if version >= HAS_DESCRIPTOR {
+            dir.succeed(rerun);
+            assert!(cat(&dir, "killed") == input(&dir));
+        } else {
+            // Nothing shows that a job wrote these files, so they are not deleted.
+            dir.fail(rerun, &["killed is not empty"]);
+        }
         if version >= HAS_EACH {
             dir.fail("mr run wc --input each-failed --output out", &["--allow-partial"]);
             let (_, log) = dir.succeed(
