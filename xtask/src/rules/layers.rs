@@ -266,7 +266,7 @@ mod tests {
     fn resolves_renamed_dependency() {
         check(
             &[("crates/kv", "kontiki-kv", "[dependencies]\nn = { package = \"kontiki-node\" }")],
-            &["kv (layer 3) depends on node (layer 8)"],
+            &["kv (layer 3) depends on node (layer 7)"],
         );
     }
 
@@ -278,7 +278,7 @@ mod tests {
                 "kontiki-node",
                 "[dependencies]\nkontiki-sim = { workspace = true }",
             )],
-            &["node (layer 8) depends on sim (a tool)"],
+            &["node (layer 7) depends on sim (a tool)"],
         );
     }
 
