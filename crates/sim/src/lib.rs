@@ -43,6 +43,7 @@ pub mod scenarios;
 pub mod schedule;
 pub mod seeds;
 mod serial_order;
+mod shadow_log;
 pub mod store_cluster;
 pub mod swarm;
 pub mod timeline;

@@ -10,7 +10,6 @@ mod machine;
 mod nodes;
 mod recording;
 mod script;
-mod shadow_log;
 pub mod speed;
 
 use std::cell::Cell;
@@ -32,12 +31,12 @@ use crate::observe::recording::Recording;
 use crate::observe::{self, trace};
 use crate::random::Random;
 use crate::schedule::Schedule;
+use crate::shadow_log::{Change, ShadowLog};
 use command::Command;
 use disk::Disk;
 use links::Links;
 use machine::{AppliedState, Machine, hash};
 use nodes::Nodes;
-use shadow_log::ShadowLog;
 
 type Core = Raft<Command>;
 type Batch = (GroupId, WriteBatch<Command>);
@@ -539,7 +538,9 @@ impl RaftCluster {
                         {
                             lines.push(trace::line(now, &trace::truncation(id, from)));
                         }
-                        node.shadow_log.write(&batch, &mut self.invariants.log_matching)?;
+                        let change = Change::from_batch(&batch, machine::content);
+                        node.shadow_log
+                            .apply_checked(&change, &mut self.invariants.log_matching)?;
                         node.waiting.push((GROUP, batch));
                     }
                     Some(Output::Apply(entries)) => {

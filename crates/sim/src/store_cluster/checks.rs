@@ -8,20 +8,21 @@ use bytes::Bytes;
 use kontiki_raft::{Membership, PeerStatus, Raft, Role};
 use kontiki_types::{ClusterVersion, Index, Instant, LogId, Member, NodeId, Term};
 
-use super::shadow_log::{Change, ShadowLog};
+use super::durable_log::DurableLog;
 use crate::invariants::{
     Checked, CommitByMajority, ElectionSafety, GroupVersion, LeaderAppendOnly, LeaderCompleteness,
     Leading, LeaseExclusivity, LogMatching, StateMachineSafety, Violation, Votes,
 };
+use crate::shadow_log::Change;
 
 /// A replica's role, term, commit index and last entry at the last check.
 type ReplicaView = (Role, Term, Index, LogId);
 
 fn shadow_log_of<'a>(
-    shadow_logs: &'a [ShadowLog],
+    shadow_logs: &'a [DurableLog],
     log_indexes: &BTreeMap<Member, usize>,
     member: Member,
-) -> Option<&'a ShadowLog> {
+) -> Option<&'a DurableLog> {
     log_indexes.get(&member).and_then(|&log_index| shadow_logs.get(log_index))
 }
 
@@ -40,7 +41,7 @@ pub(super) struct Checks {
     /// The latest configuration that any replica has committed, with its entry.
     committed_membership: Option<(LogId, Arc<Membership>)>,
     /// A shadow log for every member that ever existed, since its acknowledgements outlive it.
-    shadow_logs: Vec<ShadowLog>,
+    shadow_logs: Vec<DurableLog>,
     /// Each member's index among the shadow logs.
     log_indexes: BTreeMap<Member, usize>,
     open_replicas: BTreeMap<NodeId, OpenReplica>,
@@ -65,7 +66,7 @@ impl Checks {
     ///
     /// # Errors
     /// Previously durable state is missing.
-    pub(super) fn on_open(&mut self, node: NodeId, shadow: ShadowLog) -> Checked {
+    pub(super) fn on_open(&mut self, node: NodeId, shadow: DurableLog) -> Checked {
         let member = shadow.member;
         self.commit_by_majority.stops(member);
         self.leader_append_only.stops(member);
@@ -89,7 +90,7 @@ impl Checks {
     }
 
     /// Returns whether a recovered log lacks something that its member had on stable storage.
-    pub(super) fn is_outdated(&self, log: &ShadowLog) -> bool {
+    pub(super) fn is_outdated(&self, log: &DurableLog) -> bool {
         let known = shadow_log_of(&self.shadow_logs, &self.log_indexes, log.member);
         known.is_some_and(|it| it.lost_entry(log).is_some() || it.lost_hard_state(log).is_some())
     }

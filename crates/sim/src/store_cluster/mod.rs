@@ -11,6 +11,7 @@ mod checks;
 mod client;
 mod clock;
 mod describe;
+mod durable_log;
 mod execution;
 mod faults;
 mod groups;
@@ -24,7 +25,6 @@ mod node;
 mod outputs;
 mod peer_calls;
 mod recording;
-mod shadow_log;
 mod startup;
 mod streams;
 

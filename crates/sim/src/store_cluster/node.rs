@@ -23,12 +23,13 @@ use kontiki_types::{GroupId, Instant, LogTime, NodeId};
 use kontiki_wal::disk::SimDisk;
 
 use super::apply_stage::{ApplyStage, Background, Work};
+use super::durable_log::{DurableLog, content};
 use super::execution::Job;
 use super::host::SimHost;
 use super::job_times::JobTimes;
 use super::log_stage::LogStage;
-use super::shadow_log::{Change, ShadowLog};
 use crate::random::Random;
+use crate::shadow_log::Change;
 use connections::ClientConnection;
 pub(super) use step::{NodeOutput, Step};
 use threads::Threads;
@@ -258,7 +259,7 @@ impl Running {
 
     fn handle(&mut self, input: Input) -> Result<(), Exit> {
         if let Input::Event(Event::Opened(opened)) = &input {
-            let shadow = ShadowLog::from_recovered(opened.raft.me, &opened.recovered);
+            let shadow = DurableLog::from_recovered(opened.raft.me, &opened.recovered);
             self.outputs.push(NodeOutput::Opened(opened.group, Box::new(shadow)));
         }
         self.driver.handle(input)
@@ -314,7 +315,8 @@ impl Running {
         }
         for request in log.drain(..) {
             if let LogRequest::Write(group, batch) = &request {
-                self.outputs.push(NodeOutput::WriteSubmitted(*group, Change::from_batch(batch)));
+                self.outputs
+                    .push(NodeOutput::WriteSubmitted(*group, Change::from_batch(batch, content)));
             }
             self.log.add(request);
         }

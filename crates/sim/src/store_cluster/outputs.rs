@@ -12,7 +12,7 @@ use kontiki_types::{GroupId, Instant, Member, NodeId};
 
 use super::checks::Checks;
 use super::node::NodeOutput;
-use super::{Event, StoreCluster, describe, shadow_log};
+use super::{Event, StoreCluster, describe, durable_log};
 use crate::invariants::{Checked, Violation};
 use crate::network::Kind;
 use crate::observe::trace;
@@ -69,7 +69,7 @@ impl StoreCluster {
                     self.check_group(group, |checks| checks.on_open(id, *shadow));
                 }
                 NodeOutput::Applied { group, before, entry: (entry, payload) } => {
-                    let content = shadow_log::payload(payload.as_ref());
+                    let content = durable_log::payload(payload.as_ref());
                     self.trace_hash = mix(self.trace_hash, content);
                     self.record_step(id, group, entry.index, payload.as_ref());
                     let cluster_version = payload.as_ref().and_then(Proposal::raises_to);

@@ -19,10 +19,10 @@ use kontiki_wal::log::{LogConfig, is_index};
 use kontiki_wal::snapshot::Snapshots;
 
 use super::apply_stage::ApplyStage;
+use super::durable_log::DurableLog;
 use super::host::{Published, SimHost};
 use super::log_stage::LogStage;
 use super::node::{NodeOutput, Running};
-use super::shadow_log::ShadowLog;
 use super::{StoreCluster, StoreConfig};
 use crate::random::Random;
 
@@ -128,7 +128,7 @@ impl StoreCluster {
         }
         let mut outputs = Vec::new();
         for opened in &replicas.opened {
-            let shadow = Box::new(ShadowLog::from_recovered(opened.raft.me, &opened.recovered));
+            let shadow = Box::new(DurableLog::from_recovered(opened.raft.me, &opened.recovered));
             outputs.extend([
                 NodeOutput::Opened(opened.group, shadow),
                 NodeOutput::OwnershipChanged(opened.group),

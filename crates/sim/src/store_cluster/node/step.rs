@@ -9,7 +9,8 @@ use kontiki_resp::Reply;
 use kontiki_routing::Answer;
 use kontiki_types::{ClusterVersion, GroupId, Instant, LogId, Member, NodeId, Term};
 
-use crate::store_cluster::shadow_log::{Change, ShadowLog};
+use crate::shadow_log::Change;
+use crate::store_cluster::durable_log::DurableLog;
 
 /// A scheduled step of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +95,7 @@ pub(in crate::store_cluster) enum NodeOutput {
     /// A background job has started that takes this long, which counts as a fault.
     SlowJob(Duration),
     /// A replica was opened.
-    Opened(GroupId, Box<ShadowLog>),
+    Opened(GroupId, Box<DurableLog>),
     /// The replica's slot ownership state was loaded or changed.
     OwnershipChanged(GroupId),
     Applied {

@@ -1,34 +1,14 @@
-//! A shadow copy of a replica's log and its durable prefix, reconstructed from the write batches.
+//! The durable prefix of a replica's log, tracked with two [shadow logs](crate::shadow_log).
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use kontiki_raft::{EntryData, HardState, Recovered, WriteBatch};
+use kontiki_raft::{EntryData, HardState, Recovered};
 use kontiki_types::{Index, LogId, Member, Term};
 
 use crate::invariants::{Checked, LogMatching, Votes};
 use crate::random::mix;
-
-/// The changes made by one write batch.
-#[derive(Debug)]
-pub(super) struct Change {
-    hard_state: Option<HardState>,
-    base: Option<LogId>,
-    pub(super) truncate_from: Option<Index>,
-    /// The appended entries, with their content hashes.
-    entries: Vec<(LogId, u64)>,
-}
-
-impl Change {
-    pub(super) fn from_batch(batch: &WriteBatch<Bytes>) -> Self {
-        Self {
-            hard_state: batch.hard_state(),
-            base: batch.base().map(|base| base.id),
-            truncate_from: batch.truncate_from(),
-            entries: batch.entries().map(|entry| (entry.id, content(&entry.data))).collect(),
-        }
-    }
-}
+use crate::shadow_log::{Change, ShadowLog};
 
 /// Hashes an entry's content.
 pub(super) fn content(data: &EntryData<Bytes>) -> u64 {
@@ -54,59 +34,20 @@ pub(super) fn payload(payload: Option<&Bytes>) -> u64 {
     words.fold(bytes.len() as u64, mix)
 }
 
-/// A contiguous sequence of entry ids.
-#[derive(Clone, Debug, Default)]
-struct EntryIds {
-    base: LogId,
-    entries: VecDeque<LogId>,
-}
-
-impl EntryIds {
-    fn last(&self) -> LogId {
-        self.entries.back().copied().unwrap_or(self.base)
-    }
-
-    fn get(&self, index: Index) -> Option<LogId> {
-        if index == self.base.index {
-            return Some(self.base);
-        }
-        let offset = index.0.checked_sub(self.base.index.0 + 1)?;
-        self.entries.get(offset as usize).copied()
-    }
-
-    fn change(&mut self, change: &Change) {
-        if let Some(base) = change.base {
-            while self.entries.front().is_some_and(|id| id.index <= base.index) {
-                self.entries.pop_front();
-            }
-            self.base = base;
-        }
-        if let Some(from) = change.truncate_from {
-            while self.entries.back().is_some_and(|id| id.index >= from) {
-                self.entries.pop_back();
-            }
-        }
-    }
-}
-
 /// A replica's current log, its durable log, and the batches in flight between them.
 #[derive(Debug)]
-pub(super) struct ShadowLog {
+pub(super) struct DurableLog {
     pub(super) member: Member,
-    current: EntryIds,
-    durable: EntryIds,
+    current: ShadowLog,
+    durable: ShadowLog,
     /// The durable term and vote.
     hard_state: HardState,
     in_flight: VecDeque<Change>,
 }
 
-impl ShadowLog {
+impl DurableLog {
     pub(super) fn from_recovered(member: Member, recovered: &Recovered<Bytes>) -> Self {
-        let base = recovered.base.as_ref().map_or(LogId::ZERO, |base| base.id);
-        let indexes = base.index.0 + 1..=recovered.last().index.0;
-        let id = |index| Some(LogId::new(recovered.term_at(Index(index))?, Index(index)));
-        let entries = indexes.filter_map(id).collect();
-        let current = EntryIds { base, entries };
+        let current = ShadowLog::from_recovered(recovered);
         let hard_state = recovered.hard_state;
         Self { member, durable: current.clone(), current, hard_state, in_flight: VecDeque::new() }
     }
@@ -117,18 +58,18 @@ impl ShadowLog {
     /// Entries that an in-flight batch would truncate are exempt, since any part of the batch may
     /// have reached the disk. So is the whole log if a conflicting snapshot replaced it.
     pub(super) fn lost_entry(&self, recovered: &Self) -> Option<LogId> {
-        let base = recovered.current.base;
-        if self.durable.get(base.index).is_some_and(|before| before != base) {
+        let base = recovered.current.base();
+        if self.durable.term_at(base.index).is_some_and(|before| before != base.term) {
             return None;
         }
         let truncated = self.in_flight.iter().filter_map(|change| change.truncate_from).min();
         let is_kept = |id: &LogId| truncated.is_none_or(|from| id.index < from);
         let after = |id: &LogId| id.index > base.index && is_kept(id);
-        let lost = |id: &LogId| recovered.current.get(id.index) != Some(*id);
-        if self.durable.base.index > recovered.last().index {
-            return Some(self.durable.base);
+        let lost = |id: &LogId| !recovered.current.contains(*id);
+        if self.durable.base().index > recovered.last().index {
+            return Some(self.durable.base());
         }
-        self.durable.entries.iter().copied().filter(after).find(lost)
+        self.durable.ids().filter(after).find(lost)
     }
 
     /// Returns the durable term and vote if the recovered log `recovered` has lost them.
@@ -147,7 +88,7 @@ impl ShadowLog {
     }
 
     pub(super) fn first(&self) -> Index {
-        self.current.base.index.next()
+        self.current.first()
     }
 
     pub(super) fn last(&self) -> LogId {
@@ -155,21 +96,17 @@ impl ShadowLog {
     }
 
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {
-        self.current.get(index).map(|id| id.term)
+        self.current.term_at(index)
     }
 
     /// Returns whether an entry is durable, in the log or in a state that covers it.
     pub(super) fn is_durable(&self, id: LogId) -> bool {
-        id.index <= self.durable.base.index || self.durable.get(id.index) == Some(id)
+        id.index <= self.durable.base().index || self.durable.contains(id)
     }
 
     /// Records a submitted batch, and checks Log Matching.
     pub(super) fn on_submit(&mut self, change: Change, matching: &mut LogMatching) -> Checked {
-        self.current.change(&change);
-        for &(id, content) in &change.entries {
-            matching.has(id, self.current.last().term, content)?;
-            self.current.entries.push_back(id);
-        }
+        self.current.apply_checked(&change, matching)?;
         self.in_flight.push_back(change);
         Ok(())
     }
@@ -181,31 +118,25 @@ impl ShadowLog {
             self.hard_state = hard_state;
             self.vote(votes)?;
         }
-        self.durable.change(&change);
-        self.durable.entries.extend(change.entries.iter().map(|(id, _)| *id));
+        self.durable.apply(&change);
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use kontiki_raft::Entry;
     use kontiki_types::{Incarnation, NodeId, ReplicaId};
 
     use super::*;
 
-    fn shadow(terms: &[u64]) -> ShadowLog {
-        let entries =
-            terms.iter().zip(1..).map(|(&term, index)| LogId::new(Term(term), Index(index)));
-        let current = EntryIds { base: LogId::ZERO, entries: entries.collect() };
-        let member = Member::new(NodeId(1), Incarnation(1), ReplicaId(1));
-        let hard_state = HardState::default();
-        ShadowLog {
-            member,
-            durable: current.clone(),
-            current,
-            hard_state,
-            in_flight: VecDeque::new(),
-        }
+    fn shadow(terms: &[u64]) -> DurableLog {
+        let entries = terms.iter().zip(1..).map(|(&term, index)| Entry {
+            id: LogId::new(Term(term), Index(index)),
+            data: EntryData::Noop,
+        });
+        let recovered = Recovered { entries: entries.collect(), ..Recovered::default() };
+        DurableLog::from_recovered(Member::new(NodeId(1), Incarnation(1), ReplicaId(1)), &recovered)
     }
 
     /// The sync of a truncation may fail and stop the process, leaving the truncation's effect
@@ -215,8 +146,8 @@ mod tests {
         let mut before = shadow(&[1, 1, 2]);
         let (cut, replaced) = (shadow(&[1, 1]), shadow(&[1, 1, 3]));
         assert!(before.lost_entry(&cut).is_some() && before.lost_entry(&replaced).is_some());
-        let truncate_from = Some(Index(3));
-        let change = Change { hard_state: None, base: None, truncate_from, entries: Vec::new() };
+        let mut change = Change::default();
+        change.truncate_from = Some(Index(3));
         before.in_flight.push_back(change);
         assert!(before.lost_entry(&cut).is_none() && before.lost_entry(&replaced).is_none());
         assert_eq!(before.lost_entry(&shadow(&[1])), Some(LogId::new(Term(1), Index(2))));
