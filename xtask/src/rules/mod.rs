@@ -10,7 +10,6 @@ mod determinism;
 mod doc_commands;
 mod file_size;
 mod layers;
-mod legacy;
 mod machine_paths;
 mod modules;
 mod placeholders;
@@ -48,7 +47,6 @@ impl fmt::Display for Finding {
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
     let rules: [fn(&Tree) -> Vec<Finding>; _] = [
         layers::inspect,
-        legacy::inspect,
         determinism::inspect,
         placeholders::inspect,
         machine_paths::inspect,
