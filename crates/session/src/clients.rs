@@ -16,14 +16,9 @@ pub trait ClientRegistry {
     /// empty, and by `kind`.
     fn client_list(&self, ids: &[u64], kind: Option<&str>) -> String;
 
-    /// Closes the matching connections, and returns their number.
-    fn client_kill(&self, filter: &KillFilter) -> usize;
-
     /// Closes the matching connections that are at least `age_seconds` old, and returns their
-    /// number. By default, every connection counts as new.
-    fn client_kill_aged(&self, filter: &KillFilter, age_seconds: u64) -> usize {
-        if age_seconds == 0 { self.client_kill(filter) } else { 0 }
-    }
+    /// number.
+    fn client_kill(&self, filter: &KillFilter, age_seconds: u64) -> usize;
 
     /// Unblocks the connection with this id, with an error or as if it had timed out. Returns
     /// whether it was blocked.

@@ -169,11 +169,7 @@ impl ClientRegistry for Shared {
         self.local.registry.list(ids, kind)
     }
 
-    fn client_kill(&self, filter: &KillFilter) -> usize {
-        self.client_kill_aged(filter, 0)
-    }
-
-    fn client_kill_aged(&self, filter: &KillFilter, age_seconds: u64) -> usize {
+    fn client_kill(&self, filter: &KillFilter, age_seconds: u64) -> usize {
         self.local.registry.kill(filter, age_seconds)
     }
 

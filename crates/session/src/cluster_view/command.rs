@@ -49,7 +49,7 @@ impl ClientCommand {
                 outcome.lists.push(registry.client_list(ids, kind.as_deref()).into());
             }
             Self::Kill { ref filter, age_seconds } => {
-                outcome.count = registry.client_kill_aged(filter, age_seconds) as u64;
+                outcome.count = registry.client_kill(filter, age_seconds) as u64;
             }
             Self::Unblock { id, with_error } => {
                 outcome.count = registry.client_unblock(id, with_error).into();

@@ -25,7 +25,7 @@ impl ClientRegistry for OneClient {
         if is_listed { format!("id={}\n", self.id) } else { String::new() }
     }
 
-    fn client_kill(&self, _: &KillFilter) -> usize {
+    fn client_kill(&self, _: &KillFilter, _: u64) -> usize {
         self.kills.set(self.kills.get() + 1);
         1
     }

@@ -162,7 +162,7 @@ impl ClientRegistry for FakeHost {
         "id=1\n".to_owned()
     }
 
-    fn client_kill(&self, _filter: &KillFilter) -> usize {
+    fn client_kill(&self, _filter: &KillFilter, _: u64) -> usize {
         0
     }
 

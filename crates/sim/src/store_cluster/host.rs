@@ -156,7 +156,7 @@ impl ClientRegistry for SimHost {
         String::new()
     }
 
-    fn client_kill(&self, _filter: &KillFilter) -> usize {
+    fn client_kill(&self, _filter: &KillFilter, _: u64) -> usize {
         0
     }
 }
