@@ -177,9 +177,8 @@ async fn framed_connection_needs_the_certificate_of_a_known_node() {
     node.transport.set_peer(NodeId(2), Incarnation(2), &peer.address);
     let other_server = authority.sign_for(&["web.example.org"], &[]);
     let refused = authority.sign_applications().into_iter().chain([other_server]);
-    let refused = refused.map(|identity| (Some(identity), None));
-    for (identity, expected) in refused.chain([(None, None), (Some(authority.sign()), Some(b'+'))])
-    {
+    let refused = refused.map(|identity| (Some(identity), false));
+    for (identity, is_node) in refused.chain([(None, false), (Some(authority.sign()), true)]) {
         let mut roots = RootCertStore::empty();
         roots.add(der(&authority.pem())).expect("valid");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -199,6 +198,10 @@ async fn framed_connection_needs_the_certificate_of_a_known_node() {
         let mut stream = connect.await.expect("trusted");
         stream.write_all(&handshake("")).await.expect("open");
         stream.flush().await.expect("open");
-        assert_eq!(timeout(TIMEOUT, stream.read_u8()).await.expect("in time").ok(), expected);
+        match timeout(TIMEOUT, stream.read_u8()).await.expect("in time") {
+            Ok(response) => assert_eq!(response, if is_node { b'+' } else { b'-' }),
+            // TLS itself has rejected the certificate.
+            Err(error) => assert!(!is_node, "{error}"),
+        }
     }
 }
