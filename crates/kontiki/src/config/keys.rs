@@ -205,7 +205,7 @@ sections! {
         /// Highest cluster version that the cluster may upgrade to once all nodes support
         /// it. Keep it at the current version to allow a downgrade to the older release
         /// ([upgrades](../operate/upgrade.md)).
-        cluster_version_max: ClusterVersion = ClusterVersion::NEWEST, "1";
+        cluster_version_max: ClusterVersion = ClusterVersion::NEWEST, "6";
     }
     "Security" {
         /// Password for Redis clients (AUTH, HELLO) and native clients. A flag is visible in the
