@@ -6,7 +6,9 @@
 #[cfg(test)]
 mod tests;
 
-use proc_macro2::{Span, TokenStream, TokenTree};
+use std::ops::Range;
+
+use proc_macro2::{TokenStream, TokenTree};
 
 /// A token's kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -270,26 +272,26 @@ struct Flattener<'a> {
 impl Flattener<'_> {
     fn stream(&mut self, stream: TokenStream) {
         for tree in stream {
+            let range = tree.span().byte_range();
             // A doc comment becomes an attribute, whose tokens have the comment's span.
-            let text = &self.text[tree.span().byte_range()];
+            let text = &self.text[range.clone()];
             if text.starts_with("//") || text.starts_with("/*") {
                 continue;
             }
             match tree {
                 TokenTree::Group(group) => {
-                    self.token(Kind::Punctuation, group.span_open());
+                    self.token(Kind::Punctuation, range.start..range.start + 1);
                     self.stream(group.stream());
-                    self.token(Kind::Punctuation, group.span_close());
+                    self.token(Kind::Punctuation, range.end - 1..range.end);
                 }
-                TokenTree::Ident(word) => self.token(Kind::Word, word.span()),
-                TokenTree::Punct(mark) => self.token(Kind::Punctuation, mark.span()),
-                TokenTree::Literal(literal) => self.token(Kind::Literal, literal.span()),
+                TokenTree::Ident(_) => self.token(Kind::Word, range),
+                TokenTree::Punct(_) => self.token(Kind::Punctuation, range),
+                TokenTree::Literal(_) => self.token(Kind::Literal, range),
             }
         }
     }
 
-    fn token(&mut self, kind: Kind, span: Span) {
-        let range = span.byte_range();
+    fn token(&mut self, kind: Kind, range: Range<usize>) {
         let (text, is_adjacent) = (&self.text[range.clone()], range.start == self.end);
         self.skip_to(range.start);
         match self.source.tokens.last_mut() {
