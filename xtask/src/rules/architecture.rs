@@ -75,13 +75,14 @@ pub const BINARY: &str = "kontiki";
 
 /// Third-party crates that a core may use. None does I/O, reads a clock or draws randomness; check
 /// that before adding one.
-pub const PURE_DEPENDENCIES: [&str; 10] = [
+pub const PURE_DEPENDENCIES: [&str; 11] = [
     "bytes",
     "thiserror",
     "crc",
     "crc32c",
     "hashbrown",
     "libm",
+    "num-bigint",
     "sha1",
     "sha2",
     "smallvec",
