@@ -87,6 +87,7 @@ fn later_commands_do_not_overtake_a_blocked_client() {
     }
 }
 
+/// A gateway of the previous release may send each command as a write that names its predecessor.
 #[test]
 fn pipeline_waits_for_a_blocked_client_from_its_first_pop() {
     let mut world = world_with_waiter();
@@ -99,6 +100,8 @@ fn pipeline_waits_for_a_blocked_client_from_its_first_pop() {
     send(&mut world, 1, (1, 1), "LPOP k");
     world.run(20);
     assert_eq!(reply(&mut world, 2, tickets[2]), Some(Reply::Bulk("b".into())));
+    // The writes behind the held one were sent back.
+    world.run(500);
     assert_eq!(reply(&mut world, 2, tickets[4]), Some(Reply::Bulk("c".into())));
 }
 

@@ -176,13 +176,13 @@ fn large_reply_keeps_reads_local() {
     let write = set(client(1), 1, &key, &value, &world);
     let ticket = world.request(other, slot_target(&key), Ask::Write(write));
     assert_eq!(reply(world.answer(other, ticket)), Reply::Ok);
-    // This reply is too large to forward.
+    // The first large reply comes from the leader.
     let bytes = Bytes::from(key.clone());
     let twice = Ask::Read(MGet { keys: vec![bytes.clone(), bytes] }.into());
     let ticket = world.request(other, slot_target(&key), twice);
     let answer = reply(world.answer(other, ticket));
     assert_eq!(answer, Reply::Array(vec![bulk(&value), bulk(&value)]));
-    assert_eq!(readers(&mut world), [leader.min(other), leader.max(other)]);
+    assert_eq!(readers(&mut world), [leader]);
     for reader in [other, leader, other] {
         let ticket = world.request(other, slot_target(&key), get(&key));
         assert_eq!(reply(world.answer(other, ticket)), bulk(&value));

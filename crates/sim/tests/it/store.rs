@@ -86,6 +86,8 @@ fn follower_replies_on_commit() {
     let mut cluster = StoreCluster::new(config, 1);
     let leader = leader(&mut cluster);
     let follower = cluster.node_ids().into_iter().find(|node| *node != leader).unwrap();
+    // A new group admits its first write only after its upgrade.
+    call(&mut cluster, leader, &["INCR", "k"]);
     let script = ["EVAL", "return redis.call('INCR', KEYS[1])", "1", "k"];
     for words in [&["INCR", "k"][..], &script] {
         let completed = call(&mut cluster, follower, words);
