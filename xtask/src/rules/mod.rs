@@ -12,6 +12,7 @@ mod file_size;
 mod layers;
 mod machine_paths;
 mod modules;
+mod old_versions;
 mod placeholders;
 mod unreachable_files;
 
@@ -47,6 +48,7 @@ impl fmt::Display for Finding {
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
     let rules: [fn(&Tree) -> Vec<Finding>; _] = [
         layers::inspect,
+        old_versions::inspect,
         determinism::inspect,
         placeholders::inspect,
         machine_paths::inspect,
