@@ -121,9 +121,9 @@ fn versioned_reads_see_one_state() {
     let get = |key: &str| Parsed::Read(read(&format!("GET {key}")));
     let query = Read::Dated { reads: vec![get("own"), get("none")], watched: vec!["own".into()] };
     let versions = |group: &Group| {
-        let Reply::Array(mut both) = group.execute_read(&query) else { panic!("no array") };
+        let Reply::Array(both) = group.execute_read(&query) else { panic!("no array") };
         assert_eq!(both[0], Reply::Array(vec![bulk("1"), Reply::Nil]));
-        both.pop()
+        both.into_iter().nth(1)
     };
     let before = versions(&group);
     let Some(Reply::Array(each)) = &before else { panic!("no versions") };

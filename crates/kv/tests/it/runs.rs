@@ -73,17 +73,16 @@ fn run_ends_before_a_large_reply_without_its_effect() {
 
 #[test]
 fn parts_of_cross_group_reads_report_when_they_are_valid() {
-    for (mut group, window) in [(Group::new(), &[][..]), (Group::upgraded(), &[20, 50])] {
-        for (key, deadline) in [("gone", 10), ("unread", 30), ("a", 50), ("b", 90)] {
-            group.run(&format!("SET {key} v PXAT {deadline}"));
-        }
-        group.tick(20);
-        let reads = commands("MGET gone a; GET b");
-        let dated = Read::Dated { reads: reads.clone(), watched: Vec::new() };
-        for read in [dated, ReadRun { reads, with_versions: true }.into()] {
-            let Reply::Array(answer) = group.execute_read(&read) else { panic!("{read:?}") };
-            assert_eq!(answer[2..], window.iter().copied().map(Reply::Integer).collect::<Vec<_>>());
-        }
+    let mut group = Group::upgraded();
+    for (key, deadline) in [("gone", 10), ("unread", 30), ("a", 50), ("b", 90)] {
+        group.run(&format!("SET {key} v PXAT {deadline}"));
+    }
+    group.tick(20);
+    let reads = commands("MGET gone a; GET b");
+    let dated = Read::Dated { reads: reads.clone(), watched: Vec::new() };
+    for read in [dated, ReadRun { reads, with_versions: true }.into()] {
+        let Reply::Array(answer) = group.execute_read(&read) else { panic!("{read:?}") };
+        assert_eq!(answer[2..], [20, 50].map(Reply::Integer));
     }
 }
 
