@@ -163,7 +163,7 @@ impl<D: Disk> Directory<D> {
             return Err(DirectoryError::Damaged(path.join(NAME)));
         }
         let state = NodeMetadata {
-            cluster_version: ClusterVersion::FIRST,
+            cluster_version: ClusterVersion::default(),
             format,
             boots: 0,
             initial: BTreeMap::new(),
