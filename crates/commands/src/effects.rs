@@ -2,9 +2,10 @@
 //! effects.
 
 use bytes::Bytes;
+use kontiki_types::codec::{Field, fields};
 use kontiki_types::{ClientId, GroupId, Index, LogTime, Seq, Slot};
 use kontiki_values::checksum::hash64;
-use kontiki_values::codec::{Field, decode_exact, fields};
+use kontiki_values::codec::decode_exact;
 use kontiki_values::encoding::BadBytes;
 use kontiki_values::reply::Reply;
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::{Emitted, EventFlags, KeyEvent};
-use kontiki_values::codec::tagged;
+use kontiki_types::codec::tagged;
 
 /// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,9 +2,8 @@
 
 use core::fmt;
 
+use kontiki_types::codec::fields;
 use kontiki_types::{Epoch, GroupId};
-
-use crate::wire::wire;
 
 /// A migration id. The controller assigns ids from 1 and never reuses them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -61,11 +60,11 @@ impl Attempt {
     }
 }
 
-wire!(struct MoveId { 0 });
-wire!(struct Attempt { 0 });
-wire!(struct SlotIncarnation { 0 });
-wire!(struct GroupRef { id, joined });
-wire!(struct Tag { epoch, id, attempt });
+fields!(MoveId { 0 });
+fields!(Attempt { 0 });
+fields!(SlotIncarnation { 0 });
+fields!(GroupRef { id, joined });
+fields!(Tag { epoch, id, attempt });
 
 impl fmt::Debug for MoveId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -27,6 +27,7 @@
 //! `docs/internals/sharding.md` has a diagram of a migration.
 
 pub mod balance;
+pub mod checksummed;
 mod controller;
 mod driver;
 mod ids;
@@ -35,8 +36,6 @@ mod message;
 mod owned_slots;
 mod runs;
 mod slot_set;
-#[doc(hidden)]
-pub mod wire;
 
 pub use controller::{
     ATTEMPTS_MAX, Aborted, Command, Committed, Configuration, Controller, DEADLINE_MAX_MS,
@@ -56,7 +55,6 @@ pub use owned_slots::{
     Place, Reached, SKEW_MAX_MS, SlotData, SourceData, Sums, Verdict, Void,
 };
 pub use slot_set::{NotSlots, SlotSet};
-pub use wire::BadBytes;
 
 #[cfg(test)]
 mod model;

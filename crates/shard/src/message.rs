@@ -13,9 +13,9 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_types::codec::{self, DecodeError, from_bytes, tagged, to_bytes};
 use kontiki_types::{Epoch, GroupId, LogTime, NodeId};
 
-use crate::wire::{BadBytes, from_bytes, to_bytes, wire};
 use crate::{
     Configuration, Export, GroupCommand, GroupRef, Import, ImportStatus, Move, MoveAnswer, MoveId,
     Observed, Op, Reply, SlotSet, Tag, Verdict,
@@ -170,31 +170,31 @@ pub enum Answer {
     Elsewhere,
 }
 
-wire!(enum Call { 1 => Decide { op }, 2 => Carry { command }, 3 => Share { group, controller } });
-wire!(enum Told {
-    1 => Decided { reply, found },
-    2 => Carried { verdict, status },
-    3 => Shares { group, controller },
-    4 => Elsewhere {},
+tagged!(Call, "call", { 1 => Decide { op } 2 => Carry { command } 3 => Share { group, controller } });
+tagged!(Told, "told", {
+    1 => Decided { reply, found }
+    2 => Carried { verdict, status }
+    3 => Shares { group, controller }
+    4 => Elsewhere {}
 });
-wire!(enum Query {
-    1 => Configuration { at },
-    2 => Overview {},
-    3 => Moves {},
-    4 => Move { id },
-    5 => Duties { groups },
-    6 => Import { tag, slots },
-    7 => Holdings {},
+tagged!(Query, "query", {
+    1 => Configuration { at }
+    2 => Overview {}
+    3 => Moves {}
+    4 => Move { id }
+    5 => Duties { groups }
+    6 => Import { tag, slots }
+    7 => Holdings {}
 });
-wire!(enum Answer {
-    1 => Configuration { found, oldest },
-    2 => Overview { configuration, moves, observed, log_time },
-    3 => Moves { moves },
-    4 => Move { found },
-    5 => Duties { epoch, moves },
-    6 => Import { status },
-    7 => Holdings { group, serving, exports, imports, controller },
-    8 => Elsewhere {},
+tagged!(Answer, "answer", {
+    1 => Configuration { found, oldest }
+    2 => Overview { configuration, moves, observed, log_time }
+    3 => Moves { moves }
+    4 => Move { found }
+    5 => Duties { epoch, moves }
+    6 => Import { status }
+    7 => Holdings { group, serving, exports, imports, controller }
+    8 => Elsewhere {}
 });
 
 /// Implements `to_bytes` and `from_bytes` for the given types.
@@ -209,8 +209,8 @@ macro_rules! byte_form {
             /// Decodes a message.
             ///
             /// # Errors
-            /// [`BadBytes`] if `bytes` is not an output of `to_bytes`.
-            pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadBytes> {
+            /// [`DecodeError`] if `bytes` is not an output of `to_bytes`.
+            pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
                 from_bytes(VERSION, bytes)
             }
         }
@@ -222,8 +222,8 @@ byte_form!(Call, Told, Query, Answer);
 impl Call {
     /// Like [`Call::from_bytes`], but does not copy the payload of a chunk.
     #[doc(hidden)]
-    pub fn from_shared_bytes(bytes: &bytes::Bytes) -> Result<Self, BadBytes> {
-        crate::wire::from_shared_bytes(VERSION, bytes)
+    pub fn from_shared_bytes(bytes: &bytes::Bytes) -> Result<Self, DecodeError> {
+        codec::from_shared_bytes(VERSION, bytes)
     }
 }
 

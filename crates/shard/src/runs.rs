@@ -1,9 +1,9 @@
 //! A run-length encoded map from slots to values.
 
+use kontiki_types::codec::{DecodeError, Field, Reader};
 use kontiki_types::{SLOTS, Slot, put_varint};
 
 use crate::SlotSet;
-use crate::wire::{BadBytes, Reader, Wire};
 
 /// A map with a value for every slot.
 // Invariant: the first run starts at 0, starts increase, and adjacent runs have different values.
@@ -79,7 +79,7 @@ impl<T: Copy + Eq> Runs<T> {
     }
 }
 
-impl<T: Wire + Copy + Eq> Wire for Runs<T> {
+impl<T: Field + Copy + Eq> Field for Runs<T> {
     /// Encodes the number of runs, then each run's length and value.
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.runs.len() as u64);
@@ -89,8 +89,8 @@ impl<T: Wire + Copy + Eq> Wire for Runs<T> {
         }
     }
 
-    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        const BROKEN: BadBytes = BadBytes::Broken("runs of slots that are not a slot map");
+    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        const BROKEN: DecodeError = DecodeError::Broken("runs of slots that are not a slot map");
         let mut map = Self { runs: Vec::new() };
         let mut start = 0u16;
         for _ in 0..reader.varint()? {
@@ -112,7 +112,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::{from_bytes, to_bytes};
+    use kontiki_types::codec::{from_bytes, to_bytes};
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]

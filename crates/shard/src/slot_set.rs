@@ -3,9 +3,8 @@
 use core::fmt;
 use core::str::FromStr;
 
+use kontiki_types::codec::{DecodeError, Field, Reader};
 use kontiki_types::{SLOTS, Slot, put_varint};
-
-use crate::wire::{BadBytes, Reader, Wire};
 
 /// A subset of the 16384 slots.
 // Invariant: first <= last < SLOTS in each range, and ranges are sorted and never adjacent.
@@ -147,7 +146,7 @@ impl FromStr for SlotSet {
     }
 }
 
-impl Wire for SlotSet {
+impl Field for SlotSet {
     /// Encodes the number of ranges, then each range's distance from the previous one and its
     /// length minus one.
     fn put(&self, out: &mut Vec<u8>) {
@@ -160,8 +159,8 @@ impl Wire for SlotSet {
         }
     }
 
-    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        const BROKEN: BadBytes = BadBytes::Broken("ranges of slots out of order");
+    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        const BROKEN: DecodeError = DecodeError::Broken("ranges of slots out of order");
         let mut set = Self::empty();
         for index in 0..reader.varint()? {
             let before = set.ranges.last().map_or(0, |(_, last)| u64::from(*last));
@@ -178,7 +177,7 @@ impl Wire for SlotSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{from_bytes, to_bytes};
+    use kontiki_types::codec::{from_bytes, to_bytes};
 
     fn set(text: &str) -> SlotSet {
         text.parse().unwrap()

@@ -9,6 +9,8 @@ extern crate alloc;
 
 mod byte_reader;
 mod cluster_version;
+#[cfg(feature = "codec")]
+pub mod codec;
 mod database;
 mod group_map;
 mod ids;

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
-use kontiki_values::codec::{fields, tagged};
+use kontiki_types::codec::{fields, tagged};
 use kontiki_values::{BadBytes, Reply};
 
 use super::framework::declare::{CommandEncoding, Declared, WriteCommand, command};

@@ -76,7 +76,7 @@ pub use framework::traits::{
 };
 pub use generic::deadline::{Deadline, Expiry};
 pub use generic::{dump, expiry, keys, keyspace, sort};
-pub use kontiki_values::codec::{DecodeError, VERSION};
+pub use kontiki_types::codec::{DecodeError, VERSION};
 pub use numeric::long_double::Extended;
 pub use numeric::text::{format_double, format_double_at, format_f64};
 pub use scripting::{functions, no_writes, scripts};

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
+use kontiki_types::codec::{DecodeError, Field, Reader, VERSION};
 use kontiki_values::Reply;
-use kontiki_values::codec::{DecodeError, Field, Reader, VERSION};
 
 use crate::budget::{BATCH_EFFORT_MAX, reply_weight};
 use crate::command::framework::declare::{

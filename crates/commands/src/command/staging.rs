@@ -11,8 +11,8 @@
 //! - Their names depend only on the real key, so a new upload frees an abandoned copy at once.
 
 use bytes::Bytes;
+use kontiki_types::codec::{fields, tagged};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
-use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::collection::stream::PENDING_PARTS;
 use kontiki_values::{Kind, Reply, Value, collection};

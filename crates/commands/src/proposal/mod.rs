@@ -3,8 +3,9 @@
 pub mod consistency_check;
 
 use bytes::Bytes;
+use kontiki_types::codec::Field;
 use kontiki_types::{ClusterVersion, LogTime};
-use kontiki_values::codec::{Field, decode_exact};
+use kontiki_values::codec::decode_exact;
 use kontiki_values::encoding::{BadBytes, Cursor};
 use kontiki_values::layout::read_cluster_version;
 

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_types::GroupId;
+use kontiki_types::codec::Field;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_values::codec::Field;
 use kontiki_values::{Kind, Reply, Value};
 
 use super::Speculation;

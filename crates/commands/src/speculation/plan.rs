@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kontiki_types::codec::Field;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, CollectBTree, GroupId, LogTime, Slot};
 use kontiki_values::Reply;
-use kontiki_values::codec::Field;
 
 use super::overlay::{Overlay, ReadSet};
 use super::reads::Source;

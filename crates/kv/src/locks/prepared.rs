@@ -19,9 +19,9 @@ use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{CommitRecord, InDoubt, Part, Payload, Txn, TxnId};
 use kontiki_commands::command::{Parsed, Read, Write};
+use kontiki_types::codec::fields;
 use kontiki_types::{Index, LogTime, Slot};
 use kontiki_values::Rules;
-use kontiki_values::codec::fields;
 use kontiki_values::layout;
 
 use crate::MachineError;

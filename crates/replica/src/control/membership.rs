@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_shard::wire;
+use kontiki_shard::checksummed::{from_checked_bytes, to_checked_bytes};
 use kontiki_types::{IndirectSort, Instant, NodeId, Term};
 
 use super::ControlPlane;
@@ -48,7 +48,7 @@ impl ControlPlane {
         context: &mut CoreContext,
     ) {
         let (roster, evidence): (Roster, Evidence) =
-            wire::from_checked_bytes(SAVED_FORMAT, saved).unwrap_or_default();
+            from_checked_bytes(SAVED_FORMAT, saved).unwrap_or_default();
         self.fence = Fence::new(tokens, &context.replicas);
         self.membership =
             MembershipState { enabled_at: context.now, evidence, ..Default::default() };
@@ -193,7 +193,7 @@ impl ControlPlane {
         let state = &mut self.membership;
         let saved = (Roster::clone(context.gossip.roster()), state.evidence.clone());
         (state.has_unsaved_evidence, state.saved_at) = (false, context.now);
-        context.report(MembershipEvent::Save(wire::to_checked_bytes(SAVED_FORMAT, &saved)));
+        context.report(MembershipEvent::Save(to_checked_bytes(SAVED_FORMAT, &saved)));
     }
 
     pub(crate) fn broadcast_member_summary(&mut self, context: &mut CoreContext) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_shard::wire;
+use kontiki_types::codec::fields;
 use kontiki_types::{Incarnation, NodeId};
 
 use super::sync_latency::SyncLatency;
@@ -50,5 +50,5 @@ pub(crate) struct HealthMessage {
     pub(crate) reports: Vec<HealthReport>,
 }
 
-wire!(struct HealthReport { node, boot, round, sync, pause_micros, is_full, is_sick, senders });
-wire!(struct HealthMessage { sent_at, echo, reports });
+fields!(HealthReport { node, boot, round, sync, pause_micros, is_full, is_sick, senders });
+fields!(HealthMessage { sent_at, echo, reports });

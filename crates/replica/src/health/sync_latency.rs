@@ -1,8 +1,7 @@
 //! An estimate of the log's sync latency that ignores isolated spikes.
 
+use kontiki_types::codec::fields;
 use std::time::Duration;
-
-use kontiki_shard::wire;
 
 /// The number of samples of which the median is taken.
 const SAMPLES: usize = 5;
@@ -63,4 +62,4 @@ impl SyncSamples {
     }
 }
 
-wire!(struct SyncLatency { median, latest, pending });
+fields!(SyncLatency { median, latest, pending });

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_shard::{SlotSet, wire};
+use kontiki_shard::SlotSet;
+use kontiki_types::codec::{fields, tagged};
 use kontiki_types::{GroupId, Incarnation, NodeId, Slot};
 
 /// The default of `replace-after` under `groups = "auto"`.
@@ -115,11 +116,20 @@ pub(crate) struct GroupReport {
     pub(crate) stalls_ms: BTreeMap<NodeId, u64>,
 }
 
-wire!(struct AutomationSettings { has_auto_groups, replace_after_ms, was_always_auto });
-wire!(struct AutoGroups { replicas, was_sharded });
-wire!(struct Automation { groups, replace_after_ms, is_paused, zones, lost, controller, last_group, plan });
-wire!(struct SlotPlan { cause, parts });
-wire!(enum Cause { 1 => Growth {}, 2 => Shrinkage {}, 3 => Skew {} });
-wire!(struct CapacityReport { settings, free_bytes });
-wire!(struct GroupSize { bytes, largest_slots });
-wire!(struct GroupReport { replica_cost, awaiting_space, stalls_ms });
+fields!(AutomationSettings { has_auto_groups, replace_after_ms, was_always_auto });
+fields!(AutoGroups { replicas, was_sharded });
+fields!(Automation {
+    groups,
+    replace_after_ms,
+    is_paused,
+    zones,
+    lost,
+    controller,
+    last_group,
+    plan
+});
+fields!(SlotPlan { cause, parts });
+tagged!(Cause, "cause", { 1 => Growth {} 2 => Shrinkage {} 3 => Skew {} });
+fields!(CapacityReport { settings, free_bytes });
+fields!(GroupSize { bytes, largest_slots });
+fields!(GroupReport { replica_cost, awaiting_space, stalls_ms });

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use kontiki_shard::wire;
+use kontiki_types::codec::fields;
 use kontiki_types::{GroupId, Incarnation, Index, NodeId, ReplicaId};
 
 /// The number of starts whose tokens a directory keeps.
@@ -99,6 +99,6 @@ impl Evidence {
     }
 }
 
-wire!(struct DurablePosition { group, replica, index });
-wire!(struct Attestation { incarnation, boot, token, sequence, positions });
-wire!(struct Evidence { 0 });
+fields!(DurablePosition { group, replica, index });
+fields!(Attestation { incarnation, boot, token, sequence, positions });
+fields!(Evidence { 0 });

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_shard::wire;
+use kontiki_types::codec::{fields, tagged};
 use kontiki_types::{GroupId, Incarnation, Member, NodeId, Term};
 
 use super::automation::{CapacityReport, GroupReport, GroupSize};
@@ -80,18 +80,18 @@ pub(crate) enum MembershipMessage {
     },
 }
 
-wire!(struct MemberSummary { incarnation, roster, has_replicas });
-wire!(enum MembershipMessage {
-    1 => Summary { summary },
-    2 => Roster { roster },
-    3 => Change { version, node, change },
-    4 => EvidenceRequest { incarnation, token },
-    5 => Evidence { token, witness, attestation, acknowledged },
-    6 => Attest { attestation },
-    7 => RemovalQuery { group, member, term },
-    8 => Removed { group, member },
-    9 => Health { message },
-    10 => Capacity { report },
-    11 => Size { group, size },
-    12 => Groups { reports },
+fields!(MemberSummary { incarnation, roster, has_replicas });
+tagged!(MembershipMessage, "membership message", {
+    1 => Summary { summary }
+    2 => Roster { roster }
+    3 => Change { version, node, change }
+    4 => EvidenceRequest { incarnation, token }
+    5 => Evidence { token, witness, attestation, acknowledged }
+    6 => Attest { attestation }
+    7 => RemovalQuery { group, member, term }
+    8 => Removed { group, member }
+    9 => Health { message }
+    10 => Capacity { report }
+    11 => Size { group, size }
+    12 => Groups { reports }
 });

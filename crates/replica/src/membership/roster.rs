@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kontiki_routing::{CONTROLLER, FIRST_GROUP, NodeInfo, Readiness};
-use kontiki_shard::wire;
+use kontiki_types::codec::{self, DecodeError, Field, Reader, tagged};
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, NodeId};
 
 use super::automation::Automation;
@@ -154,47 +154,47 @@ impl Roster {
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        wire::to_bytes(FORMAT, self)
+        codec::to_bytes(FORMAT, self)
     }
 
     /// Decodes the value of a group's register.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        if bytes.is_empty() { Some(Self::default()) } else { wire::from_bytes(FORMAT, bytes).ok() }
+        if bytes.is_empty() { Some(Self::default()) } else { codec::from_bytes(FORMAT, bytes).ok() }
     }
 }
 
 /// The flag of a cordon, in the byte of the version. Entries without one keep the encoding of cluster version 4.
 const CORDONED: u8 = 0x80;
 
-impl wire::Wire for RosterEntry {
+impl Field for RosterEntry {
     fn put(&self, out: &mut Vec<u8>) {
         (self.state, self.incarnation).put(out);
         self.address.put(out);
         out.push(self.version.get() | if self.is_cordoned { CORDONED } else { 0 });
     }
 
-    fn take(reader: &mut wire::Reader<'_>) -> Result<Self, wire::BadBytes> {
-        let ((state, incarnation), address) = wire::Wire::take(reader)?;
-        let byte = reader.u8()?;
+    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let ((state, incarnation), address) = Field::take(reader)?;
+        let byte = reader.byte()?;
         let version = ClusterVersion::at_most(byte & !CORDONED);
         Ok(Self { state, incarnation, address, version, is_cordoned: byte & CORDONED != 0 })
     }
 }
 
-wire!(enum NodeState { 1 => Active {}, 2 => Leaving {}, 3 => Removed {}, 4 => Retired {} });
-wire!(enum RosterChange {
-    1 => Decommission {},
-    2 => Recommission {},
-    3 => Cordon {},
-    4 => Uncordon {},
-    5 => Pause {},
-    6 => Resume {},
+tagged!(NodeState, "node state", { 1 => Active {} 2 => Leaving {} 3 => Removed {} 4 => Retired {} });
+tagged!(RosterChange, "roster change", {
+    1 => Decommission {}
+    2 => Recommission {}
+    3 => Cordon {}
+    4 => Uncordon {}
+    5 => Pause {}
+    6 => Resume {}
 });
 
 /// The flag of a roster with automation, in its version. Others keep the encoding of cluster version 4.
 const AUTOMATED: u64 = 1 << 62;
 
-impl wire::Wire for Roster {
+impl Field for Roster {
     fn put(&self, out: &mut Vec<u8>) {
         let is_automated = self.automation != Automation::default();
         (self.version | if is_automated { AUTOMATED } else { 0 }).put(out);
@@ -205,8 +205,8 @@ impl wire::Wire for Roster {
         }
     }
 
-    fn take(reader: &mut wire::Reader<'_>) -> Result<Self, wire::BadBytes> {
-        let (version, (nodes, placement)): (u64, _) = wire::Wire::take(reader)?;
+    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (version, (nodes, placement)): (u64, _) = Field::take(reader)?;
         let automation = if version & AUTOMATED == 0 {
             Automation::default()
         } else {

@@ -61,7 +61,7 @@ pub enum OwnershipError {
     Refused(String),
     /// This release cannot decode the reply.
     #[error("cannot decode the slot ownership reply: {0}")]
-    Unreadable(#[from] kontiki_shard::BadBytes),
+    Unreadable(#[from] kontiki_types::codec::DecodeError),
 }
 
 /// Encodes an ownership command as a write.

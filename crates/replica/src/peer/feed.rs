@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use kontiki_commands::TxnId;
+use kontiki_types::codec::{Field, fields, tagged};
 use kontiki_types::{ClientId, GroupId, Index};
-use kontiki_values::codec::{Field, decode_exact, fields, tagged};
+use kontiki_values::codec::decode_exact;
 
 use super::{FEED, Frame, FrameBuilder, FrameError, PeerMessage};
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::command::dump::PAYLOAD_BYTES_MAX;
 use kontiki_commands::command::txn::staged_write::large_bytes;
-use kontiki_shard::wire;
+use kontiki_types::codec::{self, tagged};
 use kontiki_types::{ClientId, Instant, LogTime, NodeId, Seq};
 
 use super::{Asker, FRAGMENT, Frame, FrameBuilder, FrameError, PeerMessage};
@@ -45,9 +45,9 @@ pub(crate) enum Fragment {
     Ack { id: u64, end: u64 },
 }
 
-wire!(enum Fragment {
-    1 => Data { id, total, offset, bytes },
-    2 => Ack { id, end },
+tagged!(Fragment, "fragment", {
+    1 => Data { id, total, offset, bytes }
+    2 => Ack { id, end }
 });
 
 /// The content of a fragmented frame.
@@ -256,13 +256,13 @@ impl Transfers {
 
 impl FrameBuilder {
     pub(super) fn fragment(&mut self, fragment: &Fragment) {
-        self.message(FRAGMENT, |out| out.extend(wire::to_bytes(FORMAT, fragment)));
+        self.message(FRAGMENT, |out| out.extend(codec::to_bytes(FORMAT, fragment)));
     }
 }
 
 impl Frame {
     pub(super) fn fragment(&self, end: usize) -> Result<PeerMessage, FrameError> {
-        let decoded = wire::from_shared_bytes(FORMAT, &self.bytes.slice(self.offset..end));
+        let decoded = codec::from_shared_bytes(FORMAT, &self.bytes.slice(self.offset..end));
         decoded
             .map(PeerMessage::Fragment)
             .or_else(|_| self.malformed("a fragment cannot be decoded"))

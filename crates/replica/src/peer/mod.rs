@@ -26,7 +26,7 @@ use bytes::Bytes;
 use kontiki_raft::{Message, wire};
 use kontiki_routing::{NodeInfo, Readiness};
 use kontiki_shard::Configuration;
-use kontiki_shard::wire::Wire;
+use kontiki_types::codec::{self, Field};
 use kontiki_types::{
     ByteReader, ClientId, ClusterVersion, GroupId, Incarnation, LogTime, NodeId, Seq, Slot,
 };
@@ -234,7 +234,7 @@ impl FrameBuilder {
     }
 
     pub(crate) fn membership(&mut self, message: &MembershipMessage) {
-        let bytes = kontiki_shard::wire::to_bytes(MEMBERSHIP_FORMAT, message);
+        let bytes = codec::to_bytes(MEMBERSHIP_FORMAT, message);
         self.message(MEMBERSHIP, |out| out.extend(bytes));
     }
 
@@ -467,8 +467,8 @@ impl Frame {
     }
 
     /// Decodes the rest of a message, which starts with the number of its format.
-    fn versioned<T: Wire>(&self, format: u8, end: usize) -> Result<T, FrameError> {
-        kontiki_shard::wire::from_bytes(format, &self.bytes[self.offset..end])
+    fn versioned<T: Field>(&self, format: u8, end: usize) -> Result<T, FrameError> {
+        codec::from_bytes(format, &self.bytes[self.offset..end])
             .or_else(|_| self.malformed("a control message cannot be decoded"))
     }
 

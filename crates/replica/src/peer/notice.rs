@@ -1,7 +1,7 @@
 //! Notices between the replicas of a group. Any of them may be lost.
 
 use bytes::Bytes;
-use kontiki_shard::wire;
+use kontiki_types::codec::{self, tagged};
 use kontiki_types::{GroupId, Index};
 
 use super::{FrameBuilder, NOTICE};
@@ -19,17 +19,17 @@ pub(crate) enum Notice {
     NoEffect { number: u64 },
 }
 
-wire!(enum Notice {
-    1 => Handoff { key, pushed, served },
-    2 => Delivered { index },
-    3 => NoEffect { number },
+tagged!(Notice, "notice", {
+    1 => Handoff { key, pushed, served }
+    2 => Delivered { index }
+    3 => NoEffect { number }
 });
 
 impl FrameBuilder {
     pub(crate) fn notice(&mut self, group: GroupId, notice: &Notice) {
         self.message(NOTICE, |out| {
             out.extend_from_slice(&group.0.to_be_bytes());
-            out.extend(wire::to_bytes(FORMAT, notice));
+            out.extend(codec::to_bytes(FORMAT, notice));
         });
     }
 }

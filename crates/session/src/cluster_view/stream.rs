@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use kontiki_types::Instant;
-use kontiki_values::codec::{Field, decode_exact};
+use kontiki_types::codec::Field;
+use kontiki_values::codec::decode_exact;
 
 use super::wire::{Packet, StreamItem};
 

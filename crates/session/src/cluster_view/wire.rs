@@ -1,7 +1,7 @@
 //! The wire format of the cluster view, in the log codec.
 
 use bytes::Bytes;
-use kontiki_values::codec::{DecodeError, Field, Reader, fields, tagged};
+use kontiki_types::codec::{DecodeError, Field, Reader, fields, tagged};
 
 use super::CallId;
 use super::command::{ClientCommand, CommandOutcome};

@@ -1,9 +1,9 @@
 //! Controller commands and replies.
 
+use kontiki_types::codec::{DecodeError, fields, from_bytes, tagged, to_bytes};
 use kontiki_types::{ClientId, Epoch, GroupId, Incarnation, LogId, LogTime, NodeId, Seq, Slot};
 
 use super::moves::{Side, Why};
-use crate::wire::{BadBytes, from_bytes, to_bytes, wire};
 use crate::{GroupRef, MoveId, SlotSet, Tag};
 
 /// Command encoding version.
@@ -266,46 +266,46 @@ impl core::fmt::Display for What {
     }
 }
 
-wire!(struct Command { stamp, session, op });
-wire!(struct Session { client, seq, deadline });
-wire!(enum Op {
-    1 => Join { groups },
-    2 => Leave { groups },
-    3 => Want { group, instead_of, nodes },
-    4 => Observe { group, at, nodes },
-    5 => Plan { at, parts },
-    6 => Commit { tag },
-    7 => Abort { tag, then, why },
-    8 => Closed { tag, side },
-    9 => Forget { node, incarnation },
-    10 => Split { tag, keep },
+fields!(Command { stamp, session, op });
+fields!(Session { client, seq, deadline });
+tagged!(Op, "op", {
+    1 => Join { groups }
+    2 => Leave { groups }
+    3 => Want { group, instead_of, nodes }
+    4 => Observe { group, at, nodes }
+    5 => Plan { at, parts }
+    6 => Commit { tag }
+    7 => Abort { tag, then, why }
+    8 => Closed { tag, side }
+    9 => Forget { node, incarnation }
+    10 => Split { tag, keep }
 });
-wire!(enum Then { 1 => Retry {}, 2 => Cancel {} });
-wire!(enum Reply {
-    1 => Done { epoch },
-    2 => Planned { first, epoch },
-    3 => Refused { why },
-    4 => Unknown {},
-    5 => Busy {},
+tagged!(Then, "then", { 1 => Retry {} 2 => Cancel {} });
+tagged!(Reply, "reply", {
+    1 => Done { epoch }
+    2 => Planned { first, epoch }
+    3 => Refused { why }
+    4 => Unknown {}
+    5 => Busy {}
 });
-wire!(enum Refusal {
-    1 => NoSession {},
-    2 => Malformed {},
-    3 => GroupExists { group },
-    4 => NoGroup { group },
-    5 => Leaving { group },
-    6 => LastGroup {},
-    7 => WishChanged { group },
-    8 => OtherEpoch { epoch },
-    9 => InMove { slot, id },
-    10 => TwoOwners { slot },
-    11 => AlreadyThere { group },
-    12 => TooMany { what, most },
-    13 => NoMove { id },
-    14 => NotCurrent { id },
-    15 => NodeInUse { node, group },
+tagged!(Refusal, "refusal", {
+    1 => NoSession {}
+    2 => Malformed {}
+    3 => GroupExists { group }
+    4 => NoGroup { group }
+    5 => Leaving { group }
+    6 => LastGroup {}
+    7 => WishChanged { group }
+    8 => OtherEpoch { epoch }
+    9 => InMove { slot, id }
+    10 => TwoOwners { slot }
+    11 => AlreadyThere { group }
+    12 => TooMany { what, most }
+    13 => NoMove { id }
+    14 => NotCurrent { id }
+    15 => NodeInUse { node, group }
 });
-wire!(enum What { 1 => Groups {}, 2 => Nodes {}, 3 => Moves {}, 4 => Attempts {} });
+tagged!(What, "what", { 1 => Groups {} 2 => Nodes {} 3 => Moves {} 4 => Attempts {} });
 
 impl Op {
     /// Returns whether this is an operator request, which needs a [`Session`] for deduplication.
@@ -327,8 +327,8 @@ impl Command {
     /// Decodes a command.
     ///
     /// # Errors
-    /// [`BadBytes`] if `bytes` is not an output of [`Command::to_bytes`].
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadBytes> {
+    /// [`DecodeError`] if `bytes` is not an output of [`Command::to_bytes`].
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         from_bytes(VERSION, bytes)
     }
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_types::codec::{DecodeError, fields, from_bytes, to_bytes};
 use kontiki_types::{Epoch, GroupId, Incarnation, LogId, NodeId, Slot};
 
 use crate::controller::{GROUPS_MAX, NODES_PER_GROUP_MAX};
 use crate::runs::Runs;
-use crate::wire::{BadBytes, from_bytes, to_bytes, wire};
 use crate::{GroupRef, SlotSet};
 
 /// Version of the configuration encoding exchanged between nodes.
@@ -46,9 +46,9 @@ pub struct Configuration {
     pub(crate) gone: Vec<(NodeId, Incarnation)>,
 }
 
-wire!(struct GroupEntry { joined, nodes, is_leaving });
-wire!(struct Observed { at, nodes });
-wire!(struct Configuration { epoch, groups, owners, gone });
+fields!(GroupEntry { joined, nodes, is_leaving });
+fields!(Observed { at, nodes });
+fields!(Configuration { epoch, groups, owners, gone });
 
 impl Configuration {
     /// Returns the empty configuration of epoch 0.
@@ -71,16 +71,16 @@ impl Configuration {
     /// # Errors
     /// Fails if the input has another version, is truncated, exceeds the group or node limits, or
     /// assigns a slot to an unknown group.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadBytes> {
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         let decoded: Self = from_bytes(VERSION, bytes)?;
         let too_many = decoded.groups.len() > GROUPS_MAX
             || decoded.gone.len() > REMOVED_NODES_MAX
             || decoded.groups.values().any(|group| group.nodes.len() > NODES_PER_GROUP_MAX);
         if too_many {
-            return Err(BadBytes::Broken("too many groups or nodes"));
+            return Err(DecodeError::Broken("too many groups or nodes"));
         }
         if decoded.runs().any(|(.., owner)| owner.is_some_and(|id| decoded.group(id).is_none())) {
-            return Err(BadBytes::Broken("a slot is owned by an unknown group"));
+            return Err(DecodeError::Broken("a slot is owned by an unknown group"));
         }
         Ok(decoded)
     }
@@ -171,6 +171,6 @@ mod tests {
         let mut broken = two_groups();
         broken.groups.remove(&GroupId(2));
         let decoded = Configuration::from_bytes(&broken.to_bytes());
-        assert!(matches!(decoded, Err(BadBytes::Broken(_))), "{decoded:?}");
+        assert!(matches!(decoded, Err(DecodeError::Broken(_))), "{decoded:?}");
     }
 }

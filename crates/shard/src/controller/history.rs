@@ -5,11 +5,11 @@
 
 use std::collections::VecDeque;
 
+use kontiki_types::codec::fields;
 use kontiki_types::{Epoch, GroupId, Incarnation, NodeId};
 
 use super::configuration::{Configuration, GroupEntry, REMOVED_NODES_MAX};
 use crate::SlotSet;
-use crate::wire::wire;
 
 /// Maximum length of the configuration history, which then takes a few hundred KiB. A full
 /// rebalance of 16384 slots adds about 64 configurations.
@@ -35,8 +35,8 @@ pub(crate) struct History {
     latest: Configuration,
 }
 
-wire!(struct Change { slots, groups, gone });
-wire!(struct History { base, changes, latest });
+fields!(Change { slots, groups, gone });
+fields!(History { base, changes, latest });
 
 impl History {
     pub(crate) fn new() -> Self {

@@ -21,6 +21,7 @@ mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use kontiki_types::codec::{DecodeError, Field, Reader, fields};
 use kontiki_types::{
     CollectBTree, Epoch, GroupId, Incarnation, Index, LogTime, NodeId, SLOTS, Slot,
 };
@@ -31,8 +32,8 @@ pub use history::HISTORY_MAX;
 pub use moves::{Aborted, Committed, Finished, Move, Phase, Side, Why};
 pub use sessions::{DEADLINE_MAX_MS, SESSIONS_MAX};
 
+use crate::checksummed::{from_checked_bytes, to_checked_bytes};
 use crate::injection::{InjectedBug, injected};
-use crate::wire::{BadBytes, Reader, Wire, from_checked_bytes, to_checked_bytes, wire};
 use crate::{Attempt, GroupRef, MoveId, SlotIncarnation, SlotSet, Tag};
 use history::{Change, History};
 use sessions::{DedupDecision, Sessions};
@@ -64,7 +65,7 @@ pub struct Controller {
     sessions: Sessions,
 }
 
-wire!(struct Controller { log_time, history, observed, moves, last_move, finished, sessions });
+fields!(Controller { log_time, history, observed, moves, last_move, finished, sessions });
 
 /// The status of a migration at the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -78,7 +79,7 @@ pub enum MoveAnswer {
     Unknown,
 }
 
-impl Wire for MoveAnswer {
+impl Field for MoveAnswer {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::UnderWay(migration) => {
@@ -93,12 +94,12 @@ impl Wire for MoveAnswer {
         }
     }
 
-    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        match reader.u8()? {
+    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match reader.byte()? {
             1 => Move::take(reader).map(Self::UnderWay),
             2 => Finished::take(reader).map(Self::Finished),
             3 => Ok(Self::Unknown),
-            kind => Err(BadBytes::Kind(kind)),
+            kind => Err(DecodeError::UnknownTag { what: "kind", tag: kind }),
         }
     }
 }
@@ -231,13 +232,13 @@ impl Controller {
     /// Decodes the output of [`Controller::to_bytes`].
     ///
     /// # Errors
-    /// [`BadBytes`] if the input is corrupt or has another version.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadBytes> {
+    /// [`DecodeError`] if the input is corrupt or has another version.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         let state: Self = from_checked_bytes(VERSION, bytes)?;
         let known =
             |(id, migration): (&MoveId, &Move)| *id == migration.tag.id && *id <= state.last_move;
         if !state.history.is_consistent() || !state.moves.iter().all(known) {
-            return Err(BadBytes::Broken("inconsistent controller state"));
+            return Err(DecodeError::Broken("inconsistent controller state"));
         }
         Ok(state)
     }

@@ -1,8 +1,8 @@
 //! The controller's migration records, and proofs of commit and abort.
 
+use kontiki_types::codec::{fields, tagged};
 use kontiki_types::{Epoch, LogTime};
 
-use crate::wire::wire;
 use crate::{GroupRef, MoveId, SlotIncarnation, SlotSet, Tag};
 
 /// The authoritative phase of a migration. Ownership changes on the transition to
@@ -103,23 +103,31 @@ pub struct Finished {
     pub epoch: Epoch,
 }
 
-wire!(enum Phase { 1 => Planned {}, 2 => Committed {}, 3 => Cancelled { why } });
-wire!(enum Why {
-    1 => Asked {},
-    2 => Late {},
-    3 => SumsDiffer {},
-    4 => Unreadable {},
-    5 => Skew { millis },
-    6 => TooManyChanges {},
+tagged!(Phase, "phase", { 1 => Planned {} 2 => Committed {} 3 => Cancelled { why } });
+tagged!(Why, "why", {
+    1 => Asked {}
+    2 => Late {}
+    3 => SumsDiffer {}
+    4 => Unreadable {}
+    5 => Skew { millis }
+    6 => TooManyChanges {}
 });
-wire!(enum Side { 1 => Source {}, 2 => Target {} });
-wire!(struct Move {
-    tag, slots, from, to, incarnation, phase, source_closed, target_closed, opened,
+tagged!(Side, "side", { 1 => Source {} 2 => Target {} });
+fields!(Move {
+    tag,
+    slots,
+    from,
+    to,
+    incarnation,
+    phase,
+    source_closed,
+    target_closed,
+    opened,
     part_of
 });
-wire!(struct Committed { tag });
-wire!(struct Aborted { id, upto });
-wire!(struct Finished { id, is_done, epoch });
+fields!(Committed { tag });
+fields!(Aborted { id, upto });
+fields!(Finished { id, is_done, epoch });
 
 impl Move {
     /// Returns the commit proof, if the migration is committed.

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_types::codec::fields;
 use kontiki_types::{ClientId, LogTime, Seq};
 
 use super::command::{Reply, Session};
-use crate::wire::wire;
 
 /// Maximum distance of a request's deadline from the current log time, in milliseconds.
 pub const DEADLINE_MAX_MS: u64 = 600_000;
@@ -27,8 +27,8 @@ pub(crate) struct Sessions {
     clients: BTreeMap<ClientId, CompletionRecord>,
 }
 
-wire!(struct CompletionRecord { seq, deadline, reply });
-wire!(struct Sessions { clients });
+fields!(CompletionRecord { seq, deadline, reply });
+fields!(Sessions { clients });
 
 /// The deduplication decision for a request.
 pub(crate) enum DedupDecision {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use kontiki_types::codec::{from_bytes, tagged, to_bytes};
 use kontiki_types::{Index, LogTime};
 
-use crate::wire::{from_bytes, to_bytes, wire};
 use crate::{
     BadPayload, Changes, Cursor, Garbage, Piece, SlotData, SlotIncarnation, SlotSet, SourceData,
     Sums,
@@ -43,7 +43,7 @@ enum Payload {
     Records { record: Option<(u64, u64)>, low: u64 },
 }
 
-wire!(enum Payload { 1 => Row { value }, 2 => Records { record, low } });
+tagged!(Payload, "payload", { 1 => Row { value } 2 => Records { record, low } });
 
 impl ModelStore {
     pub(super) fn new(has_checksums: bool) -> Self {

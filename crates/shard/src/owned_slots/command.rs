@@ -1,10 +1,10 @@
 //! Migration commands in a data group's log, and their results.
 
 use bytes::Bytes;
+use kontiki_types::codec::{DecodeError, Field, Reader, fields, from_bytes, tagged, to_bytes};
 use kontiki_types::{Index, LogTime, Term};
 
 use crate::controller::{Aborted, Committed, Why};
-use crate::wire::{BadBytes, Reader, Wire, from_bytes, to_bytes, wire};
 use crate::{GroupRef, SlotIncarnation, SlotSet, Tag};
 
 /// Command encoding version.
@@ -201,32 +201,32 @@ pub enum ImportStage {
     },
 }
 
-wire!(struct GroupCommand { group, tag, op });
-wire!(enum GroupOp {
-    1 => ExportOpen { slots },
-    2 => Freeze {},
-    3 => Unfreeze { cites, slots },
-    4 => Drop { cites },
-    5 => ImportOpen { slots, incarnation },
-    6 => Chunk { place, reached, payload, checksum },
-    7 => ImportComplete { place, sums, frozen_at, sent_at },
-    8 => Activate { cites, slots, incarnation, is_founding },
-    9 => Discard { cites, slots },
+fields!(GroupCommand { group, tag, op });
+tagged!(GroupOp, "group op", {
+    1 => ExportOpen { slots }
+    2 => Freeze {}
+    3 => Unfreeze { cites, slots }
+    4 => Drop { cites }
+    5 => ImportOpen { slots, incarnation }
+    6 => Chunk { place, reached, payload, checksum }
+    7 => ImportComplete { place, sums, frozen_at, sent_at }
+    8 => Activate { cites, slots, incarnation, is_founding }
+    9 => Discard { cites, slots }
 });
-wire!(enum Void {
-    1 => OtherGroup {},
-    2 => Old {},
-    3 => Already {},
-    4 => NotReady {},
-    5 => OutOfSequence {},
-    6 => Damaged {},
-    7 => NotCited {},
+tagged!(Void, "void", {
+    1 => OtherGroup {}
+    2 => Old {}
+    3 => Already {}
+    4 => NotReady {}
+    5 => OutOfSequence {}
+    6 => Damaged {}
+    7 => NotCited {}
 });
-wire!(struct Place { term, number });
-wire!(enum Cursor { 1 => At { place }, 2 => Done {} });
-wire!(struct Reached { rows, changes, closing });
-wire!(struct Sums { keys, rows, records });
-wire!(enum ImportStage { 1 => Open {}, 2 => Complete {}, 3 => Failed { why } });
+fields!(Place { term, number });
+tagged!(Cursor, "cursor", { 1 => At { place } 2 => Done {} });
+fields!(Reached { rows, changes, closing });
+fields!(Sums { keys, rows, records });
+tagged!(ImportStage, "import stage", { 1 => Open {} 2 => Complete {} 3 => Failed { why } });
 
 impl Cursor {
     /// The start of a scan.
@@ -242,13 +242,13 @@ impl GroupCommand {
     /// Decodes a command.
     ///
     /// # Errors
-    /// [`BadBytes`] if `bytes` is not an output of [`GroupCommand::to_bytes`].
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadBytes> {
+    /// [`DecodeError`] if `bytes` is not an output of [`GroupCommand::to_bytes`].
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         from_bytes(VERSION, bytes)
     }
 }
 
-impl Wire for Verdict {
+impl Field for Verdict {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Done => out.push(1),
@@ -259,11 +259,11 @@ impl Wire for Verdict {
         }
     }
 
-    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        match reader.u8()? {
+    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match reader.byte()? {
             1 => Ok(Self::Done),
             2 => Void::take(reader).map(Self::Void),
-            kind => Err(BadBytes::Kind(kind)),
+            kind => Err(DecodeError::UnknownTag { what: "kind", tag: kind }),
         }
     }
 }

@@ -17,6 +17,7 @@ mod data;
 
 use std::collections::BTreeMap;
 
+use kontiki_types::codec::{DecodeError, fields, tagged};
 use kontiki_types::{Index, LogTime, NodeId, Slot};
 
 pub use apply::Entry;
@@ -26,9 +27,9 @@ pub use command::{
 };
 pub use data::{BadPayload, Changes, Garbage, Piece, SlotData, SourceData};
 
+use crate::checksummed::{from_checked_bytes, to_checked_bytes};
 use crate::injection::{InjectedBug, injected};
 use crate::runs::Runs;
-use crate::wire::{BadBytes, from_checked_bytes, to_checked_bytes, wire};
 use crate::{GroupRef, MoveId, SlotIncarnation, SlotSet, Tag};
 
 /// State encoding version.
@@ -168,15 +169,15 @@ pub struct OwnedSlots {
     controller: Option<NodeId>,
 }
 
-wire!(enum Stage { 1 => Away {}, 2 => Serving { incarnation }, 3 => Frozen { incarnation } });
-wire!(struct Fence { tag, is_closed });
-wire!(struct SlotState { stage, mark });
-wire!(struct Export { tag, slots, opened, frozen });
-wire!(struct Frozen { at, time });
-wire!(struct Import { tag, slots, incarnation, next, reached, stage, frozen_at });
-wire!(struct ImportStatus { tag, import, is_closed, log_time });
-wire!(struct ImportProgress { tag, next, reached, stage });
-wire!(struct OwnedSlots { group, slots, exports, imports, controller });
+tagged!(Stage, "stage", { 1 => Away {} 2 => Serving { incarnation } 3 => Frozen { incarnation } });
+fields!(Fence { tag, is_closed });
+fields!(SlotState { stage, mark });
+fields!(Export { tag, slots, opened, frozen });
+fields!(Frozen { at, time });
+fields!(Import { tag, slots, incarnation, next, reached, stage, frozen_at });
+fields!(ImportStatus { tag, import, is_closed, log_time });
+fields!(ImportProgress { tag, next, reached, stage });
+fields!(OwnedSlots { group, slots, exports, imports, controller });
 
 impl OwnedSlots {
     /// Creates the state of a group with no slots.
@@ -299,15 +300,15 @@ impl OwnedSlots {
     /// Decodes the output of [`OwnedSlots::to_bytes`].
     ///
     /// # Errors
-    /// [`BadBytes`] if the input is corrupt or has another version.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadBytes> {
+    /// [`DecodeError`] if the input is corrupt or has another version.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         let state: Self = from_checked_bytes(VERSION, bytes)?;
         let exports = state.exports.iter().all(|(id, export)| *id == export.tag.id);
         let imports = state.imports.iter().all(|(id, import)| *id == import.tag.id);
         if exports && imports {
             Ok(state)
         } else {
-            Err(BadBytes::Broken("inconsistent slot ownership state"))
+            Err(DecodeError::Broken("inconsistent slot ownership state"))
         }
     }
 }

@@ -59,7 +59,7 @@ impl Write {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kontiki_values::codec::Field;
+    use kontiki_types::codec::Field;
 
     use super::*;
     use crate::command::{parse, scripts};

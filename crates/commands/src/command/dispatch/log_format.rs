@@ -1,7 +1,7 @@
 //! The log encoding of commands, and the tags of the system commands.
 
 use bytes::Bytes;
-use kontiki_values::codec::{DecodeError, Field, Reader, VERSION, decode, tagged};
+use kontiki_types::codec::{DecodeError, Field, Reader, VERSION, decode, tagged};
 
 use crate::command::framework::declare::Declared;
 use crate::command::staging::{SetStagingLease, StagePart};

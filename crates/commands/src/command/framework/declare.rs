@@ -7,7 +7,7 @@
 pub(crate) use super::traits::{Cost, FEW, Gather, LARGE, ReadCommand, Spread, WriteCommand};
 use crate::command::{Read, Write};
 use bytes::Bytes;
-use kontiki_values::codec::{DecodeError, Reader};
+use kontiki_types::codec::{DecodeError, Reader};
 
 /// The log encoding of a command type, identified by its tag.
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +96,7 @@ macro_rules! command {
 
             fn put(&self, out: &mut Vec<u8>) {
                 out.push($tag);
-                $(kontiki_values::codec::Field::put(&self.$field, out);)*
+                $(kontiki_types::codec::Field::put(&self.$field, out);)*
             }
 
             fn equals(&self, other: &dyn std::any::Any) -> bool {
@@ -115,7 +115,7 @@ macro_rules! command {
                 is_long: command!(@is_long $($long)?),
                 decoder: command!(@decoder $kind |reader| {
                     let _ = &reader;
-                    Ok($name { $($field: kontiki_values::codec::Field::take(reader)?),* }.into())
+                    Ok($name { $($field: kontiki_types::codec::Field::take(reader)?),* }.into())
                 }),
             };
         }

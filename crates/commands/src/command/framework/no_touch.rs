@@ -5,7 +5,7 @@
 //! encoding. It does not change the command's type. Code that derives a command from another must
 //! carry the mark over.
 
-use kontiki_values::codec::{DecodeError, Field, Reader};
+use kontiki_types::codec::{DecodeError, Field, Reader};
 
 use super::declare::{CommandEncoding, Decoder};
 use super::traits::NO_TOUCH_TAG;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
+use kontiki_types::codec::{DecodeError, Field, Reader, tagged};
 use kontiki_values::Reply;
-use kontiki_values::codec::{DecodeError, Field, Reader, tagged};
 
 use super::deadline::{Deadline, LOG_TIME_MAX, ResolvedExpiry, signed_millis};
 use crate::command::Parsed;

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 use std::ffi::CStr;
 
 use bytes::Bytes;
+use kontiki_types::codec::fields;
 use kontiki_types::{Slot, hash_tag, is_reserved, key_in, split_key};
-use kontiki_values::codec::fields;
 use kontiki_values::collection::blob::Blob;
 use kontiki_values::collection::expiring_hash::ExpiringHash;
 use kontiki_values::collection::list::{End, List};

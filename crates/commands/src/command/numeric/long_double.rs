@@ -8,7 +8,7 @@
 //! A number is mantissa × 2^exponent. The mantissa is normalised (its top bit is set) unless the
 //! exponent is the minimum, so each number has a unique representation.
 
-use kontiki_values::codec::{DecodeError, Field, Reader};
+use kontiki_types::codec::{DecodeError, Field, Reader};
 use num_bigint::BigUint;
 
 /// The minimum exponent, used by subnormals and zero.

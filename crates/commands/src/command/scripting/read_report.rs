@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kontiki_types::codec::{Field, Reader};
 use kontiki_values::Reply;
-use kontiki_values::codec::{Field, Reader};
 
 use super::functions::Fcall;
 use super::scripts::Eval;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kontiki_types::Slot;
+use kontiki_types::codec::{Field, Reader, tagged};
 use kontiki_values::Reply;
-use kontiki_values::codec::{Field, Reader, tagged};
 
 use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Keys, ReadCommand, Spread, WriteCommand, command};

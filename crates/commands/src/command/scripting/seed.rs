@@ -4,7 +4,7 @@
 //! script. Whether it is executed again depends on what it has drawn, so fresh numbers would bias its
 //! outcome. The gateway therefore draws one seed, which all executions use.
 
-use kontiki_values::codec::{DecodeError, Field, Reader};
+use kontiki_types::codec::{DecodeError, Field, Reader};
 
 /// The byte that precedes an encoded seed. The next field is a truth value, so it never starts with it.
 const MARKER: u8 = 2;

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use kontiki_values::codec::{DecodeError, Reader};
+use kontiki_types::codec::{DecodeError, Reader};
 
 use super::index::str_eq;
 use super::{CommandId, Entry, Flag};

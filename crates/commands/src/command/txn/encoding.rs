@@ -1,7 +1,7 @@
 //! The encoding of transaction records in rows and replies.
 
 use bytes::Bytes;
-use kontiki_values::codec::{Field, Reader};
+use kontiki_types::codec::{Field, Reader};
 use kontiki_values::{BadBytes, Reply};
 
 pub(crate) fn encode_reply(field: &impl Field) -> Reply {

@@ -5,8 +5,8 @@
 //! elements that it touches.
 
 use bytes::Bytes;
+use kontiki_types::codec::{DecodeError, Field, Reader, fields, tagged};
 use kontiki_types::{LogTime, Slot};
-use kontiki_values::codec::{DecodeError, Field, Reader, fields, tagged};
 use kontiki_values::collection::field_expiry::pages_version;
 use kontiki_values::collection::pages::PageLocation;
 use kontiki_values::position::ScanPosition;

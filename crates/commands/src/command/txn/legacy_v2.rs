@@ -11,8 +11,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kontiki_types::codec::{fields, tagged};
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
-use kontiki_values::codec::{fields, tagged};
 use kontiki_values::{BadBytes, Reply};
 
 use crate::command::Write;

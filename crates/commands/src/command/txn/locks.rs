@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_types::GroupId;
-use kontiki_values::codec::{DecodeError, Field, Reader};
+use kontiki_types::codec::{DecodeError, Field, Reader};
 
 /// The number of keys above which a lock set escalates to the whole group.
 pub(crate) const KEYS_MAX: usize = 4096;

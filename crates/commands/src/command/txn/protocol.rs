@@ -6,8 +6,8 @@
 //! [`Control`] has the entries of recovery, cleanup and snapshot barriers.
 
 use bytes::Bytes;
+use kontiki_types::codec::{fields, tagged};
 use kontiki_types::{ClientId, GroupId, LogTime, Seq, Slot};
-use kontiki_values::codec::{fields, tagged};
 
 use super::locks::LockSet;
 use crate::command::Write;

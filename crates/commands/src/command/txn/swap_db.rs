@@ -1,9 +1,9 @@
 //! `SWAPDB` within one group.
 
 use bytes::Bytes;
+use kontiki_types::codec::fields;
 use kontiki_types::{SLOTS, Slot, is_reserved, key_in, split_key};
 use kontiki_values::Reply;
-use kontiki_values::codec::fields;
 
 use crate::budget::{ELEMENT_STEPS, logical_bytes};
 use crate::command::framework::error;

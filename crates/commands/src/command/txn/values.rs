@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
-use kontiki_values::codec::fields;
+use kontiki_types::codec::fields;
 use kontiki_values::{BadBytes, Kind, Reply, Value};
 
 use super::encoding::{decode_reply, encode_reply};

@@ -1,7 +1,7 @@
 //! BITFIELD and BITFIELD_RO: integers of arbitrary width at arbitrary bit offsets.
 
 use bytes::Bytes;
-use kontiki_values::codec::{DecodeError, Field, Reader, fields, tagged};
+use kontiki_types::codec::{DecodeError, Field, Reader, fields, tagged};
 use kontiki_values::{PatchedString, Reply};
 
 use super::bits::{self, bit_at, set_bit};

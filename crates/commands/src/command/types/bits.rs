@@ -1,7 +1,7 @@
 //! Bitmap commands. Bit 0 is the most significant bit of byte 0.
 
 use bytes::Bytes;
-use kontiki_values::codec::{fields, tagged};
+use kontiki_types::codec::{fields, tagged};
 use kontiki_values::{PatchedString, Reply};
 
 use super::strings::{clamp, padded, value_and_expiry};

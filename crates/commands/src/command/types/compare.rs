@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
-use kontiki_values::codec::fields;
+use kontiki_types::codec::fields;
 use kontiki_values::{Reply, Value};
 use xxhash_rust::xxh3::xxh3_64;
 

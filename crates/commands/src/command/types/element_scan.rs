@@ -1,7 +1,7 @@
 //! Cursor-based iteration over a collection, shared by HSCAN, SSCAN and ZSCAN.
 
 use bytes::Bytes;
-use kontiki_values::codec::fields;
+use kontiki_types::codec::fields;
 use kontiki_values::{Kind, Reply};
 
 use crate::Access;

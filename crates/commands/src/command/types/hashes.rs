@@ -1,7 +1,7 @@
 //! Hash commands.
 
 use bytes::Bytes;
-use kontiki_values::codec::tagged;
+use kontiki_types::codec::tagged;
 use kontiki_values::collection::expiring_hash::ExpiringHash;
 use kontiki_values::{Kind, Reply};
 

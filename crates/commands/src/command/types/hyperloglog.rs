@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use kontiki_types::codec::tagged;
 use kontiki_values::Reply;
-use kontiki_values::codec::tagged;
 use kontiki_values::hyperloglog::{HllError, HyperLogLog, estimate};
 
 use crate::command::framework::args::{Args, fail, is};

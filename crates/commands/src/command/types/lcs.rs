@@ -5,8 +5,8 @@
 //! need no bit. Ties move left, as in Redis, so that both find the same subsequence.
 
 use bytes::Bytes;
+use kontiki_types::codec::tagged;
 use kontiki_values::Reply;
-use kontiki_values::codec::tagged;
 
 use crate::Access;
 use crate::command::framework::args::{Args, is, parse_integer};

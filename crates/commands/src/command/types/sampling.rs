@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kontiki_types::codec::fields;
 use kontiki_values::Reply;
 use kontiki_values::checksum::hash64;
-use kontiki_values::codec::fields;
 
 use crate::Meter;
 use crate::budget::ELEMENT_STEPS;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
+use kontiki_types::codec::tagged;
 use kontiki_values::Reply;
-use kontiki_values::codec::tagged;
 
 use super::compare::Comparison;
 use crate::command::framework::args::{Args, fail, is};

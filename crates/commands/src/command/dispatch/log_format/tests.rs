@@ -561,7 +561,10 @@ fn encoding_is_stable() {
 #[test]
 fn rejects_unknown_version() {
     let bytes = Bytes::from_static(&[2, 1, 0, 0]);
-    assert_eq!(Write::decode(&bytes), Err(DecodeError::UnknownVersion { found: 2 }));
+    assert_eq!(
+        Write::decode(&bytes),
+        Err(DecodeError::UnknownVersion { known: VERSION, found: 2 })
+    );
     assert_eq!(Write::decode(&Bytes::new()), Err(DecodeError::Truncated));
 }
 

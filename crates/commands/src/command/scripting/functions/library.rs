@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_values::codec::{Field, Reader, fields};
+use kontiki_types::codec::{Field, Reader, fields};
 use kontiki_values::collection::hash::Hash;
 use kontiki_values::{BadBytes, Reply};
 

@@ -7,8 +7,8 @@ mod dump;
 mod library;
 
 use bytes::Bytes;
+use kontiki_types::codec::{DecodeError, Field, Reader};
 use kontiki_values::Reply;
-use kontiki_values::codec::{DecodeError, Field, Reader};
 
 use super::scripts::{
     ExecScripts, FLAGS as CALL_FLAGS, FLAGS_RO, map_calls, not_speculated_error, numkeys_spec,

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_types::CollectBTree;
-use kontiki_values::codec::{DecodeError, Field, Reader};
+use kontiki_types::codec::{DecodeError, Field, Reader};
 use kontiki_values::{BadBytes, Reply};
 
 use crate::command::Parsed;

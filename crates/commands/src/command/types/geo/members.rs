@@ -1,8 +1,8 @@
 //! GEOADD, GEOPOS, GEOHASH and GEODIST.
 
 use bytes::Bytes;
+use kontiki_types::codec::tagged;
 use kontiki_values::Reply;
-use kontiki_values::codec::tagged;
 use kontiki_values::collection::sorted_set::SortedSet;
 use kontiki_values::geo::Point;
 

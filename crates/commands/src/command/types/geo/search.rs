@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use kontiki_types::codec::{fields, tagged};
 use kontiki_values::Reply;
-use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::sorted_set::{Scored, SortedSet};
 use kontiki_values::geo::{Area, Point};
 

@@ -1,8 +1,8 @@
 //! ZADD, ZINCRBY.
 
 use bytes::Bytes;
+use kontiki_types::codec::tagged;
 use kontiki_values::Reply;
-use kontiki_values::codec::tagged;
 use kontiki_values::collection::sorted_set::SortedSet;
 
 use crate::command::Parsed;

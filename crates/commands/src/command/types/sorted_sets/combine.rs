@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kontiki_values::codec::{fields, tagged};
+use kontiki_types::codec::{fields, tagged};
 use kontiki_values::collection::set::Set;
 use kontiki_values::collection::sorted_set::{Scored, SortedSet, sort_members};
 use kontiki_values::{Kind, Reply};

@@ -3,7 +3,7 @@
 use std::ops;
 
 use bytes::Bytes;
-use kontiki_values::codec::{fields, tagged};
+use kontiki_types::codec::{fields, tagged};
 use kontiki_values::collection::sorted_set::{Scored, SortedSet};
 use kontiki_values::{Reply, Rules};
 

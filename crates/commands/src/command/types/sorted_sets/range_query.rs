@@ -3,8 +3,8 @@
 use std::ops;
 
 use bytes::Bytes;
+use kontiki_types::codec::fields;
 use kontiki_values::Reply;
-use kontiki_values::codec::fields;
 use kontiki_values::collection::sorted_set::SortedSet;
 
 use super::members_reply;

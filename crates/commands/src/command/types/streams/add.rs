@@ -1,7 +1,7 @@
 //! Stream writes: XADD, XTRIM, XDEL and XSETID.
 
 use bytes::Bytes;
-use kontiki_values::codec::{fields, tagged};
+use kontiki_types::codec::{fields, tagged};
 use kontiki_values::collection::stream::{Id, Keep, Stream};
 use kontiki_values::{Kind, Reply};
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
-use kontiki_values::codec::tagged;
+use kontiki_types::codec::tagged;
 use kontiki_values::collection::stream::{Group as Consumers, Id, Stream};
 use kontiki_values::{Reply, Value};
 

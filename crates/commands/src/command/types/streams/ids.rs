@@ -1,8 +1,8 @@
 //! Parsing and log encoding of stream entry ids.
 
 use bytes::Bytes;
+use kontiki_types::codec::tagged;
 use kontiki_values::Reply;
-use kontiki_values::codec::tagged;
 use kontiki_values::collection::stream::{Id, Stream};
 
 use crate::command::framework::error;

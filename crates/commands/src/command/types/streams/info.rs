@@ -1,7 +1,7 @@
 //! XINFO: introspection of streams, consumer groups and consumers.
 
 use bytes::Bytes;
-use kontiki_values::codec::tagged;
+use kontiki_types::codec::tagged;
 use kontiki_values::collection::stream::{Consumer, Group as Consumers, Id, Pending, Stream};
 use kontiki_values::{Kind, Reply};
 

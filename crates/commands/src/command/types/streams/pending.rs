@@ -1,8 +1,8 @@
 //! Commands on the pending entries list (PEL): XPENDING, XCLAIM and XAUTOCLAIM.
 
 use bytes::Bytes;
+use kontiki_types::codec::{fields, tagged};
 use kontiki_values::Reply;
-use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::stream::{Group as Consumers, Id, Pending, Stream};
 
 use super::groups::{IfGroup, no_key_or_group, records_polls, write_back_group};

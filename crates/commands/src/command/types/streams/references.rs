@@ -1,8 +1,8 @@
 //! Policies for removing an entry to which consumer groups still refer.
 
 use bytes::Bytes;
+use kontiki_types::codec::tagged;
 use kontiki_values::Reply;
-use kontiki_values::codec::tagged;
 use kontiki_values::collection::stream::{Group, Id, Stream};
 
 use crate::Meter;
