@@ -7,7 +7,7 @@ use kontiki_commands::{Checked, KeyEvent};
 use kontiki_kv::{Gate, Outcome};
 use kontiki_raft::{Entries, Receipt, RestartError, SnapshotMeta, StorageSpace};
 use kontiki_replica::{Core, Opened};
-use kontiki_routing::{Answer, Caller, PendingRead};
+use kontiki_routing::{Caller, PendingRead, Response};
 use kontiki_shard::Configuration;
 use kontiki_storage::engine::Presence;
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId, LogTime, Member, Slot};
@@ -116,7 +116,7 @@ pub enum Event {
         reads: Vec<PendingRead>,
     },
     /// Answers to the core's internal reads and to reads forwarded by other nodes.
-    Answered(Vec<(Caller, Answer)>),
+    Answered(Vec<(Caller, Response)>),
     /// The group's slot ownership state has changed.
     Stewarded {
         /// The group.

@@ -21,7 +21,7 @@ use kontiki_kv::{
 use kontiki_raft::{Base, Config, Entries, EntryData, Membership, Recovered, SnapshotMeta};
 use kontiki_replica::Opened;
 use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
-use kontiki_routing::{Answer, Caller, Failure, PendingRead};
+use kontiki_routing::{Caller, Failure, PendingRead, Response};
 use kontiki_storage::engine::Engine;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, GroupMap, Index, LogId, LogTime, Member, Slot};
@@ -193,12 +193,12 @@ impl LongRead {
     ///
     /// # Errors
     /// Fails if the state is corrupt.
-    pub fn run(self) -> Result<(Caller, Answer), StageError> {
+    pub fn run(self) -> Result<(Caller, Response), StageError> {
         let reply = self
             .read
             .answer()
             .map_err(|error| StageError::from_machine_error(self.group, &error))?;
-        Ok((self.question.caller, Answer::Reply(reply)))
+        Ok((self.question.caller, Response::Reply(reply)))
     }
 }
 
@@ -397,7 +397,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         group: GroupId,
         log_time: LogTime,
         reads: impl Iterator<Item = PendingRead>,
-        mut answer: impl FnMut(Caller, Answer),
+        mut answer: impl FnMut(Caller, Response),
         outputs: &mut Outputs<E, D>,
     ) -> Result<(), StageError> {
         let machine = self.machines.get(group);
@@ -409,8 +409,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                 .transpose()
                 .map_err(|error| StageError::from_machine_error(group, &error))?;
             let reply = match result {
-                None => Answer::Failed(Failure::Unavailable),
-                Some(Asked::Answer(QueryAnswer::Reply(reply))) => Answer::Reply(reply),
+                None => Response::Failed(Failure::Unavailable),
+                Some(Asked::Answer(QueryAnswer::Reply(reply))) => Response::Reply(reply),
                 Some(Asked::Answer(QueryAnswer::Due)) => {
                     due.push(question);
                     continue;

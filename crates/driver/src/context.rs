@@ -8,7 +8,9 @@ use kontiki_commands::command::Write;
 use kontiki_net::Failure;
 use kontiki_replica::Core;
 use kontiki_replica::ownership::InitialOwnership;
-use kontiki_routing::{Answer, Ask, Caller, NodeInfo, RoutingTable, SessionWrite, Target};
+use kontiki_routing::{
+    Caller, NodeInfo, RequestBody, Response, RoutingTable, SessionWrite, Target,
+};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Member, NodeId, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -91,18 +93,23 @@ impl Context {
     }
 
     /// Wraps a write as the only request of a fresh session, so that it takes effect exactly once.
-    pub(crate) fn write_once(&mut self, write: &Write, slot: Slot) -> Ask {
+    pub(crate) fn write_once(&mut self, write: &Write, slot: Slot) -> RequestBody {
         let (client, seq) = (self.new_session(), Seq(1));
-        Ask::Write(SessionWrite::new(write, client, seq, seq, slot, self.log_time()))
+        RequestBody::Write(SessionWrite::new(write, client, seq, seq, slot, self.log_time()))
     }
 
     /// Submits a task's request. The core answers it, if only with a timeout.
-    pub(crate) fn request(&mut self, (task, ticket): (Requester, u64), to: Target, ask: Ask) {
-        self.core.request(to, Caller::driver(task as u8, ticket), ask);
+    pub(crate) fn request(
+        &mut self,
+        (task, ticket): (Requester, u64),
+        to: Target,
+        body: RequestBody,
+    ) {
+        self.core.request(to, Caller::driver(task as u8, ticket), body);
     }
 
     /// Converts an answer to the result of a native call.
-    pub(crate) fn reply_of(&self, answer: Answer) -> Result<Reply, Failure> {
+    pub(crate) fn reply_of(&self, answer: Response) -> Result<Reply, Failure> {
         answer_to_reply(answer.with_logged_failure(), self.log_time())
     }
 

@@ -14,7 +14,7 @@ use kontiki_replica::health::SyncTotals;
 use kontiki_replica::membership::AutomationSettings;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{Core, CoreSettings, Effect, EventSetting, GroupConfig, MigratorLimits};
-use kontiki_routing::{Answer, NodeInfo, Readiness, RoutingTable};
+use kontiki_routing::{NodeInfo, Readiness, Response, RoutingTable};
 use kontiki_session::host::ClientRegistry;
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
 use kontiki_wal::directory::{Directory, DirectoryError};
@@ -347,7 +347,7 @@ impl Driver {
         }
     }
 
-    fn on_task_answer(&mut self, (task, ticket): (Requester, u64), answer: Answer) {
+    fn on_task_answer(&mut self, (task, ticket): (Requester, u64), answer: Response) {
         let context = &mut self.context;
         match task {
             Requester::Migration => self.migrations.migrator(context).answer(ticket, answer),

@@ -2,7 +2,7 @@
 
 use kontiki_commands::command::import::{LOADING, LOADING_LINE};
 use kontiki_net::{Failure as NetFailure, FailureCode};
-use kontiki_routing::{Answer, Failure};
+use kontiki_routing::{Failure, Response};
 use kontiki_types::LogTime;
 use kontiki_values::Reply;
 
@@ -10,17 +10,17 @@ use kontiki_values::Reply;
 ///
 /// # Errors
 /// The request has failed, or its reply is an error.
-pub fn answer_to_reply(answer: Answer, log_time: LogTime) -> Result<Reply, NetFailure> {
+pub fn answer_to_reply(answer: Response, log_time: LogTime) -> Result<Reply, NetFailure> {
     match answer {
-        Answer::Reply(reply) if reply == LOADING => {
+        Response::Reply(reply) if reply == LOADING => {
             Err(NetFailure::may_retry(FailureCode::NoLeader, LOADING_LINE).at(log_time.0))
         }
-        Answer::Reply(Reply::Error(line)) => {
+        Response::Reply(Reply::Error(line)) => {
             let line = String::from_utf8_lossy(&line).into_owned();
             Err(NetFailure::not_applied(FailureCode::Invalid, line).at(log_time.0))
         }
-        Answer::Reply(reply) => Ok(reply),
-        Answer::Failed(failure) => Err(to_net_failure(failure).at(log_time.0)),
+        Response::Reply(reply) => Ok(reply),
+        Response::Failed(failure) => Err(to_net_failure(failure).at(log_time.0)),
     }
 }
 

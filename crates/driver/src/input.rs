@@ -12,7 +12,9 @@ use kontiki_raft::SnapshotMeta;
 use kontiki_replica::membership::{AutomationSettings, RosterChange};
 use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{InspectionResult, ScriptTrace};
-use kontiki_routing::{Ask, Caller, ChangeKind, Message, NodeInfo, PendingRead, Request, Target};
+use kontiki_routing::{
+    Caller, ChangeKind, Message, NodeInfo, PendingRead, Request, RequestBody, Target,
+};
 use kontiki_types::{ClientId, GroupId, Index, Member, NodeId, Seq, Slot, Term};
 
 use crate::metadata::MetadataView;
@@ -38,7 +40,7 @@ pub enum Input {
     Ask {
         to: Target,
         caller: Caller,
-        ask: Ask,
+        body: RequestBody,
     },
     /// A call, whose completion carries the same ticket.
     Call(u64, Call),

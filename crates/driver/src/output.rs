@@ -12,7 +12,7 @@ use kontiki_net::proto::{Register, Resting};
 use kontiki_raft::{ElectionEvent, Role};
 use kontiki_replica::membership::MembershipEvent;
 use kontiki_replica::{EventSetting, FrameError, Pace, Report, ScriptTrace};
-use kontiki_routing::{Answer, Caller, ChangeFailure, Message, NodeInfo, RoutingTable};
+use kontiki_routing::{Caller, ChangeFailure, Message, NodeInfo, Response, RoutingTable};
 use kontiki_shard::{Side, Stage};
 use kontiki_types::{Epoch, GroupId, LogTime, Member, NodeId, Term};
 
@@ -30,7 +30,7 @@ pub struct Output {
     pub scripts: Vec<ScriptBatch>,
     pub log: Vec<LogRequest>,
     pub work: Vec<Work<StageRequest>>,
-    pub answers: Vec<(Caller, Answer)>,
+    pub answers: Vec<(Caller, Response)>,
 }
 
 /// A batch of writes to execute speculatively.

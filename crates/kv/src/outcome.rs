@@ -28,7 +28,7 @@ pub enum Verdict {
     Done(Reply),
     /// The entry had no effect, because its predecessor (`after`) is missing or the client has too
     /// many completion records. Propose it again after the predecessor.
-    SentBack,
+    Retry,
     /// The entry had no effect, but an earlier copy of the write may have had one. The completion
     /// record is gone, so the client must get "outcome unknown".
     Unknown,

@@ -206,8 +206,8 @@ impl Node {
             grpc,
             http,
             readiness: Readiness::Starting,
-            level: directory.cluster_version(),
-            level_max: settings.level_max.max(directory.cluster_version()),
+            cluster_version: directory.cluster_version(),
+            version_max: settings.version_max.max(directory.cluster_version()),
         };
         let sentinel = listeners.sentinel.as_ref().and_then(|listener| listener.local_addr().ok());
         let sentinel = sentinel.map(|it| advertised_address(&settings, &addresses, None, it));
@@ -671,8 +671,8 @@ fn known_peers(
         let initial_peer = || NodeInfo { id, incarnation, ..NodeInfo::default() };
         let peer = known.entry(id).or_insert_with(initial_peer);
         if peer.incarnation == incarnation {
-            peer.level = peer.level.max(bootstrap_version);
-            peer.level_max = peer.level;
+            peer.cluster_version = peer.cluster_version.max(bootstrap_version);
+            peer.version_max = peer.cluster_version;
         }
     }
     for (id, address) in &settings.peers {

@@ -10,7 +10,7 @@ use kontiki_commands::legacy_v2::Unresolved;
 use kontiki_commands::table::CommandId;
 use kontiki_kv::Limit;
 use kontiki_raft::{ElectionEvent, Entries, Role, SnapshotMeta, WriteBatch};
-use kontiki_routing::{Answer, Caller, ChangeFailure, Message, NodeInfo, PendingRead};
+use kontiki_routing::{Caller, ChangeFailure, Message, NodeInfo, PendingRead, Response};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Member, NodeId, Term};
 
 use crate::change_feed::FeedOutput;
@@ -151,7 +151,7 @@ pub enum Effect {
         /// The caller.
         caller: Caller,
         /// The answer.
-        answer: Answer,
+        answer: Response,
     },
     /// A membership change or leadership transfer has completed or failed.
     Changed {

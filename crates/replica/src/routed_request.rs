@@ -39,7 +39,7 @@ use kontiki_commands::command::Read;
 use kontiki_commands::command::run::AwaitedKeys;
 use kontiki_commands::{Body, Proposal};
 use kontiki_kv::Gate;
-use kontiki_routing::{Ask, Caller, Failure, PendingRead, RETENTION_MILLIS, Target};
+use kontiki_routing::{Caller, Failure, PendingRead, RETENTION_MILLIS, RequestBody, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Incarnation, Instant, LogTime, Slot};
 
@@ -48,7 +48,7 @@ use kontiki_types::{GroupId, Incarnation, Instant, LogTime, Slot};
 pub(crate) struct Routed {
     pub(crate) caller: Caller,
     pub(crate) to: Target,
-    pub(crate) request: Ask,
+    pub(crate) request: RequestBody,
     pub(crate) deadline: Instant,
     /// Number of attempts that may have put the write into a log. Always zero for a read.
     pub(crate) attempts: u32,
@@ -62,7 +62,7 @@ impl Routed {
         me: Incarnation,
         timestamp: Option<LogTime>,
     ) -> Self {
-        if let (Ask::Write(write), Some(timestamp), 0) =
+        if let (RequestBody::Write(write), Some(timestamp), 0) =
             (&mut self.request, timestamp, self.attempts)
             && write.client.incarnation == me
             && let Some(proposal) = renew_deadline(&write.proposal, timestamp)
@@ -75,8 +75,8 @@ impl Routed {
 
 impl From<PendingRead> for Routed {
     fn from(question: PendingRead) -> Self {
-        let PendingRead { caller, read, to, give_up } = question;
-        Self { caller, to, request: Ask::Read(read.not_waiting()), deadline: give_up, attempts: 0 }
+        let PendingRead { caller, read, to, deadline } = question;
+        Self { caller, to, request: RequestBody::Read(read.not_waiting()), deadline, attempts: 0 }
     }
 }
 

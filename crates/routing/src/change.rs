@@ -30,12 +30,12 @@ pub enum ChangeFailure {
     /// Another change is in progress.
     Busy,
     /// The change is invalid, such as adding an existing replica or removing a missing one.
-    Senseless(&'static str),
+    Invalid(&'static str),
     /// The change was rejected for the given reason.
     Refused(String),
     /// The transfer failed. Leadership stayed, or went to another node, and the request can be
     /// retried at any time.
-    NotHandedOver(&'static str),
+    TransferFailed(&'static str),
     /// The change timed out, or the leader changed. Completed steps are not undone, so check the
     /// status and retry.
     Unfinished,

@@ -1,7 +1,7 @@
 //! The vocabulary of request routing, shared by a node's connections and its replicas.
 //!
 //! A connection (`kontiki-session`) emits a [`Request`] for a [`Target`], which it picks from the
-//! [`RoutingTable`]. The core (`kontiki-replica`) delivers the request, and returns an [`Answer`] to
+//! [`RoutingTable`]. The core (`kontiki-replica`) delivers the request, and returns an [`Response`] to
 //! its [`Caller`]. Neither of those crates depends on the other.
 
 mod change;
@@ -18,7 +18,7 @@ pub use failure::Failure;
 pub use message::{Message, Topic};
 pub use node_info::{NodeInfo, Readiness};
 pub use request::{
-    Answer, Ask, CONTROLLER, Caller, FIRST_GROUP, PendingRead, RETENTION_MILLIS, Request,
+    CONTROLLER, Caller, FIRST_GROUP, PendingRead, RETENTION_MILLIS, Request, RequestBody, Response,
     SessionWrite, Target,
 };
 pub use table::{GroupPlacement, RoutingTable, SlotMapCache, Unserved};

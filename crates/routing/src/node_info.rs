@@ -30,10 +30,10 @@ pub struct NodeInfo {
     pub readiness: Readiness,
     /// The cluster version of its data directory, which the node has permanently promised to
     /// support.
-    pub level: ClusterVersion,
+    pub cluster_version: ClusterVersion,
     /// The highest cluster version that the node will upgrade to, once all others can.
-    // Invariant: at least `level`.
-    pub level_max: ClusterVersion,
+    // Invariant: at least `cluster_version`.
+    pub version_max: ClusterVersion,
 }
 
 impl NodeInfo {
@@ -41,16 +41,16 @@ impl NodeInfo {
     /// dropped.
     pub fn restore_omitted(&mut self, known: &Self) {
         if known.incarnation == self.incarnation {
-            self.level = self.level.max(known.level);
+            self.cluster_version = self.cluster_version.max(known.cluster_version);
             if known.boot == self.boot {
-                self.level_max = self.level_max.max(known.level_max);
+                self.version_max = self.version_max.max(known.version_max);
                 if self.resp_cluster.is_empty() && self.resp_cluster_tls.is_empty() {
                     self.resp_cluster.clone_from(&known.resp_cluster);
                     self.resp_cluster_tls.clone_from(&known.resp_cluster_tls);
                 }
             }
         }
-        self.level_max = self.level_max.max(self.level);
+        self.version_max = self.version_max.max(self.cluster_version);
     }
 }
 

@@ -89,12 +89,12 @@ pub struct Request {
     /// The destination.
     pub to: Target,
     /// The read or write.
-    pub ask: Ask,
+    pub body: RequestBody,
 }
 
 /// A read or a write.
 #[derive(Clone, Debug)]
-pub enum Ask {
+pub enum RequestBody {
     /// A linearizable read.
     Read(Read),
     /// An exactly-once write.
@@ -146,14 +146,14 @@ impl SessionWrite {
 
 /// The result of a request.
 #[derive(Debug)]
-pub enum Answer {
+pub enum Response {
     /// The command's reply.
     Reply(Reply),
     /// The request failed.
     Failed(Failure),
 }
 
-impl Answer {
+impl Response {
     /// Turns an error reply that a coordinator has logged for a failure back into that failure.
     #[must_use]
     pub fn with_logged_failure(self) -> Self {
@@ -177,5 +177,5 @@ pub struct PendingRead {
     /// The destination.
     pub to: Target,
     /// The deadline, after which the read fails.
-    pub give_up: Instant,
+    pub deadline: Instant,
 }

@@ -34,7 +34,7 @@ mod step;
 
 use bytes::{Bytes, BytesMut};
 use kontiki_commands::table::CommandId;
-use kontiki_routing::{Answer, Coordination, Request, RoutingTable};
+use kontiki_routing::{Coordination, Request, Response, RoutingTable};
 use kontiki_types::{ClientId, Instant};
 
 use crate::host::{CrossSlot, Description, Host};
@@ -335,7 +335,7 @@ impl Connection {
     pub fn answer(
         &mut self,
         ticket: u64,
-        answer: Answer,
+        answer: Response,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) {

@@ -24,17 +24,17 @@ impl Driver {
         match input {
             Input::Requests { connection, requests } => {
                 core.set_tracking(!self.clients.tracking().is_off());
-                for Request { ticket, to, ask } in requests {
-                    core.request(to, Caller { connection, ticket }, ask);
+                for Request { ticket, to, body } in requests {
+                    core.request(to, Caller { connection, ticket }, body);
                 }
             }
             Input::Retries { connection, retries } => {
-                for Request { ticket, to, ask } in retries {
-                    core.retry(to, Caller { connection, ticket }, ask);
+                for Request { ticket, to, body } in retries {
+                    core.retry(to, Caller { connection, ticket }, body);
                 }
             }
             Input::DeferredReads(reads) => core.resubmit_reads(reads),
-            Input::Ask { to, caller, ask } => core.request(to, caller, ask),
+            Input::Ask { to, caller, body } => core.request(to, caller, body),
             Input::Publish(message, skipped) => {
                 self.sequenced_publishes += u64::from(!message.is_control());
                 core.publish(&message, &skipped);

@@ -19,7 +19,7 @@ use kontiki_commands::command::txn::protocol::{Control, InDoubt, Txn};
 use kontiki_commands::command::{Read, Write};
 use kontiki_net::proto::{Resting, RestingGroup};
 use kontiki_net::{Failure, FailureCode};
-use kontiki_routing::{Answer, Ask, RETENTION_MILLIS, SessionWrite, Target};
+use kontiki_routing::{RETENTION_MILLIS, RequestBody, Response, SessionWrite, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
 use kontiki_values::Reply;
@@ -191,7 +191,7 @@ impl Barriers {
         deadline
     }
 
-    pub(crate) fn on_answer(&mut self, context: &mut Context, ticket: u64, answer: Answer) {
+    pub(crate) fn on_answer(&mut self, context: &mut Context, ticket: u64, answer: Response) {
         let Some((id, step)) = self.requests.0.remove(&ticket) else { return };
         let reply = context.reply_of(answer);
         if matches!(step, LockStep::Verify | LockStep::Release) {
@@ -330,16 +330,16 @@ impl LockRequests {
         // A control entry is the only request of its client in the group.
         let propose = |client: ClientId, control: Control| {
             let write = Write::from(control);
-            Ask::Write(SessionWrite::new(&write, client, lock.id.seq, Seq(1), slot, now))
+            RequestBody::Write(SessionWrite::new(&write, client, lock.id.seq, Seq(1), slot, now))
         };
-        let ask = match step {
+        let body = match step {
             LockStep::Acquire => {
                 let deadline = LogTime(now.0.saturating_add(RETENTION_MILLIS));
                 let txn = Txn { id: lock.id, home: slot, deadline };
                 propose(lock.id.client, Control::AcquireBarrier(txn, lock.key.clone()))
             }
-            LockStep::ReadLocks | LockStep::Verify => Ask::Read(Read::Unsettled {}),
-            LockStep::ReadPrepared => Ask::Read(Read::InDoubt {}),
+            LockStep::ReadLocks | LockStep::Verify => RequestBody::Read(Read::Unsettled {}),
+            LockStep::ReadPrepared => RequestBody::Read(Read::InDoubt {}),
             LockStep::Renew(_) => propose(context.new_session(), Control::RenewBarrier(lock.id)),
             LockStep::Release => {
                 propose(context.new_session(), Control::ReleaseBarrier(lock.id, lock.key.clone()))
@@ -347,7 +347,7 @@ impl LockRequests {
         };
         let ticket = context.next_number();
         self.0.insert(ticket, (id, step));
-        context.request((Requester::Barrier, ticket), Target::Group(lock.group), ask);
+        context.request((Requester::Barrier, ticket), Target::Group(lock.group), body);
     }
 }
 

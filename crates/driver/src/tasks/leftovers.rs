@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::legacy_v2::{Change, Decided, TxnStep, Unresolved};
 use kontiki_commands::{TxnId, WITHDRAWN};
-use kontiki_routing::{Answer, Target};
+use kontiki_routing::{Response, Target};
 use kontiki_types::{GroupId, Slot};
 use kontiki_values::Reply;
 
@@ -52,8 +52,8 @@ impl Leftovers {
         }
     }
 
-    pub(crate) fn on_answer(&mut self, context: &mut Context, ticket: u64, answer: Answer) {
-        let (Some(resolution), Answer::Reply(reply)) = (self.0.remove(&ticket), answer) else {
+    pub(crate) fn on_answer(&mut self, context: &mut Context, ticket: u64, answer: Response) {
+        let (Some(resolution), Response::Reply(reply)) = (self.0.remove(&ticket), answer) else {
             return;
         };
         let has_succeeded =

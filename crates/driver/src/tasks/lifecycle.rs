@@ -18,7 +18,7 @@ use std::time::Duration;
 use kontiki_apply::notes::INITIAL_REPLICA;
 use kontiki_replica::ownership::{self, BEGINS_AFTER, CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::{first_replica, generation_of};
-use kontiki_routing::{Answer, Ask, FIRST_GROUP, Target};
+use kontiki_routing::{FIRST_GROUP, RequestBody, Response, Target};
 use kontiki_shard::{Call, Configuration, GroupRef, Observed, Op, Query, Told};
 use kontiki_types::{GroupId, Instant, Member, ReplicaId, Slot};
 use kontiki_values::Reply;
@@ -134,24 +134,30 @@ impl GroupLifecycle {
             let op = Op::Observe { group, at: BEGINS_AFTER, nodes: vec![me] };
             (CONTROLLER, Call::Decide { op })
         };
-        let ask = context.write_once(&ownership::encode_command(&call), Slot::default());
-        self.request(context, LifecycleStep::Register(group), to, ask);
+        let body = context.write_once(&ownership::encode_command(&call), Slot::default());
+        self.request(context, LifecycleStep::Register(group), to, body);
     }
 
     fn read_controller(&mut self, context: &mut Context, step: LifecycleStep) {
-        let ask = Ask::Read(ownership::encode_query(&Query::Overview));
-        self.request(context, step, CONTROLLER, ask);
+        let body = RequestBody::Read(ownership::encode_query(&Query::Overview));
+        self.request(context, step, CONTROLLER, body);
     }
 
-    fn request(&mut self, context: &mut Context, step: LifecycleStep, to: GroupId, ask: Ask) {
+    fn request(
+        &mut self,
+        context: &mut Context,
+        step: LifecycleStep,
+        to: GroupId,
+        body: RequestBody,
+    ) {
         let ticket = context.next_number();
         self.requests.insert(ticket, step);
-        context.request((Requester::Lifecycle, ticket), Target::Group(to), ask);
+        context.request((Requester::Lifecycle, ticket), Target::Group(to), body);
     }
 
     /// Continues a pass. After a failure, the next pass starts over.
-    pub(crate) fn on_answer(&mut self, context: &mut Context, ticket: u64, answer: Answer) {
-        let (Some(step), Answer::Reply(reply)) = (self.requests.remove(&ticket), answer) else {
+    pub(crate) fn on_answer(&mut self, context: &mut Context, ticket: u64, answer: Response) {
+        let (Some(step), Response::Reply(reply)) = (self.requests.remove(&ticket), answer) else {
             return;
         };
         match step {

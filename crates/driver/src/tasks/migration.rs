@@ -60,8 +60,8 @@ impl Migrations {
 
     fn dispatch(&mut self, context: &mut Context, output: MigratorOutput) {
         match output {
-            MigratorOutput::Ask { ticket, to, ask } => {
-                context.request((Requester::Migration, ticket), Target::Group(to), ask);
+            MigratorOutput::Ask { ticket, to, body } => {
+                context.request((Requester::Migration, ticket), Target::Group(to), body);
             }
             MigratorOutput::Look { ticket, group, mut look } => {
                 look.set_clock(context.core.next_timestamp(group));

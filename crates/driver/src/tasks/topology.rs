@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use kontiki_commands::command::Read;
-use kontiki_routing::{Answer, Ask, FIRST_GROUP, Target};
+use kontiki_routing::{FIRST_GROUP, RequestBody, Response, Target};
 use kontiki_types::{Instant, Slot};
 use kontiki_values::Reply;
 
@@ -36,14 +36,18 @@ impl TopologyProbe {
         if self.read_at <= context.now {
             self.read_at = Instant::MAX;
             let count = Read::CountSlots { slots: vec![(Slot::default(), Slot::LAST)] };
-            context.request((Requester::Topology, 0), Target::Group(FIRST_GROUP), Ask::Read(count));
+            context.request(
+                (Requester::Topology, 0),
+                Target::Group(FIRST_GROUP),
+                RequestBody::Read(count),
+            );
         }
         self.read_at
     }
 
-    pub(crate) fn on_answer(&mut self, context: &mut Context, answer: &Answer) {
+    pub(crate) fn on_answer(&mut self, context: &mut Context, answer: &Response) {
         self.read_at = context.now + RETRY_DELAY;
-        if let Answer::Reply(Reply::Array(reply)) = answer
+        if let Response::Reply(Reply::Array(reply)) = answer
             && matches!(&reply[..], [_, Reply::Array(unserved)] if unserved.is_empty())
         {
             self.finish(context);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_commands::command::keys::Exists;
 use kontiki_net::{Failure, FailureCode};
-use kontiki_routing::{Answer, Ask, Target};
+use kontiki_routing::{RequestBody, Response, Target};
 use kontiki_types::{Epoch, GroupId, Instant};
 
 use crate::context::{Context, Requester};
@@ -59,11 +59,11 @@ impl ViewCalls {
     fn catch_up(&mut self, context: &mut Context, ticket: u64) {
         let Some(ViewCall { group, attempts, .. }) = self.calls.get_mut(&ticket) else { return };
         *attempts += 1;
-        let read = Ask::Read(Exists { keys: Vec::new() }.into());
+        let read = RequestBody::Read(Exists { keys: Vec::new() }.into());
         context.request((Requester::View, ticket), Target::Replica(*group), read);
     }
 
-    pub(crate) fn on_answer(&mut self, context: &mut Context, ticket: u64, answer: Answer) {
+    pub(crate) fn on_answer(&mut self, context: &mut Context, ticket: u64, answer: Response) {
         let Some(&ViewCall { group, .. }) = self.calls.get(&ticket) else { return };
         match context.reply_of(answer) {
             Ok(_) => context.submit(StageRequest::TakeView { group, ticket }),

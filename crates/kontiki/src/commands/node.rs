@@ -214,7 +214,7 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
     if let Groups::Fixed(count) = config.groups {
         settings.groups = count;
     }
-    settings.level_max = config.cluster_version_max;
+    settings.version_max = config.cluster_version_max;
     settings.security = security(config)?;
     if config.tls_mode != TlsMode::Require
         && config.tls_peer_certificates

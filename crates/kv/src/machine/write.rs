@@ -149,7 +149,7 @@ impl<S: Store> Machine<S> {
             .is_some_and(|after| after >= low && client.record(after, slot, now).is_none())
             || client.is_full(now)
         {
-            Some(Verdict::SentBack)
+            Some(Verdict::Retry)
         } else {
             None
         };

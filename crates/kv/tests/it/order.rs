@@ -12,7 +12,7 @@ fn missing_predecessor_defers_write() {
     let mut group = Group::new();
     let first = Write::new(1, 1, "SET k 1").low(1);
     let second = Write::new(1, 2, "SET k 2").low(1).after(1);
-    assert_eq!(group.write(second.clone().proposal()), Verdict::SentBack);
+    assert_eq!(group.write(second.clone().proposal()), Verdict::Retry);
     assert_eq!(group.query("GET k"), Reply::Nil);
     assert_eq!(group.write(first.clone().proposal()), done(Reply::Ok));
     assert_eq!(group.write(second.proposal()), done(Reply::Ok));
@@ -33,7 +33,7 @@ fn predecessor_must_be_on_same_slot() {
     let mut group = Group::new();
     group.write(Write::new(1, 1, "SET {a}k v").low(1).proposal());
     let second = Write::new(1, 2, "SET {b}k v").low(1).after(1).proposal();
-    assert_eq!(group.write(second), Verdict::SentBack);
+    assert_eq!(group.write(second), Verdict::Retry);
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn pipeline_in_one_batch_applies_in_order() {
     };
     let shuffled: Vec<_> = [2, 1, 2, 3, 5, 4, 5].into_iter().map(sent).collect();
     let verdicts = group.apply(&shuffled);
-    let sent_back = verdicts.iter().filter(|verdict| **verdict == Verdict::SentBack).count();
+    let sent_back = verdicts.iter().filter(|verdict| **verdict == Verdict::Retry).count();
     assert_eq!(sent_back, 2);
     assert_eq!(group.query("GET k"), bulk("12345"));
 }
@@ -57,7 +57,7 @@ fn expired_predecessor_counts_as_missing() {
     let mut group = Group::new();
     group.write(Write::new(1, 1, "SET k 1").low(1).proposal());
     let second = Write::new(1, 2, "SET k 2").low(1).after(1).at(WINDOW + 1);
-    assert_eq!(group.write(second.clone().proposal()), Verdict::SentBack);
+    assert_eq!(group.write(second.clone().proposal()), Verdict::Retry);
     assert_eq!(group.write(second.with_timestamp(3 * WINDOW).proposal()), Verdict::Unknown);
     assert_eq!(group.query("GET k"), bulk("1"));
 }
@@ -68,6 +68,6 @@ fn deferred_write_raises_low_mark() {
     let first = Write::new(1, 1, "INCR n").low(1);
     group.write(first.clone().proposal());
     let third = Write::new(1, 3, "INCR n").low(2).after(2).proposal();
-    assert_eq!(group.write(third), Verdict::SentBack);
+    assert_eq!(group.write(third), Verdict::Retry);
     assert_eq!(group.write(first.proposal()), Verdict::Unknown);
 }

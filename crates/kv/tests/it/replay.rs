@@ -57,7 +57,7 @@ fn machine_matches_model() {
             assert_eq!(expiring, Some(model.expiring()), "seed {seed}, step {number}: {step:?}");
             match verdicts.first() {
                 Some(Verdict::Done(_)) => kinds[0] += 1,
-                Some(Verdict::SentBack) => kinds[1] += 1,
+                Some(Verdict::Retry) => kinds[1] += 1,
                 Some(Verdict::Unknown) => kinds[2] += 1,
                 Some(Verdict::DigestMismatch) => panic!("no client reuses a sequence number"),
                 Some(Verdict::Closed { .. }) => panic!("no slot is closed"),

@@ -311,7 +311,7 @@ fn predecessor_may_be_in_same_entry() {
         second
     };
     let missing = entry(&group, 0, &[follower(1)]);
-    assert_eq!(group.write(missing), Verdict::SentBack);
+    assert_eq!(group.write(missing), Verdict::Retry);
     let both = entry(&group, 0, &[write(1, &["APPEND a 1"]), follower(1)]);
     assert_eq!(group.apply(&[both]), [numbers([1]), numbers([2])]);
     assert_eq!(group.query("GET a"), bulk("12"));

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kontiki_routing::{Ask, Request};
+use kontiki_routing::{Request, RequestBody};
 use kontiki_types::Instant;
 
 use crate::runtime::semaphore::{Pool, Reservation};
@@ -102,7 +102,7 @@ impl WriteTracker {
     #[inline]
     pub(crate) fn add(&mut self, requests: &[Request]) {
         for request in requests {
-            let Ask::Write(write) = &request.ask else { continue };
+            let RequestBody::Write(write) = &request.body else { continue };
             let bytes = write.proposal.len();
             let ticket = request.ticket;
             let index = match self.writes.back() {
@@ -177,7 +177,11 @@ mod tests {
         Request {
             ticket,
             to: Target::Group(FIRST_GROUP),
-            ask: Ask::Write(SessionWrite { client: ClientId::default(), seq: Seq(1), proposal }),
+            body: RequestBody::Write(SessionWrite {
+                client: ClientId::default(),
+                seq: Seq(1),
+                proposal,
+            }),
         }
     }
 

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_commands::command::Read;
-use kontiki_routing::{Ask, Request};
+use kontiki_routing::{Request, RequestBody};
 use kontiki_types::SlidingMap;
 
 use super::memory_pool::SMALL_BYTES;
@@ -41,7 +41,8 @@ impl DeferredReplies {
     /// Keeps a copy of requests that are being submitted.
     pub(crate) fn track(&mut self, requests: &[Request]) {
         // The registration of a blocked client may never be answered, and its replies are small.
-        let is_answered = |request: &&Request| !matches!(request.ask, Ask::Read(Read::Wait { .. }));
+        let is_answered =
+            |request: &&Request| !matches!(request.body, RequestBody::Read(Read::Wait { .. }));
         for request in requests.iter().filter(is_answered) {
             self.requests.insert(request.ticket, request.clone());
         }
@@ -77,7 +78,9 @@ impl DeferredReplies {
 
     /// Returns whether an unanswered request is a write.
     pub(crate) fn is_write(&self, ticket: u64) -> bool {
-        self.requests.get(ticket).is_some_and(|request| matches!(request.ask, Ask::Write(_)))
+        self.requests
+            .get(ticket)
+            .is_some_and(|request| matches!(request.body, RequestBody::Write(_)))
     }
 
     /// Returns whether retries are in flight.
@@ -129,7 +132,7 @@ mod tests {
         let request = |ticket| Request {
             ticket,
             to: Target::Group(FIRST_GROUP),
-            ask: Ask::Read(Read::Versions { keys: Vec::new() }),
+            body: RequestBody::Read(Read::Versions { keys: Vec::new() }),
         };
         let mut deferred = DeferredReplies::default();
         deferred.track(&(1..=count).map(request).collect::<Vec<_>>());

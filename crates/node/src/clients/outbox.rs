@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use kontiki_routing::{Answer, PendingRead};
+use kontiki_routing::{PendingRead, Response};
 use kontiki_session::{Push, reply_bytes};
 use kontiki_types::Instant;
 use tokio::sync::Notify;
@@ -45,7 +45,7 @@ pub(crate) struct Outbox {
 
 /// An answer, unless the outbox had no room for it.
 pub(crate) enum Delivery {
-    Answer(Answer),
+    Answer(Response),
     /// A reply of this many bytes was discarded.
     Discarded(usize),
 }
@@ -177,7 +177,7 @@ impl Outbox {
 
     /// Adds an answer, or discards it if the answers would exceed `bytes_max` together, or the node
     /// has no room.
-    pub(crate) fn push_answer(&self, ticket: u64, answer: Answer, bytes_max: usize) {
+    pub(crate) fn push_answer(&self, ticket: u64, answer: Response, bytes_max: usize) {
         let bytes = answer_bytes(&answer);
         let mut state = self.lock();
         if state.killed {
@@ -364,10 +364,10 @@ impl Drop for Outbox {
 }
 
 /// Returns an answer's approximate size in memory.
-pub(crate) fn answer_bytes(answer: &Answer) -> usize {
+pub(crate) fn answer_bytes(answer: &Response) -> usize {
     match answer {
-        Answer::Reply(reply) => reply_bytes(reply),
-        Answer::Failed(_) => 0,
+        Response::Reply(reply) => reply_bytes(reply),
+        Response::Failed(_) => 0,
     }
 }
 
@@ -378,8 +378,8 @@ mod tests {
 
     use super::*;
 
-    fn bulk(bytes: usize) -> Answer {
-        Answer::Reply(Reply::Bulk(Bytes::from(vec![b'x'; bytes])))
+    fn bulk(bytes: usize) -> Response {
+        Response::Reply(Reply::Bulk(Bytes::from(vec![b'x'; bytes])))
     }
 
     #[test]

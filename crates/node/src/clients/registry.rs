@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kontiki_routing::{Answer, Caller, PendingRead};
+use kontiki_routing::{Caller, PendingRead, Response};
 use kontiki_session::{Description, KillFilter, Push};
 use kontiki_types::Instant;
 use tokio::sync::{Notify, oneshot};
@@ -49,7 +49,7 @@ pub(crate) struct Registry {
     /// The number of connections with a full outbox.
     full_outboxes: Arc<AtomicUsize>,
     /// Pending native calls, by ticket.
-    calls: Mutex<BTreeMap<u64, oneshot::Sender<Answer>>>,
+    calls: Mutex<BTreeMap<u64, oneshot::Sender<Response>>>,
     last_id: AtomicU64,
     open: AtomicUsize,
     accepted: AtomicU64,
@@ -138,7 +138,7 @@ impl Registry {
     }
 
     /// Registers a native call and returns its ticket. Native calls use connection id 0.
-    pub(crate) fn register_call(&self, answer: oneshot::Sender<Answer>) -> u64 {
+    pub(crate) fn register_call(&self, answer: oneshot::Sender<Response>) -> u64 {
         let ticket = self.next_id();
         self.calls.lock().unwrap_or_else(PoisonError::into_inner).insert(ticket, answer);
         ticket
@@ -186,7 +186,7 @@ impl Registry {
     }
 
     /// Delivers answers, dropping those of closed connections.
-    pub(crate) fn deliver(&self, answers: impl IntoIterator<Item = (Caller, Answer)>) {
+    pub(crate) fn deliver(&self, answers: impl IntoIterator<Item = (Caller, Response)>) {
         let entries = self.lock();
         for (caller, answer) in answers {
             if caller.connection == 0 {

@@ -356,13 +356,11 @@ fn change_failure_status(failure: ChangeFailure) -> Status {
             let message = "another membership change or leadership transfer is in progress";
             Failure::may_retry(FailureCode::Conflict, message).into()
         }
-        ChangeFailure::Senseless(reason) => {
-            Failure::not_applied(FailureCode::Invalid, reason).into()
-        }
+        ChangeFailure::Invalid(reason) => Failure::not_applied(FailureCode::Invalid, reason).into(),
         ChangeFailure::Refused(reason) => {
             Failure::not_applied(FailureCode::Conflict, reason).into()
         }
-        ChangeFailure::NotHandedOver(reason) => {
+        ChangeFailure::TransferFailed(reason) => {
             Failure::may_retry(FailureCode::Conflict, reason).into()
         }
         ChangeFailure::Unfinished => {

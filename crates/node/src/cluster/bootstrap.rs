@@ -102,7 +102,7 @@ pub(crate) async fn open_directory(
     if directory.initials().next().is_none() && !notes::has_created_log(&directory) {
         // The node has just joined, so the directory holds nothing that an older release would need
         // to read.
-        directory.raise_cluster_version(settings.level_max)?;
+        directory.raise_cluster_version(settings.version_max)?;
     }
     Ok(directory)
 }
@@ -131,8 +131,8 @@ fn local_node_info(
         grpc,
         http,
         readiness: Readiness::Ready,
-        level: version,
-        level_max: version,
+        cluster_version: version,
+        version_max: version,
         ..NodeInfo::default()
     }
 }
@@ -143,7 +143,7 @@ async fn join(
     address: &str,
     addresses: &Addresses,
 ) -> Result<FormatPlan, StartError> {
-    let me = local_node_info(settings, addresses, Incarnation(random()?), settings.level_max);
+    let me = local_node_info(settings, addresses, Incarnation(random()?), settings.version_max);
     let deadline = Instant::now() + JOIN_TIMEOUT;
     let response = loop {
         let response = hello(settings, address, &me, 0).await;
@@ -322,7 +322,7 @@ fn format(settings: &Settings, plan: FormatPlan) -> Result<(), StartError> {
         return Ok(());
     }
     let mut directory = Directory::open(RealDisk, &settings.dir, Expected::default())?;
-    directory.raise_cluster_version(me.level)?;
+    directory.raise_cluster_version(me.cluster_version)?;
     notes::set_bootstrap_version(&mut directory, bootstrap_version)?;
     if let Some(restorer) = restorer {
         restorer_note::set_restorer(&mut directory, restorer)?;
@@ -350,7 +350,7 @@ fn load_or_create_incarnation(
     if let Some(stored) = stored.and_then(|text| parse_bootstrap_file(text.trim())) {
         return Ok(stored);
     }
-    let (number, version) = (random()?, settings.level_max);
+    let (number, version) = (random()?, settings.version_max);
     std::fs::create_dir_all(dir).map_err(unwritable(dir))?;
     let text = format!("{number:016x} level {version}\n");
     replace_file(&RealDisk, dir, BOOTSTRAP_FILE, text.as_bytes()).map_err(unwritable(dir))?;

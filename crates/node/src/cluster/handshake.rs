@@ -55,7 +55,7 @@ pub(crate) fn to_proto(info: &NodeInfo) -> proto::NodeInfo {
         http: info.http.clone(),
         pid: info.pid,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: info.level.get().into(),
+        level: info.cluster_version.get().into(),
     }
 }
 
@@ -71,8 +71,8 @@ pub(crate) fn from_proto(node: &proto::NodeInfo) -> NodeInfo {
         grpc: node.grpc.clone(),
         http: node.http.clone(),
         readiness: Readiness::Ready,
-        level: version,
-        level_max: version,
+        cluster_version: version,
+        version_max: version,
         ..NodeInfo::default()
     }
 }

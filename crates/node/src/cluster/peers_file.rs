@@ -69,7 +69,7 @@ pub(crate) fn write<'a>(dir: &Path, peers: impl Iterator<Item = &'a NodeInfo>) -
             resp_cluster_tls: peer.resp_cluster_tls.clone(),
             grpc: peer.grpc.clone(),
             http: peer.http.clone(),
-            level: peer.level.get(),
+            level: peer.cluster_version.get(),
         })
         .collect();
     let bytes = serde_json::to_vec_pretty(&records).map_err(io::Error::other)?;
@@ -99,8 +99,8 @@ pub(crate) fn read(dir: &Path) -> Result<Vec<NodeInfo>, StartError> {
         grpc: record.grpc,
         http: record.http,
         readiness: Readiness::Ready,
-        level: ClusterVersion::at_most(record.level),
-        level_max: ClusterVersion::at_most(record.level),
+        cluster_version: ClusterVersion::at_most(record.level),
+        version_max: ClusterVersion::at_most(record.level),
     });
     Ok(infos.collect())
 }

@@ -10,7 +10,9 @@ use std::time::Duration;
 use kontiki_driver::to_net_failure;
 use kontiki_net::proto::reshape_request::Change;
 use kontiki_net::{Failure, FailureCode, Outcome, proto};
-use kontiki_routing::{Answer as CoreAnswer, Ask, Caller, RoutingTable, SessionWrite, Target};
+use kontiki_routing::{
+    Caller, RequestBody, Response as CoreAnswer, RoutingTable, SessionWrite, Target,
+};
 use kontiki_values::Reply as KvReply;
 
 use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
@@ -73,10 +75,10 @@ fn not_sharded() -> Status {
     )
 }
 
-async fn request(node: &LocalNode, to: GroupId, ask: Ask) -> Result<KvReply, Status> {
+async fn request(node: &LocalNode, to: GroupId, body: RequestBody) -> Result<KvReply, Status> {
     let (sender, receiver) = oneshot::channel();
     let caller = Caller { connection: 0, ticket: node.registry.register_call(sender) };
-    node.events.send(Input::Ask { to: Target::Group(to), caller, ask });
+    node.events.send(Input::Ask { to: Target::Group(to), caller, body });
     match receiver.await {
         Ok(CoreAnswer::Reply(reply)) => Ok(reply),
         Ok(CoreAnswer::Failed(failure)) => Err(to_net_failure(failure).into()),
@@ -97,7 +99,8 @@ fn ownership_error_status(error: &OwnershipError) -> Status {
 }
 
 async fn query_controller(node: &LocalNode, query: &Query) -> Result<Answer, Status> {
-    let reply = request(node, CONTROLLER, Ask::Read(ownership::encode_query(query))).await?;
+    let reply =
+        request(node, CONTROLLER, RequestBody::Read(ownership::encode_query(query))).await?;
     ownership::decode_query_reply(&reply).map_err(|error| ownership_error_status(&error))
 }
 
@@ -115,7 +118,7 @@ async fn submit_call(node: &LocalNode, to: GroupId, call: &Call) -> Result<Told,
     // Use a one-shot session.
     let (client, seq) = (node.client_id(node.registry.next_id()), Seq(1));
     let write = SessionWrite::new(&write, client, seq, seq, Slot::default(), node.log_time());
-    let reply = request(node, to, Ask::Write(write)).await?;
+    let reply = request(node, to, RequestBody::Write(write)).await?;
     ownership::decode_command_reply(&reply).map_err(|error| ownership_error_status(&error))
 }
 

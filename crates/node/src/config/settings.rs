@@ -182,7 +182,7 @@ pub struct Settings {
     /// Limits of the peer transport.
     pub peer_transport: PeerConfig,
     /// The highest cluster version that the node accepts. Default: the newest.
-    pub level_max: ClusterVersion,
+    pub version_max: ClusterVersion,
     /// The size of a log segment, in bytes.
     pub segment_bytes: u64,
     /// The pause between scrub passes. Zero disables scrubbing. Default 6 h.
@@ -243,7 +243,7 @@ impl Settings {
             raft: RaftLimits::default(),
             grpc_limits: Limits::default(),
             peer_transport: PeerConfig::default(),
-            level_max: ClusterVersion::NEWEST,
+            version_max: ClusterVersion::NEWEST,
             segment_bytes: 64 << 20,
             scrub_interval: Duration::from_secs(6 * 3600),
             snapshot_rate: 256 << 20,

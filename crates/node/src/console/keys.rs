@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kontiki_commands::command::users::Denied;
 use kontiki_commands::command::{Parsed, ScanPosition, parse_in};
 use kontiki_console::ApiError;
-use kontiki_routing::{Answer, Target};
+use kontiki_routing::{Response, Target};
 use kontiki_types::{DATABASES, IndirectSort, Slot};
 use kontiki_values::Reply;
 use serde_json::{Value, json};
@@ -202,8 +202,8 @@ async fn execute(view: &View, args: &[Bytes], slot: Slot) -> Result<Reply, ApiEr
         unreachable!("the key browser runs only reads")
     };
     match tokio::time::timeout(READ_TIMEOUT, node.local.read(Target::Slot(slot), read)).await {
-        Ok(Some(Answer::Reply(error @ Reply::Error(_)))) => Err(to_error(error)),
-        Ok(Some(Answer::Reply(reply))) => Ok(reply),
+        Ok(Some(Response::Reply(error @ Reply::Error(_)))) => Err(to_error(error)),
+        Ok(Some(Response::Reply(reply))) => Ok(reply),
         _ => Err(ApiError::unavailable(
             "Reading keys needs a majority of their group, which is unavailable.",
         )),

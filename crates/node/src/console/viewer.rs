@@ -9,7 +9,7 @@ use kontiki_commands::command::Parsed;
 use kontiki_commands::command::users::{self, Denied, User};
 use kontiki_commands::table;
 use kontiki_console::{ApiError, Credentials};
-use kontiki_routing::{Answer, Target};
+use kontiki_routing::{Response, Target};
 use kontiki_session::host::AccessControl;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -113,7 +113,7 @@ async fn current_users(node: &Shared) -> Result<Arc<users::Users>, ApiError> {
     };
     let (version, cached) = (node.users_version(), node.users());
     let to = Target::Slot(read.slot().unwrap_or_default());
-    let Ok(Some(Answer::Reply(reply))) =
+    let Ok(Some(Response::Reply(reply))) =
         tokio::time::timeout(READ_TIMEOUT, node.local.read(to, read)).await
     else {
         return Err(ApiError::unavailable(

@@ -13,7 +13,7 @@ use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure as NetFailure, FailureCode, KeyForm};
 use kontiki_routing::{
-    Answer, Ask, Caller, FIRST_GROUP, RETENTION_MILLIS, RoutingTable, SessionWrite, Target,
+    Caller, FIRST_GROUP, RETENTION_MILLIS, RequestBody, RoutingTable, SessionWrite, Target,
 };
 use kontiki_session::CrossSlot;
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
@@ -37,22 +37,26 @@ pub(crate) struct KvService(pub(crate) Arc<Shared>);
 type RpcResult<T> = Result<Response<T>, Status>;
 
 impl KvService {
-    pub(crate) async fn ask(&self, to: Target, ask: Ask) -> Result<Reply, Status> {
+    pub(crate) async fn ask(&self, to: Target, body: RequestBody) -> Result<Reply, Status> {
         let log_time = self.0.local.log_time();
-        Ok(answer_to_reply(self.submit(to, ask).await?.with_logged_failure(), log_time)?)
+        Ok(answer_to_reply(self.submit(to, body).await?.with_logged_failure(), log_time)?)
     }
 
-    async fn submit(&self, to: Target, ask: Ask) -> Result<Answer, Status> {
+    async fn submit(
+        &self,
+        to: Target,
+        body: RequestBody,
+    ) -> Result<kontiki_routing::Response, Status> {
         let (sender, receiver) = oneshot::channel();
         let ticket = self.0.local.registry.register_call(sender);
         let caller = Caller { connection: 0, ticket };
-        self.0.local.events.send(Input::Ask { to, caller, ask });
+        self.0.local.events.send(Input::Ask { to, caller, body });
         receiver.await.map_err(|_| shutting_down())
     }
 
     pub(crate) async fn read(&self, read: Read) -> Result<Reply, Status> {
         self.0.local.await_topology().await.map_err(to_net_failure)?;
-        self.ask(self.route_read(&read)?, Ask::Read(read)).await
+        self.ask(self.route_read(&read)?, RequestBody::Read(read)).await
     }
 
     /// Routes a read. Fails if the store is sharded and the keys span slots.
@@ -121,7 +125,7 @@ impl KvService {
             command: command.into(),
         };
         let proposal = Proposal::write(LogTime(0), request).to_bytes();
-        self.ask(to, Ask::Write(SessionWrite { client, seq, proposal })).await
+        self.ask(to, RequestBody::Write(SessionWrite { client, seq, proposal })).await
     }
 
     /// Returns the limit on a write. A margin lets a backup restore the longest string that a Redis

@@ -9,7 +9,7 @@ use kontiki_commands::command::functions::LibraryCache;
 use kontiki_commands::command::txn::encoding::decode_field;
 use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
 use kontiki_commands::{Access, Base, Groups};
-use kontiki_routing::{Answer, Ask, Caller, RoutingTable, Target};
+use kontiki_routing::{Caller, RequestBody, Response, RoutingTable, Target};
 use kontiki_session::CrossSlot;
 use kontiki_types::{GroupId, Index, LogTime, Slot};
 use kontiki_values::Reply;
@@ -47,23 +47,23 @@ impl NodeGroups {
     }
 
     /// Sends a request to another node, unless the thread may not wait for the answer.
-    fn request(&self, group: GroupId, fetch: &Fetch) -> Option<oneshot::Receiver<Answer>> {
+    fn request(&self, group: GroupId, fetch: &Fetch) -> Option<oneshot::Receiver<Response>> {
         if !self.may_wait {
             self.would_block.store(true, Ordering::Relaxed);
             return None;
         }
         let (sender, receiver) = oneshot::channel();
         let caller = Caller { connection: 0, ticket: self.node.registry.register_call(sender) };
-        let ask = Ask::Read(Read::Fetch { now: self.now, fetch: Box::new(fetch.clone()) });
-        self.node.events.send(Input::Ask { to: Target::Group(group), caller, ask });
+        let body = RequestBody::Read(Read::Fetch { now: self.now, fetch: Box::new(fetch.clone()) });
+        self.node.events.send(Input::Ask { to: Target::Group(group), caller, body });
         Some(receiver)
     }
 }
 
 /// Blocks until a request is answered or times out.
-fn response(receiver: oneshot::Receiver<Answer>) -> Option<Fetched> {
+fn response(receiver: oneshot::Receiver<Response>) -> Option<Fetched> {
     match receiver.blocking_recv().ok()? {
-        Answer::Reply(Reply::Bulk(bytes)) => decode_field(&bytes).ok(),
+        Response::Reply(Reply::Bulk(bytes)) => decode_field(&bytes).ok(),
         _ => None,
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_commands::command::{Parsed, users};
-use kontiki_routing::{Answer, Target};
+use kontiki_routing::{Response, Target};
 use kontiki_values::Reply;
 use tokio::sync::watch;
 
@@ -43,7 +43,7 @@ async fn refresh(node: &ClientServices) -> bool {
     };
     let to = Target::Slot(read.slot().unwrap_or_default());
     let cached = node.users.version();
-    let Some(Answer::Reply(reply)) = node.local.read(to, read).await else { return false };
+    let Some(Response::Reply(reply)) = node.local.read(to, read).await else { return false };
     let stored = match users::split_reply(reply) {
         Ok((_, stored)) => stored,
         // Unreadable users fail closed.

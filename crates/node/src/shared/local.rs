@@ -10,7 +10,9 @@ use kontiki_health::StatusReport;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::membership::AutoGroups;
-use kontiki_routing::{Answer, Ask, Caller, Coordination, Failure, NodeInfo, RoutingTable, Target};
+use kontiki_routing::{
+    Caller, Coordination, Failure, NodeInfo, RequestBody, Response, RoutingTable, Target,
+};
 use kontiki_session::{RedisMode, RequestLimit};
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, SplitMix64};
 use kontiki_wal::disk::DiskSpace;
@@ -336,10 +338,10 @@ impl LocalNode {
 
     /// Executes a linearizable read for the node itself. Returns `None` if the node is shutting
     /// down.
-    pub(crate) async fn read(&self, to: Target, read: Read) -> Option<Answer> {
+    pub(crate) async fn read(&self, to: Target, read: Read) -> Option<Response> {
         let (sender, receiver) = oneshot::channel();
         let caller = Caller { connection: 0, ticket: self.registry.register_call(sender) };
-        self.events.send(Input::Ask { to, caller, ask: Ask::Read(read) });
+        self.events.send(Input::Ask { to, caller, body: RequestBody::Read(read) });
         receiver.await.ok()
     }
 

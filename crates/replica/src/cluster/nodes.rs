@@ -72,7 +72,7 @@ impl Nodes {
     /// Returns whether a peer's data directory is known to be too old to be served.
     #[inline]
     pub(crate) fn is_outdated(&self, peer: NodeId) -> bool {
-        self.peer(peer).is_some_and(|info| info.level < ClusterVersion::OLDEST_SERVED)
+        self.peer(peer).is_some_and(|info| info.cluster_version < ClusterVersion::OLDEST_SERVED)
     }
 
     pub(crate) fn clocks(&self) -> &WallClocks {
@@ -139,10 +139,10 @@ impl Nodes {
     /// Sets the cluster version of this node's data directory, to be announced at the next tick.
     pub(crate) fn set_cluster_version(&mut self, version: ClusterVersion, now: Instant) {
         assert!(
-            version >= self.me.level,
+            version >= self.me.cluster_version,
             "the data directory falls back to cluster version {version}"
         );
-        self.me.level = version;
+        self.me.cluster_version = version;
         self.announce_at = now;
     }
 

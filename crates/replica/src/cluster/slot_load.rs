@@ -9,7 +9,7 @@ use std::time::Duration;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::run::ReadRun;
 use kontiki_commands::{Body, Proposal};
-use kontiki_routing::Ask;
+use kontiki_routing::RequestBody;
 use kontiki_shard::balance::{Loads, SlotLoad};
 use kontiki_types::{Instant, NodeId, SLOTS, Slot};
 
@@ -38,11 +38,11 @@ pub(crate) struct LoadStats {
 
 impl LoadStats {
     /// Counts a request that is addressed to `slot`. A run counts once for each of its keys.
-    pub(crate) fn count(&mut self, slot: Slot, request: &Ask) {
+    pub(crate) fn count(&mut self, slot: Slot, request: &RequestBody) {
         let is_run = match request {
-            Ask::Read(read) if read.allows_stale() => return,
-            Ask::Read(read) => read.data::<ReadRun>().is_some(),
-            Ask::Write(write) => Proposal::is_run(&write.proposal),
+            RequestBody::Read(read) if read.allows_stale() => return,
+            RequestBody::Read(read) => read.data::<ReadRun>().is_some(),
+            RequestBody::Write(write) => Proposal::is_run(&write.proposal),
         };
         if !is_run {
             return self.add(slot, 1);
@@ -53,8 +53,10 @@ impl LoadStats {
         }
         self.runs_to_skip = RUN_SAMPLING - 1;
         match request {
-            Ask::Read(read) => read.each_key(&mut |key| self.add(Slot::of(key), RUN_SAMPLING)),
-            Ask::Write(write) => {
+            RequestBody::Read(read) => {
+                read.each_key(&mut |key| self.add(Slot::of(key), RUN_SAMPLING))
+            }
+            RequestBody::Write(write) => {
                 if let Ok(Proposal { body: Body::Write(request), .. }) =
                     Proposal::decode(&write.proposal)
                     && let Ok(run) = Write::decode(&request.command)

@@ -37,13 +37,13 @@ impl<'a> VersionView<'a> {
     /// Returns the version to which the data directory can be upgraded, if any.
     pub(crate) fn directory_upgrade(&self) -> Option<ClusterVersion> {
         let me = self.nodes.me();
-        if me.level >= me.level_max {
+        if me.cluster_version >= me.version_max {
             return None;
         }
-        let supported = |node| self.nodes.get(node).map(|info| info.level_max);
-        let version = self.hosting_nodes().map(supported).min().unwrap_or(Some(me.level_max))?;
-        let version = version.min(me.level_max);
-        (version > me.level).then_some(version)
+        let supported = |node| self.nodes.get(node).map(|info| info.version_max);
+        let version = self.hosting_nodes().map(supported).min().unwrap_or(Some(me.version_max))?;
+        let version = version.min(me.version_max);
+        (version > me.cluster_version).then_some(version)
     }
 
     /// Returns the version that all nodes relevant to a group have promised, or `None` if the group
@@ -85,7 +85,7 @@ impl<'a> VersionView<'a> {
         let members = group.consensus().membership().members().map(member_version);
         let others = self
             .placed_nodes()
-            .map(|node| self.nodes.get(node).map(|info| info.level).unwrap_or_default());
+            .map(|node| self.nodes.get(node).map(|info| info.cluster_version).unwrap_or_default());
         members.chain(others).min().unwrap_or_default()
     }
 
@@ -95,7 +95,11 @@ impl<'a> VersionView<'a> {
             let info = self.nodes.get(node)?;
             let is_silent = node != self.nodes.id() && !self.nodes.is_alive(node, now);
             // A live node is about to upgrade to the highest version that it allows.
-            Some(if is_silent { info.level } else { info.level.max(info.level_max) })
+            Some(if is_silent {
+                info.cluster_version
+            } else {
+                info.cluster_version.max(info.version_max)
+            })
         });
         let reached = self.replicas.values().map(Group::cluster_version);
         let version = reached.fold(reachable.min()?, Ord::max).max(ClusterVersion::OLDEST_SERVED);
@@ -104,7 +108,7 @@ impl<'a> VersionView<'a> {
 
     fn directory_version(&self, node: NodeId, incarnation: Incarnation) -> ClusterVersion {
         let info = self.nodes.get(node).filter(|info| info.incarnation == incarnation);
-        info.map(|info| info.level).unwrap_or_default()
+        info.map(|info| info.cluster_version).unwrap_or_default()
     }
 
     /// Returns all nodes known to have replicas or to be in a desired placement. May yield

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_routing::{Ask, ChangeKind, NodeInfo};
+use kontiki_routing::{ChangeKind, NodeInfo, RequestBody};
 use kontiki_shard::{Configuration, Observed};
 use kontiki_types::{GroupId, Member, Term};
 
@@ -16,7 +16,7 @@ pub(crate) enum Directive {
     Request {
         call: ReconcilerCall,
         to: GroupId,
-        request: Ask,
+        request: RequestBody,
     },
     /// Start a change of a led group, and return its result as [`ReconcilerCall::Change`].
     StartChange(GroupId, ChangeKind),

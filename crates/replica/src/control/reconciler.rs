@@ -11,7 +11,9 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_kv::Register;
 use kontiki_raft::Status;
-use kontiki_routing::{Answer, Ask, CONTROLLER, ChangeKind, FIRST_GROUP, Readiness, SessionWrite};
+use kontiki_routing::{
+    CONTROLLER, ChangeKind, FIRST_GROUP, Readiness, RequestBody, Response, SessionWrite,
+};
 use kontiki_shard::{Call, GroupRef, Observed, Op, Query, Told};
 use kontiki_types::{ClientId, GroupId, Instant, Member, NodeId, Seq, Slot, Term};
 use kontiki_values::Reply;
@@ -398,15 +400,16 @@ impl ControlPlane {
         (self.reconciler.is_observed_fresh, self.reconciler.change) = (false, None);
         let mut requests = Vec::new();
         if let Some(term) = pass.reads_register {
-            requests.push((ReconcilerCall::Register(to, term), Ask::Read(Register::read())));
+            requests
+                .push((ReconcilerCall::Register(to, term), RequestBody::Read(Register::read())));
         }
         if pass.reads_observed {
             let read = ownership::encode_query(&Query::Overview);
-            requests.push((ReconcilerCall::ReadObserved, Ask::Read(read)));
+            requests.push((ReconcilerCall::ReadObserved, RequestBody::Read(read)));
         }
         let low = Seq(self.reconciler.last_seq + 1);
         for (call, write) in pass.writes.into_iter().take(REQUESTS_MAX) {
-            requests.push((call, Ask::Write(self.encode_write(&write, low, context))));
+            requests.push((call, RequestBody::Write(self.encode_write(&write, low, context))));
         }
         // The new requests' low-water mark says that no earlier write awaits its answer.
         assert_eq!(self.reconciler.unanswered, 0, "two passes have requests in flight");
@@ -429,11 +432,11 @@ impl ControlPlane {
     pub(crate) fn on_reconciler_answer(
         &mut self,
         call: ReconcilerCall,
-        answer: Option<Answer>,
+        answer: Option<Response>,
         context: &mut CoreContext,
     ) {
         self.reconciler.unanswered -= usize::from(!matches!(call, ReconcilerCall::Change(..)));
-        let Some(Answer::Reply(reply)) = answer else {
+        let Some(Response::Reply(reply)) = answer else {
             // A write may have taken effect all the same.
             match call {
                 ReconcilerCall::Register(..) => self.reconciler.register = None,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_commands::command::Read;
 use kontiki_kv::Outcome;
-use kontiki_routing::{Answer, Caller, Failure, PendingRead, Target};
+use kontiki_routing::{Caller, Failure, PendingRead, Response, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Instant, NodeId};
 use kontiki_values::Reply;
@@ -29,7 +29,7 @@ impl Core {
             return;
         }
         if self.blocked_clients.len() >= self.config.waiting_max {
-            return self.answer(caller, Answer::Failed(Failure::Overloaded));
+            return self.answer(caller, Response::Failed(Failure::Overloaded));
         }
         let number = self.internal.next_number();
         self.blocked_clients.insert(number, caller, to, read, self.context.now);
@@ -86,7 +86,7 @@ impl Core {
         let reply =
             self.blocked_clients.on_answer(number, answer, self.context.now, retry_interval);
         if let Some((caller, reply)) = reply {
-            self.answer(caller, Answer::Reply(reply));
+            self.answer(caller, Response::Reply(reply));
         }
     }
 
@@ -155,7 +155,7 @@ impl Core {
         let caller = self.internal.register(InternalCaller::WatchReset(group));
         let read = Read::Ready { attempts: Vec::new(), watches: true };
         let to = Target::Replica(group);
-        let reads = vec![PendingRead { caller, read, to, give_up: Instant::MAX }];
+        let reads = vec![PendingRead { caller, read, to, deadline: Instant::MAX }];
         let log_time = self.log_time(group);
         self.context.effects.push(Effect::Query { group, log_time, reads });
     }
@@ -190,7 +190,7 @@ impl Core {
             let caller = self.internal.register(InternalCaller::KeyQuery(group, key));
             let read = Read::Ready { attempts, watches: true };
             let to = Target::Replica(group);
-            reads.push(PendingRead { caller, read, to, give_up: Instant::MAX });
+            reads.push(PendingRead { caller, read, to, deadline: Instant::MAX });
         }
         if !reads.is_empty() {
             self.with_group_clean(group, |group, node| group.read_committed(reads, node));
@@ -205,9 +205,9 @@ impl Core {
     }
 
     /// Handles the result of a key query.
-    pub(super) fn on_key_counts(&mut self, group: GroupId, key: &Bytes, answer: Answer) {
+    pub(super) fn on_key_counts(&mut self, group: GroupId, key: &Bytes, answer: Response) {
         self.schedule_handoffs(group);
-        let Answer::Reply(Reply::Array(counts)) = answer else {
+        let Response::Reply(Reply::Array(counts)) = answer else {
             return self.dismiss_waiters(group, key);
         };
         let count = |reply| if let Reply::Integer(count) = reply { count } else { 0 };

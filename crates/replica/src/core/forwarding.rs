@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::command::Read;
 use kontiki_commands::{Body, Proposal};
-use kontiki_routing::{Answer, Ask, Failure, SessionWrite, Target};
+use kontiki_routing::{Failure, RequestBody, Response, SessionWrite, Target};
 use kontiki_types::{GroupId, NodeId};
 use kontiki_values::Reply;
 
@@ -104,7 +104,7 @@ impl Core {
                 let returned = request.into_returned(ReturnReason::Closed(slot, gate));
                 self.queues.returned.push_back(returned);
             }
-            ForwardedAnswer::SentBack => {
+            ForwardedAnswer::Retry => {
                 let Some(request) = self.forwarder.remove(number) else { return };
                 self.queues.returned.push_back(request.into_returned(ReturnReason::NotAdmitted));
             }
@@ -129,7 +129,7 @@ impl Core {
                 }
                 // Overload is temporary, so retry.
                 Failure::Overloaded => self.retry_forwarded(number, is_definite),
-                failure => self.finish_forwarded(number, Answer::Failed(failure)),
+                failure => self.finish_forwarded(number, Response::Failed(failure)),
             },
         }
     }
@@ -140,7 +140,7 @@ impl Core {
         let Some(request) = self.forwarder.remove(number) else { return };
         let (group, since, routed) = (request.group(), request.since(), request.into_routed());
         let is_sharded = self.context.gossip.configuration().is_some();
-        if let Ask::Read(read) = &routed.request
+        if let RequestBody::Read(read) = &routed.request
             && is_ordered(routed.caller, routed.to, read, is_sharded)
         {
             let local = self.context.replicas.get(group).and_then(Group::last_read_at);
@@ -152,10 +152,10 @@ impl Core {
                 self.with_group_clean(group, |group, node| group.take_ordered_reads(node));
             pending.into_iter().flatten().for_each(|read| self.route(read.into()));
         }
-        self.answer_forwarded(&routed, Answer::Reply(reply));
+        self.answer_forwarded(&routed, Response::Reply(reply));
     }
 
-    fn finish_forwarded(&mut self, number: u64, answer: Answer) {
+    fn finish_forwarded(&mut self, number: u64, answer: Response) {
         if let Some(request) = self.forwarder.remove(number) {
             self.answer(request.into_routed().caller, answer);
         }
@@ -180,14 +180,14 @@ impl Core {
         let Forwarded { asker, group, wait_ms, what: body } = forwarded;
         let is_served = self.context.replicas.serves(group);
         let request = match body {
-            ForwardedRequest::Read(bytes) => Read::decode(&bytes).ok().map(Ask::Read),
-            ForwardedRequest::Write(proposal) => decode_write(proposal).map(Ask::Write),
+            ForwardedRequest::Read(bytes) => Read::decode(&bytes).ok().map(RequestBody::Read),
+            ForwardedRequest::Write(proposal) => decode_write(proposal).map(RequestBody::Write),
         };
         let Some(request) = request.filter(|_| is_served) else {
             let answer = ForwardedAnswer::NotHere(self.context.gossip.epoch());
             return self.context.frames.to(from).answer(asker, &answer);
         };
-        if let Ask::Read(read) = &request
+        if let RequestBody::Read(read) = &request
             && let Some(waiter) = Waiter::from_read(read)
         {
             return self.enqueue_waiter(group, WakeTarget::Remote(from, asker), waiter);

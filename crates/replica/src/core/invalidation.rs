@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::txn::resolved::AwaitResolved;
 use kontiki_commands::{Body, Proposal};
-use kontiki_routing::{Answer, Ask, Caller, Target};
+use kontiki_routing::{Caller, RequestBody, Response, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{CollectBTree, GroupId, Slot};
 
@@ -26,7 +26,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct HeldReplies {
     /// The replies by number, each with the number of replicas that it waits for.
-    replies: BTreeMap<u64, (usize, Caller, Answer)>,
+    replies: BTreeMap<u64, (usize, Caller, Response)>,
 }
 
 impl Core {
@@ -36,8 +36,8 @@ impl Core {
     }
 
     /// Answers a request that another node has served. The participants of a write are then unknown.
-    pub(super) fn answer_forwarded(&mut self, routed: &Routed, answer: Answer) {
-        if let (Ask::Write(write), Target::Slot(_)) = (&routed.request, routed.to)
+    pub(super) fn answer_forwarded(&mut self, routed: &Routed, answer: Response) {
+        if let (RequestBody::Write(write), Target::Slot(_)) = (&routed.request, routed.to)
             && !routed.caller.is_internal()
             && let Some(configuration) = self.context.gossip.configuration()
             && let Some(groups) = possible_participants(
@@ -56,7 +56,7 @@ impl Core {
         &mut self,
         groups: &[GroupId],
         caller: Caller,
-        answer: Answer,
+        answer: Response,
     ) {
         let runs = self.context.gossip.configuration().into_iter().flat_map(|known| known.runs());
         let mut slots: BTreeMap<GroupId, Slot> =
@@ -81,7 +81,7 @@ impl Core {
             } else {
                 Target::Group(group)
             };
-            let request = Ask::Read(AwaitResolved { slot }.into());
+            let request = RequestBody::Read(AwaitResolved { slot }.into());
             self.submit(group, Routed { caller, to, request, deadline, attempts: 0 });
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::command::Read;
 use kontiki_commands::command::functions::{Home, LibrariesOf, library_reference};
-use kontiki_routing::{Answer, Ask, Caller, Target};
+use kontiki_routing::{Caller, RequestBody, Response, Target};
 use kontiki_types::Instant;
 use kontiki_values::Reply;
 
@@ -93,26 +93,26 @@ impl Core {
             Target::Slot(read.slot().unwrap_or_default()),
             self.context.now + self.config.request_timeout,
         );
-        self.route(Routed { caller, to, request: Ask::Read(read), deadline, attempts: 0 });
+        self.route(Routed { caller, to, request: RequestBody::Read(read), deadline, attempts: 0 });
     }
 
-    pub(super) fn on_library_answer(&mut self, purpose: LibraryRead, answer: Answer) {
+    pub(super) fn on_library_answer(&mut self, purpose: LibraryRead, answer: Response) {
         match (purpose, answer) {
-            (LibraryRead::Version(calls), Answer::Reply(Reply::Array(version))) => {
+            (LibraryRead::Version(calls), Response::Reply(Reply::Array(version))) => {
                 self.on_library_version(calls, &version)
             }
-            (LibraryRead::Version(calls), Answer::Reply(error)) => {
+            (LibraryRead::Version(calls), Response::Reply(error)) => {
                 for call in calls {
-                    self.answer(call.caller, Answer::Reply(error.clone()));
+                    self.answer(call.caller, Response::Reply(error.clone()));
                 }
             }
-            (LibraryRead::Version(calls), Answer::Failed(failure)) => {
+            (LibraryRead::Version(calls), Response::Failed(failure)) => {
                 for call in calls {
-                    self.answer(call.caller, Answer::Failed(failure));
+                    self.answer(call.caller, Response::Failed(failure));
                 }
             }
             (LibraryRead::Code(call, version), answer) => {
-                if let Answer::Reply(Reply::Array(libraries)) = &answer
+                if let Response::Reply(Reply::Array(libraries)) = &answer
                     && version == self.libraries.cache.version
                 {
                     for (function, library) in call.functions.iter().zip(libraries) {
@@ -134,7 +134,7 @@ impl Core {
         }
         for call in calls {
             if let Some(reply) = self.libraries.cache.reply(&call.functions) {
-                self.answer(call.caller, Answer::Reply(reply));
+                self.answer(call.caller, Response::Reply(reply));
             } else {
                 let read = LibrariesOf { home: Home, functions: call.functions.clone() };
                 self.read_libraries(read.into(), LibraryRead::Code(call, version.to_vec()));

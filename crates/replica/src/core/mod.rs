@@ -31,7 +31,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kv::Limit;
 use kontiki_raft::{Config, Recovered};
-use kontiki_routing::{Answer, Caller, NodeInfo};
+use kontiki_routing::{Caller, NodeInfo, Response};
 #[cfg(feature = "plants")]
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{
@@ -165,7 +165,7 @@ struct Queues {
     /// Requests to reroute.
     returned: VecDeque<Returned>,
     /// Answers for internal callers.
-    internal_answers: VecDeque<(Caller, Answer)>,
+    internal_answers: VecDeque<(Caller, Response)>,
     /// The requests and messages of coordinators.
     txn_outputs: VecDeque<TxnOutput>,
 }

@@ -26,7 +26,7 @@ use std::time::Duration;
 use kontiki_commands::command::{Read, Write};
 use kontiki_commands::{Body, Proposal};
 use kontiki_kv::Gate;
-use kontiki_routing::{Answer, Ask, Caller, FIRST_GROUP, Failure, PendingRead, Target};
+use kontiki_routing::{Caller, FIRST_GROUP, Failure, PendingRead, RequestBody, Response, Target};
 use kontiki_types::{GroupId, Slot};
 
 use super::Core;
@@ -41,22 +41,22 @@ use crate::txn::messages::StepResult;
 // Submission.
 impl Core {
     /// Submits a request.
-    pub fn request(&mut self, to: Target, caller: Caller, request: Ask) {
+    pub fn request(&mut self, to: Target, caller: Caller, request: RequestBody) {
         self.accept_request(to, caller, request, 0);
     }
 
     /// Resubmits a request. A retried write may already have been applied, so unlike a new write it
     /// keeps an expired deadline, and fails with
     /// [`Failure::Unknown`](kontiki_routing::Failure::Unknown).
-    pub fn retry(&mut self, to: Target, caller: Caller, request: Ask) {
-        let attempts = u32::from(matches!(request, Ask::Write(_)));
+    pub fn retry(&mut self, to: Target, caller: Caller, request: RequestBody) {
+        let attempts = u32::from(matches!(request, RequestBody::Write(_)));
         self.accept_request(to, caller, request, attempts);
     }
 
-    fn accept_request(&mut self, to: Target, caller: Caller, request: Ask, attempts: u32) {
+    fn accept_request(&mut self, to: Target, caller: Caller, request: RequestBody, attempts: u32) {
         // A single-group store keeps no load statistics.
         if let (Target::Slot(slot), Some(_)) = (to, self.context.gossip.epoch()) {
-            if let Ask::Read(read) = &request
+            if let RequestBody::Read(read) = &request
                 && let Some(libraries) = read.data()
             {
                 return self.libraries.push(caller, libraries);
@@ -64,19 +64,21 @@ impl Core {
             self.context.load.count(slot, &request);
         }
         let request = match request {
-            Ask::Read(read @ Read::Wait { .. }) => return self.register_blocked(to, caller, read),
+            RequestBody::Read(read @ Read::Wait { .. }) => {
+                return self.register_blocked(to, caller, read);
+            }
             request => request,
         };
         let execution_time = match &request {
-            Ask::Write(write) if Proposal::needs_speculation(&write.proposal) => {
+            RequestBody::Write(write) if Proposal::needs_speculation(&write.proposal) => {
                 SCRIPT_TIMEOUT.max(staging_time(&request))
             }
-            Ask::Write(write) if write.proposal.len() >> 20 > 0 => staging_time(&request),
+            RequestBody::Write(write) if write.proposal.len() >> 20 > 0 => staging_time(&request),
             _ => Duration::ZERO,
         };
         let deadline = self.context.now + self.config.request_timeout + execution_time;
         let routed = Routed { caller, to, request, deadline, attempts };
-        if let Ask::Write(write) = &routed.request {
+        if let RequestBody::Write(write) = &routed.request {
             // Writes that name their group, such as the steps of a migration, are never held.
             let is_batched = matches!(to, Target::Slot(_))
                 && self.context.gossip.epoch().is_some()
@@ -169,7 +171,7 @@ impl Core {
             caller.is_internal()
                 && matches!(self.internal.get(caller.ticket), Some(InternalCaller::Peer(..)))
         };
-        let Ask::Write(write) = &routed.request else { return false };
+        let RequestBody::Write(write) = &routed.request else { return false };
         let waiting = || self.context.replicas.get(group)?.caller_of((write.client, write.seq));
         is_peer(routed.caller) && waiting().is_some_and(|caller| !is_peer(caller))
     }
@@ -177,7 +179,7 @@ impl Core {
     /// Returns whether a read should go to the group's leader, even though the local replica could
     /// serve it.
     pub(super) fn prefers_leader(&self, group: GroupId, routed: &Routed) -> bool {
-        let Ask::Read(read) = &routed.request else { return false };
+        let RequestBody::Read(read) = &routed.request else { return false };
         // The caller chose this node deliberately.
         if routed.caller.is_internal() || matches!(routed.to, Target::Replica(_)) {
             return false;
@@ -206,7 +208,7 @@ impl Core {
 // Answers and returned requests.
 impl Core {
     /// Answers an internal or external caller.
-    pub(super) fn answer(&mut self, caller: Caller, answer: Answer) {
+    pub(super) fn answer(&mut self, caller: Caller, answer: Response) {
         if caller.is_internal() {
             self.answer_internal(caller.ticket, answer);
         } else {
@@ -215,25 +217,25 @@ impl Core {
     }
 
     fn fail(&mut self, caller: Caller, failure: Failure) {
-        self.answer(caller, Answer::Failed(failure));
+        self.answer(caller, Response::Failed(failure));
     }
 
     /// Delivers the apply stage's answers to [internal](Caller::is_internal) callers.
-    pub fn answered(&mut self, answers: Vec<(Caller, Answer)>) {
+    pub fn answered(&mut self, answers: Vec<(Caller, Response)>) {
         for (caller, answer) in answers {
             self.answer_internal(caller.ticket, answer);
         }
     }
 
-    fn answer_internal(&mut self, number: u64, answer: Answer) {
+    fn answer_internal(&mut self, number: u64, answer: Response) {
         match self.internal.remove(number) {
             None => {}
             Some(InternalCaller::Peer(node, asker)) => {
                 let answer = match answer {
-                    Answer::Reply(reply) => {
+                    Response::Reply(reply) => {
                         ForwardedAnswer::Numbered(self.internal.next_number(), reply)
                     }
-                    Answer::Failed(failure) => ForwardedAnswer::Failed(failure),
+                    Response::Failed(failure) => ForwardedAnswer::Failed(failure),
                 };
                 // A later answer that overtook this one would make the gateway repeat its read.
                 let subject = (Subject::Answer(asker), answer.bytes_max());
@@ -242,7 +244,7 @@ impl Core {
                 });
             }
             Some(InternalCaller::Probe(caller, to)) => {
-                let is_served = matches!(answer, Answer::Reply(_));
+                let is_served = matches!(answer, Response::Reply(_));
                 self.answer(caller, answer);
                 self.on_probe_result(to, is_served);
             }
@@ -251,8 +253,8 @@ impl Core {
             Some(InternalCaller::HeldReply(number)) => self.on_replica_resolved(number),
             Some(InternalCaller::Coordinator(group, ticket)) => {
                 let result = match answer {
-                    Answer::Reply(reply) => StepResult::Reply(reply),
-                    Answer::Failed(failure) => StepResult::Failed(failure),
+                    Response::Reply(reply) => StepResult::Reply(reply),
+                    Response::Failed(failure) => StepResult::Failed(failure),
                 };
                 self.on_step_result(group, ticket, result);
             }
@@ -323,7 +325,7 @@ impl Core {
                 Some(InternalCaller::Peer(node, asker)) => {
                     let answer = match reason {
                         ReturnReason::Closed(slot, gate) => ForwardedAnswer::Closed { slot, gate },
-                        ReturnReason::NotAdmitted => ForwardedAnswer::SentBack,
+                        ReturnReason::NotAdmitted => ForwardedAnswer::Retry,
                         ReturnReason::Moved | ReturnReason::ReplicaUnavailable => {
                             ForwardedAnswer::NotHere(self.context.gossip.epoch())
                         }
@@ -530,12 +532,12 @@ impl Core {
 
 /// Returns whether all keys of a request are in `slot`. Always `false` for 2PC steps, which are
 /// addressed to a group regardless of its slots.
-fn is_confined_to(slot: Slot, ask: &Ask) -> bool {
-    let write = match ask {
-        Ask::Read(read) => return read.slot() == Some(slot),
+fn is_confined_to(slot: Slot, body: &RequestBody) -> bool {
+    let write = match body {
+        RequestBody::Read(read) => return read.slot() == Some(slot),
         // A run reports only the slot of its completion record as closed.
-        Ask::Write(write) if Proposal::is_run(&write.proposal) => return true,
-        Ask::Write(write) => Proposal::decode(&write.proposal),
+        RequestBody::Write(write) if Proposal::is_run(&write.proposal) => return true,
+        RequestBody::Write(write) => Proposal::decode(&write.proposal),
     };
     let Ok(Proposal { body: Body::Write(request), .. }) = write else { return false };
     Write::decode(&request.command)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kontiki_commands::command::Read;
 use kontiki_raft::{Base, Body, Membership, Message, StableStorage, StorageSpace, WriteBatch};
-use kontiki_routing::{Ask, Target};
+use kontiki_routing::{RequestBody, Target};
 use kontiki_types::{ClientId, Incarnation, Index, Member, Term};
 use kontiki_values::Reply;
 
@@ -112,7 +112,7 @@ fn read_is_repeated_if_answers_may_be_out_of_order() {
     for (second, is_in_order) in [((2, 6), true), ((2, 4), false), ((3, 6), false)] {
         let mut core = gateway();
         let askers = [0, 1].map(|ticket| {
-            let read = Ask::Read(Read::Versions { keys: vec!["k".into()] });
+            let read = RequestBody::Read(Read::Versions { keys: vec!["k".into()] });
             core.request(Target::Group(GROUP), Caller { connection: 1, ticket }, read);
             take_forwarded(&mut core).1
         });
@@ -156,7 +156,7 @@ fn rejected_blocked_client_requests_gossip_from_suspected_peer() {
     let mut core = gateway();
     core.on_node_info(
         NodeId(2),
-        NodeInfo { id: NodeId(4), level: ClusterVersion::NEWEST, ..NodeInfo::default() },
+        NodeInfo { id: NodeId(4), cluster_version: ClusterVersion::NEWEST, ..NodeInfo::default() },
     );
     core.tick();
     block_on_key(&mut core);
@@ -200,7 +200,7 @@ fn blocked_client_retries_full_local_queue() {
     };
     let query_caller = register_remote(&mut core, wait_read(&["LPOP", "k"])).unwrap();
     let no_elements = Reply::Array(vec![Reply::Integer(0)]);
-    core.answered(vec![(query_caller, Answer::Reply(no_elements))]);
+    core.answered(vec![(query_caller, Response::Reply(no_elements))]);
 
     block_on_key(&mut core);
     assert_eq!(run_until_idle(&mut core), None);
@@ -256,7 +256,7 @@ fn wait_read(command: &[&'static str]) -> Read {
 
 fn block_on_key(core: &mut Core) {
     let caller = Caller { connection: 1, ticket: 1 };
-    core.request(Target::Group(GROUP), caller, Ask::Read(wait_read(&["LPOP", "k"])));
+    core.request(Target::Group(GROUP), caller, RequestBody::Read(wait_read(&["LPOP", "k"])));
 }
 
 /// Returns the recipient and the id of the request that the node has just forwarded.

@@ -59,10 +59,10 @@ impl Core {
 
     pub(super) fn on_txn_output(&mut self, output: TxnOutput) {
         match output {
-            TxnOutput::Request { from, ticket, ask, timeout } => {
+            TxnOutput::Request { from, ticket, body, timeout } => {
                 let caller = self.internal.register(InternalCaller::Coordinator(from, ticket));
                 let (to, deadline) = (Target::Group(ticket.to), self.context.now + timeout);
-                self.route(Routed { caller, to, request: ask, deadline, attempts: 0 });
+                self.route(Routed { caller, to, request: body, deadline, attempts: 0 });
             }
             TxnOutput::ToLeader(message) => {
                 let local = self.leader(message.group).map(|leader| leader.node);

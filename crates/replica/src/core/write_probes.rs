@@ -13,7 +13,7 @@ use std::time::Duration;
 use kontiki_commands::Execution;
 use kontiki_commands::command::probe::{ValidateReads, WriteProbe};
 use kontiki_commands::command::{Read, scripts};
-use kontiki_routing::{Answer, Ask, Caller, Target};
+use kontiki_routing::{Caller, RequestBody, Response, Target};
 use kontiki_types::{ClientId, GroupId, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -56,7 +56,7 @@ impl Core {
     /// Returns whether it has.
     #[inline]
     pub(super) fn intercept_probe(&mut self, group: GroupId, routed: &Routed) -> bool {
-        let Ask::Read(read) = &routed.request else { return false };
+        let RequestBody::Read(read) = &routed.request else { return false };
         read.data().is_some_and(|probe| self.begin_probe(group, routed.caller, probe))
     }
 
@@ -93,7 +93,7 @@ impl Core {
                     writes,
                 });
             }
-            _ => self.answer(caller, Answer::Reply(WriteProbe::DECLINED)),
+            _ => self.answer(caller, Response::Reply(WriteProbe::DECLINED)),
         }
         true
     }
@@ -123,17 +123,17 @@ impl Core {
     fn validate(&mut self, batch: u64, reads: BTreeMap<GroupId, ValidateReads>) {
         for (group, read) in reads {
             let caller = self.internal.register(InternalCaller::Validation(batch, group));
-            let (to, request) = (Target::Group(group), Ask::Read(Read::from(read)));
+            let (to, request) = (Target::Group(group), RequestBody::Read(Read::from(read)));
             let deadline = self.context.now + VALIDATION_TIMEOUT;
             self.route(Routed { caller, to, request, deadline, attempts: 0 });
         }
     }
 
     /// Handles a group's validation of a probe.
-    pub(super) fn on_validation(&mut self, batch: u64, group: GroupId, answer: Answer) {
+    pub(super) fn on_validation(&mut self, batch: u64, group: GroupId, answer: Response) {
         let probe = self.write_probes.get_mut(&batch);
         let Some(validation) = probe.and_then(|probe| probe.validation.as_mut()) else { return };
-        let Answer::Reply(versions @ Reply::Array(_)) = answer else {
+        let Response::Reply(versions @ Reply::Array(_)) = answer else {
             return self.decline_probe(batch);
         };
         if validation.versions.entry(group).or_insert_with(|| versions.clone()) != &versions {
@@ -154,13 +154,13 @@ impl Core {
             self.context
                 .effects
                 .extend((!trace.is_empty()).then(|| Effect::Traced(Box::new(trace))));
-            self.answer(caller, Answer::Reply(WriteProbe::accepted(reply)));
+            self.answer(caller, Response::Reply(WriteProbe::accepted(reply)));
         }
     }
 
     pub(super) fn decline_probe(&mut self, batch: u64) {
         if let Some(probe) = self.write_probes.remove(&batch) {
-            self.answer(probe.caller, Answer::Reply(WriteProbe::DECLINED));
+            self.answer(probe.caller, Response::Reply(WriteProbe::DECLINED));
         }
     }
 }
@@ -190,7 +190,7 @@ impl Core {
 
     /// Handles the hint for a request that this node has forwarded.
     pub(super) fn on_forwarded_no_effect(&mut self, number: u64) {
-        if let Some(Routed { caller, request: Ask::Write(write), .. }) =
+        if let Some(Routed { caller, request: RequestBody::Write(write), .. }) =
             self.forwarder.get(number).map(|request| request.routed())
         {
             self.hint_no_effect(*caller, write.client);
@@ -203,7 +203,7 @@ impl Core {
             && client.connection == caller.connection
             && !caller.is_in_event_loop();
         if is_connection {
-            self.answer(caller.no_effect_hint(), Answer::Reply(Reply::Nil));
+            self.answer(caller.no_effect_hint(), Response::Reply(Reply::Nil));
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use kontiki_raft::{
     ChangeError, Membership, PeerState, PeerStatus, Reason, Role, Status, TransferError,
 };
-use kontiki_routing::{Answer, Caller, ChangeFailure, ChangeKind, Failure};
+use kontiki_routing::{Caller, ChangeFailure, ChangeKind, Failure, Response};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Incarnation, Index, Instant, LogId, Member, NodeId, ReplicaId, Term};
 use kontiki_values::Reply;
@@ -71,7 +71,7 @@ impl Group {
         {
             let failure = match error {
                 TransferError::Refused(Reason::Transferring) => {
-                    ChangeFailure::NotHandedOver("a leadership transfer is already in progress")
+                    ChangeFailure::TransferFailed("a leadership transfer is already in progress")
                 }
                 error => ChangeFailure::Refused(error.to_string()),
             };
@@ -101,19 +101,19 @@ impl Group {
             |node, incarnation| voters.iter().any(|it| self.is_replica_of(*it, node, incarnation));
         match kind {
             ChangeKind::Add(node, incarnation) if is_voter(node, incarnation) => {
-                Err(ChangeFailure::Senseless("the node is already a voter of the group"))
+                Err(ChangeFailure::Invalid("the node is already a voter of the group"))
             }
             ChangeKind::Add(node, _) if has_voter(node) && voters.len() == 1 => {
-                Err(ChangeFailure::Senseless("the node is the group's last voter"))
+                Err(ChangeFailure::Invalid("the node is the group's last voter"))
             }
             ChangeKind::Remove(node) if !status.membership.members().any(|m| m.node == node) => {
-                Err(ChangeFailure::Senseless("the node has no replica of the group"))
+                Err(ChangeFailure::Invalid("the node has no replica of the group"))
             }
             ChangeKind::Remove(node) if has_voter(node) && voters.len() == 1 => {
-                Err(ChangeFailure::Senseless("the node is the group's last voter"))
+                Err(ChangeFailure::Invalid("the node is the group's last voter"))
             }
             ChangeKind::Transfer(node) if !has_voter(node) => {
-                Err(ChangeFailure::Senseless("the node has no voting replica of the group"))
+                Err(ChangeFailure::Invalid("the node has no voting replica of the group"))
             }
             ChangeKind::Transfer(node) if node != status.me.node => {
                 check_transfer_target(&status, node)
@@ -329,10 +329,10 @@ fn check_transfer_target(status: &Status, node: NodeId) -> Result<(), ChangeFail
     let peer = status.peers.iter().find(|peer| peer.member.node == node);
     match peer {
         Some(peer) if !peer.active && !status.quiet => {
-            Err(ChangeFailure::NotHandedOver("the node is unreachable"))
+            Err(ChangeFailure::TransferFailed("the node is unreachable"))
         }
         Some(peer) if is_near(peer, status.commit) => Ok(()),
-        _ => Err(ChangeFailure::NotHandedOver("the node has not caught up")),
+        _ => Err(ChangeFailure::TransferFailed("the node has not caught up")),
     }
 }
 
@@ -351,7 +351,7 @@ fn is_near(peer: &PeerStatus, commit: Index) -> bool {
 fn incomplete_error(kind: ChangeKind) -> ChangeFailure {
     match kind {
         ChangeKind::Transfer(_) => {
-            ChangeFailure::NotHandedOver("the target node did not become leader")
+            ChangeFailure::TransferFailed("the target node did not become leader")
         }
         ChangeKind::Add(..) | ChangeKind::Remove(_) => ChangeFailure::Unfinished,
     }
@@ -372,7 +372,7 @@ fn notify_callers(
     for caller in callers {
         match (caller.is_internal(), result) {
             (false, _) => node.effects.push(Effect::Changed { caller, result: result.clone() }),
-            (true, Ok(())) => node.answer(caller, Answer::Reply(Reply::Ok)),
+            (true, Ok(())) => node.answer(caller, Response::Reply(Reply::Ok)),
             (true, Err(_)) => node.fail(caller, Failure::Unknown),
         }
     }

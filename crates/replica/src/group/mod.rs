@@ -32,7 +32,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::Checked;
 use kontiki_raft::{EntryData, Output, Raft, Receipt, Role, Status, Traffic};
-use kontiki_routing::{Answer, Ask, Caller, Failure, GroupPlacement, PendingRead, Target};
+use kontiki_routing::{
+    Caller, Failure, GroupPlacement, PendingRead, RequestBody, Response, Target,
+};
 use kontiki_shard::{Configuration, SlotSet};
 use kontiki_types::injection::{InjectedBug, injected, is_handover_broken};
 use kontiki_types::{
@@ -158,12 +160,12 @@ pub(crate) struct Node<'a> {
     /// Requests returned to the router.
     pub(crate) returned: &'a mut VecDeque<Returned>,
     /// Answers for internal callers.
-    pub(crate) internal_answers: &'a mut VecDeque<(Caller, Answer)>,
+    pub(crate) internal_answers: &'a mut VecDeque<(Caller, Response)>,
 }
 
 impl Node<'_> {
     /// Answers an internal or external caller.
-    pub(crate) fn answer(&mut self, caller: Caller, answer: Answer) {
+    pub(crate) fn answer(&mut self, caller: Caller, answer: Response) {
         if caller.is_internal() {
             self.internal_answers.push_back((caller, answer));
         } else {
@@ -172,7 +174,7 @@ impl Node<'_> {
     }
 
     pub(crate) fn fail(&mut self, caller: Caller, failure: Failure) {
-        self.answer(caller, Answer::Failed(failure));
+        self.answer(caller, Response::Failed(failure));
     }
 }
 
@@ -365,13 +367,13 @@ impl Group {
 
     /// Accepts a read or a write.
     pub(crate) fn submit(&mut self, routed: Routed, node: &mut Node<'_>) {
-        let Routed { caller, to, request: ask, deadline: give_up, attempts } = routed;
-        match ask {
-            Ask::Read(read) => {
-                self.read_after_handoffs(PendingRead { caller, read, to, give_up }, node);
+        let Routed { caller, to, request: body, deadline, attempts } = routed;
+        match body {
+            RequestBody::Read(read) => {
+                self.read_after_handoffs(PendingRead { caller, read, to, deadline }, node);
             }
-            Ask::Write(write) => {
-                let pending = Pending::new(caller, to, write.proposal, give_up, attempts);
+            RequestBody::Write(write) => {
+                let pending = Pending::new(caller, to, write.proposal, deadline, attempts);
                 self.write((write.client, write.seq), pending, node);
             }
         }

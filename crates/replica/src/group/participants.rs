@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::{Body, Proposal};
 use kontiki_raft::{Entries, EntryData};
-use kontiki_routing::{Answer, Caller};
+use kontiki_routing::{Caller, Response};
 use kontiki_types::Index;
 
 use super::{Group, Node};
@@ -36,7 +36,7 @@ impl Group {
         &self,
         index: Index,
         caller: Caller,
-        answer: Answer,
+        answer: Response,
         node: &mut Node<'_>,
     ) {
         match self.participants.get(&index).cloned() {

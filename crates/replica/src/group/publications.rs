@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use kontiki_commands::command::txn::publish::Publication;
 use kontiki_raft::Membership;
-use kontiki_routing::{Answer, Caller};
+use kontiki_routing::{Caller, Response};
 use kontiki_types::{ClientId, Index, Instant, Member, NodeId, Term};
 
 use super::coordinator::STEP_CONNECTION;
@@ -49,7 +49,7 @@ pub(super) struct Publications {
     /// The applied entries that a voter has yet to deliver, each with its deadline.
     pending: BTreeMap<Index, Instant>,
     /// The answers that wait for the pending entries up to their own.
-    held: VecDeque<(Index, Caller, Answer)>,
+    held: VecDeque<(Index, Caller, Response)>,
 }
 
 impl Publications {
@@ -144,7 +144,7 @@ impl Group {
     pub(super) fn answer_after_delivery(
         &mut self,
         (client, index): (ClientId, Index),
-        (caller, answer): (Caller, Answer),
+        (caller, answer): (Caller, Response),
         node: &mut Node<'_>,
     ) {
         let publications = &mut self.publications;

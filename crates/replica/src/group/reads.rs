@@ -62,7 +62,7 @@ impl Reads {
     ) -> impl Iterator<Item = (LogTime, Vec<PendingRead>)> {
         let mut retries: BTreeMap<_, Vec<_>> = BTreeMap::new();
         if !self.pinned_clocks.is_empty() {
-            let pinned = |read: &PendingRead| self.pinned_clocks.get(&(read.give_up, read.caller));
+            let pinned = |read: &PendingRead| self.pinned_clocks.get(&(read.deadline, read.caller));
             for read in reads.extract_if(.., |read| pinned(read).is_some()) {
                 retries.entry(*pinned(&read).unwrap_or(&clock)).or_default().push(read);
             }
@@ -106,7 +106,7 @@ impl Group {
     pub(crate) fn requeue_reads(&mut self, reads: Vec<PendingRead>, node: &mut Node<'_>) {
         let (clock, pinned) = (self.clock.estimate(node.now), &mut self.reads.pinned_clocks);
         for read in &reads {
-            pinned.entry((read.give_up, read.caller)).or_insert(clock);
+            pinned.entry((read.deadline, read.caller)).or_insert(clock);
             if pinned.len() > node.config.waiting_max {
                 pinned.pop_first();
             }
@@ -244,13 +244,13 @@ impl Group {
     pub(super) fn expire_reads(&mut self, node: &mut Node<'_>) {
         let (now, mut expired) = (node.now, 0);
         for list in self.reads.lists() {
-            for question in list.extract_if(.., |question| question.give_up <= now) {
+            for question in list.extract_if(.., |question| question.deadline <= now) {
                 expired += 1;
                 node.fail(question.caller, Failure::Unavailable);
             }
         }
         self.reads.count -= expired;
-        self.reads.pinned_clocks.retain(|(give_up, _), _| *give_up > now);
+        self.reads.pinned_clocks.retain(|(deadline, _), _| *deadline > now);
         // An unlock may have been reported before the reads that waited for it.
         self.retry_locked_reads(node);
     }

@@ -10,7 +10,7 @@ use kontiki_commands::command::Write;
 use kontiki_commands::{Body, Check, Checked, Proposal};
 use kontiki_kv::{Outcome, Verdict};
 use kontiki_raft::{Reason, Refused};
-use kontiki_routing::{Answer, Ask, Caller, Failure, SessionWrite, Target};
+use kontiki_routing::{Caller, Failure, RequestBody, Response, SessionWrite, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, Index, Instant, LogId, LogTime, NodeId, Term};
 
@@ -118,7 +118,7 @@ impl Pending {
 
     fn into_routed(self, (client, seq): Id) -> Routed {
         let Self { caller, to, proposal, deadline, attempts, .. } = self;
-        let request = Ask::Write(SessionWrite { client, seq, proposal });
+        let request = RequestBody::Write(SessionWrite { client, seq, proposal });
         Routed { caller, to, request, deadline, attempts }
     }
 
@@ -520,7 +520,7 @@ impl Group {
             #[cfg(feature = "plants")]
             let id = self.waits_for_index(id, outcome.index);
             match outcome.verdict {
-                Verdict::SentBack => {
+                Verdict::Retry => {
                     was_returned = true;
                     self.return_write(id, ReturnReason::NotAdmitted, node);
                     continue;
@@ -546,10 +546,10 @@ impl Group {
             #[cfg(feature = "plants")]
             self.writes.last_applied.insert(pending.caller.connection, outcome.index);
             let answer = match outcome.verdict {
-                Verdict::Done(reply) => Answer::Reply(reply),
-                Verdict::DigestMismatch => Answer::Failed(Failure::NumberReused),
-                Verdict::Unknown | Verdict::SentBack | Verdict::Stale | Verdict::Closed { .. } => {
-                    Answer::Failed(Failure::Unknown)
+                Verdict::Done(reply) => Response::Reply(reply),
+                Verdict::DigestMismatch => Response::Failed(Failure::NumberReused),
+                Verdict::Unknown | Verdict::Retry | Verdict::Stale | Verdict::Closed { .. } => {
+                    Response::Failed(Failure::Unknown)
                 }
             };
             self.answer_after_delivery((id.0, outcome.index), (pending.caller, answer), node);
@@ -647,14 +647,14 @@ impl Group {
 }
 
 /// Returns the time beyond `request-timeout` in which a request may be transferred and staged.
-pub(crate) fn staging_time(request: &Ask) -> Duration {
+pub(crate) fn staging_time(request: &RequestBody) -> Duration {
     match request {
-        Ask::Write(write) if Proposal::is_large_restore(&write.proposal) => QUEUED_MAX,
-        Ask::Write(write) => {
+        RequestBody::Write(write) if Proposal::is_large_restore(&write.proposal) => QUEUED_MAX,
+        RequestBody::Write(write) => {
             let mebibytes = (write.proposal.len() >> 20) as u32;
             STAGING_TIME_PER_MIB.saturating_mul(mebibytes).min(QUEUED_MAX)
         }
-        Ask::Read(_) => Duration::ZERO,
+        RequestBody::Read(_) => Duration::ZERO,
     }
 }
 

@@ -122,7 +122,7 @@ impl Planner {
             .nodes
             .iter()
             .filter(|(_, is_alive)| *is_alive)
-            .flat_map(|(it, _)| [it.level, it.level_max]);
+            .flat_map(|(it, _)| [it.cluster_version, it.version_max]);
         if self.roster.is_paused() {
             return Some(Blocker::Pause);
         } else if versions.clone().min() != versions.max() {

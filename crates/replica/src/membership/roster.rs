@@ -64,7 +64,7 @@ impl RosterEntry {
             state,
             incarnation: info.incarnation,
             address: info.grpc.clone(),
-            version: info.level,
+            version: info.cluster_version,
             is_cordoned: false,
         }
     }
@@ -76,8 +76,8 @@ impl RosterEntry {
             incarnation: self.incarnation,
             grpc: self.address.clone(),
             readiness: Readiness::Starting,
-            level: self.version,
-            level_max: self.version,
+            cluster_version: self.version,
+            version_max: self.version,
             ..NodeInfo::default()
         }
     }

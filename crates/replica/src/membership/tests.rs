@@ -31,8 +31,11 @@ impl View {
     }
 
     fn planner(&self) -> Planner {
-        let info =
-            |id| NodeInfo { id: NodeId(id), level: ClusterVersion::NEWEST, ..NodeInfo::default() };
+        let info = |id| NodeInfo {
+            id: NodeId(id),
+            cluster_version: ClusterVersion::NEWEST,
+            ..NodeInfo::default()
+        };
         let known = (1..=self.nodes).filter(|id| !self.roster.has_left(NodeId(*id)));
         let own = NodeSettings { cluster_size: self.cluster_size, ..NodeSettings::default() };
         let nodes = known.clone().map(|id| (NodeId(id), own.clone())).collect();

@@ -3,7 +3,7 @@
 //! [`source_step`] and [`target_step`] choose a migration's next step from replicated state and the
 //! controller's answers, so the driver needs no durable state. It polls the controller for the
 //! migrations of locally led groups, has the apply stage inspect a group's state ([`Inspection`]),
-//! and executes the steps as exactly-once requests ([`Ask`]). A lost request is reissued after the
+//! and executes the steps as exactly-once requests ([`RequestBody`]). A lost request is reissued after the
 //! next inspection.
 //!
 //! - Chunks are pipelined. Each is assumed to have arrived until an answer indicates otherwise; the
@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_commands::command::Read;
 use kontiki_commands::command::txn::staged_write::large_bytes;
 use kontiki_kv::{Machine, MachineError, SizeEstimate, SizeEstimator};
-use kontiki_routing::{Answer, Ask, SessionWrite};
+use kontiki_routing::{RequestBody, Response, SessionWrite};
 use kontiki_shard::{
     Answer as ShardAnswer, Call, GroupOp, ImportStatus, Limits, Move, MoveId, Op, Phase, Query,
     Side, SlotSet, Source, Stage, Step, Tag, Then, Told, Verdict, Why, source_stage, source_step,
@@ -117,7 +117,7 @@ pub enum MigratorOutput {
         /// The group.
         to: GroupId,
         /// The request.
-        ask: Ask,
+        body: RequestBody,
     },
     /// Inspect a group in the apply stage, and pass the result to [`Migrator::inspected`].
     Look {
@@ -535,14 +535,14 @@ impl Migrator {
     }
 
     /// Handles the answer to a request.
-    pub fn answer(&mut self, ticket: u64, answer: Answer) {
+    pub fn answer(&mut self, ticket: u64, answer: Response) {
         let Some((purpose, seq)) = self.outstanding.remove(&ticket) else { return };
         if let Some(seq) = seq {
             self.unanswered.remove(&seq);
         }
         let reply = match answer {
-            Answer::Reply(reply) => Some(reply),
-            Answer::Failed(_) => None,
+            Response::Reply(reply) => Some(reply),
+            Response::Failed(_) => None,
         };
         let reply = reply.as_ref();
         let step_result = || match decode_command_reply(reply?).ok()? {
@@ -609,14 +609,14 @@ impl Migrator {
         let ticket = self.ticket(purpose, Some(seq));
         let (seq, low, slot) = (Seq(seq), Seq(low), Slot::default());
         let write = SessionWrite::from_encoded(command, self.client, seq, low, slot, self.log_time);
-        self.outputs.push(MigratorOutput::Ask { ticket, to, ask: Ask::Write(write) });
+        self.outputs.push(MigratorOutput::Ask { ticket, to, body: RequestBody::Write(write) });
     }
 
     /// Sends an ownership query to a group.
     fn send_query(&mut self, to: GroupId, query: &Query, purpose: Purpose) {
         let read: Read = encode_query(query);
         let ticket = self.ticket(purpose, None);
-        self.outputs.push(MigratorOutput::Ask { ticket, to, ask: Ask::Read(read) });
+        self.outputs.push(MigratorOutput::Ask { ticket, to, body: RequestBody::Read(read) });
     }
 }
 

@@ -209,8 +209,8 @@ impl World {
                 let step = inspection.run(machine).expect("valid state");
                 self.migrators[index].inspected(ticket, step);
             }
-            MigratorOutput::Ask { ticket, to, ask } => {
-                if let Ask::Write(write) = &ask
+            MigratorOutput::Ask { ticket, to, body } => {
+                if let RequestBody::Write(write) = &body
                     && let Some(position) = chunk_position(&write.proposal)
                 {
                     // Positions must be unique, since an earlier chunk may still arrive.
@@ -223,25 +223,27 @@ impl World {
                     let (to, proposal) = self.late.remove(0);
                     self.write(to, &proposal);
                 }
-                let answer = match ask {
-                    Ask::Write(write) if has_effect => match self.write(to, &write.proposal) {
-                        WriteVerdict::Done(reply) => Answer::Reply(reply),
-                        _ => Answer::Failed(Failure::Unknown),
-                    },
-                    Ask::Read(read) => {
+                let answer = match body {
+                    RequestBody::Write(write) if has_effect => {
+                        match self.write(to, &write.proposal) {
+                            WriteVerdict::Done(reply) => Response::Reply(reply),
+                            _ => Response::Failed(Failure::Unknown),
+                        }
+                    }
+                    RequestBody::Read(read) => {
                         match self.machines[&to].query(&read, LogTime(0)).expect("valid state") {
-                            QueryAnswer::Reply(reply) => Answer::Reply(reply),
+                            QueryAnswer::Reply(reply) => Response::Reply(reply),
                             other => panic!("{other:?}"),
                         }
                     }
-                    Ask::Write(write) => {
+                    RequestBody::Write(write) => {
                         if fate == 1 {
                             self.late.push((to, write.proposal));
                         }
-                        Answer::Failed(Failure::Unknown)
+                        Response::Failed(Failure::Unknown)
                     }
                 };
-                let lost = Answer::Failed(Failure::Unknown);
+                let lost = Response::Failed(Failure::Unknown);
                 self.migrators[index].answer(ticket, if is_lost { lost } else { answer });
             }
         }
@@ -456,7 +458,7 @@ fn idle_node_does_not_poll() {
     assert_eq!(idle.poll().len(), 1);
     assert_eq!(idle.next_deadline(), Instant::MAX);
     let duties = ShardAnswer::Duties { epoch: kontiki_types::Epoch(1), moves: Vec::new() };
-    idle.answer(1, Answer::Reply(Reply::Bulk(duties.to_bytes().into())));
+    idle.answer(1, Response::Reply(Reply::Bulk(duties.to_bytes().into())));
     assert_eq!(idle.next_deadline(), Instant::MAX);
     assert_eq!(BEGINS_AFTER.index, Index(1));
 }

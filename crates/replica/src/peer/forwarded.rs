@@ -60,7 +60,7 @@ pub enum ForwardedAnswer {
         gate: Gate,
     },
     /// The write had no effect, because its session does not admit it yet.
-    SentBack,
+    Retry,
     /// The receiver cannot serve the group. Carries the newest epoch that it knows.
     NotHere(Option<Epoch>),
     /// The group's leader has queued the write, and another answer will follow.
@@ -148,7 +148,7 @@ impl FrameBuilder {
                     out.extend_from_slice(&slot.get().to_be_bytes());
                     out.push(if *gate == Gate::Frozen { FROZEN } else { AWAY });
                 }
-                ForwardedAnswer::SentBack => out.push(SENT_BACK),
+                ForwardedAnswer::Retry => out.push(SENT_BACK),
                 ForwardedAnswer::Queued => out.push(QUEUED),
                 ForwardedAnswer::NotHere(epoch) => {
                     out.push(NOT_HERE);
@@ -234,7 +234,7 @@ impl Frame {
                 };
                 ForwardedAnswer::Closed { slot, gate }
             }
-            SENT_BACK => ForwardedAnswer::SentBack,
+            SENT_BACK => ForwardedAnswer::Retry,
             QUEUED => ForwardedAnswer::Queued,
             NOT_HERE => ForwardedAnswer::NotHere(self.u64(end)?.checked_sub(1).map(Epoch)),
             _ => return self.malformed("unknown kind of answer"),

@@ -227,7 +227,7 @@ impl FrameBuilder {
                 Readiness::Starting => 2,
             });
             put_text(&info.resp_tls, out);
-            out.extend([info.level.get(), info.level_max.get()]);
+            out.extend([info.cluster_version.get(), info.version_max.get()]);
             put_text(&info.resp_cluster, out);
             put_text(&info.resp_cluster_tls, out);
         });
@@ -488,8 +488,8 @@ impl Frame {
             http: self.address(end)?,
             readiness: self.readiness(end)?,
             resp_tls: self.address(end)?,
-            level: ClusterVersion::at_most(self.u8(end)?),
-            level_max: ClusterVersion::at_most(self.u8(end)?),
+            cluster_version: ClusterVersion::at_most(self.u8(end)?),
+            version_max: ClusterVersion::at_most(self.u8(end)?),
             resp_cluster: self.address(end)?,
             resp_cluster_tls: self.address(end)?,
         })
@@ -587,7 +587,7 @@ mod tests {
             resp_tls: "127.0.0.1:7403".into(),
             resp_cluster: "127.0.0.1:7163".into(),
             readiness: Readiness::Stopping,
-            level_max: ClusterVersion::NEWEST,
+            version_max: ClusterVersion::NEWEST,
             ..NodeInfo::default()
         });
         let boot_id = BootId { incarnation: Incarnation(5), boot: 1 };
@@ -642,7 +642,7 @@ mod tests {
             ForwardedAnswer::Failed(Failure::ReplyTooLarge),
             ForwardedAnswer::Closed { slot, gate: Gate::Frozen },
             ForwardedAnswer::Closed { slot, gate: Gate::Away },
-            ForwardedAnswer::SentBack,
+            ForwardedAnswer::Retry,
             ForwardedAnswer::NotHere(None),
             ForwardedAnswer::NotHere(Some(Epoch(4))),
         ]
@@ -669,7 +669,7 @@ mod tests {
         assert!(matches!(&messages[2], PeerMessage::Info(info)
             if info.resp == "127.0.0.1:7003" && info.resp_tls == "127.0.0.1:7403"
                 && info.resp_cluster == "127.0.0.1:7163" && info.readiness == Readiness::Stopping
-                && (info.level, info.level_max) == (ClusterVersion::FIRST, ClusterVersion::NEWEST)));
+                && (info.cluster_version, info.version_max) == (ClusterVersion::FIRST, ClusterVersion::NEWEST)));
         assert!(matches!(&messages[3], PeerMessage::News(gossip)
             if gossip.epoch == Some(Epoch(0)) && gossip.life.boot == 1 && gossip.your_led == 7
                 && gossip.keys == Some(key_counts()) && gossip.mail_before_restart == Some(3)));

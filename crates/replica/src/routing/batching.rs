@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use kontiki_routing::{Answer, Caller};
+use kontiki_routing::{Caller, Response};
 use kontiki_types::Instant;
 
 use crate::effect::Effect;
@@ -96,7 +96,8 @@ impl<W> WriteBatcher<W> {
             {
                 self.sample.swap_remove(index);
                 // A rejection is not replicated, so its latency proves nothing.
-                if matches!(answer, Answer::Reply(_)) && age.is_some_and(|age| age <= FAST_LATENCY)
+                if matches!(answer, Response::Reply(_))
+                    && age.is_some_and(|age| age <= FAST_LATENCY)
                 {
                     self.fast_until = now + FAST_PERIOD;
                 }
@@ -140,7 +141,7 @@ mod tests {
     fn answer(ticket: u64) -> Effect {
         Effect::Answer {
             caller: Caller { connection: 1, ticket },
-            answer: Answer::Reply(Reply::NilArray),
+            answer: Response::Reply(Reply::NilArray),
         }
     }
 

@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_commands::command::Read;
-use kontiki_routing::{Ask, Target};
+use kontiki_routing::{RequestBody, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{GroupId, Instant, NodeId};
 
@@ -68,7 +68,7 @@ impl InFlight {
     }
 
     pub(crate) fn is_read(&self) -> bool {
-        matches!(self.routed.request, Ask::Read(_))
+        matches!(self.routed.request, RequestBody::Read(_))
     }
 
     /// Returns whether no node other than `node` can have put the request into a log.
@@ -156,8 +156,8 @@ impl Forwarder {
         };
         request.retry_at = now + config.retry_after;
         let body = match &request.routed.request {
-            Ask::Read(read) => encode_read(read),
-            Ask::Write(write) => {
+            RequestBody::Read(read) => encode_read(read),
+            RequestBody::Write(write) => {
                 request.routed.attempts += 1;
                 ForwardedRequest::Write(write.proposal.clone())
             }
@@ -166,8 +166,8 @@ impl Forwarder {
         let wait_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX);
         let message = Forwarded { asker: id, group: request.group, wait_ms, what: body };
         match &request.routed.request {
-            Ask::Read(_) => frames.to(to).request(&message),
-            Ask::Write(write) => {
+            RequestBody::Read(_) => frames.to(to).request(&message),
+            RequestBody::Write(write) => {
                 let write = ((write.client, write.seq), &write.proposal[..]);
                 frames.forward_write(to, write, now, |frame| frame.request(&message));
             }
@@ -199,8 +199,8 @@ impl Forwarder {
     /// Returns the requests that have gone unanswered for too long.
     pub(crate) fn overdue(&self, now: Instant, retry_after: Duration) -> Vec<u64> {
         let size = |request: &InFlight| match &request.routed.request {
-            Ask::Write(write) => retry_weight(&write.proposal),
-            Ask::Read(_) => 0,
+            RequestBody::Write(write) => retry_weight(&write.proposal),
+            RequestBody::Read(_) => 0,
         };
         // Large writes take longer, and resending them would only add to the load.
         let bytes: usize = self.requests.values().map(size).sum();

@@ -8,7 +8,7 @@ mod parked;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_routing::{Ask, Target};
+use kontiki_routing::{RequestBody, Target};
 use kontiki_types::Instant;
 
 use crate::routed_request::Routed;
@@ -81,8 +81,8 @@ impl Router {
     pub(crate) fn delay(&mut self, routed: Routed, now: Instant, timeout: Duration) {
         let waited = timeout.saturating_sub(routed.deadline.since(now));
         let delay = match routed.request {
-            Ask::Write(_) => (waited / 16).clamp(PROBE_BACKOFF_MIN, RETRY_DELAY_MAX),
-            Ask::Read(_) => PROBE_BACKOFF_MIN,
+            RequestBody::Write(_) => (waited / 16).clamp(PROBE_BACKOFF_MIN, RETRY_DELAY_MAX),
+            RequestBody::Read(_) => PROBE_BACKOFF_MIN,
         };
         self.delayed.push((now + delay, routed));
         self.schedule(now + delay);

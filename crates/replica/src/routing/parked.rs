@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kontiki_routing::Ask;
+use kontiki_routing::RequestBody;
 use kontiki_types::{ClientId, Instant, Seq};
 
 use crate::routed_request::{Routed, remove_matching};
@@ -59,11 +59,11 @@ impl ParkedRequests {
     /// request.
     pub(super) fn add(&mut self, mut routed: Routed) -> Option<Routed> {
         match &routed.request {
-            Ask::Read(_) => {
+            RequestBody::Read(_) => {
                 self.reads.push_back(routed);
                 None
             }
-            Ask::Write(write) => {
+            RequestBody::Write(write) => {
                 let id = (write.client, write.seq);
                 let superseded = self.writes.remove(&id);
                 routed.attempts += superseded.as_ref().map_or(0, |superseded| superseded.attempts);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_commands::TxnId;
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::Txn;
-use kontiki_routing::{Answer, Ask, Caller, Failure};
+use kontiki_routing::{Caller, Failure, RequestBody, Response};
 use kontiki_types::{GroupId, LogTime, NodeId, Term};
 use kontiki_values::Reply;
 
@@ -41,7 +41,7 @@ pub enum LockMessageKind {
 #[derive(Debug)]
 pub(crate) enum TxnOutput {
     /// Submits a request to the group `ticket.to`.
-    Request { from: GroupId, ticket: StepTicket, ask: Ask, timeout: Duration },
+    Request { from: GroupId, ticket: StepTicket, body: RequestBody, timeout: Duration },
     /// Sends a request to the leader of the message's group.
     ToLeader(LockMessage),
     /// Sends a reply to a coordinator's node.
@@ -49,7 +49,7 @@ pub(crate) enum TxnOutput {
     /// Tells the node that forwarded this caller's write that the leader has queued it.
     Queued(Caller),
     /// Answers a committed write once the local replicas of these participants have applied it.
-    Answer { groups: Vec<GroupId>, caller: Caller, answer: Answer },
+    Answer { groups: Vec<GroupId>, caller: Caller, answer: Response },
     /// Queries whether a key of this group can serve its blocked clients.
     QueryKey(GroupId, Bytes),
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::{Parsed, Read, parse};
-use kontiki_routing::{Answer, Ask, Caller, FIRST_GROUP, Target};
+use kontiki_routing::{Caller, FIRST_GROUP, RequestBody, Response, Target};
 use kontiki_types::LogTime;
 use kontiki_values::Reply;
 
@@ -10,8 +10,8 @@ use crate::world::{World, client, session, set};
 
 const TO: Target = Target::Group(FIRST_GROUP);
 
-fn wait(attempts: Vec<Parsed>) -> Ask {
-    Ask::Read(Read::Wait { client: client(1), since: LogTime(0), is_new: true, attempts })
+fn wait(attempts: Vec<Parsed>) -> RequestBody {
+    RequestBody::Read(Read::Wait { client: client(1), since: LogTime(0), is_new: true, attempts })
 }
 
 fn block(world: &mut World, key: &str) -> u64 {
@@ -32,7 +32,7 @@ fn only_watches_of_departed_clients_are_dropped() {
     }
     for (seq, key) in [(1, "abandoned0"), (2, "live")] {
         let write = set(client(2), seq, key, "value", &world);
-        let ticket = world.request(1, TO, Ask::Write(write));
+        let ticket = world.request(1, TO, RequestBody::Write(write));
         world.answer(1, ticket);
     }
     assert_eq!(world.ready_keys, [Bytes::from("live")]);
@@ -40,21 +40,21 @@ fn only_watches_of_departed_clients_are_dropped() {
 
 fn send(world: &mut World, node: u64, (from, seq): (u64, u64), line: &'static str) -> u64 {
     let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
-    let ask = match parse(&args, 0).expect("a command") {
-        Parsed::Read(read) => Ask::Read(read),
+    let body = match parse(&args, 0).expect("a command") {
+        Parsed::Read(read) => RequestBody::Read(read),
         Parsed::Write(write) => {
             let after = (seq > 1).then(|| seq - 1);
-            Ask::Write(session(client(from), seq, after, "k", &write, world))
+            RequestBody::Write(session(client(from), seq, after, "k", &write, world))
         }
     };
-    world.request(node, TO, ask)
+    world.request(node, TO, body)
 }
 
 /// Returns a request's reply, if it has arrived.
 fn reply(world: &mut World, node: u64, ticket: u64) -> Option<Reply> {
     world.take_answer(node, ticket).map(|answer| match answer {
-        Answer::Reply(reply) => reply,
-        Answer::Failed(failure) => panic!("{failure:?}"),
+        Response::Reply(reply) => reply,
+        Response::Failed(failure) => panic!("{failure:?}"),
     })
 }
 

@@ -1,6 +1,6 @@
 //! Tests of catch-up after a node starts.
 
-use kontiki_routing::{Answer, Ask, Readiness, Target};
+use kontiki_routing::{Readiness, RequestBody, Response, Target};
 use kontiki_types::{GroupId, NodeId};
 use kontiki_values::Reply;
 
@@ -17,8 +17,8 @@ fn node_is_ready_after_catching_up() {
     let leader = world.leader(1).expect("a leader");
     for seq in 1..=1500 {
         let write = set(client(leader), seq, "k", &seq.to_string(), &world);
-        let ticket = world.request(leader, GROUP_1, Ask::Write(write));
-        assert!(matches!(world.answer(leader, ticket), Answer::Reply(Reply::Ok)));
+        let ticket = world.request(leader, GROUP_1, RequestBody::Write(write));
+        assert!(matches!(world.answer(leader, ticket), Response::Reply(Reply::Ok)));
     }
     let readiness = |world: &mut World| {
         let nodes = world.core(leader).nodes();
@@ -32,7 +32,7 @@ fn node_is_ready_after_catching_up() {
     let ticket = world.request(LAGGING_NODE, GROUP_1, get("k"));
     let answer = world.answer(LAGGING_NODE, ticket);
     assert!(
-        matches!(answer, Answer::Reply(Reply::Bulk(value)) if value == "1500"),
+        matches!(answer, Response::Reply(Reply::Bulk(value)) if value == "1500"),
         "another replica serves the read"
     );
     world.resume_apply();

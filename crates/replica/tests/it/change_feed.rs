@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::numbers::IncrBy;
-use kontiki_routing::{Answer, Ask, Target};
+use kontiki_routing::{RequestBody, Response, Target};
 use kontiki_types::{GroupId, NodeId, Slot, SplitMix64};
 
 use crate::world::{World, client, session, set};
@@ -24,9 +24,9 @@ fn world() -> World {
 /// Sets the key `k` plus `number` through a node, and returns the key.
 fn write(world: &mut World, node: u64, number: u64) -> Option<Bytes> {
     let key = format!("k{number}");
-    let ask = Ask::Write(set(client(number), 1, &key, "v", world));
-    let ticket = world.request(node, Target::Slot(Slot::of(key.as_bytes())), ask);
-    assert!(matches!(world.answer(node, ticket), Answer::Reply(_)));
+    let body = RequestBody::Write(set(client(number), 1, &key, "v", world));
+    let ticket = world.request(node, Target::Slot(Slot::of(key.as_bytes())), body);
+    assert!(matches!(world.answer(node, ticket), Response::Reply(_)));
     Some(key.into())
 }
 
@@ -53,8 +53,8 @@ fn own_cross_group_write_is_invalidated_without_delay() {
     let commands = ["b", "a"].map(|key| IncrBy { key: key.into(), by: 1 }.into()).into();
     let exec = Write::Exec { watched: Vec::new(), commands };
     let (start, write) = (world.now, session(client(1), 1, None, "b", &exec, &world));
-    let ticket = world.request(GATEWAY, Target::Slot(Slot::of(b"b")), Ask::Write(write));
-    assert!(matches!(world.answer(GATEWAY, ticket), Answer::Reply(_)));
+    let ticket = world.request(GATEWAY, Target::Slot(Slot::of(b"b")), RequestBody::Write(write));
+    assert!(matches!(world.answer(GATEWAY, ticket), Response::Reply(_)));
     assert_eq!(invalidated(&mut world), ["b", "a"].map(|key| Some(key.into())));
     assert!(world.now.since(start).as_millis() < 50, "{:?}", world.now.since(start));
 }
@@ -81,9 +81,9 @@ fn feed_starts_as_soon_as_the_local_replica_falls_behind() {
     world.wait_for_leaders(&[1]);
     let leader = world.leader(1).expect("a leader");
     let write = |world: &mut World, node, seq| {
-        let ask = Ask::Write(set(client(node), seq, "k", "v", world));
-        let ticket = world.request(node, Target::Group(GroupId(1)), ask);
-        assert!(matches!(world.answer(node, ticket), Answer::Reply(_)));
+        let body = RequestBody::Write(set(client(node), seq, "k", "v", world));
+        let ticket = world.request(node, Target::Group(GroupId(1)), body);
+        assert!(matches!(world.answer(node, ticket), Response::Reply(_)));
     };
     (1..=1500).for_each(|seq| write(&mut world, leader, seq));
     world.stall_apply(GATEWAY);

@@ -1,7 +1,7 @@
 //! Tests that every node delivers each keyspace notification once, with or without a local replica.
 
 use kontiki_commands::EventFlags;
-use kontiki_routing::{Ask, Target};
+use kontiki_routing::{RequestBody, Target};
 use kontiki_types::{NodeId, Slot};
 
 use crate::world::{World, client, set};
@@ -10,7 +10,8 @@ use crate::world::{World, client, set};
 fn write(world: &mut World, number: u64) -> String {
     let (key, value) = (format!("key:{number}"), "v");
     let write = set(client(4), number, &key, value, world);
-    let ticket = world.request(4, Target::Slot(Slot::of(key.as_bytes())), Ask::Write(write));
+    let ticket =
+        world.request(4, Target::Slot(Slot::of(key.as_bytes())), RequestBody::Write(write));
     world.answer(4, ticket);
     format!("__keyspace@0__:{key} set")
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::numbers::IncrBy;
 use kontiki_commands::command::txn::publish::Publish;
-use kontiki_routing::{Ask, Message, Target};
+use kontiki_routing::{Message, RequestBody, Target};
 use kontiki_types::{NodeId, Slot};
 
 use crate::world::{World, client, session};
@@ -33,7 +33,7 @@ fn exec(
         &Write::Exec { watched: Vec::new(), commands },
         world,
     );
-    world.request(node, Target::Slot(Slot::of(keys[0].as_bytes())), Ask::Write(write))
+    world.request(node, Target::Slot(Slot::of(keys[0].as_bytes())), RequestBody::Write(write))
 }
 
 fn publish(world: &mut World, node: u64, number: u64, keys: &[&'static str]) -> u64 {

@@ -17,7 +17,7 @@ struct Pair {
 }
 
 fn boot(id: NodeId, boot: u32, messages_before_restart: Vec<(NodeId, u64)>) -> Core {
-    let info = |id| NodeInfo { id, level: ClusterVersion::NEWEST, ..NodeInfo::default() };
+    let info = |id| NodeInfo { id, cluster_version: ClusterVersion::NEWEST, ..NodeInfo::default() };
     let (me, peers) = (NodeInfo { boot, ..info(id) }, [SENDER, RECEIVER].map(info));
     let mut core =
         Core::new(CoreSettings { messages_before_restart, ..CoreSettings::new(me, peers.into()) });

@@ -60,7 +60,7 @@ impl World {
         let info = |node| NodeInfo {
             id: NodeId(node),
             incarnation: Incarnation(node + 100),
-            level: ClusterVersion::NEWEST,
+            cluster_version: ClusterVersion::NEWEST,
             ..NodeInfo::default()
         };
         let members: Vec<_> = (1..=NODES).map(member).collect();

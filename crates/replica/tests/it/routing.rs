@@ -9,7 +9,7 @@ use kontiki_commands::command::numbers::IncrBy;
 use kontiki_commands::command::strings::{Append, Get, MGet};
 use kontiki_commands::command::{Deadline, Read};
 use kontiki_replica::ownership::{CONTROLLER, decode_command_reply, encode_command};
-use kontiki_routing::{Answer, Ask, Failure, Target};
+use kontiki_routing::{Failure, RequestBody, Response, Target};
 use kontiki_shard::{Call, Op, Reply as Decision, SlotSet, Told};
 use kontiki_types::{GroupId, NodeId, ReplicaId, Slot};
 use kontiki_values::Reply;
@@ -30,10 +30,10 @@ fn keys(second: bool) -> impl Iterator<Item = String> {
     keys.filter(move |key| (Slot::of(key.as_bytes()).get() >= 8192) == second)
 }
 
-fn reply(answer: Answer) -> Reply {
+fn reply(answer: Response) -> Reply {
     match answer {
-        Answer::Reply(reply) => reply,
-        Answer::Failed(failure) => panic!("{failure:?}"),
+        Response::Reply(reply) => reply,
+        Response::Failed(failure) => panic!("{failure:?}"),
     }
 }
 
@@ -50,7 +50,7 @@ fn any_node_serves_any_slot() {
         for (index, key) in [&low_key, &high_key].into_iter().enumerate() {
             let value = format!("{node}");
             let write = set(client(node), index as u64 + 1, key, &value, &world);
-            let ticket = world.request(node, slot_target(key), Ask::Write(write));
+            let ticket = world.request(node, slot_target(key), RequestBody::Write(write));
             assert_eq!(reply(world.answer(node, ticket)), Reply::Ok);
             let reader = node % 6 + 1;
             let ticket = world.request(reader, slot_target(key), get(key));
@@ -67,8 +67,9 @@ fn forwarded_duplicate_does_not_take_the_reply_of_a_local_write() {
     let (leader, key) = (world.leader(1).expect("a leader"), keys(false).next().unwrap());
     let write = set(client(leader), 1, &key, "value", &world);
     world.stall_apply(leader);
-    let tickets = [leader, 6]
-        .map(|node| (node, world.request(node, slot_target(&key), Ask::Write(write.clone()))));
+    let tickets = [leader, 6].map(|node| {
+        (node, world.request(node, slot_target(&key), RequestBody::Write(write.clone())))
+    });
     world.run(50);
     world.resume_apply();
     for (node, ticket) in tickets {
@@ -143,12 +144,12 @@ fn leading_nodes_forward_slow_reads() {
 fn ttl_is_served_by_leader() {
     let (mut world, key, leader, _) = nodes_with_slow_reads();
     let bytes = Bytes::from(key.clone());
-    let request = Ask::Write(set(client(1), 1, &key, "v", &world));
+    let request = RequestBody::Write(set(client(1), 1, &key, "v", &world));
     let ticket = world.request(leader, slot_target(&key), request);
     assert_eq!(reply(world.answer(leader, ticket)), Reply::Ok);
     let (deadline, condition) = (Deadline::In(100_000), ExpireCondition::default());
     let expire = Expire { key: bytes.clone(), deadline, condition }.into();
-    let request = Ask::Write(session(client(1), 2, None, &key, &expire, &world));
+    let request = RequestBody::Write(session(client(1), 2, None, &key, &expire, &world));
     let ticket = world.request(leader, slot_target(&key), request);
     assert_eq!(reply(world.answer(leader, ticket)), Reply::Integer(1));
     for idle in 1..=4 {
@@ -156,7 +157,7 @@ fn ttl_is_served_by_leader() {
         readers(&mut world);
         for node in 1..=3 {
             let ttl = Ttl { key: bytes.clone(), unit: TimeUnit::Milliseconds, absolute: false };
-            let ticket = world.request(node, slot_target(&key), Ask::Read(ttl.into()));
+            let ticket = world.request(node, slot_target(&key), RequestBody::Read(ttl.into()));
             let remaining = reply(world.answer(node, ticket));
             let Reply::Integer(remaining) = remaining else { panic!("{remaining:?}") };
             let expected = 100_000 - idle * 10_000;
@@ -174,11 +175,11 @@ fn large_reply_keeps_reads_local() {
     let (mut world, key, leader, other) = nodes_with_slow_reads();
     let value = "x".repeat(5 << 20);
     let write = set(client(1), 1, &key, &value, &world);
-    let ticket = world.request(other, slot_target(&key), Ask::Write(write));
+    let ticket = world.request(other, slot_target(&key), RequestBody::Write(write));
     assert_eq!(reply(world.answer(other, ticket)), Reply::Ok);
     // The first large reply comes from the leader.
     let bytes = Bytes::from(key.clone());
-    let twice = Ask::Read(MGet { keys: vec![bytes.clone(), bytes] }.into());
+    let twice = RequestBody::Read(MGet { keys: vec![bytes.clone(), bytes] }.into());
     let ticket = world.request(other, slot_target(&key), twice);
     let answer = reply(world.answer(other, ticket));
     assert_eq!(answer, Reply::Array(vec![bulk(&value), bulk(&value)]));
@@ -214,7 +215,7 @@ fn node_without_replica_serves_single_group() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
     world.wait_for_leaders(&[1]);
     let write = set(client(4), 1, "k", "v", &world);
-    let ticket = world.request(4, slot_target("k"), Ask::Write(write));
+    let ticket = world.request(4, slot_target("k"), RequestBody::Write(write));
     assert_eq!(reply(world.answer(4, ticket)), Reply::Ok);
     let ticket = world.request(4, Target::Group(GroupId(1)), get("k"));
     assert_eq!(reply(world.answer(4, ticket)), bulk("v"));
@@ -227,7 +228,7 @@ fn empty_replica_forwards_requests() {
     let early = world.request(4, slot_target("k"), get("k"));
     world.open_empty(4, 1);
     let write = set(client(4), 1, "k", "v", &world);
-    let ticket = world.request(4, slot_target("k"), Ask::Write(write));
+    let ticket = world.request(4, slot_target("k"), RequestBody::Write(write));
     assert_eq!(reply(world.answer(4, ticket)), Reply::Ok);
     let ticket = world.request(4, slot_target("k"), get("k"));
     assert_eq!(reply(world.answer(4, ticket)), bulk("v"));
@@ -235,13 +236,13 @@ fn empty_replica_forwards_requests() {
     // A request addressed to that replica is not forwarded.
     let ticket = world.request(4, Target::Replica(GroupId(1)), get("k"));
     let answer = world.answer(4, ticket);
-    assert!(matches!(answer, Answer::Failed(Failure::Unavailable)), "{answer:?}");
+    assert!(matches!(answer, Response::Failed(Failure::Unavailable)), "{answer:?}");
     assert_eq!(world.core(4).routed_requests(), 0);
     // The request fails if no other node is reachable.
     world.partitioned.extend([1, 2, 3].map(NodeId));
     let ticket = world.request(4, Target::Group(GroupId(1)), get("k"));
     let answer = world.answer(4, ticket);
-    assert!(matches!(answer, Answer::Failed(Failure::Unavailable)), "{answer:?}");
+    assert!(matches!(answer, Response::Failed(Failure::Unavailable)), "{answer:?}");
 }
 
 #[test]
@@ -251,7 +252,7 @@ fn unknown_group_fails_immediately() {
     let ticket = world.request(4, Target::Group(CONTROLLER), get("k"));
     world.run(1);
     let answer = world.take_answer(4, ticket);
-    assert!(matches!(answer, Some(Answer::Failed(Failure::Unavailable))), "{answer:?}");
+    assert!(matches!(answer, Some(Response::Failed(Failure::Unavailable))), "{answer:?}");
 }
 
 #[test]
@@ -260,10 +261,10 @@ fn large_reply_is_forwarded() {
     world.wait_for_leaders(&[1]);
     let value = "x".repeat(5 << 20);
     let write = set(client(1), 1, "k", &value, &world);
-    let ticket = world.request(1, slot_target("k"), Ask::Write(write));
+    let ticket = world.request(1, slot_target("k"), RequestBody::Write(write));
     assert_eq!(reply(world.answer(1, ticket)), Reply::Ok);
     let key = Bytes::from_static(b"k");
-    let twice = Ask::Read(MGet { keys: vec![key.clone(), key] }.into());
+    let twice = RequestBody::Read(MGet { keys: vec![key.clone(), key] }.into());
     let ticket = world.request(4, slot_target("k"), twice);
     assert!(reply(world.answer(4, ticket)) == Reply::Array(vec![bulk(&value); 2]));
 }
@@ -275,12 +276,12 @@ fn timeout_is_unknown_only_for_sent_writes() {
     world.run(1000);
     world.partitioned.extend([1, 2, 3].map(NodeId));
     let write = set(client(4), 1, "k", "v", &world);
-    let write = world.request(4, slot_target("k"), Ask::Write(write));
+    let write = world.request(4, slot_target("k"), RequestBody::Write(write));
     let read = world.request(4, slot_target("k"), get("k"));
     let answer = world.answer(4, write);
-    assert!(matches!(answer, Answer::Failed(Failure::Unknown)), "{answer:?}");
+    assert!(matches!(answer, Response::Failed(Failure::Unknown)), "{answer:?}");
     let answer = world.answer(4, read);
-    assert!(matches!(answer, Answer::Failed(Failure::Unavailable)), "{answer:?}");
+    assert!(matches!(answer, Response::Failed(Failure::Unavailable)), "{answer:?}");
     assert_eq!(world.core(4).routed_requests(), 0);
 }
 
@@ -293,7 +294,7 @@ fn close_leader_during_write(replicas: &[u64]) -> (World, u64) {
     world.stall_apply(leader);
     let add = IncrBy { key: "k".into(), by: 1 }.into();
     let write = session(client(4), 1, None, "k", &add, &world);
-    let ticket = world.request(4, slot_target("k"), Ask::Write(write));
+    let ticket = world.request(4, slot_target("k"), RequestBody::Write(write));
     world.run(10);
     world.core(leader).close(GroupId(1), ReplicaId(1));
     (world, ticket)
@@ -303,7 +304,7 @@ fn close_leader_during_write(replicas: &[u64]) -> (World, u64) {
 fn write_logged_by_a_closed_replica_is_not_refused() {
     let (mut world, ticket) = close_leader_during_write(&[1]);
     let answer = world.answer(4, ticket);
-    assert!(matches!(answer, Answer::Failed(Failure::Unknown)), "{answer:?}");
+    assert!(matches!(answer, Response::Failed(Failure::Unknown)), "{answer:?}");
 
     let (mut world, ticket) = close_leader_during_write(&[1, 2, 3]);
     assert_eq!(reply(world.answer(4, ticket)), Reply::Integer(1));
@@ -315,7 +316,7 @@ fn write_logged_by_a_closed_replica_is_not_refused() {
 fn forwarded_requests_return_to_a_new_local_replica() {
     let mut world = World::new(2, &[]);
     let write = set(client(1), 1, "k", "v", &world);
-    let write = world.request(1, slot_target("k"), Ask::Write(write));
+    let write = world.request(1, slot_target("k"), RequestBody::Write(write));
     let read = world.request(1, slot_target("other"), get("other"));
     world.run(100);
     world.open_alone(1, 1);
@@ -337,7 +338,7 @@ fn forwarded_writes_survive_failover() {
             let seq = round * 20 + number + 1;
             let add = IncrBy { key: key.clone().into(), by: 1 }.into();
             let write = session(client(6), seq, None, &key, &add, &world);
-            tickets.push(world.request(6, slot_target(&key), Ask::Write(write)));
+            tickets.push(world.request(6, slot_target(&key), RequestBody::Write(write)));
             if number == 10 {
                 world.partitioned.insert(NodeId(leader));
             }
@@ -362,7 +363,7 @@ fn node_without_replica_resends_as_soon_as_a_leader_is_elected() {
     let old = world.leader(2).expect("a leader");
     world.partitioned.insert(NodeId(old));
     let write = set(client(6), 1, &key, "v", &world);
-    let requests = [Ask::Write(write), get(&key)];
+    let requests = [RequestBody::Write(write), get(&key)];
     let tickets = requests.map(|request| world.request(6, slot_target(&key), request));
     world.until("another leader", |world| world.leader(2).is_some_and(|leader| leader != old));
     let elected_at = world.now;
@@ -380,7 +381,7 @@ fn plan(world: &mut World, seq: &mut u64, slots: SlotSet, to: GroupId) {
         let parts = vec![(slots.clone(), to)];
         let call = encode_command(&Call::Decide { op: Op::Plan { at: None, parts } });
         let write = session(client(999), *seq, None, "", &call, world);
-        let ticket = world.request(6, Target::Group(CONTROLLER), Ask::Write(write));
+        let ticket = world.request(6, Target::Group(CONTROLLER), RequestBody::Write(write));
         match decode_command_reply(&reply(world.answer(6, ticket))).expect("a controller reply") {
             Told::Decided { reply: Decision::Planned { .. }, .. } => return,
             Told::Decided { reply: Decision::Refused { .. }, .. } => world.run(20),
@@ -431,7 +432,7 @@ fn migrate_under_load(loss_interval: u64, duplicate_interval: u64) -> World {
                 let node = appender.node;
                 appender.in_flight.retain(|&(ticket, number)| {
                     let Some(answer) = world.take_answer(node, ticket) else { return true };
-                    let Answer::Reply(Reply::Integer(length)) = answer else {
+                    let Response::Reply(Reply::Integer(length)) = answer else {
                         panic!("{answer:?} to {} of {}", number, appender.key)
                     };
                     assert_eq!(length, number as i64 * 5, "{} has a wrong length", appender.key);
@@ -445,8 +446,11 @@ fn migrate_under_load(loss_interval: u64, duplicate_interval: u64) -> World {
                         let client_id = client(100 + index as u64);
                         let write =
                             session(client_id, number, after, &appender.key, &append, &world);
-                        let ticket =
-                            world.request(node, slot_target(&appender.key), Ask::Write(write));
+                        let ticket = world.request(
+                            node,
+                            slot_target(&appender.key),
+                            RequestBody::Write(write),
+                        );
                         appender.in_flight.push((ticket, number));
                     }
                     appender.next += 2;
@@ -512,7 +516,7 @@ fn parked_requests_probe_cheaply() {
     let mut tickets = Vec::new();
     for number in 1..=CLIENTS {
         let write = session(client(number), 1, None, &key, &add, &world);
-        tickets.push(world.request(6, slot_target(&key), Ask::Write(write)));
+        tickets.push(world.request(6, slot_target(&key), RequestBody::Write(write)));
     }
     world.run(100);
     let entries = |world: &World| world.applied[&(NodeId(4), GroupId(2))];
@@ -557,7 +561,7 @@ fn parked_writes_resume_in_order() {
     world.run(100);
     let add = IncrBy { key: key.clone().into(), by: 1 }.into();
     let write = |number: u64, after: Option<u64>, seq: u64, world: &World| {
-        Ask::Write(session(client(number), seq, after, &key, &add, world))
+        RequestBody::Write(session(client(number), seq, after, &key, &add, world))
     };
     let requests =
         [write(1, None, 1, &world), write(1, Some(1), 2, &world), write(2, None, 1, &world)];

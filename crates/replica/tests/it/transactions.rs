@@ -5,7 +5,7 @@ use kontiki_commands::command::numbers::IncrBy;
 use kontiki_commands::command::txn::barrier::barrier_key;
 use kontiki_commands::command::txn::protocol::{Control, Txn};
 use kontiki_commands::command::{Parsed, Write};
-use kontiki_routing::{Answer, Ask, SessionWrite, Target};
+use kontiki_routing::{RequestBody, Response, SessionWrite, Target};
 use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -39,13 +39,13 @@ fn increment_both(seq: u64, world: &World) -> SessionWrite {
 }
 
 fn send(world: &mut World, write: SessionWrite) -> u64 {
-    world.request(1, Target::Slot(slot(KEYS[0])), Ask::Write(write))
+    world.request(1, Target::Slot(slot(KEYS[0])), RequestBody::Write(write))
 }
 
 fn reply(world: &mut World, node: u64, ticket: u64) -> Reply {
     match world.answer(node, ticket) {
-        Answer::Reply(reply) => reply,
-        Answer::Failed(failure) => panic!("{failure:?}"),
+        Response::Reply(reply) => reply,
+        Response::Failed(failure) => panic!("{failure:?}"),
     }
 }
 
@@ -89,7 +89,7 @@ fn duplicate_unlocks_its_participant_without_waiting_for_recovery() {
 /// Submits a control entry to group 2, as request `seq` of the barrier's owner.
 fn control(world: &mut World, seq: u64, control: Control) -> Reply {
     let write = session(client(2), seq, None, KEYS[1], &control.into(), world);
-    let ticket = world.request(1, Target::Group(GroupId(2)), Ask::Write(write));
+    let ticket = world.request(1, Target::Group(GroupId(2)), RequestBody::Write(write));
     reply(world, 1, ticket)
 }
 

@@ -1,6 +1,6 @@
 //! Nodes and groups below the oldest version that is served.
 
-use kontiki_routing::{Answer, Ask, Target};
+use kontiki_routing::{RequestBody, Response, Target};
 use kontiki_types::{ClusterVersion, GroupId, Index, NodeId};
 use kontiki_values::Reply;
 
@@ -25,8 +25,8 @@ fn versions(world: &mut World) -> [u8; 3] {
 fn majority_raises_the_version_before_the_first_write() {
     let mut world = world();
     let write = set(client(1), 1, "k", "v", &world);
-    let ticket = world.request(1, Target::Group(GROUP), Ask::Write(write));
-    assert!(matches!(world.answer(1, ticket), Answer::Reply(Reply::Ok)));
+    let ticket = world.request(1, Target::Group(GROUP), RequestBody::Write(write));
+    assert!(matches!(world.answer(1, ticket), Response::Reply(Reply::Ok)));
     assert_eq!(versions(&mut world)[0], ClusterVersion::OLDEST_SERVED.get());
 }
 

@@ -20,7 +20,7 @@ use kontiki_replica::ownership::{
 use kontiki_replica::{
     Core, CoreSettings, Effect, Migrator, MigratorLimits, MigratorOutput, Opened,
 };
-use kontiki_routing::{Answer, Ask, Caller, NodeInfo, Readiness, SessionWrite, Target};
+use kontiki_routing::{Caller, NodeInfo, Readiness, RequestBody, Response, SessionWrite, Target};
 use kontiki_shard::{Answer as ShardAnswer, Limits, Query};
 use kontiki_types::{
     ClientId, ClusterVersion, GroupId, Incarnation, Index, Instant, LogId, LogTime, Member, NodeId,
@@ -48,7 +48,7 @@ impl StableStorage<Bytes> for NullStorage {
 pub struct Node {
     pub core: Core,
     pub machines: BTreeMap<GroupId, Machine<MemStore>>,
-    pub answers: BTreeMap<u64, Answer>,
+    pub answers: BTreeMap<u64, Response>,
     /// Reads announced for prefetching.
     pub prefetched: Vec<Read>,
     /// The enabled keyspace notifications.
@@ -125,7 +125,7 @@ impl World {
         groups: &[(u32, &[u64])],
         version: fn(NodeId) -> ClusterVersion,
     ) -> Self {
-        let me = |id| NodeInfo { level: version(id), level_max: version(id), ..me(id) };
+        let me = |id| NodeInfo { cluster_version: version(id), version_max: version(id), ..me(id) };
         let ids: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
         let mut world = Self {
             now: Instant(1_000_000),
@@ -328,7 +328,7 @@ impl World {
         let has_output = !outputs.is_empty();
         for output in outputs {
             match output {
-                MigratorOutput::Ask { ticket, to, ask: request } => {
+                MigratorOutput::Ask { ticket, to, body: request } => {
                     let caller = Caller { connection: MIGRATOR, ticket };
                     node.core.request(Target::Group(to), caller, request);
                 }
@@ -369,7 +369,7 @@ impl World {
         }
     }
 
-    fn deliver_answer(&mut self, id: NodeId, caller: Caller, answer: Answer) {
+    fn deliver_answer(&mut self, id: NodeId, caller: Caller, answer: Response) {
         let node = self.nodes.get_mut(&id).expect("a node");
         if caller.is_internal() {
             node.core.answered(vec![(caller, answer)]);
@@ -472,7 +472,7 @@ impl World {
                     let machine = &node.machines[&group];
                     match machine.query(&question.read, log_time).expect("a query") {
                         QueryAnswer::Reply(reply) => {
-                            self.deliver_answer(id, question.caller, Answer::Reply(reply));
+                            self.deliver_answer(id, question.caller, Response::Reply(reply));
                         }
                         QueryAnswer::Due => node.core.retry_expiring_reads(group, vec![question]),
                         QueryAnswer::Closed { slot, gate } => {
@@ -506,7 +506,7 @@ impl World {
     }
 
     /// Submits a client request at `node`, and returns its ticket.
-    pub fn request(&mut self, node: u64, to: Target, request: Ask) -> u64 {
+    pub fn request(&mut self, node: u64, to: Target, request: RequestBody) -> u64 {
         let (now, wall) = (self.now, self.wall());
         let node = self.node(node);
         let ticket = node.next_ticket;
@@ -517,12 +517,12 @@ impl World {
     }
 
     /// Takes the answer for a ticket, if it has arrived.
-    pub fn take_answer(&mut self, node: u64, ticket: u64) -> Option<Answer> {
+    pub fn take_answer(&mut self, node: u64, ticket: u64) -> Option<Response> {
         self.node(node).answers.remove(&ticket)
     }
 
     /// Waits for an answer.
-    pub fn answer(&mut self, node: u64, ticket: u64) -> Answer {
+    pub fn answer(&mut self, node: u64, ticket: u64) -> Response {
         self.until("an answer", |world| world.node(node).answers.contains_key(&ticket));
         self.node(node).answers.remove(&ticket).expect("the answer has arrived")
     }
@@ -579,6 +579,6 @@ pub fn client(number: u64) -> ClientId {
     ClientId { incarnation: Incarnation(7), boot: 1, connection: number }
 }
 
-pub fn get(key: &str) -> Ask {
-    Ask::Read(Get { key: Bytes::copy_from_slice(key.as_bytes()) }.into())
+pub fn get(key: &str) -> RequestBody {
+    RequestBody::Read(Get { key: Bytes::copy_from_slice(key.as_bytes()) }.into())
 }

@@ -1,6 +1,6 @@
 //! The delivery of an answer to the run or the command that owns its ticket.
 
-use kontiki_routing::{Answer, Caller, Request};
+use kontiki_routing::{Caller, Request, Response};
 
 use super::Connection;
 use super::backlog::FIRST_RUN_TICKET;
@@ -15,7 +15,7 @@ impl Connection {
     pub(crate) fn on_answer(
         &mut self,
         ticket: u64,
-        answer: Answer,
+        answer: Response,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kontiki_commands::command::{Blocking, Parsed, Read};
-use kontiki_routing::{Ask, FIRST_GROUP, Request, RoutingTable, Target};
+use kontiki_routing::{FIRST_GROUP, Request, RequestBody, RoutingTable, Target};
 use kontiki_types::{ClientId, Instant, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -186,7 +186,7 @@ impl Blocked {
         let (client, since, is_new) =
             (self.client, self.since, registration == Registration::First);
         let read = Read::Wait { client, since, is_new, attempts };
-        Request { ticket: part.ticket, to: part.to, ask: Ask::Read(read) }
+        Request { ticket: part.ticket, to: part.to, body: RequestBody::Read(read) }
     }
 
     pub(super) fn cancel_registrations(&self, requests: &mut Vec<Request>) {

@@ -12,7 +12,7 @@
 
 use kontiki_commands::command::streams::{XReadGroup, combine_xreads};
 use kontiki_commands::command::{Blocking, Parsed, Read};
-use kontiki_routing::{Answer, Ask, Failure, Request, Target};
+use kontiki_routing::{Failure, Request, RequestBody, Response, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{IndirectSort, Instant, Slot};
 use kontiki_values::Reply;
@@ -55,8 +55,8 @@ impl Blocked {
             let attempts = self.attempts_of(&self.parts[index]);
             let part = &mut self.parts[index];
             (part.ticket, part.state) = (queue.take_ticket(), BlockedPartState::Requested);
-            let ask = Ask::Read(make_read(attempts));
-            requests.push(Request { ticket: part.ticket, to: part.to, ask });
+            let body = RequestBody::Read(make_read(attempts));
+            requests.push(Request { ticket: part.ticket, to: part.to, body });
         }
     }
 
@@ -252,7 +252,7 @@ impl Connection {
         &mut self,
         mut blocked: Box<Blocked>,
         ticket: u64,
-        answer: Answer,
+        answer: Response,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
@@ -285,7 +285,7 @@ impl Connection {
         &mut self,
         mut blocked: Box<Blocked>,
         ticket: u64,
-        answer: Answer,
+        answer: Response,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
@@ -323,7 +323,7 @@ impl Connection {
                 requests
                     .push(blocked.registration_request(&blocked.parts[part], Registration::Cancel));
                 blocked.parts[part].state = BlockedPartState::Empty;
-                self.on_attempt_result(blocked, part, Answer::Reply(reply), host, requests)
+                self.on_attempt_result(blocked, part, Response::Reply(reply), host, requests)
             }
             Progress::Running(operation) => {
                 blocked.pending = PendingOp::Txn { part, first, operation };
@@ -337,20 +337,20 @@ impl Connection {
         &mut self,
         blocked: &mut Blocked,
         part: usize,
-        answer: Answer,
+        answer: Response,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
         match answer {
-            Answer::Reply(Reply::Nil | Reply::NilArray) if blocked.is_last_attempt => {
+            Response::Reply(Reply::Nil | Reply::NilArray) if blocked.is_last_attempt => {
                 return blocked.final_reply.clone();
             }
             // Another client took the element.
-            Answer::Reply(Reply::Nil | Reply::NilArray) => {
+            Response::Reply(Reply::Nil | Reply::NilArray) => {
                 blocked.has_polled = blocked.attempts[0].data::<XReadGroup>().is_some();
             }
             // The attempt had no effect. Wait for the next leader.
-            Answer::Failed(Failure::Unavailable | Failure::NotHere) => {}
+            Response::Failed(Failure::Unavailable | Failure::NotHere) => {}
             answer => return Some(into_reply(answer)),
         }
         blocked.parts[part].state = BlockedPartState::Empty;
@@ -367,7 +367,7 @@ impl Connection {
         &mut self,
         blocked: &mut Blocked,
         part: usize,
-        answer: Answer,
+        answer: Response,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
@@ -376,14 +376,14 @@ impl Connection {
             blocked.parts[part].attempts.get(index).copied()
         };
         blocked.parts[part].state = match answer {
-            Answer::Reply(Reply::Array(results))
+            Response::Reply(Reply::Array(results))
                 if matches!(blocked.pending, PendingOp::InitialRead) =>
             {
                 BlockedPartState::InitialRead(results)
             }
-            Answer::Reply(Reply::Nil) => BlockedPartState::Waiting,
-            Answer::Reply(Reply::Integer(index)) => BlockedPartState::Woken(attempt_at(index)?),
-            Answer::Reply(Reply::Array(counts)) => {
+            Response::Reply(Reply::Nil) => BlockedPartState::Waiting,
+            Response::Reply(Reply::Integer(index)) => BlockedPartState::Woken(attempt_at(index)?),
+            Response::Reply(Reply::Array(counts)) => {
                 // A key of the wrong type fails a command, unless it has already blocked.
                 let has_data = |count: &Reply| match count {
                     Reply::Integer(..0) => !blocked.has_waited && !blocked.has_polled,

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::{Parsed, Write, no_writes};
 use kontiki_commands::table::{self, Entry, Flag};
-use kontiki_routing::{Answer, Ask, Failure, Request};
+use kontiki_routing::{Failure, Request, RequestBody, Response};
 use kontiki_types::Instant;
 use kontiki_values::Reply;
 
@@ -61,8 +61,8 @@ impl PauseState {
     }
 
     /// Removes and returns the paused command if `answer` shows that its script is read-only.
-    fn take_if_read_only(&mut self, ticket: u64, answer: &Answer) -> Option<PausedCommand> {
-        let Answer::Reply(reply) = answer else { return None };
+    fn take_if_read_only(&mut self, ticket: u64, answer: &Response) -> Option<PausedCommand> {
+        let Response::Reply(reply) = answer else { return None };
         self.paused.take_if(|paused| {
             let query = paused.query.as_ref().filter(|(query_ticket, _)| *query_ticket == ticket);
             query.is_some_and(|(_, call)| no_writes::is_declared_in_reply(call, reply))
@@ -136,7 +136,7 @@ impl Connection {
                 None => call.slot().unwrap_or_else(|| call.home_slot()),
             };
             let to = host.routing_table().target(slot);
-            requests.push(Request { ticket, to, ask: Ask::Read(read) });
+            requests.push(Request { ticket, to, body: RequestBody::Read(read) });
             query = Some((ticket, call));
         }
         self.pause.paused = Some(PausedCommand { args: args.to_vec(), until, query });
@@ -146,7 +146,7 @@ impl Connection {
     pub(crate) fn on_pause_answer(
         &mut self,
         ticket: u64,
-        answer: &Answer,
+        answer: &Response,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) {

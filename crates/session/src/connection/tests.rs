@@ -11,7 +11,7 @@ use kontiki_commands::command::strings::MGet;
 use kontiki_commands::command::users::Users;
 use kontiki_resp::Protocol;
 use kontiki_routing::{
-    Ask, Coordination, Failure, Message, RETENTION_MILLIS, RoutingTable, Target,
+    Coordination, Failure, Message, RETENTION_MILLIS, RequestBody, RoutingTable, Target,
 };
 use kontiki_types::{Incarnation, NodeId};
 use kontiki_values::Reply;
@@ -249,7 +249,7 @@ impl Client {
     }
 
     fn answer(&mut self, ticket: u64, reply: Reply) {
-        self.connection.answer(ticket, Answer::Reply(reply), &self.host, &mut self.requests);
+        self.connection.answer(ticket, Response::Reply(reply), &self.host, &mut self.requests);
     }
 
     fn answer_last(&mut self, reply: Reply) {
@@ -266,9 +266,9 @@ impl Client {
     }
 
     fn writes(&mut self) -> Vec<WriteRequest> {
-        let proposals = self.requests.drain(..).filter_map(|request| match request.ask {
-            Ask::Write(write) => Some(write.proposal),
-            Ask::Read(_) => None,
+        let proposals = self.requests.drain(..).filter_map(|request| match request.body {
+            RequestBody::Write(write) => Some(write.proposal),
+            RequestBody::Read(_) => None,
         });
         proposals
             .map(|bytes| match Proposal::decode(&bytes).expect("well-formed").body {
@@ -423,7 +423,7 @@ fn oversized_write_is_rejected() {
 fn fill_pipeline(client: &mut Client, bytes: usize) -> usize {
     let accepted = (0..).take_while(|_| client.send("GET k")).count();
     let value = Reply::Bulk(vec![b'v'; bytes].into());
-    while let Some(Request { ticket, ask: Ask::Read(read), .. }) = client.requests.pop() {
+    while let Some(Request { ticket, body: RequestBody::Read(read), .. }) = client.requests.pop() {
         let reply = match read.data::<ReadRun>() {
             Some(run) => Reply::Array(
                 [vec![value.clone(); run.reads.len()], Vec::new()].map(Reply::Array).into(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kontiki_commands::command::{Parsed, parse};
 use kontiki_commands::{Proposal, WriteRequest};
-use kontiki_routing::{Answer, Ask, RETENTION_MILLIS, SessionWrite};
+use kontiki_routing::{RETENTION_MILLIS, RequestBody, Response, SessionWrite};
 use kontiki_types::{ClientId, ClusterVersion, Incarnation, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -33,7 +33,7 @@ pub(super) fn keeps_its_order(seed: u64) -> Checked {
     }
     cluster.run(Duration::from_secs(5))?;
     for response in cluster.take_responses() {
-        let Some(Answer::Reply(reply)) = response.answer else { continue };
+        let Some(Response::Reply(reply)) = response.answer else { continue };
         let position = 1 + tickets.iter().take_while(|it| **it != Some(response.ticket)).count();
         if reply != Reply::Integer((position as u64).cast_signed()) {
             let message = format!("increment {position} returns {reply:?}");
@@ -43,7 +43,7 @@ pub(super) fn keeps_its_order(seed: u64) -> Checked {
     Ok(())
 }
 
-fn increment(position: u64, now: LogTime) -> Ask {
+fn increment(position: u64, now: LogTime) -> RequestBody {
     let Ok(Parsed::Write(write)) = parse(&["INCR".into(), "counter".into()], 0) else {
         unreachable!("INCR is a write")
     };
@@ -61,5 +61,5 @@ fn increment(position: u64, now: LogTime) -> Ask {
         command: command.into(),
     };
     let proposal = Proposal::write(LogTime(0), request).to_bytes();
-    Ask::Write(SessionWrite { client, seq, proposal })
+    RequestBody::Write(SessionWrite { client, seq, proposal })
 }

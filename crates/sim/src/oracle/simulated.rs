@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_routing::{Ask, Target};
+use kontiki_routing::{RequestBody, Target};
 use kontiki_shard::Op;
 use kontiki_types::{ClientId as Session, LogTime, NodeId, Seq, Slot};
 
@@ -74,7 +74,7 @@ impl Backend for SimulatedStore {
         let now = self.cluster.log_time_in(CONTROLLER, leader).unwrap_or_default();
         self.controller_seq += 1;
         let write = session_write(&write, Session::default(), Seq(self.controller_seq), now);
-        self.cluster.request_to(Target::Group(CONTROLLER), leader, Ask::Write(write));
+        self.cluster.request_to(Target::Group(CONTROLLER), leader, RequestBody::Write(write));
     }
 
     fn inject_faults(&mut self) -> Checked {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_resp::Reply;
-use kontiki_routing::{Ask, Target};
+use kontiki_routing::{RequestBody, Target};
 use kontiki_shard::{Call as Told, Op};
 use kontiki_types::{ClientId as Session, GroupId, LogTime, NodeId, Seq, Slot};
 use kontiki_wal::disk::Crash;
@@ -140,7 +140,7 @@ fn move_slot(cluster: &mut StoreCluster, slot: Slot, round: u64) -> Checked {
     let leader = cluster.leader_of(CONTROLLER).unwrap_or(NodeId(1));
     let now = cluster.log_time_in(CONTROLLER, leader).unwrap_or(LogTime(0));
     let write = session_write(&write, Session::default(), Seq(round + 1), now);
-    cluster.request_to(Target::Group(CONTROLLER), leader, Ask::Write(write));
+    cluster.request_to(Target::Group(CONTROLLER), leader, RequestBody::Write(write));
     let has_moved = |cluster: &mut StoreCluster| {
         cluster.configuration().is_some_and(|configuration| configuration.owner(slot) == Some(to))
     };

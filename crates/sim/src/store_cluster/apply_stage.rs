@@ -18,7 +18,7 @@ use kontiki_kv::{Applied, Machine};
 use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_replica::ownership::owned_slots_of;
 use kontiki_replica::{ScriptTrace, required_version};
-use kontiki_routing::{Answer, Caller, PendingRead};
+use kontiki_routing::{Caller, PendingRead, Response};
 use kontiki_script::Engine;
 use kontiki_storage::engine::{GroupStore, MemoryEngine, MemoryStore, Persist};
 use kontiki_types::{ClusterVersion, CollectBTree, GroupId, Index, LogId, LogTime};
@@ -55,7 +55,7 @@ pub(super) struct StageOutput {
     pub(super) background: Vec<Background>,
     /// The blocked group whose job has finished.
     pub(super) finished: Option<GroupId>,
-    pub(super) answers: Vec<(Caller, Answer)>,
+    pub(super) answers: Vec<(Caller, Response)>,
     pub(super) log: Vec<LogRequest>,
     /// The applied entries, each with its group and the entry applied before it.
     pub(super) applied: Vec<(GroupId, LogId, Payload)>,

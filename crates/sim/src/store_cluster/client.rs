@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kontiki_commands::{Body, Proposal};
 use kontiki_driver::Input;
 use kontiki_resp::Reply;
-use kontiki_routing::{Answer, Ask, Caller, Failure, Target};
+use kontiki_routing::{Caller, Failure, RequestBody, Response, Target};
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
 
 use super::{Delivery, Event, GROUP, StoreCluster, StreamEvent, describe};
@@ -125,7 +125,7 @@ pub struct CompletedRequest {
     /// The ticket returned by [`StoreCluster::request`].
     pub ticket: u64,
     /// The response, or `None` if the connection was lost.
-    pub answer: Option<Answer>,
+    pub answer: Option<Response>,
     /// The completion time.
     pub at: Instant,
 }
@@ -331,12 +331,12 @@ impl StoreCluster {
 
     /// Sends a native request, whose session the caller manages. Returns a ticket, or `None` if the
     /// node is down.
-    pub fn request(&mut self, node: NodeId, ask: Ask) -> Option<u64> {
-        self.request_to(Target::Group(GROUP), node, ask)
+    pub fn request(&mut self, node: NodeId, body: RequestBody) -> Option<u64> {
+        self.request_to(Target::Group(GROUP), node, body)
     }
 
     /// Sends a native request to the given target; see [`StoreCluster::request`].
-    pub fn request_to(&mut self, to: Target, node: NodeId, ask: Ask) -> Option<u64> {
+    pub fn request_to(&mut self, to: Target, node: NodeId, body: RequestBody) -> Option<u64> {
         if !self.is_running(node) {
             return None;
         }
@@ -344,7 +344,7 @@ impl StoreCluster {
         self.next_ticket += 1;
         self.sessions.insert(ticket, Session { node });
         let arrives_at = self.arrival_at(node);
-        self.schedule.add(arrives_at, Event::Request { node, ticket, to, ask: Box::new(ask) });
+        self.schedule.add(arrives_at, Event::Request { node, ticket, to, body: Box::new(body) });
         Some(ticket)
     }
 
@@ -366,13 +366,13 @@ impl StoreCluster {
     }
 
     /// Routes a request as a native client would: by slot, or to the only group.
-    pub fn target_of(&self, ask: &Ask) -> Target {
+    pub fn target_of(&self, body: &RequestBody) -> Target {
         if self.config.shards == 0 && self.ownership.configuration().is_none() {
             return Target::Group(GROUP);
         }
-        let slot = match ask {
-            Ask::Read(read) => read.slot(),
-            Ask::Write(write) => {
+        let slot = match body {
+            RequestBody::Read(read) => read.slot(),
+            RequestBody::Write(write) => {
                 match Proposal::decode(&write.proposal).map(|proposal| proposal.body) {
                     Ok(Body::Write(request)) => Some(request.slot),
                     _ => None,
@@ -389,24 +389,24 @@ impl StoreCluster {
         Some(if log_time == LogTime(0) { self.clocks(node).1 } else { log_time })
     }
 
-    pub(super) fn on_request(&mut self, node: NodeId, ticket: u64, to: Target, ask: Ask) {
+    pub(super) fn on_request(&mut self, node: NodeId, ticket: u64, to: Target, body: RequestBody) {
         if !self.sessions.contains_key(&ticket) {
             return;
         }
         if let Some(at) = self.pause_end(node) {
-            let ask = Box::new(ask);
-            return self.schedule.add(at, Event::Request { node, ticket, to, ask });
+            let body = Box::new(body);
+            return self.schedule.add(at, Event::Request { node, ticket, to, body });
         }
         let caller = Caller { connection: 0, ticket };
-        self.input(node, Input::Ask { to, caller, ask });
+        self.input(node, Input::Ask { to, caller, body });
     }
 
-    pub(super) fn send_response(&mut self, node: NodeId, ticket: u64, answer: Answer) {
+    pub(super) fn send_response(&mut self, node: NodeId, ticket: u64, answer: Response) {
         let arrives_at = self.client_reachable_at(node) + CLIENT_MIN;
         self.schedule.add(arrives_at, Event::Response { ticket, answer: Some(answer) });
     }
 
-    pub(super) fn on_response(&mut self, ticket: u64, answer: Option<Answer>) {
+    pub(super) fn on_response(&mut self, ticket: u64, answer: Option<Response>) {
         if self.sessions.remove(&ticket).is_some() {
             self.completed_requests.push(CompletedRequest { ticket, answer, at: self.now });
         }

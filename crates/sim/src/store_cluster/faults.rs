@@ -47,7 +47,9 @@ impl Node {
 
     /// Returns the cluster version of the node's directory, as known to its peers.
     pub(super) fn cluster_version(&self) -> ClusterVersion {
-        self.running.as_ref().map_or(self.cluster_version, |running| running.core().me().level)
+        self.running
+            .as_ref()
+            .map_or(self.cluster_version, |running| running.core().me().cluster_version)
     }
 }
 

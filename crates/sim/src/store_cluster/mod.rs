@@ -39,7 +39,7 @@ use kontiki_raft::Config;
 use kontiki_replica::ownership::BEGINS_AFTER;
 use kontiki_replica::{EventSetting, GroupConfig, MigratorLimits};
 use kontiki_resp::Reply;
-use kontiki_routing::{Answer, Ask, ChangeFailure, ChangeKind, FIRST_GROUP, Target};
+use kontiki_routing::{ChangeFailure, ChangeKind, FIRST_GROUP, RequestBody, Response, Target};
 use kontiki_session::host::PipelineOrder;
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{
@@ -187,8 +187,8 @@ enum Event {
     Frame { from: NodeId, to: NodeId, frame: Bytes, intact: bool },
     Input { node: NodeId, generation: u64, input: Box<Input> },
     Client { client: ClientId, generation: u64, delivery: Delivery },
-    Request { node: NodeId, ticket: u64, to: Target, ask: Box<Ask> },
-    Response { ticket: u64, answer: Option<Answer> },
+    Request { node: NodeId, ticket: u64, to: Target, body: Box<RequestBody> },
+    Response { ticket: u64, answer: Option<Response> },
     Alarm(u64),
 }
 
@@ -668,9 +668,9 @@ impl StoreCluster {
                 self.hash_event(3, NodeId(client.0), generation);
                 self.on_client_event(client, generation, arrives);
             }
-            Event::Request { node, ticket, to, ask } => {
+            Event::Request { node, ticket, to, body } => {
                 self.hash_event(4, node, ticket);
-                self.on_request(node, ticket, to, *ask);
+                self.on_request(node, ticket, to, *body);
             }
             Event::Response { ticket, answer } => {
                 self.hash_event(5, NodeId(0), ticket);

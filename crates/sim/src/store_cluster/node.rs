@@ -16,7 +16,7 @@ use kontiki_driver::{Driver, Exit, Host, Input, Notice, Output, ShutdownPhase, S
 use kontiki_net::PeerEvent;
 use kontiki_replica::Core;
 use kontiki_replica::health::SyncTotals;
-use kontiki_routing::{Answer, Caller};
+use kontiki_routing::{Caller, Response};
 use kontiki_session::host::ClientRegistry;
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{GroupId, Instant, LogTime, NodeId};
@@ -398,7 +398,7 @@ impl Running {
         Ok(())
     }
 
-    fn answer(&mut self, Caller { connection, ticket }: Caller, answer: Answer) {
+    fn answer(&mut self, Caller { connection, ticket }: Caller, answer: Response) {
         match connection {
             FETCHER => self.resume_execution(ticket, answer),
             0 => self
@@ -409,10 +409,10 @@ impl Running {
     }
 
     /// Executes a batch again, with the answer that it was waiting for.
-    fn resume_execution(&mut self, ticket: u64, answer: Answer) {
+    fn resume_execution(&mut self, ticket: u64, answer: Response) {
         let Some((mut job, group, fetch)) = self.suspended.remove(&ticket) else { return };
         let fetched = match answer {
-            Answer::Reply(kontiki_values::Reply::Bulk(bytes)) => decode_field(&bytes).ok(),
+            Response::Reply(kontiki_values::Reply::Bulk(bytes)) => decode_field(&bytes).ok(),
             _ => None,
         };
         job.answers.insert((group, encode_field(&fetch)), fetched);

@@ -46,8 +46,8 @@ pub(super) fn info(
         id,
         incarnation,
         readiness,
-        level: cluster_version,
-        level_max: cluster_version,
+        cluster_version,
+        version_max: cluster_version,
         ..NodeInfo::default()
     }
 }
@@ -116,7 +116,7 @@ impl StoreCluster {
             .into());
         }
         let me = info(id, directory.identity().incarnation, directory.cluster_version());
-        let me = NodeInfo { boot: directory.boots(), level_max: node.max_version, ..me };
+        let me = NodeInfo { boot: directory.boots(), version_max: node.max_version, ..me };
         // Clone the engine, so that a failed start does not lose the state.
         let engine = node.engine.as_ref().map_or_else(MemoryEngine::new, MemoryEngine::deep_clone);
         let (storage, raft) = ((node.disk.clone(), directory, engine), |_| config.raft.clone());

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_routing::{Answer, Ask, FIRST_GROUP, SessionWrite, Target};
+use kontiki_routing::{FIRST_GROUP, RequestBody, Response, SessionWrite, Target};
 use kontiki_shard::balance::{self, BatchLimits, Loads};
 use kontiki_shard::{
     Answer as Said, Call, Configuration, GroupRef, Move, Op, Phase, Query, Reply, SlotSet, Then,
@@ -42,7 +42,7 @@ enum OperatorTask {
 /// A request in flight.
 #[derive(Debug)]
 struct PendingRequest {
-    ask: RequestKind,
+    body: RequestKind,
     ticket: Option<u64>,
     /// The time at which to retry at a random node.
     retry_at: Instant,
@@ -334,7 +334,7 @@ impl Swarm {
         let is_idle = operator.in_flight.is_none();
         let (again, give_up) = (now, now + REQUEST_TIMEOUT);
         let sent =
-            |ask| Some(PendingRequest { ask, ticket: None, retry_at: again, deadline: give_up });
+            |body| Some(PendingRequest { body, ticket: None, retry_at: again, deadline: give_up });
         if self.plan.config.may_share && self.cluster.configuration().is_none() {
             // While faults are active, a node with a tampered disk may fail to start.
             let faults_are_over = self.migration_nemesis.is_none();
@@ -370,7 +370,7 @@ impl Swarm {
             self.cluster.abandon(ticket);
         }
         if sent.deadline <= now {
-            if let RequestKind::Decide(_, index) = sent.ask
+            if let RequestKind::Decide(_, index) = sent.body
                 && index < operator.tasks.len()
             {
                 operator.tasks.remove(index);
@@ -379,19 +379,19 @@ impl Swarm {
             return;
         }
         let Some(&node) = operator.random.pick(&nodes) else { return };
-        let ask = match &sent.ask {
-            RequestKind::Overview => Ask::Read(ownership::encode_query(&Query::Overview)),
+        let body = match &sent.body {
+            RequestKind::Overview => RequestBody::Read(ownership::encode_query(&Query::Overview)),
             RequestKind::Decide(write, _) | RequestKind::EnableSharding(write) => {
-                Ask::Write(write.clone())
+                RequestBody::Write(write.clone())
             }
         };
-        let group_id = if matches!(sent.ask, RequestKind::EnableSharding(_)) {
+        let group_id = if matches!(sent.body, RequestKind::EnableSharding(_)) {
             FIRST_GROUP
         } else {
             CONTROLLER
         };
         sent.retry_at = now + ATTEMPT_TIMEOUT;
-        sent.ticket = self.cluster.request_to(Target::Group(group_id), node, ask);
+        sent.ticket = self.cluster.request_to(Target::Group(group_id), node, body);
         if sent.ticket.is_none() {
             sent.retry_at = now + RETRY_DELAY;
         }
@@ -411,7 +411,7 @@ impl Swarm {
             return Ok(Some(response));
         };
         sent.ticket = None;
-        let Some(Answer::Reply(reply)) = &response.answer else {
+        let Some(Response::Reply(reply)) = &response.answer else {
             sent.retry_at = now + RETRY_DELAY;
             operator.in_flight = Some(sent);
             return Ok(None);
@@ -419,7 +419,7 @@ impl Swarm {
         let unreadable = |error: ownership::OwnershipError| {
             Violation::new("The controller answers", format!("the operator receives: {error}"))
         };
-        match sent.ask {
+        match sent.body {
             RequestKind::EnableSharding(_) => {
                 if let Told::Shares { controller: Some(node), .. } =
                     ownership::decode_command_reply(reply).map_err(unreadable)?
@@ -456,9 +456,9 @@ impl Swarm {
                     }
                     let write = operator.write(op, log_time);
                     let (again, give_up) = (now, now + REQUEST_TIMEOUT);
-                    let ask = RequestKind::Decide(write, index);
+                    let body = RequestKind::Decide(write, index);
                     operator.in_flight = Some(PendingRequest {
-                        ask,
+                        body,
                         ticket: None,
                         retry_at: again,
                         deadline: give_up,

@@ -10,7 +10,7 @@ use kontiki_commands::command::import::{
 use kontiki_commands::command::{Write, parse_in};
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_resp::Reply;
-use kontiki_routing::{Answer, Ask, SessionWrite, Target};
+use kontiki_routing::{RequestBody, Response, SessionWrite, Target};
 use kontiki_shard::Op;
 use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
 use kontiki_types::{ClientId, GroupId, NodeId, Seq, Slot};
@@ -50,12 +50,12 @@ impl Importer {
     }
 
     /// Returns a request of a new client, as after a restart, so that nothing is deduplicated.
-    fn request(&mut self, write: &Write) -> Ask {
+    fn request(&mut self, write: &Write) -> RequestBody {
         self.requests += 1;
         let client = ClientId { connection: self.requests, ..ClientId::default() };
         let nodes = self.cluster.running().into_iter();
         let now = nodes.filter_map(|node| self.cluster.log_time_of(node)).max().unwrap_or_default();
-        Ask::Write(SessionWrite::new(write, client, Seq(1), Seq(1), write.home_slot(), now))
+        RequestBody::Write(SessionWrite::new(write, client, Seq(1), Seq(1), write.home_slot(), now))
     }
 
     /// Repeats a step until it has an outcome. A fault hits its first attempt.
@@ -69,15 +69,15 @@ impl Importer {
         };
         let write = ImportStep::request(action, expected, checkpoint, commands);
         for attempt in 0..40 {
-            let (node, ask) = (self.any_node(), self.request(&write));
-            let ticket = self.cluster.request_to(self.cluster.target_of(&ask), node, ask);
+            let (node, body) = (self.any_node(), self.request(&write));
+            let ticket = self.cluster.request_to(self.cluster.target_of(&body), node, body);
             if attempt == 0 {
                 self.inject_fault();
             }
             self.cluster.run(Duration::from_millis(500)).unwrap();
             for response in self.cluster.take_responses() {
                 if Some(response.ticket) == ticket
-                    && let Some(Answer::Reply(reply)) = response.answer
+                    && let Some(Response::Reply(reply)) = response.answer
                     && let Ok(outcome) = ImportOutcome::from_reply(&reply)
                 {
                     return outcome;
@@ -104,8 +104,9 @@ impl Importer {
         let target = GroupId(1 + random.below(3) as u32);
         if random.below(2) == 0 && self.cluster.configuration().is_some() {
             let op = Op::Plan { at: None, parts: vec![([slot].into_iter().collect(), target)] };
-            let ask = self.request(&ownership::encode_command(&kontiki_shard::Call::Decide { op }));
-            self.cluster.request_to(Target::Group(CONTROLLER), node, ask);
+            let body =
+                self.request(&ownership::encode_command(&kontiki_shard::Call::Decide { op }));
+            self.cluster.request_to(Target::Group(CONTROLLER), node, body);
         } else {
             self.cluster.run(delay).unwrap();
             self.cluster.crash(node, Crash::Seed(crash));

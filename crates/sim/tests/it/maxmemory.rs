@@ -7,7 +7,7 @@ use kontiki_commands::{Proposal, WriteRequest};
 use kontiki_kv::{Limit, Policy};
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_resp::Reply;
-use kontiki_routing::{Ask, SessionWrite, Target};
+use kontiki_routing::{RequestBody, SessionWrite, Target};
 use kontiki_shard::{Op, SlotSet};
 use kontiki_sim::store_cluster::{Call, ClientId, StoreCluster, StoreConfig};
 use kontiki_testkit::form::scaled;
@@ -138,8 +138,8 @@ impl FullStore {
             command: command.into(),
         };
         let proposal = Proposal::write(LogTime(0), request).to_bytes();
-        let ask = Ask::Write(SessionWrite { client, seq, proposal });
-        self.cluster.request_to(Target::Group(CONTROLLER), leader, ask);
+        let body = RequestBody::Write(SessionWrite { client, seq, proposal });
+        self.cluster.request_to(Target::Group(CONTROLLER), leader, body);
         let end = self.cluster.now() + 20 * SECOND;
         for number in (0..SESSIONS).cycle() {
             let has_moved =

@@ -206,6 +206,6 @@ fn deferred_flush_has_no_effect() {
     let mut group = Group::new();
     let second = Write::new(1, 2, "FLUSHALL").low(1).after(1);
     group.run("SET k v");
-    assert_eq!(group.write(second.proposal()), Verdict::SentBack);
+    assert_eq!(group.write(second.proposal()), Verdict::Retry);
     assert_eq!(group.query("DBSIZE"), Reply::Integer(1));
 }

@@ -210,7 +210,7 @@ impl Model {
             return Some(Verdict::Unknown);
         }
         if *after > 0 && *after >= low && record(*after).is_none() {
-            return Some(Verdict::SentBack);
+            return Some(Verdict::Retry);
         }
         // Records are freed permanently, even after the mark expires.
         self.records.retain(|(owner, seq, _), _| owner != connection || *seq >= low);

@@ -47,12 +47,12 @@ pub(super) fn check<'a>(
 ) -> Result<(), StartError> {
     let oldest = ClusterVersion::OLDEST_SERVED;
     let mut nodes = nodes.into_iter().map(from_proto);
-    let Some(node) = nodes.find(|node| node.level < oldest) else { return Ok(()) };
+    let Some(node) = nodes.find(|node| node.cluster_version < oldest) else { return Ok(()) };
     Err(StartError::Refused(format!(
         "node {} is running at cluster version {}, and this release runs only beside version \
          {oldest} or later\n\
          hint: stop all nodes first, and then start each with this release. To avoid the outage, \
          upgrade node by node to 0.6.0 first, without cluster-version-max",
-        node.id, node.level
+        node.id, node.cluster_version
     )))
 }

@@ -47,7 +47,7 @@ impl FormatPlan {
             initial_groups: notes::initial_groups(&members, replicas, layout.groups),
             bootstrap_version: nodes
                 .iter()
-                .map(|it| from_proto(it).level)
+                .map(|it| from_proto(it).cluster_version)
                 .min()
                 .unwrap_or_default(),
             nodes,

@@ -67,8 +67,8 @@ impl EventLoop {
 
             Notice::PeerUpdated(peer) => {
                 info!(node = %peer.id, grpc = peer.grpc, boot = peer.boot, "peer info updated");
-                if peer.level < ClusterVersion::OLDEST_SERVED {
-                    warn!(node = %peer.id, cluster_version = %peer.level, "ignoring an outdated node until it runs this release");
+                if peer.cluster_version < ClusterVersion::OLDEST_SERVED {
+                    warn!(node = %peer.id, cluster_version = %peer.cluster_version, "ignoring an outdated node until it runs this release");
                 }
                 // It may have crashed between changing a user and broadcasting the change.
                 node.clients.users_are_stale.notify_one();

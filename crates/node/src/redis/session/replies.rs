@@ -1,6 +1,6 @@
 //! The reply path, from the outbox to the socket.
 
-use kontiki_routing::Answer;
+use kontiki_routing::Response;
 use kontiki_session::reply_too_large;
 use tracing::warn;
 
@@ -94,7 +94,7 @@ impl Session {
             return;
         }
         self.deferred.complete(ticket);
-        let answer = answer.unwrap_or_else(|| Answer::Reply(reply_too_large(bytes, bytes_max)));
+        let answer = answer.unwrap_or_else(|| Response::Reply(reply_too_large(bytes, bytes_max)));
         self.encode(bytes, |it| it.connection.answer(ticket, answer, &*it.node, &mut it.requests));
     }
 

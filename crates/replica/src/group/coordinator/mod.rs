@@ -27,7 +27,7 @@ use kontiki_commands::command::txn::locks::{Footprint, LockSet};
 use kontiki_commands::command::txn::protocol::Txn;
 use kontiki_commands::command::{Read, Write};
 use kontiki_commands::{Execution, Plan, SpeculationFailure, TxnId};
-use kontiki_routing::{Ask, Failure, RETENTION_MILLIS, SessionWrite};
+use kontiki_routing::{Failure, RETENTION_MILLIS, RequestBody, SessionWrite};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{
     ClientId, ClusterVersion, CollectBTree, GroupId, Incarnation, Index, Instant, LogTime, Seq,
@@ -471,8 +471,13 @@ impl Group {
 
     fn send_read(&self, to: GroupId, read: Read, purpose: Purpose, node: &mut Node<'_>) {
         let ticket = StepTicket { term: self.term, to, seq: None, purpose };
-        let (from, ask) = (self.id, Ask::Read(read));
-        node.txn_outputs.push_back(TxnOutput::Request { from, ticket, ask, timeout: STEP_TIMEOUT });
+        let (from, body) = (self.id, RequestBody::Read(read));
+        node.txn_outputs.push_back(TxnOutput::Request {
+            from,
+            ticket,
+            body,
+            timeout: STEP_TIMEOUT,
+        });
     }
 
     /// Submits a write to a group's log, with its completion record in `slot`.
@@ -496,8 +501,8 @@ impl Group {
             false => node.config.request_timeout,
         };
         let ticket = StepTicket { term: self.term, to, seq: Some(seq.0), purpose };
-        let (from, ask) = (self.id, Ask::Write(write));
-        node.txn_outputs.push_back(TxnOutput::Request { from, ticket, ask, timeout });
+        let (from, body) = (self.id, RequestBody::Write(write));
+        node.txn_outputs.push_back(TxnOutput::Request { from, ticket, body, timeout });
     }
 
     fn retry_deadline(&mut self, node: &Node<'_>) -> LogTime {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_commands::command::run::AwaitedKeys;
-use kontiki_routing::{Answer, PendingRead};
+use kontiki_routing::{PendingRead, Response};
 use kontiki_types::{Index, Instant};
 use kontiki_values::Reply;
 
@@ -45,7 +45,7 @@ impl Group {
         if let Some(AwaitedKeys { keys }) = read.read.data() {
             let awaited =
                 keys.iter().map(|key| Reply::Boolean(self.is_awaited(key, node))).collect();
-            return node.answer(read.caller, Answer::Reply(Reply::Array(awaited)));
+            return node.answer(read.caller, Response::Reply(Reply::Array(awaited)));
         }
         let HeldReads { keys, reads } = &mut self.reads.held;
         let mut pushed = None;

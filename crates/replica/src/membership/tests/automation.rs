@@ -60,8 +60,8 @@ impl Store {
         let level = ClusterVersion::NEWEST;
         let info = |id| NodeInfo {
             id: NodeId(id),
-            level,
-            level_max: if id == self.old { ClusterVersion::FOURTH } else { level },
+            cluster_version: level,
+            version_max: if id == self.old { ClusterVersion::FOURTH } else { level },
             ..NodeInfo::default()
         };
         let zone =

@@ -1,7 +1,7 @@
 //! The answers to a run: its next round, the replies of its prefix, or its failure.
 
 use kontiki_commands::command::{Parsed, Write};
-use kontiki_routing::{Answer, FIRST_GROUP, Failure, Request};
+use kontiki_routing::{FIRST_GROUP, Failure, Request, Response};
 use kontiki_types::{GroupId, Slot};
 use kontiki_values::Reply;
 
@@ -27,7 +27,7 @@ impl Connection {
     pub(crate) fn on_run_answer(
         &mut self,
         ticket: u64,
-        answer: Answer,
+        answer: Response,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) {
@@ -80,11 +80,11 @@ impl Connection {
         index: usize,
         length: usize,
         slot: Slot,
-        answer: Answer,
+        answer: Response,
         host: &dyn Host,
     ) {
         let failure = match answer.with_logged_failure() {
-            Answer::Reply(Reply::Array(replies)) if replies.len() <= length => {
+            Response::Reply(Reply::Array(replies)) if replies.len() <= length => {
                 self.backlogs.all[index].commands.adapt_length(replies.len(), length);
                 if replies.len() < length {
                     self.backlogs.all[index].read_path = ReadPath::Unlogged;
@@ -92,11 +92,11 @@ impl Connection {
                 return self.complete(index, replies, host);
             }
             // No copy can take effect, and not every command need meet this limit.
-            Answer::Failed(
+            Response::Failed(
                 Failure::OutOfMemory | Failure::StorageFull | Failure::TooLarge | Failure::NotHere,
             ) => return self.backlogs.all[index].commands.adapt_length(0, length),
-            Answer::Failed(failure) if failure.was_not_applied() => failure,
-            Answer::Failed(_) | Answer::Reply(_) => Failure::Unknown,
+            Response::Failed(failure) if failure.was_not_applied() => failure,
+            Response::Failed(_) | Response::Reply(_) => Failure::Unknown,
         };
         // A read has no effect, whatever became of its entry.
         let reply = |waiting: &DataCommand| match failure {

@@ -17,7 +17,7 @@ mod start;
 use std::sync::Arc;
 
 use kontiki_commands::command::txn::publish::Publish;
-use kontiki_routing::{Ask, Request, Target};
+use kontiki_routing::{Request, RequestBody, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{Epoch, GroupId, Seq, Slot};
 
@@ -106,9 +106,9 @@ impl Backlog {
 
     /// Sizes the backlog by the requests that it has just started.
     fn adapt_bytes(&mut self, requests: &[Request]) {
-        let bytes = |request: &Request| match &request.ask {
-            Ask::Write(write) => write.proposal.len(),
-            Ask::Read(_) => 0,
+        let bytes = |request: &Request| match &request.body {
+            RequestBody::Write(write) => write.proposal.len(),
+            RequestBody::Read(_) => 0,
         };
         self.commands.adapt_bytes(self.sent(), requests.iter().map(bytes).sum());
     }
@@ -192,14 +192,14 @@ impl Backlogs {
         index: usize,
         length: usize,
         kind: RunKind,
-        asks: impl IntoIterator<Item = (Target, Ask)>,
+        bodies: impl IntoIterator<Item = (Target, RequestBody)>,
         requests: &mut Vec<Request>,
     ) {
         let (first_ticket, before) = (FIRST_RUN_TICKET + self.tickets_used, requests.len());
-        requests.extend((first_ticket..).zip(asks).map(|(ticket, (to, ask))| Request {
+        requests.extend((first_ticket..).zip(bodies).map(|(ticket, (to, body))| Request {
             ticket,
             to,
-            ask,
+            body,
         }));
         let unanswered = vec![true; requests.len() - before];
         self.tickets_used += unanswered.len() as u64;
@@ -214,8 +214,8 @@ impl Backlogs {
         is_sharded: bool,
         requests: &mut Vec<Request>,
     ) {
-        let asks: Vec<_> =
-            reads.requests(is_sharded).map(|(to, read)| (to, Ask::Read(read))).collect();
-        self.send(index, reads.len(), RunKind::Reads(reads), asks, requests);
+        let bodies: Vec<_> =
+            reads.requests(is_sharded).map(|(to, read)| (to, RequestBody::Read(read))).collect();
+        self.send(index, reads.len(), RunKind::Reads(reads), bodies, requests);
     }
 }

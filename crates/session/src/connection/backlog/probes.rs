@@ -1,7 +1,7 @@
 //! The probes of the writes that a backlog sends alone.
 
 use kontiki_commands::command::Parsed;
-use kontiki_routing::{Answer, Request};
+use kontiki_routing::{Request, Response};
 
 use crate::connection::Connection;
 use crate::connection::operation::probe::{ProbedWrite, WriteKind};
@@ -41,9 +41,9 @@ impl Connection {
     pub(crate) fn on_probe_answer(
         &mut self,
         ticket: u64,
-        answer: Answer,
+        answer: Response,
         requests: &mut Vec<Request>,
-    ) -> Option<Answer> {
+    ) -> Option<Response> {
         self.probed_write(ticket)?.on_answer(answer, requests)
     }
 

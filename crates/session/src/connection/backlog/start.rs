@@ -1,7 +1,7 @@
 //! The start of a backlog's next run.
 
 use kontiki_commands::command::Parsed;
-use kontiki_routing::{Ask, Request, RoutingTable};
+use kontiki_routing::{Request, RequestBody, RoutingTable};
 use kontiki_types::Slot;
 
 use super::{Backlog, RunKind};
@@ -53,7 +53,8 @@ impl Connection {
                 self.start_alone(index, &planner, host, requests);
             }
             RunPlan::Logged(length, slot) => {
-                let Some((check, asks)) = WaiterCheck::new(commands.iter().take(length), &routing)
+                let Some((check, bodies)) =
+                    WaiterCheck::new(commands.iter().take(length), &routing)
                 else {
                     return self.start_logged(index, length, slot, host, requests);
                 };
@@ -61,7 +62,7 @@ impl Connection {
                     index,
                     length,
                     RunKind::WaiterCheck(check, slot),
-                    asks,
+                    bodies,
                     requests,
                 );
             }
@@ -90,7 +91,7 @@ impl Connection {
                     index,
                     length,
                     RunKind::Logged(write.seq, slot),
-                    [(routing.target(slot), Ask::Write(write))],
+                    [(routing.target(slot), RequestBody::Write(write))],
                     requests,
                 );
             }

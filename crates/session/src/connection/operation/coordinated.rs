@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::command::scripts::{self, ExecScripts, Lacked, ScriptText};
 use kontiki_commands::command::{Parsed, Read, Write, functions};
-use kontiki_routing::{Answer, Ask, Failure, Request, RoutingTable, Target};
+use kontiki_routing::{Failure, Request, RequestBody, Response, RoutingTable, Target};
 use kontiki_types::{GroupId, Instant, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -61,7 +61,7 @@ enum TxnStage {
 
 /// A transaction's next step.
 enum TxnAction {
-    Send(Target, Ask),
+    Send(Target, RequestBody),
     Done(Reply),
 }
 
@@ -143,14 +143,14 @@ impl CoordinatedTxn {
     pub(super) fn on_answer(
         mut self: Box<Self>,
         ticket: u64,
-        answer: Answer,
+        answer: Response,
         context: &mut OperationContext<'_>,
     ) -> Progress {
         if ticket != self.ticket {
             return Progress::Running(Operation::Coordinated(self));
         }
         let next = match (std::mem::replace(&mut self.stage, TxnStage::Executing), answer) {
-            (TxnStage::FetchingLibraries(calls), Answer::Reply(Reply::Array(mut libraries))) => {
+            (TxnStage::FetchingLibraries(calls), Response::Reply(Reply::Array(mut libraries))) => {
                 let references = libraries.split_off(calls.min(libraries.len()));
                 if !references.is_empty() && references != libraries {
                     self.unsent_libraries = Some(std::mem::replace(&mut libraries, references));
@@ -158,11 +158,11 @@ impl CoordinatedTxn {
                 self.write = functions::with_libraries(&self.write, libraries);
                 self.next_action(context)
             }
-            (TxnStage::FetchingScript(sha1, _), Answer::Reply(Reply::Bulk(text))) => {
+            (TxnStage::FetchingScript(sha1, _), Response::Reply(Reply::Bulk(text))) => {
                 self.write = scripts::with_text(&self.write, &sha1, &text);
                 self.next_action(context)
             }
-            (TxnStage::FetchingScript(sha1, groups_left), Answer::Reply(Reply::Nil)) => {
+            (TxnStage::FetchingScript(sha1, groups_left), Response::Reply(Reply::Nil)) => {
                 self.fetch_script(sha1, groups_left, context)
             }
             (TxnStage::Executing, answer) => self.on_write_answer(answer, context),
@@ -178,10 +178,11 @@ impl CoordinatedTxn {
         context: &mut OperationContext<'_>,
     ) -> Progress {
         match next {
-            TxnAction::Send(to, ask) => {
+            TxnAction::Send(to, body) => {
                 self.ticket = ticket;
-                self.seq = if let Ask::Write(write) = &ask { Some(write.seq) } else { None };
-                context.requests.push(Request { ticket, to, ask });
+                self.seq =
+                    if let RequestBody::Write(write) = &body { Some(write.seq) } else { None };
+                context.requests.push(Request { ticket, to, body });
                 Progress::Running(Operation::Coordinated(self))
             }
             TxnAction::Done(reply) => Progress::Done(self.finish(reply)),
@@ -196,7 +197,10 @@ impl CoordinatedTxn {
         if let Some(read) = self.libraries.take() {
             let calls = read.data().map_or(0, |read: &functions::LibrariesOf| read.functions.len());
             self.stage = TxnStage::FetchingLibraries(calls);
-            return TxnAction::Send(Target::Slot(read.slot().unwrap_or_default()), Ask::Read(read));
+            return TxnAction::Send(
+                Target::Slot(read.slot().unwrap_or_default()),
+                RequestBody::Read(read),
+            );
         }
         let routing = context.host.routing_table();
         if let Some(sha1) = self.missing.scripts.pop_first() {
@@ -208,7 +212,7 @@ impl CoordinatedTxn {
         self.record_slot =
             self.pinned_slot.unwrap_or_else(|| routing.coordinator_slot(&self.write));
         match context.ids.assign(&self.write, self.record_slot, context.host) {
-            Ok(write) => TxnAction::Send(Target::Slot(self.record_slot), Ask::Write(write)),
+            Ok(write) => TxnAction::Send(Target::Slot(self.record_slot), RequestBody::Write(write)),
             Err(refusal) => TxnAction::Done(refusal),
         }
     }
@@ -223,7 +227,7 @@ impl CoordinatedTxn {
         if let Some(group) = groups_left.pop() {
             let read = ScriptText { sum: sha1.clone() }.into();
             self.stage = TxnStage::FetchingScript(sha1, groups_left);
-            return TxnAction::Send(Target::Group(group), Ask::Read(read));
+            return TxnAction::Send(Target::Group(group), RequestBody::Read(read));
         }
         if self.write.data::<ExecScripts>().is_none() {
             return TxnAction::Done(error(scripts::NO_SCRIPT));
@@ -233,7 +237,11 @@ impl CoordinatedTxn {
     }
 
     /// Handles the write's answer, and retries if keys or scripts were missing.
-    fn on_write_answer(&mut self, answer: Answer, context: &mut OperationContext<'_>) -> TxnAction {
+    fn on_write_answer(
+        &mut self,
+        answer: Response,
+        context: &mut OperationContext<'_>,
+    ) -> TxnAction {
         self.seq.into_iter().for_each(|seq| context.ids.complete(seq));
         let reply = into_reply(answer);
         let Some(missing) = Lacked::read(&reply) else { return TxnAction::Done(reply) };

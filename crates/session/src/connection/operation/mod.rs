@@ -13,7 +13,7 @@ pub(crate) mod waiters;
 
 use kontiki_commands::command::Parsed;
 use kontiki_commands::command::scripts::{self, Lacked};
-use kontiki_routing::{Answer, Ask, Failure, Request, Target};
+use kontiki_routing::{Failure, Request, RequestBody, Response, Target};
 use kontiki_types::{Instant, Seq};
 use kontiki_values::Reply;
 
@@ -62,18 +62,18 @@ impl OperationContext<'_> {
         to: Target,
         ticket: u64,
     ) -> Result<Option<Seq>, Reply> {
-        let (seq, ask) = match command {
-            Parsed::Read(read) => (None, Ask::Read(read)),
+        let (seq, body) = match command {
+            Parsed::Read(read) => (None, RequestBody::Read(read)),
             Parsed::Write(write) => {
                 let slot = match to {
                     Target::Slot(slot) => slot,
                     _ => write.slot().unwrap_or_default(),
                 };
                 let write = self.ids.assign(&write, slot, self.host)?;
-                (Some(write.seq), Ask::Write(write))
+                (Some(write.seq), RequestBody::Write(write))
             }
         };
-        self.requests.push(Request { ticket, to, ask });
+        self.requests.push(Request { ticket, to, body });
         Ok(seq)
     }
 }
@@ -84,7 +84,7 @@ impl Operation {
         self,
         first: u64,
         ticket: u64,
-        answer: Answer,
+        answer: Response,
         context: &mut OperationContext<'_>,
     ) -> Progress {
         match self {

@@ -8,7 +8,7 @@ use kontiki_commands::command::probe::WriteProbe;
 use kontiki_commands::command::scripts::{self, Eval, Source};
 use kontiki_commands::command::{Parsed, Write};
 use kontiki_commands::{Body, Proposal};
-use kontiki_routing::{Answer, Ask, Failure, Request};
+use kontiki_routing::{Failure, Request, RequestBody, Response};
 use kontiki_values::{Reply, hash64};
 
 use crate::connection::data_command::transaction;
@@ -137,20 +137,20 @@ impl ProbedWrite {
     /// Replaces the write that an operation has just requested by its probe, if one is due.
     pub(crate) fn intercept(&mut self, requests: &mut [Request]) {
         if !matches!(self.stage, ProbeStage::Due)
-            || matches!(requests, [Request { ask: Ask::Read(_), .. }] | [])
+            || matches!(requests, [Request { body: RequestBody::Read(_), .. }] | [])
         {
             return;
         }
         self.stage = ProbeStage::Declined;
         if let [request] = requests
-            && let Ask::Write(write) = &request.ask
+            && let RequestBody::Write(write) = &request.body
             && write.proposal.len() <= WRITE_BYTES_MAX
             && let Ok(Proposal { body: Body::Write(header), .. }) =
                 Proposal::decode(&write.proposal)
             && let Ok(write) = Write::decode(&header.command)
         {
-            let ask = Ask::Read(WriteProbe::new(header.slot, write).into());
-            let probe = Request { ticket: request.ticket | PROBE_TICKET, to: request.to, ask };
+            let body = RequestBody::Read(WriteProbe::new(header.slot, write).into());
+            let probe = Request { ticket: request.ticket | PROBE_TICKET, to: request.to, body };
             self.stage = ProbeStage::Probing(Box::new(std::mem::replace(request, probe)));
         }
     }
@@ -158,9 +158,9 @@ impl ProbedWrite {
     /// Handles the probe's answer. Returns the answer for the operation, or else sends the write.
     pub(crate) fn on_answer(
         &mut self,
-        answer: Answer,
+        answer: Response,
         requests: &mut Vec<Request>,
-    ) -> Option<Answer> {
+    ) -> Option<Response> {
         let write = match std::mem::replace(&mut self.stage, ProbeStage::Declined) {
             ProbeStage::Probing(write) => write,
             // A late duplicate.
@@ -170,12 +170,12 @@ impl ProbedWrite {
             }
         };
         match answer {
-            Answer::Reply(Reply::Array(mut replies)) if replies.len() == 1 => {
+            Response::Reply(Reply::Array(mut replies)) if replies.len() == 1 => {
                 self.stage = ProbeStage::Accepted;
-                replies.pop().map(Answer::Reply)
+                replies.pop().map(Response::Reply)
             }
             // The client has already waited for `request-timeout`.
-            Answer::Failed(Failure::Unavailable) => Some(answer),
+            Response::Failed(Failure::Unavailable) => Some(answer),
             _ => {
                 requests.push(*write);
                 None

@@ -7,7 +7,7 @@ use std::vec::IntoIter;
 
 use kontiki_commands::command::run::{ReadRun, StaleReadVersions, StaleVersions};
 use kontiki_commands::command::{Parsed, Read, Spread};
-use kontiki_routing::{Answer, Failure, RoutingTable, Target};
+use kontiki_routing::{Failure, Response, RoutingTable, Target};
 use kontiki_types::{GroupId, Slot};
 use kontiki_values::Reply;
 
@@ -150,16 +150,16 @@ impl Reads {
     }
 
     /// Records the answer of a part. An unusable one ends the run at that part's first read.
-    pub(crate) fn accept(&mut self, index: usize, answer: Answer) {
+    pub(crate) fn accept(&mut self, index: usize, answer: Response) {
         let part = &mut self.parts[index];
         match answer {
-            Answer::Reply(Reply::Array(versions)) if self.is_first_round => {
+            Response::Reply(Reply::Array(versions)) if self.is_first_round => {
                 part.validator.other_versions = versions;
             }
-            Answer::Reply(Reply::Array(pair)) => {
+            Response::Reply(Reply::Array(pair)) => {
                 part.replies = part.validator.take_replies(pair).unwrap_or_default().into_iter();
             }
-            Answer::Failed(failure @ Failure::Unavailable) => part.failure = Some(failure),
+            Response::Failed(failure @ Failure::Unavailable) => part.failure = Some(failure),
             _ => {}
         }
     }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use kontiki_commands::command::keyspace::{DbSize, Flush, Keys, RandomKey, ScanRequest};
 use kontiki_commands::command::txn::watch::{ABSENT_VERSION, WatchAbsent};
 use kontiki_commands::command::{Gather, Parsed, Read, ScanPosition, SlotRanges, Spread, Write};
-use kontiki_routing::{Answer, Ask, Failure, Request, RoutingTable, Target};
+use kontiki_routing::{Failure, Request, RequestBody, Response, RoutingTable, Target};
 use kontiki_types::{GroupId, NodeId, SLOTS, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -513,13 +513,13 @@ impl ScatterGather {
         context: &mut OperationContext<'_>,
     ) -> Progress {
         while let Some((index, command, to)) = self.next_request() {
-            let ask = match command {
-                Parsed::Read(read) => Ask::Read(read),
+            let body = match command {
+                Parsed::Read(read) => RequestBody::Read(read),
                 Parsed::Write(write) => {
                     match context.ids.assign(&write, record_slot(&write, to), context.host) {
                         Ok(write) => {
                             self.parts[index].seq = Some(write.seq);
-                            Ask::Write(write)
+                            RequestBody::Write(write)
                         }
                         Err(refusal) => {
                             self.complete_part(index);
@@ -529,7 +529,7 @@ impl ScatterGather {
                     }
                 }
             };
-            context.requests.push(Request { ticket: first + index as u64, to, ask });
+            context.requests.push(Request { ticket: first + index as u64, to, body });
         }
         if !self.is_done() {
             return Progress::Running(Operation::Scatter(self));
@@ -540,7 +540,7 @@ impl ScatterGather {
     pub(super) fn on_answer(
         &mut self,
         index: usize,
-        answer: Answer,
+        answer: Response,
         context: &mut OperationContext<'_>,
     ) {
         let Some(seq) = self.complete_part(index) else { return };
@@ -549,14 +549,14 @@ impl ScatterGather {
         }
         let sets_markers = seq.is_some() && matches!(self.merge, Merge::Watch(_));
         match answer {
-            Answer::Reply(reply) => self.on_reply(index, reply, &context.host.routing_table()),
+            Response::Reply(reply) => self.on_reply(index, reply, &context.host.routing_table()),
             // Transactions that delete must work on a full disk. The versions that were read are safe.
-            Answer::Failed(Failure::StorageFull) if sets_markers => {}
+            Response::Failed(Failure::StorageFull) if sets_markers => {}
             // To the client, `WATCH` is a read, which has no unknown outcome.
-            Answer::Failed(Failure::Unknown) if sets_markers => {
+            Response::Failed(Failure::Unknown) if sets_markers => {
                 self.failed(Failure::Unavailable.line().as_bytes(), false);
             }
-            Answer::Failed(failure) => {
+            Response::Failed(failure) => {
                 self.failed(failure.line().as_bytes(), !failure.was_not_applied())
             }
         }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use kontiki_commands::command::{Parsed, Read, Spread, scripts};
 use kontiki_commands::{TransferredValue, Values};
 use kontiki_kv::OffloadedRead;
-use kontiki_routing::{Answer, Ask, Failure, Request, RoutingTable, Target};
+use kontiki_routing::{Failure, Request, RequestBody, Response, RoutingTable, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{CollectBTree, LogTime, Slot};
 use kontiki_values::Reply;
@@ -167,11 +167,11 @@ impl SnapshotRead {
     }
 
     /// Handles the answer to part `index` of the current round.
-    fn accept(&mut self, index: usize, answer: Answer, now: LogTime) -> ReadStep {
+    fn accept(&mut self, index: usize, answer: Response, now: LogTime) -> ReadStep {
         let fetched_bytes_max = self.fetched_bytes_max();
         let Some(part) = self.parts.get_mut(index) else { return ReadStep::Wait };
         let reply = match answer {
-            Answer::Failed(Failure::NotHere | Failure::ReplyTooLarge) if !self.is_by_slot => {
+            Response::Failed(Failure::NotHere | Failure::ReplyTooLarge) if !self.is_by_slot => {
                 self.is_by_slot = true;
                 return ReadStep::Restart;
             }
@@ -266,7 +266,7 @@ impl SnapshotRead {
         let part = self.parts.get(self.sent)?;
         let ticket = first + self.tickets_used + self.sent as u64;
         self.sent += 1;
-        Some(Request { ticket, to: part.to, ask: part.request() })
+        Some(Request { ticket, to: part.to, body: part.request() })
     }
 
     /// Assembles the reply from the validated parts.
@@ -364,9 +364,9 @@ impl ReadPart {
         Some(keys.iter().cloned().zip(values).collect())
     }
 
-    fn request(&self) -> Ask {
+    fn request(&self) -> RequestBody {
         let read = Read::Dated { reads: self.reads.clone(), watched: self.watched.clone() };
-        Ask::Read(match self.validator.versions {
+        RequestBody::Read(match self.validator.versions {
             None => read,
             Some(_) => {
                 let mut keys = Vec::new();
@@ -421,7 +421,7 @@ impl SnapshotRead {
         mut self: Box<Self>,
         first: u64,
         index: u64,
-        answer: Answer,
+        answer: Response,
         context: &mut OperationContext<'_>,
     ) -> Progress {
         // Ignore late answers from earlier rounds.

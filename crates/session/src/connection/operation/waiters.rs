@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kontiki_commands::command::dump::Restore;
 use kontiki_commands::command::run::AwaitedKeys;
 use kontiki_commands::command::{Parsed, QueueUse, Write, scripts};
-use kontiki_routing::{Answer, Ask, RoutingTable, Target};
+use kontiki_routing::{RequestBody, Response, RoutingTable, Target};
 use kontiki_types::{GroupId, Slot};
 use kontiki_values::Reply;
 
@@ -39,7 +39,7 @@ impl WaiterCheck {
     pub(crate) fn new<'a>(
         commands: impl Iterator<Item = &'a DataCommand>,
         routing: &RoutingTable,
-    ) -> Option<(Self, Vec<(Target, Ask)>)> {
+    ) -> Option<(Self, Vec<(Target, RequestBody)>)> {
         let mut uses: BTreeMap<&Bytes, KeyUse> = BTreeMap::new();
         let mut checked: BTreeMap<GroupId, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
         let mut has_script = false;
@@ -77,15 +77,15 @@ impl WaiterCheck {
             });
         }
         let requests = checked.into_iter().map(|(group, (keys, positions))| {
-            (positions, (Target::Group(group), Ask::Read(AwaitedKeys { keys }.into())))
+            (positions, (Target::Group(group), RequestBody::Read(AwaitedKeys { keys }.into())))
         });
-        let (positions, asks): (Vec<_>, Vec<_>) = requests.unzip();
-        (!asks.is_empty()).then_some((Self { positions, end: None }, asks))
+        let (positions, bodies): (Vec<_>, Vec<_>) = requests.unzip();
+        (!bodies.is_empty()).then_some((Self { positions, end: None }, bodies))
     }
 
     /// Records the answer to a request. Without a leader, there is no wait queue.
-    pub(crate) fn accept(&mut self, index: usize, answer: &Answer) {
-        let Answer::Reply(Reply::Array(awaited)) = answer else { return };
+    pub(crate) fn accept(&mut self, index: usize, answer: &Response) {
+        let Response::Reply(Reply::Array(awaited)) = answer else { return };
         let keys = self.positions[index].iter().zip(awaited);
         let ends =
             keys.filter(|(_, it)| **it == Reply::Boolean(true)).map(|(position, _)| *position);

@@ -127,16 +127,16 @@ pub(crate) fn request_users(name: &str, args: &[Bytes], host: &dyn Host) -> Opti
     };
     let routing = needs_users.then(|| host.routing_table())?;
     Some(match users::parse_request(args) {
-        Ok(ask) => {
+        Ok(body) => {
             let (to, is_write) =
-                (routing.target(ask.slot().unwrap_or_default()), matches!(ask, Parsed::Write(_)));
+                (routing.target(body.slot().unwrap_or_default()), matches!(body, Parsed::Write(_)));
             let awaiting = AwaitingUsers {
                 args: args.to_vec(),
                 cache_version: host.users_version(),
                 is_write,
             };
             DispatchStep::Request(
-                Plan::SingleGroup(ask, to),
+                Plan::SingleGroup(body, to),
                 Some(Box::new(Continuation::Users(awaiting))),
             )
         }

@@ -15,14 +15,16 @@ enum Sent {
 
 fn take_requests(client: &mut Client) -> Vec<(u64, Sent)> {
     let classify = |request: Request| {
-        let kind = match request.ask {
-            Ask::Read(Read::Wait { attempts, .. }) if attempts.is_empty() => Sent::Cancel,
-            Ask::Read(Read::Wait { attempts, is_new, .. }) => {
+        let kind = match request.body {
+            RequestBody::Read(Read::Wait { attempts, .. }) if attempts.is_empty() => Sent::Cancel,
+            RequestBody::Read(Read::Wait { attempts, is_new, .. }) => {
                 Sent::Register { is_new, attempts: attempts.len() }
             }
-            Ask::Read(Read::Ready { attempts, watches: false }) => Sent::FinalRead(attempts.len()),
-            Ask::Read(read) => panic!("{read:?}"),
-            Ask::Write(write) => {
+            RequestBody::Read(Read::Ready { attempts, watches: false }) => {
+                Sent::FinalRead(attempts.len())
+            }
+            RequestBody::Read(read) => panic!("{read:?}"),
+            RequestBody::Write(write) => {
                 let Body::Write(write) = Proposal::decode(&write.proposal).unwrap().body else {
                     panic!("no client sends that")
                 };

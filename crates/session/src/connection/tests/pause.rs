@@ -78,7 +78,7 @@ fn blocked_client_pops_nothing_during_pause() {
     assert!(client.requests.is_empty());
     assert_eq!(client.connection.deadline(), Some(kontiki_types::Instant(9)));
     unpause(&mut client);
-    assert!(matches!(client.requests[..], [Request { ask: Ask::Write(_), .. }]));
+    assert!(matches!(client.requests[..], [Request { body: RequestBody::Write(_), .. }]));
     let popped = vec![Reply::Bulk("k".into()), Reply::Bulk("x".into())];
     client.answer(client.requests[0].ticket, Reply::Array(popped));
     assert_eq!(client.output(), "*2\r\n$1\r\nk\r\n$1\r\nx\r\n");
@@ -107,7 +107,7 @@ fn evalsha_resumes_if_script_is_read_only() {
         client.host.pause.set(Some(Pause { until: kontiki_types::Instant(9), only_writes: true }));
         client.send(&format!("EVALSHA {sha1} 0"));
         let query = client.requests.pop().expect("a request");
-        assert!(matches!(query.ask, Ask::Read(_)) && client.connection.is_paused());
+        assert!(matches!(query.body, RequestBody::Read(_)) && client.connection.is_paused());
         client.answer(query.ticket, Reply::Bulk(text.into()));
         assert_eq!(client.connection.is_paused(), waits, "{text}");
         assert_eq!(client.requests.is_empty(), waits);

@@ -104,10 +104,10 @@ fn transaction_of_local_commands_returns_large_replies() {
 
 #[test]
 fn local_commands_execute_only_after_a_commit() {
-    let committed = Answer::Reply(Reply::Array(vec![Reply::Ok; 4]));
-    let failures = [Failure::Unknown, Failure::OutOfMemory].map(Answer::Failed);
-    for answer in failures.into_iter().chain([Answer::Reply(Reply::NilArray), committed]) {
-        let has_committed = matches!(answer, Answer::Reply(Reply::Array(_)));
+    let committed = Response::Reply(Reply::Array(vec![Reply::Ok; 4]));
+    let failures = [Failure::Unknown, Failure::OutOfMemory].map(Response::Failed);
+    for answer in failures.into_iter().chain([Response::Reply(Reply::NilArray), committed]) {
+        let has_committed = matches!(answer, Response::Reply(Reply::Array(_)));
         let mut client = Client::new();
         for command in ["MULTI", "CLIENT PAUSE 9 WRITE", "SELECT 2", "HELLO 3", "SET k v", "EXEC"] {
             client.send(command);

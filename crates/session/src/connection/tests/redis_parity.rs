@@ -80,13 +80,13 @@ impl Kontiki {
     fn answer_requests(&mut self) {
         let requests = std::mem::take(&mut self.client.requests);
         assert!(!requests.is_empty(), "the connection is stalled without a request");
-        for Request { ticket, ask, .. } in requests {
-            let reply = match ask {
-                Ask::Read(read) => match self.machine.query(&read, LogTime(0)) {
+        for Request { ticket, body, .. } in requests {
+            let reply = match body {
+                RequestBody::Read(read) => match self.machine.query(&read, LogTime(0)) {
                     Ok(QueryAnswer::Reply(reply)) => reply,
                     other => panic!("{other:?}"),
                 },
-                Ask::Write(write) => {
+                RequestBody::Write(write) => {
                     self.index += 1;
                     let id = LogId { term: Term(1), index: Index(self.index) };
                     let mut proposal = write.proposal.to_vec();

@@ -109,9 +109,9 @@ fn slot(number: u16) -> Slot {
 impl Client {
     /// Returns the pending requests with their targets, oldest first.
     fn take_requests(&mut self) -> Vec<(u64, Target, Parsed)> {
-        let parsed = |ask: Ask| match ask {
-            Ask::Read(read) => Parsed::Read(read),
-            Ask::Write(write) => {
+        let parsed = |body: RequestBody| match body {
+            RequestBody::Read(read) => Parsed::Read(read),
+            RequestBody::Write(write) => {
                 let proposal = Proposal::decode(&write.proposal).expect("well-formed");
                 let Body::Write(request) = proposal.body else { panic!("not a write") };
                 Parsed::Write(Write::decode(&request.command).expect("well-formed"))
@@ -119,7 +119,7 @@ impl Client {
         };
         self.requests
             .drain(..)
-            .map(|Request { ticket, to, ask }| (ticket, to, parsed(ask)))
+            .map(|Request { ticket, to, body }| (ticket, to, parsed(body)))
             .collect()
     }
 
@@ -131,7 +131,7 @@ impl Client {
     }
 
     fn fail(&mut self, ticket: u64, failure: Failure) {
-        self.connection.answer(ticket, Answer::Failed(failure), &self.host, &mut self.requests);
+        self.connection.answer(ticket, Response::Failed(failure), &self.host, &mut self.requests);
     }
 
     /// Sends a command that must need no request, and returns its reply.

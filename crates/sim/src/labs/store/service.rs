@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kontiki_commands::command::keys::Exists;
 use kontiki_commands::command::{Parsed, Write, parse};
 use kontiki_commands::{Proposal, WriteRequest};
-use kontiki_routing::{Answer, Ask, ChangeKind, RETENTION_MILLIS, SessionWrite, Target};
+use kontiki_routing::{ChangeKind, RETENTION_MILLIS, RequestBody, Response, SessionWrite, Target};
 use kontiki_types::{ClientId, Incarnation, Instant, LogTime, NodeId, Seq};
 use kontiki_values::Reply;
 use kontiki_wal::disk::Crash;
@@ -435,15 +435,15 @@ impl Service {
         // Ignore a stale log time: a deadline derived from it would expire too early.
         let log_time = state.last_log_time.filter(|(_, when)| now.since(*when) < LOG_TIME_AGE_MAX);
         let request = match (&call.command, &call.write, log_time) {
-            (Parsed::Read(read), _, _) => Ask::Read(read.clone()),
-            (Parsed::Write(_), Some(write), _) => Ask::Write(write.clone()),
+            (Parsed::Read(read), _, _) => RequestBody::Read(read.clone()),
+            (Parsed::Write(_), Some(write), _) => RequestBody::Write(write.clone()),
             // Learn the log time with an empty read, as a native client does to open its session.
-            (Parsed::Write(_), None, None) => Ask::Read(Exists { keys: Vec::new() }.into()),
+            (Parsed::Write(_), None, None) => RequestBody::Read(Exists { keys: Vec::new() }.into()),
             (Parsed::Write(write), None, Some((log_time, _))) => {
                 state.seq += 1;
                 let write = session_write(write, state.id, Seq(state.seq), log_time);
                 call.write = Some(write.clone());
-                Ask::Write(write)
+                RequestBody::Write(write)
             }
         };
         let drops_request = self.is_lossy && self.cluster.random().chance(100);
@@ -497,7 +497,7 @@ impl Service {
         self.attempt(index);
     }
 
-    fn on_response(&mut self, index: usize, answer: Option<Answer>) -> Checked {
+    fn on_response(&mut self, index: usize, answer: Option<Response>) -> Checked {
         let now = self.cluster.now();
         let state = &mut self.clerks[index];
         let node = state.nodes[state.next_node % state.nodes.len()];
@@ -507,7 +507,7 @@ impl Service {
             self.schedule_retry(index);
             return Ok(());
         }
-        let Some(Answer::Reply(reply)) = answer else {
+        let Some(Response::Reply(reply)) = answer else {
             if call.write.is_some()
                 && now.since(call.sent_at) > Duration::from_millis(RETENTION_MILLIS)
             {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use kontiki_driver::{ClientAction, Input};
 use kontiki_resp::{ReplyParse, ReplyParser};
-use kontiki_routing::{Answer, Request};
+use kontiki_routing::{Request, Response};
 use kontiki_session::host::PipelineOrder;
 use kontiki_session::{Connection, ConnectionLimits};
 use kontiki_types::{ClientId, Instant};
@@ -81,7 +81,7 @@ impl Running {
 
     /// Drives a connection: delivers `answer`, if any, then feeds it the client's queued commands
     /// and sends the replies.
-    pub(super) fn serve(&mut self, id: u64, answer: Option<(u64, Answer)>) {
+    pub(super) fn serve(&mut self, id: u64, answer: Option<(u64, Response)>) {
         let Some(open) = self.connections.get_mut(&id) else { return };
         let (connection, host, mut requests) = (&mut open.connection, &self.host, Vec::new());
         if let Some((ticket, answer)) = answer {

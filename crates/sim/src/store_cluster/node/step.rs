@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_driver::{Exit, Notice};
 use kontiki_raft::ElectionEvent;
 use kontiki_resp::Reply;
-use kontiki_routing::Answer;
+use kontiki_routing::Response;
 use kontiki_types::{ClusterVersion, GroupId, Instant, LogId, Member, NodeId, Term};
 
 use crate::shadow_log::Change;
@@ -73,7 +73,7 @@ pub(in crate::store_cluster) enum NodeOutput {
     /// A response to a native client.
     Answer {
         ticket: u64,
-        answer: Answer,
+        answer: Response,
     },
     /// The election events of an event loop iteration.
     Elections(Vec<(GroupId, ElectionEvent)>),

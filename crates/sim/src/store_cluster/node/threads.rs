@@ -8,7 +8,7 @@ use kontiki_apply::scheduler::{Completion, InlineLimits, Scheduler};
 use kontiki_apply::{BackgroundJob, Event, StageError};
 use kontiki_commands::command::Read;
 use kontiki_driver::{Exit, Input, StageRequest};
-use kontiki_routing::{Ask, Caller, Target};
+use kontiki_routing::{Caller, RequestBody, Target};
 
 use super::{FETCHER, NodeOutput, Running, Step};
 use crate::random::Random;
@@ -228,11 +228,13 @@ impl Running {
         }
         for (job, group, fetch) in output.suspended {
             let ticket = self.new_client().connection;
-            let ask =
-                Ask::Read(Read::Fetch { now: job.batch.log_time, fetch: Box::new(fetch.clone()) });
+            let body = RequestBody::Read(Read::Fetch {
+                now: job.batch.log_time,
+                fetch: Box::new(fetch.clone()),
+            });
             self.suspended.insert(ticket, (job, group, fetch));
             let caller = Caller { connection: FETCHER, ticket };
-            self.input(Input::Ask { to: Target::Group(group), caller, ask });
+            self.input(Input::Ask { to: Target::Group(group), caller, body });
         }
         output.results
     }

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_routing::{Ask, ChangeKind, Target};
+use kontiki_routing::{ChangeKind, RequestBody, Target};
 use kontiki_shard::{Call, Op, Tag, Then, Why};
 use kontiki_types::{ClientId, GroupId, Incarnation, NodeId, Seq};
 
@@ -202,7 +202,7 @@ impl Swarm {
         let write =
             session_write(&write, migration_nemesis.session, Seq(migration_nemesis.seq), log_time);
         if let Some(&node) = migration_nemesis.random.pick(&nodes) {
-            self.cluster.request_to(Target::Group(CONTROLLER), node, Ask::Write(write));
+            self.cluster.request_to(Target::Group(CONTROLLER), node, RequestBody::Write(write));
         }
     }
 }

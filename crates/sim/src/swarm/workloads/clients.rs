@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kontiki_commands::command::{Parsed, parse};
 use kontiki_commands::{Proposal, WriteRequest};
 use kontiki_resp::Reply;
-use kontiki_routing::{Answer, Ask, Failure, RETENTION_MILLIS, SessionWrite};
+use kontiki_routing::{Failure, RETENTION_MILLIS, RequestBody, Response, SessionWrite};
 use kontiki_types::{ClientId as Session, Incarnation, Instant, LogTime, NodeId, Seq};
 use kontiki_values::Reply as StoreReply;
 
@@ -227,7 +227,7 @@ impl Swarm {
                 };
                 let log_time = self.cluster.log_time_of(client.node).unwrap_or(LogTime(0));
                 session.deadline = now + SESSION_TIMEOUT;
-                let ask = match parse(&command, 0) {
+                let body = match parse(&command, 0) {
                     Ok(Parsed::Read(_)) | Err(_) => NativeRequest::Read(command.clone()),
                     Ok(Parsed::Write(write)) => {
                         let seq = Seq(session.next);
@@ -247,7 +247,7 @@ impl Swarm {
                         NativeRequest::Write(SessionWrite { client: session.id, seq, proposal })
                     }
                 };
-                session.request = Some(ask);
+                session.request = Some(body);
                 let requests = vec![Request::Command(command)];
                 client.in_flight = Some(PendingCall { requests, extra: 0, sent_at: now });
                 self.send_session_request(index);
@@ -259,16 +259,16 @@ impl Swarm {
     fn send_session_request(&mut self, index: usize) {
         let client = &mut self.clients[index];
         let Kind::Session(session) = &mut client.kind else { return };
-        let ask = match &session.request {
-            Some(NativeRequest::Write(write)) => Some(Ask::Write(write.clone())),
+        let body = match &session.request {
+            Some(NativeRequest::Write(write)) => Some(RequestBody::Write(write.clone())),
             Some(NativeRequest::Read(command)) => match parse(command, 0) {
-                Ok(Parsed::Read(read)) => Some(Ask::Read(read)),
+                Ok(Parsed::Read(read)) => Some(RequestBody::Read(read)),
                 _ => None,
             },
             None => None,
         };
-        let Some(ask) = ask else { return };
-        let ticket = self.cluster.request_to(self.cluster.target_of(&ask), client.node, ask);
+        let Some(body) = body else { return };
+        let ticket = self.cluster.request_to(self.cluster.target_of(&body), client.node, body);
         session.ticket = ticket.unwrap_or(0);
         client.generation += 1;
         let alarm = Alarm::Client(index, client.generation);
@@ -319,13 +319,15 @@ impl Swarm {
         };
         let Some(index) = self.clients.iter().position(matches) else { return Ok(()) };
         match response.answer {
-            Some(Answer::Reply(reply)) => self.finish_session_request(index, Some(to_resp(reply))),
-            Some(Answer::Failed(failure @ (Failure::NumberReused | Failure::TooLarge))) => {
+            Some(Response::Reply(reply)) => {
+                self.finish_session_request(index, Some(to_resp(reply)))
+            }
+            Some(Response::Failed(failure @ (Failure::NumberReused | Failure::TooLarge))) => {
                 let message = format!("client {index} receives {failure:?}");
                 Err(Violation::new("Exactly once", message))
             }
             // A retry with the same request id will reveal the outcome.
-            Some(Answer::Failed(_)) | None => {
+            Some(Response::Failed(_)) | None => {
                 let client = &mut self.clients[index];
                 client.generation += 1;
                 let alarm = Alarm::Client(index, client.generation);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use kontiki_commands::command::{Parsed, Write, parse};
-use kontiki_routing::{Answer, Ask, Failure, SessionWrite};
+use kontiki_routing::{Failure, RequestBody, Response, SessionWrite};
 use kontiki_types::{ClientId, Incarnation, Instant, LogTime, Seq};
 
 use super::{LEDGERS, THINK, Transfer, violation};
@@ -124,8 +124,8 @@ impl Swarm {
         let native_client = &mut self.bank.native_clients[index];
         let Some(node) = native_client.random.pick(&nodes).copied() else { return };
         let Some(sent) = &mut native_client.in_flight else { return };
-        let ask = Ask::Write(sent.write.clone());
-        sent.ticket = self.cluster.request_to(self.cluster.target_of(&ask), node, ask);
+        let body = RequestBody::Write(sent.write.clone());
+        sent.ticket = self.cluster.request_to(self.cluster.target_of(&body), node, body);
         let wait = if sent.ticket.is_some() { ATTEMPT_TIMEOUT } else { ATTEMPT_TIMEOUT / 16 };
         self.schedule_native_transfer(index, (wait, wait + wait / 8));
     }
@@ -145,7 +145,7 @@ impl Swarm {
             return Ok(Some(response));
         };
         match response.answer {
-            Some(Answer::Reply(reply)) => {
+            Some(Response::Reply(reply)) => {
                 let sent = self.bank.native_clients[index].in_flight.take();
                 if !matches!(reply, kontiki_values::Reply::Array(_)) {
                     violation(format!("a native bank client receives {reply:?}"))?;
@@ -156,11 +156,11 @@ impl Swarm {
                 }
                 self.schedule_native_transfer(index, THINK);
             }
-            Some(Answer::Failed(failure @ (Failure::NumberReused | Failure::TooLarge))) => {
+            Some(Response::Failed(failure @ (Failure::NumberReused | Failure::TooLarge))) => {
                 violation(format!("a native bank client receives {failure:?}"))?;
             }
             // A retry with the same request id will reveal the outcome.
-            Some(Answer::Failed(_)) | None => self.schedule_native_transfer(index, THINK),
+            Some(Response::Failed(_)) | None => self.schedule_native_transfer(index, THINK),
         }
         Ok(None)
     }
