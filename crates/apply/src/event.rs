@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_commands::{Checked, KeyEvent};
-use kontiki_kv::{Gate, Outcome};
+use kontiki_kv::{Outcome, SlotState};
 use kontiki_raft::{Entries, Receipt, RestartError, SnapshotMeta, StorageSpace};
 use kontiki_replica::{Core, Opened};
 use kontiki_routing::{Caller, PendingRead, Response};
@@ -106,7 +106,7 @@ pub enum Event {
         /// The group.
         group: GroupId,
         /// The reads, each with the slot and its gate.
-        reads: Vec<(PendingRead, Slot, Gate)>,
+        reads: Vec<(PendingRead, Slot, SlotState)>,
     },
     /// These reads have found keys locked by a prepared transaction.
     Locked {

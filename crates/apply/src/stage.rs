@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use kontiki_commands::EventFlags;
 use kontiki_kv::{
-    Asked, Gate, Limit, Machine, MachineError, OffloadedRead, QueryAnswer, SlotSizes,
+    Limit, Machine, MachineError, OffloadedRead, QueryAnswer, ReadResult, SlotSizes, SlotState,
 };
 use kontiki_raft::{Base, Config, Entries, EntryData, Membership, Recovered, SnapshotMeta};
 use kontiki_replica::Opened;
@@ -410,23 +410,25 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                 .map_err(|error| StageError::from_machine_error(group, &error))?;
             let reply = match result {
                 None => Response::Failed(Failure::Unavailable),
-                Some(Asked::Answer(QueryAnswer::Reply(reply))) => Response::Reply(reply),
-                Some(Asked::Answer(QueryAnswer::Due)) => {
+                Some(ReadResult::Inline(QueryAnswer::Reply(reply))) => Response::Reply(reply),
+                Some(ReadResult::Inline(QueryAnswer::Due)) => {
                     due.push(question);
                     continue;
                 }
-                Some(Asked::Answer(QueryAnswer::Closed { slot, gate })) => {
+                Some(ReadResult::Inline(QueryAnswer::Closed { slot, slot_state })) => {
                     if let Some(machine) = machine
-                        && machine.ownership().is_some_and(|owned| owned.gate(slot) == Gate::Open)
+                        && machine
+                            .ownership()
+                            .is_some_and(|owned| owned.slot_state(slot) == SlotState::Open)
                     {
                         question.read = question.read.waiting_since(machine.applied().index);
                         locked.push(question);
                     } else {
-                        barred.push((question, slot, gate));
+                        barred.push((question, slot, slot_state));
                     }
                     continue;
                 }
-                Some(Asked::Aside(read)) => {
+                Some(ReadResult::Offloaded(read)) => {
                     outputs.errands.push(BackgroundJob::Answer(Box::new(LongRead {
                         group,
                         question,

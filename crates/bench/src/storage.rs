@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kontiki_storage::engine::{
-    Compacted, Effort, Engine, FjallConfig, FjallEngine, GroupStore, Persist,
+    Compacted, Effort, Engine, GroupStore, LsmConfig, LsmEngine, Persist,
 };
 use kontiki_types::{GroupId, Index, LogId, SplitMix64, Term};
 use kontiki_values::layer::{KeyedRow, Layer};
@@ -23,7 +23,7 @@ const VALUE_WORDS: usize = 16;
 /// # Errors
 /// The engine has failed, or has not compacted.
 pub fn flush_and_compact(directory: &Path) -> Result<u64, Box<dyn Error + Send + Sync>> {
-    let mut engine = FjallEngine::open(directory, FjallConfig::default())?;
+    let mut engine = LsmEngine::open(directory, LsmConfig::default())?;
     let mut store = engine.open_group(GroupId(1))?;
     let (persister, mut random) = (store.persister(), SplitMix64::new(1));
     let (mut rows, mut compactions) = (0, 0);

@@ -96,7 +96,9 @@ pub(crate) async fn keys(
             return Ok(system.add(row.key, (kind, row.value), None)?);
         }
         let (value, before) = match KeyRow::unpacked(&row.key, kind, &row.value, 0) {
-            Some(Write::PutForm { kind, form, before, .. }) => (Value::Form(kind, form), before),
+            Some(Write::PutEncoded { kind, encoding, before, .. }) => {
+                (Value::Encoded(kind, encoding), before)
+            }
             _ => (
                 (kind == 0).then_some(Value::String(row.value)).context("unknown value type")?,
                 0,

@@ -426,8 +426,8 @@ impl<'a> Meter<'a> {
             Value::String(bytes) if bytes.len() >= AMBIGUOUS_BYTES => {
                 self.assemble(key, bytes.len()) && self.fetch_string(key, bytes.len())
             }
-            Value::Form(_, form) if form.len() >= AMBIGUOUS_BYTES => {
-                self.scan(key, form.len() as u64 / 2).is_ok()
+            Value::Encoded(_, encoding) if encoding.len() >= AMBIGUOUS_BYTES => {
+                self.scan(key, encoding.len() as u64 / 2).is_ok()
             }
             _ => true,
         }
@@ -489,7 +489,7 @@ impl<'a> Meter<'a> {
     pub fn write(self, key: &[u8], value: &Value) {
         let bytes = match value {
             Value::String(bytes) => bytes.len(),
-            Value::Form(_, form) if form.len() >= AMBIGUOUS_BYTES => form.len(),
+            Value::Encoded(_, encoding) if encoding.len() >= AMBIGUOUS_BYTES => encoding.len(),
             _ => return,
         };
         let Some(usage) = self.charged() else { return };
@@ -575,7 +575,9 @@ impl<'a> Meter<'a> {
 /// Returns the logical size of a value, which is independent of its in-memory representation.
 pub fn logical_bytes(value: &Value) -> u64 {
     match value {
-        Value::Held(collection) if collection.bytes() > INLINE_BYTES => collection.bytes() as u64,
+        Value::Collection(collection) if collection.bytes() > INLINE_BYTES => {
+            collection.bytes() as u64
+        }
         value => value.to_bytes().len() as u64,
     }
 }
@@ -584,7 +586,7 @@ pub fn logical_bytes(value: &Value) -> u64 {
 pub(crate) fn copied_bytes(value: &Value) -> u64 {
     match value {
         // Short elements take many times their size in a tree.
-        Value::Held(tree) if tree.bytes() > INLINE_BYTES => {
+        Value::Collection(tree) if tree.bytes() > INLINE_BYTES => {
             tree.bytes().max(tree.weight() / 2) as u64
         }
         value => logical_bytes(value),

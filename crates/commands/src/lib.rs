@@ -17,7 +17,6 @@ pub mod write_request;
 pub use access::{Access, AccessMut, Lookup, Record};
 pub use budget::Meter;
 pub use command::table;
-pub use command::txn::legacy_v2;
 pub use command::txn::protocol::{TxnId, WITHDRAWN};
 pub use command::txn::values::{TransferredValue, Values};
 pub use effects::{Run, ScriptEffects};

@@ -34,7 +34,7 @@ use crate::state::scan::KeyScanner;
 use crate::state::slots::Slots;
 use crate::state::watch_markers::Marker;
 use crate::watched_keys::WatchedKeys;
-use crate::{Gate, MachineError, SlotOwnership};
+use crate::{MachineError, SlotOwnership, SlotState};
 use kontiki_commands::budget::SLOT_TABLE_STEPS;
 use kontiki_commands::command::import::IMPORT_TIME;
 use kontiki_commands::command::txn::publish::{Publication, Publish};
@@ -165,13 +165,14 @@ impl<S: Store> Batch<'_, S> {
 
     /// Returns whether `slot` is frozen for a migration's cutover.
     pub(crate) fn is_frozen(&self, slot: Slot) -> bool {
-        self.ownership.is_some_and(|ownership| ownership.gate(slot) == Gate::Frozen)
+        self.ownership.is_some_and(|ownership| ownership.slot_state(slot) == SlotState::Frozen)
     }
 
     /// Enforces the limit on watch markers.
     pub(crate) fn trim_markers(&mut self) {
         let ownership = self.ownership;
-        let is_frozen = |slot| ownership.is_some_and(|owned| owned.gate(slot) == Gate::Frozen);
+        let is_frozen =
+            |slot| ownership.is_some_and(|owned| owned.slot_state(slot) == SlotState::Frozen);
         self.tables.markers.trim(is_frozen, self.overlay);
     }
 
@@ -212,7 +213,7 @@ impl<S: Store> Batch<'_, S> {
             old,
             |batch, row_key, version| {
                 let (value, location) = match (value, old_location) {
-                    (value @ (Value::String(_) | Value::Form(..)), None) => (value, None),
+                    (value @ (Value::String(_) | Value::Encoded(..)), None) => (value, None),
                     (value, _) => {
                         batch.put_pages((position.slot(), row_key), value, old_location, version)
                     }
@@ -542,7 +543,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
 
     fn borrow(&mut self, key: &[u8]) -> Option<Record> {
         let record = self.get(key)?;
-        if let Value::Held(_) = record.value {
+        if let Value::Collection(_) = record.value {
             let position = ScanPosition::of(key);
             // A migrating slot's running checksum needs the old row when the new one is written.
             if self.is_tracked(position.slot()) {
@@ -735,7 +736,7 @@ impl Extent {
         }
         let fits = match self {
             Self::Whole => {
-                if let Value::Held(_) = value {
+                if let Value::Collection(_) = value {
                     value = value.contiguous();
                 }
                 meter.read(key, &value)
@@ -771,7 +772,7 @@ pub(crate) fn version(
 pub(crate) fn keyspace_version(slots: &Slots, ownership: Option<&dyn SlotOwnership>) -> u64 {
     let (mut served, mut sum) = ([0u8; SLOTS as usize / 8], 0u64);
     for slot in (0..SLOTS).filter_map(Slot::new) {
-        if ownership.is_none_or(|ownership| ownership.gate(slot) == Gate::Open) {
+        if ownership.is_none_or(|ownership| ownership.slot_state(slot) == SlotState::Open) {
             served[usize::from(slot.get() / 8)] |= 1 << (slot.get() % 8);
             let state = slots.get(slot);
             sum = sum.wrapping_add(state.version).wrapping_add(state.incarnation);

@@ -26,7 +26,7 @@ mod write;
 mod write_back;
 
 use evict::EvictionState;
-pub use offload::{Asked, OffloadedRead};
+pub use offload::{OffloadedRead, ReadResult};
 use progress::Progress;
 pub use register::Register;
 use replicated::ReplicatedState;
@@ -62,8 +62,8 @@ use crate::state::expiry_sweep::ExpirySweep;
 use crate::state::export_cache::ExportCache;
 use crate::state::overlay::{Merged, Overlay, Stored};
 use crate::{
-    Applied, ChangedKeys, Gate, LookupCounts, MachineError, Outcome, OwnershipFactory, QueryAnswer,
-    SlotOwnership, SlotRows,
+    Applied, ChangedKeys, LookupCounts, MachineError, Outcome, OwnershipFactory, QueryAnswer,
+    SlotOwnership, SlotRows, SlotState,
 };
 
 /// The replicated state machine of one Raft group, backed by a store.
@@ -324,7 +324,7 @@ impl<S: Store> Machine<S> {
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn query(&self, read: &Read, clock: LogTime) -> Result<QueryAnswer, MachineError> {
         self.check_usable()?;
-        if let Read::Steward { query } = read {
+        if let Read::Ownership { query } = read {
             if self.is_for_register(query) {
                 return Ok(QueryAnswer::Reply(Reply::Bulk(self.register()?)));
             }
@@ -333,7 +333,7 @@ impl<S: Store> Machine<S> {
                 ownership.map(|ownership| ownership.query(query, self.state.tables.log_time));
             return Ok(QueryAnswer::Reply(answer.map_or_else(not_sharded_error, Reply::Bulk)));
         }
-        if let Read::Unsettled {} = read {
+        if let Read::Unresolved {} = read {
             return Ok(QueryAnswer::Reply(self.state.locks.barrier_status()));
         }
         if let Read::InDoubt {} = read {
@@ -411,7 +411,7 @@ impl<S: Store> Machine<S> {
         };
         let locked = || {
             let slot = self.state.locks.read_conflict(read, since, is_expired)?;
-            Some(QueryAnswer::Closed { slot, gate: Gate::Frozen })
+            Some(QueryAnswer::Closed { slot, slot_state: SlotState::Frozen })
         };
         let loading = || read.import_refusal(self.import_epoch()).map(QueryAnswer::Reply);
         self.state.reject_if_closed(read).or_else(locked).or_else(loading).map_or(Ok(read), Err)
@@ -613,12 +613,12 @@ impl<S: Store> Machine<S> {
     }
 
     fn apply_entry(&mut self, index: Index, payload: &Bytes) -> Result<(), MachineError> {
-        let Proposal { stamp: timestamp, body } =
+        let Proposal { timestamp, body } =
             Proposal::decode(payload).map_err(|source| MachineError::Entry { index, source })?;
         self.state.advance_time(timestamp);
         // An entry that resumes from a checkpoint has already expired its share of keys.
         // Deleting keys before a transaction's entry would change the keyspace that it has read.
-        if matches!(body, Body::Write(_) | Body::Rehearsed(_))
+        if matches!(body, Body::Write(_) | Body::Effects(_))
             && !Proposal::is_txn_step(payload)
             && self.progress.completed_commands(index).is_none()
             && self.expires_keys(|| has_keys(&body))
@@ -630,9 +630,9 @@ impl<S: Store> Machine<S> {
             Body::Slots(payload) => self.apply_slots(index, &payload),
             Body::Check(check) => self.apply_consistency_check(index, check),
             Body::Evict(victims) => self.evict(&victims),
-            Body::Rehearsed(effects) => self.apply_effects(index, *effects),
+            Body::Effects(effects) => self.apply_effects(index, *effects),
             Body::Commit(commit) => self.apply_commit(index, *commit),
-            Body::Level(cluster_version) => {
+            Body::Upgrade(cluster_version) => {
                 self.state.upgrade(cluster_version);
                 self.put_cluster_version();
                 Ok(())

@@ -4,7 +4,7 @@ use kontiki_types::{ClientId, Index, Seq, Slot};
 use kontiki_values::encoding::BadBytes;
 use kontiki_values::{Reply, StoreError};
 
-use crate::Gate;
+use crate::SlotState;
 
 /// The outcome of a write at one log entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -43,8 +43,8 @@ pub enum Verdict {
     Closed {
         /// The unserved slot.
         slot: Slot,
-        /// The slot's status: [`Gate::Frozen`] or [`Gate::Away`].
-        gate: Gate,
+        /// The slot's status: [`SlotState::Frozen`] or [`SlotState::Away`].
+        slot_state: SlotState,
     },
 }
 
@@ -63,8 +63,8 @@ pub enum QueryAnswer {
     Closed {
         /// The unserved slot.
         slot: Slot,
-        /// The slot's status: [`Gate::Frozen`] or [`Gate::Away`].
-        gate: Gate,
+        /// The slot's status: [`SlotState::Frozen`] or [`SlotState::Away`].
+        slot_state: SlotState,
     },
 }
 

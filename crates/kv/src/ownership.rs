@@ -20,7 +20,7 @@ use kontiki_values::BadBytes;
 
 /// The serving status of a slot in this group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Gate {
+pub enum SlotState {
     /// The slot is served.
     Open,
     /// The slot is frozen for cutover. Commands wait until it is served again, here or elsewhere.
@@ -47,7 +47,7 @@ pub trait SlotOwnership: fmt::Debug + Send {
         self.call(index, time, payload, rows).map(drop)
     }
 
-    /// Applies a call ([`Write::Steward`](kontiki_commands::command::Write::Steward)) and returns
+    /// Applies a call ([`Write::Ownership`](kontiki_commands::command::Write::Ownership)) and returns
     /// its reply. The machine deduplicates retries, so each call is applied once.
     ///
     /// # Errors
@@ -60,12 +60,12 @@ pub trait SlotOwnership: fmt::Debug + Send {
         rows: &mut dyn SlotRows,
     ) -> Result<Bytes, BadBytes>;
 
-    /// Executes a query ([`Read::Steward`](kontiki_commands::command::Read::Steward)) at log time
+    /// Executes a query ([`Read::Ownership`](kontiki_commands::command::Read::Ownership)) at log time
     /// `time`. Must also reply to unknown queries.
     fn query(&self, query: &Bytes, time: LogTime) -> Bytes;
 
     /// Returns the serving status of `slot`.
-    fn gate(&self, slot: Slot) -> Gate;
+    fn slot_state(&self, slot: Slot) -> SlotState;
 
     /// Returns an arbitrary frozen slot, if any.
     fn frozen(&self) -> Option<Slot>;
@@ -142,13 +142,13 @@ pub trait OwnershipFactory: fmt::Debug + Send {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Closed {
     pub(crate) slot: Slot,
-    pub(crate) gate: Gate,
+    pub(crate) slot_state: SlotState,
 }
 
 impl Closed {
     /// Reports a lock conflict. To other commands, the slot looks like a frozen one.
     pub(crate) fn locked(slot: Slot) -> Self {
-        Self { slot, gate: Gate::Frozen }
+        Self { slot, slot_state: SlotState::Frozen }
     }
 }
 
@@ -160,10 +160,10 @@ pub(crate) fn first_closed(
 ) -> Option<Closed> {
     let mut frozen = None;
     for slot in slots {
-        match ownership.gate(slot) {
-            Gate::Open => {}
-            gate @ Gate::Away => return Some(Closed { slot, gate }),
-            gate @ Gate::Frozen => frozen = frozen.or(Some(Closed { slot, gate })),
+        match ownership.slot_state(slot) {
+            SlotState::Open => {}
+            slot_state @ SlotState::Away => return Some(Closed { slot, slot_state }),
+            slot_state @ SlotState::Frozen => frozen = frozen.or(Some(Closed { slot, slot_state })),
         }
     }
     frozen
@@ -176,5 +176,5 @@ pub(crate) fn first_unserved(
     last: Slot,
 ) -> Option<Slot> {
     let mut slots = (first.get()..=last.get()).filter_map(Slot::new);
-    slots.find(|slot| ownership.gate(*slot) != Gate::Open)
+    slots.find(|slot| ownership.slot_state(*slot) != SlotState::Open)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::EventFlags;
 use kontiki_commands::command::Read;
-use kontiki_commands::legacy_v2::Unresolved;
+use kontiki_commands::command::txn::legacy_v2::Unresolved;
 use kontiki_commands::table::CommandId;
 use kontiki_kv::Limit;
 use kontiki_raft::{ElectionEvent, Entries, Role, SnapshotMeta, WriteBatch};

@@ -6,7 +6,7 @@
 //! deduplicated as follows:
 //!
 //! - A copy takes effect only if its slot's gate is open when its entry is applied
-//!   ([`kontiki_kv::Gate`], rule "one owner"). Otherwise it changes nothing, not even its client's
+//!   ([`kontiki_kv::SlotState`], rule "one owner"). Otherwise it changes nothing, not even its client's
 //!   low-water mark. A slot's gate is open in one group at a time, since the source's closes before
 //!   the target's opens. The entries at which a slot is open are therefore totally ordered, as if
 //!   they were in one log.
@@ -38,7 +38,7 @@ use bytes::Bytes;
 use kontiki_commands::command::Read;
 use kontiki_commands::command::run::AwaitedKeys;
 use kontiki_commands::{Body, Proposal};
-use kontiki_kv::Gate;
+use kontiki_kv::SlotState;
 use kontiki_routing::{Caller, Failure, PendingRead, RETENTION_MILLIS, RequestBody, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Incarnation, Instant, LogTime, Slot};
@@ -101,14 +101,15 @@ pub(crate) fn renew_deadline(proposal: &Bytes, log_time: LogTime) -> Option<Byte
     if Proposal::is_decision(proposal) {
         return None;
     }
-    let Ok(Proposal { stamp, body: Body::Write(mut request) }) = Proposal::decode(proposal) else {
+    let Ok(Proposal { timestamp, body: Body::Write(mut request) }) = Proposal::decode(proposal)
+    else {
         return None;
     };
     if request.deadline >= log_time {
         return None;
     }
     request.deadline = LogTime(log_time.0.saturating_add(RETENTION_MILLIS));
-    Some(Proposal { stamp, body: Body::Write(request) }.to_bytes())
+    Some(Proposal { timestamp, body: Body::Write(request) }.to_bytes())
 }
 
 /// Returns the timeout error: `Unknown` if the write may be in a log, otherwise `Unavailable`.
@@ -134,7 +135,7 @@ pub(crate) fn remove_matching<K: Copy + Ord, V>(
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReturnReason {
     /// One of its slots is not served; this attempt had no effect.
-    Closed(Slot, Gate),
+    Closed(Slot, SlotState),
     /// The write had no effect, because its session is full or the write that it names as its
     /// predecessor is missing.
     NotAdmitted,

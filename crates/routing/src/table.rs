@@ -128,7 +128,7 @@ impl RoutingTable {
                 lowest = Some(candidate);
             }
         });
-        let of_script = |write: &Write| write.data().and_then(scripts::home);
+        let of_script = |write: &Write| write.data().and_then(scripts::keyless_slot);
         lowest.map(|(_, slot)| slot).or_else(|| of_script(write)).unwrap_or_default()
     }
 

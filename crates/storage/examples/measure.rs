@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kontiki_raft::{Entry, EntryData};
-use kontiki_storage::engine::{Engine, FjallConfig, FjallEngine, GroupStore, Persist};
+use kontiki_storage::engine::{Engine, GroupStore, LsmConfig, LsmEngine, Persist};
 use kontiki_types::{GroupId, Incarnation, Index, LogId, Term};
 use kontiki_values::{Store, WriteSet};
 use kontiki_wal::disk::RealDisk;
@@ -77,7 +77,7 @@ fn measure_log(dir: &Path) -> Result<(), BoxError> {
 /// Runs read-modify-write commits of 64 rows of 128 B, while a background thread flushes.
 fn measure_state(dir: &Path) -> Result<(), BoxError> {
     const KEYS: u64 = 200_000;
-    let mut engine = FjallEngine::open(dir, FjallConfig::default())?;
+    let mut engine = LsmEngine::open(dir, LsmConfig::default())?;
     let mut store = engine.open_group(GroupId(1))?;
     let (persister, meter) = (store.persister(), engine.meter());
     std::thread::spawn(move || {

@@ -48,7 +48,7 @@ pub mod store;
 pub mod value;
 
 pub use checksum::hash64;
-pub use collection::{Collection, FormLimits};
+pub use collection::{Collection, EncodingLimits};
 pub use encoding::BadBytes;
 pub use key_meta::KeyMeta;
 pub use kind::Kind;
@@ -57,4 +57,4 @@ pub use patched_string::PatchedString;
 pub use reply::Reply;
 pub use rules::Rules;
 pub use store::{PageRows, Store, StoreError, StoreView, WriteSet};
-pub use value::{Held, Row, Value};
+pub use value::{CollectionRow, Row, Value};

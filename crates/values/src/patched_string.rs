@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 use crate::collection::pages::Paged;
-use crate::{Collection, FormLimits, Kind, Value};
+use crate::{Collection, EncodingLimits, Kind, Value};
 
 /// The unit of copying. Budgets depend on it, so changing it requires a new cluster version.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -112,7 +112,7 @@ impl PatchedString {
 
     /// Wraps the string without assembling it. [`Value::contiguous`] does that.
     pub fn into_value(self) -> Value {
-        Value::Held(Arc::new(SharedString::new(self)))
+        Value::Collection(Arc::new(SharedString::new(self)))
     }
 
     fn chunk(&self, number: usize) -> &[u8] {
@@ -169,7 +169,7 @@ impl SharedString {
 
     #[inline]
     fn of(value: &Value) -> Option<&Self> {
-        let Value::Held(held) = value else { return None };
+        let Value::Collection(held) = value else { return None };
         (&**held as &dyn Any).downcast_ref()
     }
 
@@ -211,7 +211,7 @@ impl Collection for SharedString {
         self.bytes() == 0
     }
 
-    fn encoding(&self, _: &FormLimits) -> &'static str {
+    fn encoding(&self, _: &EncodingLimits) -> &'static str {
         "raw"
     }
 

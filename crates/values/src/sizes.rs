@@ -21,14 +21,14 @@ pub fn key_size(key: &[u8], row: &Row) -> Result<u64, BadBytes> {
     let has_pages = header.location.is_some();
     let value = match row {
         Row::Bytes(row) if !has_pages => row.len(),
-        Row::Held(held) if has_pages => held.bytes(),
-        Row::Held(held) if header.kind == Kind::String => layout::HEADER + held.bytes(),
+        Row::Collection(decoded) if has_pages => decoded.bytes(),
+        Row::Collection(decoded) if header.kind == Kind::String => layout::HEADER + decoded.bytes(),
         // The root row stores the size, so no page is read.
         Row::Bytes(_) => {
             let source = Source::Lazy(Arc::new(NoPages));
             let pages = |location| Ok::<_, BadBytes>(Pages::new(Slot::of(key), location, source));
             match row.decode(pages)? {
-                Some(Row::Held(held)) => held.bytes(),
+                Some(Row::Collection(decoded)) => decoded.bytes(),
                 _ => 0,
             }
         }

@@ -26,9 +26,9 @@ pub enum Value {
     /// A string.
     String(Bytes),
     /// A serialized collection.
-    Form(Kind, Bytes),
+    Encoded(Kind, Bytes),
     /// A large collection, decoded in memory, or a [`PatchedString`](crate::PatchedString).
-    Held(Arc<dyn Collection>),
+    Collection(Arc<dyn Collection>),
 }
 
 impl Value {
@@ -36,35 +36,35 @@ impl Value {
     pub fn kind(&self) -> Kind {
         match self {
             Self::String(_) => Kind::String,
-            Self::Form(kind, _) => *kind,
-            Self::Held(collection) => collection.kind(),
+            Self::Encoded(kind, _) => *kind,
+            Self::Collection(collection) => collection.kind(),
         }
     }
 
     /// Wraps a collection, serializing it if it is small.
     pub fn of<C: Typed>(collection: &C) -> Self {
         if collection.is_large() {
-            return Self::Held(Arc::new(collection.clone()));
+            return Self::Collection(Arc::new(collection.clone()));
         }
         let mut encoded = Vec::new();
         collection.put(&mut encoded);
-        Self::Form(C::KIND, encoded.into())
+        Self::Encoded(C::KIND, encoded.into())
     }
 
     /// Validates a serialized collection and wraps it. A large one stays decoded.
     pub fn read(kind: Kind, encoded: &Bytes) -> Result<Self, BadBytes> {
         let collection = read(kind, encoded)?;
         Ok(match collection.is_large() {
-            true => Self::Held(collection),
-            false => Self::Form(kind, encoded.clone()),
+            true => Self::Collection(collection),
+            false => Self::Encoded(kind, encoded.clone()),
         })
     }
 
     /// Returns the collection, or `None` if the value has another type.
     pub fn typed<C: Typed>(&self) -> Option<Result<C, BadBytes>> {
         match self {
-            Self::Form(kind, encoded) if *kind == C::KIND => Some(C::take(encoded)),
-            Self::Held(collection) => {
+            Self::Encoded(kind, encoded) if *kind == C::KIND => Some(C::take(encoded)),
+            Self::Collection(collection) => {
                 let collection: &dyn Any = &**collection;
                 collection.downcast_ref::<C>().cloned().or_else(|| convert_hash(collection)).map(Ok)
             }
@@ -99,8 +99,8 @@ impl Value {
     /// Serializes the value as it is stored in an unpaged row.
     pub fn to_bytes(&self) -> Bytes {
         match self {
-            Self::String(bytes) | Self::Form(_, bytes) => bytes.clone(),
-            Self::Held(collection) => {
+            Self::String(bytes) | Self::Encoded(_, bytes) => bytes.clone(),
+            Self::Collection(collection) => {
                 // The size is approximate, and growing the buffer would briefly hold it twice.
                 let mut encoded = Vec::with_capacity(collection.bytes() / 8 * 9);
                 collection.put(&mut encoded);
@@ -125,7 +125,7 @@ impl Value {
     /// Returns a copy of a paged collection without its clean pages, which `loader` then provides.
     #[must_use]
     pub fn unloaded(&self, loader: &Arc<dyn PageLoader>) -> Self {
-        let Self::Held(collection) = self else { return self.clone() };
+        let Self::Collection(collection) = self else { return self.clone() };
         let (mut copy, mut number) = (collection.copied(), 0);
         if let Some(copy) = Arc::get_mut(&mut copy) {
             copy.each_tree(&mut |tree| {
@@ -133,13 +133,13 @@ impl Value {
                 number += 1;
             });
         }
-        Self::Held(copy)
+        Self::Collection(copy)
     }
 
     /// Returns the location of a stored collection's pages and its root row, or `None` if the value is
     /// not paged.
     pub fn root_row(&self) -> Option<(PageLocation, Bytes)> {
-        let Self::Held(collection) = self else { return None };
+        let Self::Collection(collection) = self else { return None };
         let mut location = None;
         self.each_tree(&mut |tree| location = location.or(tree.location()));
         let (_, location) = location?;
@@ -150,12 +150,12 @@ impl Value {
 
     /// Opens a collection from its [root row](Value::root row) and pages.
     pub fn open(kind: Kind, root_row: &[u8], pages: Pages) -> Result<Self, BadBytes> {
-        open(kind, root_row, pages).map(Self::Held)
+        open(kind, root_row, pages).map(Self::Collection)
     }
 
     /// Visits the trees of a shallow copy, which shares its nodes with this value.
     fn each_tree(&self, visit: &mut dyn FnMut(&mut dyn Paged)) {
-        if let Self::Held(collection) = self {
+        if let Self::Collection(collection) = self {
             let mut copy = collection.copied();
             if let Some(copy) = Arc::get_mut(&mut copy) {
                 copy.each_tree(visit);
@@ -166,8 +166,8 @@ impl Value {
     /// Returns the approximate memory usage in bytes.
     pub fn weight(&self) -> usize {
         match self {
-            Self::String(bytes) | Self::Form(_, bytes) => bytes.len(),
-            Self::Held(collection) => collection.weight(),
+            Self::String(bytes) | Self::Encoded(_, bytes) => bytes.len(),
+            Self::Collection(collection) => collection.weight(),
         }
     }
 }
@@ -189,8 +189,10 @@ impl Value {
     pub fn field_expiry(&self) -> FieldExpiry {
         match self {
             Self::String(_) => FieldExpiry::NONE,
-            Self::Form(kind, form) => FieldExpiry::read(*kind, form).unwrap_or(FieldExpiry::NONE),
-            Self::Held(collection) => collection.field_expiry(),
+            Self::Encoded(kind, encoding) => {
+                FieldExpiry::read(*kind, encoding).unwrap_or(FieldExpiry::NONE)
+            }
+            Self::Collection(collection) => collection.field_expiry(),
         }
     }
 
@@ -235,7 +237,7 @@ pub enum Row {
     /// A serialized row.
     Bytes(Bytes),
     /// The decoded row of a key with a large collection.
-    Held(Arc<Held>),
+    Collection(Arc<CollectionRow>),
     /// A decoded page of a collection.
     Page(Arc<dyn Page>),
 }
@@ -244,14 +246,14 @@ pub enum Row {
 const PAGE_HEADER: Header =
     Header { kind: Kind::String, expires: None, version: 0, location: None };
 
-/// A row header with its decoded collection. See [`Row::Held`].
+/// A row header with its decoded collection. See [`Row::Collection`].
 #[derive(Debug)]
-pub struct Held {
+pub struct CollectionRow {
     header: Header,
     collection: Arc<dyn Collection>,
 }
 
-impl Held {
+impl CollectionRow {
     /// Returns the approximate encoded size of the collection.
     pub(crate) fn bytes(&self) -> usize {
         self.collection.bytes()
@@ -262,11 +264,11 @@ impl Row {
     /// Builds a key's row.
     pub fn of(header: Header, value: &Value) -> Self {
         match value {
-            Value::Held(collection) => {
+            Value::Collection(collection) => {
                 let collection = Arc::clone(collection);
-                Self::Held(Arc::new(Held { header, collection }))
+                Self::Collection(Arc::new(CollectionRow { header, collection }))
             }
-            Value::String(bytes) | Value::Form(_, bytes) => {
+            Value::String(bytes) | Value::Encoded(_, bytes) => {
                 Self::Bytes(layout::data_row(header, bytes))
             }
         }
@@ -291,14 +293,16 @@ impl Row {
             None => read(header.kind, &layout::value(row))?,
         };
         let keep_decoded = header.location.is_some() || collection.is_large();
-        Ok(keep_decoded.then(|| Self::Held(Arc::new(Held { header, collection }))))
+        Ok(keep_decoded.then(|| Self::Collection(Arc::new(CollectionRow { header, collection }))))
     }
 
     /// Detaches the row from the store's lazy page loader. A view needs this, because the store's
     /// pages may have changed since.
     pub fn detached(&self) -> Self {
         match self {
-            Self::Held(held) if held.header.location.is_some() => Self::Bytes(self.to_bytes()),
+            Self::Collection(decoded) if decoded.header.location.is_some() => {
+                Self::Bytes(self.to_bytes())
+            }
             _ => self.clone(),
         }
     }
@@ -306,9 +310,9 @@ impl Row {
     /// Returns the row with the same value and a new header.
     pub fn with(&self, header: Header) -> Self {
         match self {
-            Self::Held(held) => {
-                let collection = Arc::clone(&held.collection);
-                Self::Held(Arc::new(Held { header, collection }))
+            Self::Collection(decoded) => {
+                let collection = Arc::clone(&decoded.collection);
+                Self::Collection(Arc::new(CollectionRow { header, collection }))
             }
             Self::Bytes(row) => Self::Bytes(layout::data_row(header, &layout::value(row))),
             Self::Page(_) => self.clone(),
@@ -322,8 +326,8 @@ impl Row {
 
     /// Like [`Row::write_pages`], but leaves up to `pages_max` pages dirty, and returns their number.
     pub fn write_pages_beyond(&mut self, pages_max: usize, put: Put<'_>) -> usize {
-        let Self::Held(held) = self else { return 0 };
-        let mut collection = held.collection.copied();
+        let Self::Collection(decoded) = self else { return 0 };
+        let mut collection = decoded.collection.copied();
         let (mut number, mut pages) = (0, 0);
         if let Some(unshared) = Arc::get_mut(&mut collection) {
             unshared.each_tree(&mut |tree| {
@@ -332,7 +336,7 @@ impl Row {
                 number += 1;
             });
         }
-        *self = Self::Held(Arc::new(Held { header: held.header, collection }));
+        *self = Self::Collection(Arc::new(CollectionRow { header: decoded.header, collection }));
         pages
     }
 
@@ -340,7 +344,7 @@ impl Row {
     pub fn header(&self) -> Result<Header, BadBytes> {
         match self {
             Self::Bytes(row) => layout::read_header(row),
-            Self::Held(held) => Ok(held.header),
+            Self::Collection(decoded) => Ok(decoded.header),
             Self::Page(_) => Ok(PAGE_HEADER),
         }
     }
@@ -349,7 +353,9 @@ impl Row {
     pub fn meta(&self) -> Result<KeyMeta, BadBytes> {
         match self {
             Self::Bytes(row) => KeyMeta::read(row),
-            Self::Held(held) => Ok(KeyMeta::new(held.header, held.collection.field_expiry())),
+            Self::Collection(decoded) => {
+                Ok(KeyMeta::new(decoded.header, decoded.collection.field_expiry()))
+            }
             Self::Page(_) => Ok(KeyMeta::new(PAGE_HEADER, FieldExpiry::NONE)),
         }
     }
@@ -358,8 +364,8 @@ impl Row {
     pub fn value(&self, kind: Kind) -> Value {
         match (self, kind) {
             (Self::Bytes(row), Kind::String) => Value::String(layout::value(row)),
-            (Self::Bytes(row), kind) => Value::Form(kind, layout::value(row)),
-            (Self::Held(held), _) => Value::Held(Arc::clone(&held.collection)),
+            (Self::Bytes(row), kind) => Value::Encoded(kind, layout::value(row)),
+            (Self::Collection(decoded), _) => Value::Collection(Arc::clone(&decoded.collection)),
             (Self::Page(_), _) => Value::String(self.to_bytes()),
         }
     }
@@ -368,14 +374,14 @@ impl Row {
     pub fn to_bytes(&self) -> Bytes {
         match self {
             Self::Bytes(row) => row.clone(),
-            Self::Held(held) if held.header.location.is_some() => {
-                let mut row = layout::encode_header(held.header, ROOT_ROW_BYTES);
-                held.collection.put_root_row(&mut row);
+            Self::Collection(decoded) if decoded.header.location.is_some() => {
+                let mut row = layout::encode_header(decoded.header, ROOT_ROW_BYTES);
+                decoded.collection.put_root_row(&mut row);
                 row.into()
             }
-            Self::Held(held) => {
-                let mut row = layout::encode_header(held.header, held.collection.weight());
-                held.collection.put(&mut row);
+            Self::Collection(decoded) => {
+                let mut row = layout::encode_header(decoded.header, decoded.collection.weight());
+                decoded.collection.put(&mut row);
                 row.into()
             }
             Self::Page(node) => {
@@ -390,7 +396,7 @@ impl Row {
     pub fn into_bytes(self) -> Bytes {
         match self {
             Self::Bytes(row) => row,
-            held => held.to_bytes(),
+            decoded => decoded.to_bytes(),
         }
     }
 
@@ -399,8 +405,8 @@ impl Row {
     pub fn weight(&self) -> usize {
         match self {
             Self::Bytes(row) => row.len(),
-            Self::Held(held) if held.header.location.is_some() => ROOT_ROW_BYTES,
-            Self::Held(held) => held.collection.weight(),
+            Self::Collection(decoded) if decoded.header.location.is_some() => ROOT_ROW_BYTES,
+            Self::Collection(decoded) => decoded.collection.weight(),
             Self::Page(node) => node.weight(),
         }
     }
@@ -409,7 +415,9 @@ impl Row {
     #[inline]
     pub fn paged(&self) -> Option<&dyn Collection> {
         match self {
-            Self::Held(held) if held.header.location.is_some() => Some(&*held.collection),
+            Self::Collection(decoded) if decoded.header.location.is_some() => {
+                Some(&*decoded.collection)
+            }
             _ => None,
         }
     }
@@ -448,12 +456,12 @@ impl Value {
         put: Put<'_>,
     ) -> PagedValue {
         let unpaged = |value| PagedValue { value, location: None, is_deferred: false };
-        let Self::Held(shared) = self else { return unpaged(self) };
+        let Self::Collection(shared) = self else { return unpaged(self) };
         let is_shared = Arc::strong_count(&shared) > 1;
         let mut collection = if is_shared { shared.copied() } else { shared };
         // The collection is unshared by now. If it were not, it would stay unpaged.
         let Some(unshared) = Arc::get_mut(&mut collection) else {
-            return unpaged(Self::Held(collection));
+            return unpaged(Self::Collection(collection));
         };
         let (mut trees, mut has_pages, mut is_known) = (0, false, known.is_some());
         unshared.each_tree(&mut |tree| {
@@ -463,7 +471,7 @@ impl Value {
         });
         // A small collection stays in one row, unless its trees already have pages.
         if trees == 0 || !has_pages && unshared.bytes() <= UNPAGED_BYTES_MAX {
-            return unpaged(Self::Held(collection));
+            return unpaged(Self::Collection(collection));
         }
         let is_deferred = may_defer && is_known;
         let keeps_generation = is_known || injected(InjectedBug::LifeServesTwice);
@@ -481,7 +489,7 @@ impl Value {
             tree.set_location(slot, location);
             number += 1;
         });
-        PagedValue { value: Self::Held(collection), location: Some(location), is_deferred }
+        PagedValue { value: Self::Collection(collection), location: Some(location), is_deferred }
     }
 }
 

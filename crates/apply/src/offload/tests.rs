@@ -13,8 +13,8 @@ use crate::stage::tests::{GROUP, stage};
 fn prepare() -> Body {
     let (client, seq, slot, deadline) = (ClientId::default(), Seq(1), Slot::of(b"k"), LogTime(100));
     let step = Step::Prepare {
-        txn: Txn { id: TxnId { client, seq }, home: slot, deadline },
-        stamp: LogTime(0),
+        txn: Txn { id: TxnId { client, seq }, coordinator_slot: slot, deadline },
+        timestamp: LogTime(0),
         locks: LockSet::Keys(["k".into()].into()),
         frees: false,
         part: Payload { staged: 0, tail: encode_field(&Part::default()) },
@@ -29,8 +29,11 @@ fn prepare() -> Body {
 /// group to be of an older version, so the prepared key used to stay locked.
 #[test]
 fn upgrade_is_reported_before_a_prepare_of_the_same_batch() {
-    let batch = [(1, Body::Level(ClusterVersion::THIRD)), (2, prepare())].map(|(index, body)| {
-        (LogId::new(Term(1), Index(index)), Some(Proposal { stamp: LogTime(0), body }.to_bytes()))
+    let batch = [(1, Body::Upgrade(ClusterVersion::THIRD)), (2, prepare())].map(|(index, body)| {
+        (
+            LogId::new(Term(1), Index(index)),
+            Some(Proposal { timestamp: LogTime(0), body }.to_bytes()),
+        )
     });
     let mut outputs = Outputs::default();
     stage().apply(GROUP, &batch, &mut outputs).unwrap();

@@ -31,17 +31,17 @@ pub(super) struct Regrouper {
 
 impl Regrouper {
     /// Adds the next part of a set, and returns those that are ready to be sent.
-    pub(super) fn push(&mut self, form: Bytes, is_last: bool) -> Result<Vec<RegroupedPart>> {
-        let part = SortedSet::take(&form)?;
+    pub(super) fn push(&mut self, encoding: Bytes, is_last: bool) -> Result<Vec<RegroupedPart>> {
+        let part = SortedSet::take(&encoding)?;
         // Large members fill pages of their own, and must not make a part exceed the request limit.
-        if form.len() > part.len() * (PART_BYTES_MAX / PART_MEMBERS_MIN) {
+        if encoding.len() > part.len() * (PART_BYTES_MAX / PART_MEMBERS_MIN) {
             let mut parts = self.flush();
-            parts.push((self.sent, form));
+            parts.push((self.sent, encoding));
             self.sent += part.len() as u64;
             return Ok(parts);
         }
         self.window.extend(part.range(0..part.len()).cloned());
-        self.window_bytes += form.len();
+        self.window_bytes += encoding.len();
         Ok(if is_last || self.window_bytes >= WINDOW_BYTES { self.flush() } else { Vec::new() })
     }
 
@@ -51,9 +51,9 @@ impl Regrouper {
         self.sent_bytes += bytes;
         let ranges = self.sent_bytes.div_ceil(WINDOW_BYTES).min(window.len() / PART_MEMBERS_MIN);
         let parts = split_by_index(window, ranges.max(bytes.div_ceil(PART_BYTES_MAX)));
-        let number = |(form, members): (Bytes, usize)| {
+        let number = |(encoding, members): (Bytes, usize)| {
             self.sent += members as u64;
-            (self.sent - members as u64, form)
+            (self.sent - members as u64, encoding)
         };
         parts.into_iter().map(number).collect()
     }
@@ -76,15 +76,17 @@ mod tests {
             let score = if nth == 7 { -0.0 } else { f64::from(nth / 3) };
             Scored { score, name: (&name).into() }
         };
-        let set = Value::Held(Arc::new(SortedSet::from_members((0..25_000).map(member).collect())));
+        let set =
+            Value::Collection(Arc::new(SortedSet::from_members((0..25_000).map(member).collect())));
         let rows = KeyRow::of(&Bytes::from_static(b"key"), &set, None);
         let (mut regrouper, mut loaded, mut members) = (Regrouper::default(), None::<Value>, 0);
         for (nth, row) in rows.iter().enumerate() {
-            for (before, form) in regrouper.push(row.value.clone(), nth + 1 == rows.len()).unwrap()
+            for (before, encoding) in
+                regrouper.push(row.value.clone(), nth + 1 == rows.len()).unwrap()
             {
                 assert_eq!(before, members);
-                members += SortedSet::take(&form).unwrap().len() as u64;
-                let part = Value::read(Kind::SortedSet, &form).unwrap();
+                members += SortedSet::take(&encoding).unwrap().len() as u64;
+                let part = Value::read(Kind::SortedSet, &encoding).unwrap();
                 let extend = |it: Value| it.with_part(&part, before as usize).unwrap().unwrap();
                 loaded = Some(loaded.map_or_else(|| part.clone(), extend));
             }

@@ -82,15 +82,17 @@ impl StagedUpload {
                 part.context("the source ended before the value's last part")?;
             let expires = row.expires_at_ms.map(LogTime);
             let pieces = match KeyRow::unpacked(&row.key, kind, &row.value, 0) {
-                Some(Write::PutForm { kind: kind @ Kind::SortedSet, form, .. }) => {
-                    let ready = regrouper.push(form, is_last)?;
+                Some(Write::PutEncoded { kind: kind @ Kind::SortedSet, encoding, .. }) => {
+                    let ready = regrouper.push(encoding, is_last)?;
                     let (count, ready) = (ready.len(), (1..).zip(ready));
                     ready
-                        .map(|(nth, (before, form))| (kind, before, form, is_last && nth == count))
+                        .map(|(nth, (before, encoding))| {
+                            (kind, before, encoding, is_last && nth == count)
+                        })
                         .collect()
                 }
-                Some(Write::PutForm { kind, form, before, .. }) => {
-                    vec![(kind, before, form, is_last)]
+                Some(Write::PutEncoded { kind, encoding, before, .. }) => {
+                    vec![(kind, before, encoding, is_last)]
                 }
                 _ if kind == 0 && row.value.len() > STRING_BYTES => {
                     let end = row.value.split_off(STRING_BYTES);
@@ -99,7 +101,7 @@ impl StagedUpload {
                 }
                 _ => bail!("a part of the value is malformed"),
             };
-            for (kind, before, form, is_last) in pieces {
+            for (kind, before, encoding, is_last) in pieces {
                 let part = StagePart {
                     key: self.key.clone(),
                     copy: self.copy.clone(),
@@ -111,7 +113,7 @@ impl StagedUpload {
                     expires,
                     kind,
                     before,
-                    form,
+                    encoding,
                 };
                 match self.execute(&part.into()).await? {
                     UploadStatus::Written => return Ok(LoadCounts::WRITTEN),

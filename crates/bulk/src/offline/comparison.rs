@@ -7,7 +7,7 @@ use kontiki_commands::command::Read;
 use kontiki_commands::command::txn::encoding::decode_field;
 use kontiki_commands::command::txn::protocol::InDoubt;
 use kontiki_kv::{Machine, MachineError, QueryAnswer};
-use kontiki_storage::engine::{FjallConfig, FjallEngine, FjallStore, link_states};
+use kontiki_storage::engine::{LsmConfig, LsmEngine, LsmStore, link_states};
 use kontiki_storage::verify::lock;
 use kontiki_types::{GroupId, Index};
 use kontiki_values::Reply;
@@ -41,7 +41,7 @@ pub fn compare_replicas(dirs: &[PathBuf], scratch: &Path) -> Result<Vec<String>,
         }
         let links = scratch.join(number.to_string());
         link_states(&path.join("state"), &links)?;
-        nodes.push((path, directory, logs, FjallEngine::open(&links, FjallConfig::default())?));
+        nodes.push((path, directory, logs, LsmEngine::open(&links, LsmConfig::default())?));
     }
     let mut problems = Vec::new();
     for (group, last) in common {
@@ -67,7 +67,7 @@ pub fn compare_replicas(dirs: &[PathBuf], scratch: &Path) -> Result<Vec<String>,
     Ok(problems)
 }
 
-fn unfinished_transactions(machine: &Machine<FjallStore>) -> Result<Vec<String>, MachineError> {
+fn unfinished_transactions(machine: &Machine<LsmStore>) -> Result<Vec<String>, MachineError> {
     let in_doubt = match machine.query(&Read::InDoubt {}, machine.log_time())? {
         QueryAnswer::Reply(Reply::Bulk(bytes)) => decode_field(&bytes).ok(),
         _ => None,
@@ -82,8 +82,8 @@ fn unfinished_transactions(machine: &Machine<FjallStore>) -> Result<Vec<String>,
 }
 
 fn differences(
-    first: &Machine<FjallStore>,
-    other: &Machine<FjallStore>,
+    first: &Machine<LsmStore>,
+    other: &Machine<LsmStore>,
 ) -> Result<Vec<String>, MachineError> {
     if first.state_hash()? == other.state_hash()? {
         return Ok(Vec::new());

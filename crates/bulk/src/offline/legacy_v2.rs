@@ -6,19 +6,19 @@ use bytes::Bytes;
 use kontiki_commands::TxnId;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::txn::encoding::decode_field;
-use kontiki_commands::legacy_v2::{Decided, Held, TxnStep, Unresolved};
+use kontiki_commands::command::txn::legacy_v2::{Decided, LockRecord, TxnStep, Unresolved};
 use kontiki_types::{CollectBTree, GroupId, Slot};
 use kontiki_values::BadBytes;
 
 /// The locks and commit records of all groups.
 #[derive(Default)]
 pub(super) struct Unfinished {
-    locks: BTreeMap<GroupId, Vec<(TxnId, Held)>>,
+    locks: BTreeMap<GroupId, Vec<(TxnId, LockRecord)>>,
     decisions: BTreeMap<TxnId, Decided>,
 }
 
 impl Unfinished {
-    /// Adds a group's reply to `Read::Unsettled`.
+    /// Adds a group's reply to `Read::Unresolved`.
     pub(super) fn add(&mut self, group: GroupId, reply: &Bytes) -> Result<(), BadBytes> {
         let Unresolved { decided, mut held } = decode_field(reply)?;
         held.retain(|(id, held)| held.as_barrier(*id).is_none());
@@ -39,7 +39,7 @@ impl Unfinished {
                 let keys = decided.keys.iter().filter(|(key, _)| locked.contains(key));
                 TxnStep::Release { id: *id, keys: keys.cloned().collect(), record: None }.into()
             });
-            (*id, held.home, &held.keys[..], release)
+            (*id, held.coordinator_slot, &held.keys[..], release)
         })
     }
 
@@ -53,6 +53,6 @@ impl Unfinished {
 
 /// Returns the transaction that a logged write resolves, if any.
 pub(super) fn resolved_by(write: &Write) -> Option<TxnId> {
-    let Write::Joint { step } = write else { return None };
+    let Write::TxnV2 { step } = write else { return None };
     write.unlocks_keys().then(|| step.id())
 }

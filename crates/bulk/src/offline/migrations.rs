@@ -46,7 +46,8 @@ pub(super) fn in_cutover(
     groups: &BTreeMap<GroupId, OwnedSlots>,
     owners: &BTreeMap<Slot, GroupId>,
 ) -> SlotSet {
-    let unserved = owners.iter().filter(|(slot, owner)| groups[owner].gate(**slot) != Gate::Open);
+    let unserved =
+        owners.iter().filter(|(slot, owner)| groups[owner].slot_state(**slot) != Gate::Open);
     unserved.map(|(slot, _)| *slot).collect()
 }
 

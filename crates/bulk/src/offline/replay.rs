@@ -16,7 +16,7 @@ use kontiki_kv::{Machine, Outcome, Verdict};
 use kontiki_raft::{EntryData, Recovered};
 use kontiki_replica::ownership::BEGINS_AFTER;
 use kontiki_replica::placement::generation_of;
-use kontiki_storage::engine::{Engine, FjallEngine, FjallStore};
+use kontiki_storage::engine::{Engine, LsmEngine, LsmStore};
 use kontiki_types::{ClientId, GroupId, IndirectSort, LogId, LogTime, Member, Seq};
 use kontiki_values::{Reply, Store};
 use kontiki_wal::directory::Directory;
@@ -119,11 +119,11 @@ fn contains(log: &Recovered<Bytes>, entry: LogId) -> bool {
 
 /// Opens a replica's state, or the initial state if it has none and its log is complete.
 pub(super) fn open_state(
-    engine: &mut FjallEngine,
+    engine: &mut LsmEngine,
     directory: &Directory<ReadOnlyDisk>,
     group: GroupId,
     log: Option<&Recovered<Bytes>>,
-) -> Result<Machine<FjallStore>, String> {
+) -> Result<Machine<LsmStore>, String> {
     let mut store = engine.open_group(group).map_err(|error| error.to_string())?;
     if store.applied() == LogId::ZERO {
         // A replica that has joined without a snapshot has every entry, but no base.

@@ -23,9 +23,7 @@ use kontiki_kv::KeyView;
 use kontiki_replica::ownership::{CONTROLLER, owned_slots_of};
 use kontiki_routing::FIRST_GROUP;
 use kontiki_shard::{GroupRef, OwnedSlots, SlotSet};
-use kontiki_storage::engine::{
-    Engine, EngineError, FjallConfig, FjallEngine, FjallStore, link_states,
-};
+use kontiki_storage::engine::{Engine, EngineError, LsmConfig, LsmEngine, LsmStore, link_states};
 use kontiki_storage::verify::{VerifyError, lock};
 use kontiki_types::{CollectBTree, GroupId, LogId, Slot};
 pub use kontiki_values::Kind;
@@ -103,7 +101,7 @@ pub struct SalvagedGroup {
 }
 
 /// The replicas of each group.
-type Replicas = BTreeMap<GroupId, Vec<SurvivingReplica<FjallStore>>>;
+type Replicas = BTreeMap<GroupId, Vec<SurvivingReplica<LsmStore>>>;
 
 /// The data recovered from a set of directories.
 pub struct Salvage {
@@ -111,13 +109,13 @@ pub struct Salvage {
     lineage: Option<Lineage>,
     epoch: u64,
     /// The data groups.
-    groups: BTreeMap<GroupId, ReplayedGroup<FjallStore>>,
+    groups: BTreeMap<GroupId, ReplayedGroup<LsmStore>>,
     owners: BTreeMap<Slot, GroupId>,
     notes: Vec<String>,
     in_doubt: Vec<String>,
     is_atomic: bool,
     /// Declared before `_locks`, so that the engines are dropped first.
-    _engines: Vec<FjallEngine>,
+    _engines: Vec<LsmEngine>,
     _locks: Vec<Option<fs::File>>,
 }
 
@@ -160,7 +158,7 @@ impl Salvage {
             salvage.open_replicas(
                 path,
                 &directory,
-                FjallEngine::open(&links, FjallConfig::default())?,
+                LsmEngine::open(&links, LsmConfig::default())?,
                 &mut replicas,
             )?;
             salvage._locks.push(lock);
@@ -273,7 +271,7 @@ impl Salvage {
         &mut self,
         path: &Path,
         directory: &Directory<ReadOnlyDisk>,
-        mut engine: FjallEngine,
+        mut engine: LsmEngine,
         replicas: &mut Replicas,
     ) -> Result<(), SalvageError> {
         let incarnation = directory.identity().incarnation;

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::strings::Append;
 use kontiki_commands::command::txn::encoding::encode_field;
+use kontiki_commands::command::txn::legacy_v2::{Decision, TxnStep};
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Commit, CommitRecord, Part, Payload, Step, Txn};
-use kontiki_commands::legacy_v2::{Decision, TxnStep};
 use kontiki_commands::{Body, Proposal, ScriptEffects, TxnId, WriteRequest};
 use kontiki_kv::{KeyView, Machine};
 use kontiki_raft::{Base, Entry, EntryData, Membership, Recovered};
@@ -119,26 +119,37 @@ fn most_up_to_date_log_is_replayed_on_any_state() {
 
 /// Returns the entries of a transaction that appends to the participant's key, in causal order.
 fn transaction(is_version_2: bool) -> Vec<(GroupId, Bytes)> {
-    let (id, home) = (TxnId { client: ClientId::default(), seq: Seq(9) }, Slot::of(b"home"));
-    let joint = |seq, step| proposal(seq, &Write::Joint { step: Box::new(step) });
+    let (id, coordinator_slot) =
+        (TxnId { client: ClientId::default(), seq: Seq(9) }, Slot::of(b"home"));
+    let joint = |seq, step| proposal(seq, &Write::TxnV2 { step: Box::new(step) });
     let key = Bytes::from("k");
     if is_version_2 {
         let (keys, unread, watched) = (vec![key.clone()], Vec::new(), Vec::new());
         let (deadline, frees) = (DEADLINE, false);
-        let hold = TxnStep::Hold { id, home, deadline, keys, unread, watched, frees, stamp: None };
+        let hold = TxnStep::Hold {
+            id,
+            coordinator_slot,
+            deadline,
+            keys,
+            unread,
+            watched,
+            frees,
+            request_id: None,
+        };
         let (held, write) = (vec![(key, None)], Box::new(append("x")));
-        let decision = Decision { id, home, own: Vec::new(), held, write, stamp: None };
+        let decision =
+            Decision { id, coordinator_slot, own: Vec::new(), held, write, request_id: None };
         return vec![
             (PARTICIPANT, joint(1, hold)),
             (COORDINATOR, joint(9, TxnStep::Decide(decision))),
         ];
     }
-    let txn = Txn { id, home, deadline: DEADLINE };
+    let txn = Txn { id, coordinator_slot, deadline: DEADLINE };
     let writes = vec![(ClientId::default(), append("x"))];
     let mut tail = encode_field(&Part { writes, ..Part::default() });
     let stage = Step::Stage { txn, number: 0, chunk: tail.split_to(5), frees: false };
     let (locks, part) = (LockSet::Keys([key].into()), Payload { staged: 1, tail });
-    let prepare = Step::Prepare { txn, stamp: LogTime(0), locks, frees: false, part };
+    let prepare = Step::Prepare { txn, timestamp: LogTime(0), locks, frees: false, part };
     let (now, directly_after, keys, versions, scripts, runs) = Default::default();
     let effects = ScriptEffects { now, directly_after, keys, versions, scripts, runs };
     let body = Body::Commit(Box::new(Commit {
@@ -151,9 +162,9 @@ fn transaction(is_version_2: bool) -> Vec<(GroupId, Bytes)> {
     vec![
         (PARTICIPANT, proposal(1, &stage.into())),
         (PARTICIPANT, proposal(2, &prepare.into())),
-        (COORDINATOR, Proposal { stamp: LogTime(0), body }.to_bytes()),
+        (COORDINATOR, Proposal { timestamp: LogTime(0), body }.to_bytes()),
         (PARTICIPANT, proposal(3, &Step::Resolve { id, is_committed: true }.into())),
-        (COORDINATOR, joint(4, TxnStep::Forget { id, home })),
+        (COORDINATOR, joint(4, TxnStep::Forget { id, coordinator_slot })),
     ]
 }
 

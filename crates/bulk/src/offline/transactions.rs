@@ -55,7 +55,7 @@ pub(super) fn resolve<S: Store>(
         let query = |read| query(group, &read).map_err(|error| (id, error));
         let in_doubt = decode_field::<InDoubt>(&query(Read::InDoubt {})?);
         unfinished.insert(id, in_doubt.map_err(|error| (id, error.to_string()))?);
-        version_2.add(id, &query(Read::Unsettled {})?).map_err(|error| (id, error.to_string()))?;
+        version_2.add(id, &query(Read::Unresolved {})?).map_err(|error| (id, error.to_string()))?;
         steps.scan(id, group);
     }
     let records = || unfinished.values().flat_map(|it| &it.committed);
@@ -73,17 +73,22 @@ pub(super) fn resolve<S: Store>(
                 Some(LockSet::Keys(keys)) => list_keys(keys),
                 _ => "any of its keys".to_owned(),
             };
-            (txn.id, txn.home, keys, steps.committed.contains(&txn.id).then(|| step.into()))
+            (
+                txn.id,
+                txn.coordinator_slot,
+                keys,
+                steps.committed.contains(&txn.id).then(|| step.into()),
+            )
         });
-        let held = version_2
-            .prepared_in(id)
-            .map(|(txn, home, keys, commit)| (txn, home, list_keys(keys), commit));
-        for (txn, home, keys, commit) in prepared.chain(held) {
+        let held = version_2.prepared_in(id).map(|(txn, coordinator_slot, keys, commit)| {
+            (txn, coordinator_slot, list_keys(keys), commit)
+        });
+        for (txn, coordinator_slot, keys, commit) in prepared.chain(held) {
             if let Some(commit) = commit {
                 group.execute(&commit).map_err(|error| (id, error))?;
                 steps.resolved.insert((id, txn));
                 resolution.completed.insert(txn);
-            } else if !group.has_majority || !is_complete(home) {
+            } else if !group.has_majority || !is_complete(coordinator_slot) {
                 let text = format!("group {id} rolls back a transaction that may have committed");
                 resolution.in_doubt.push(format!("{text}, on {keys}"));
             }
@@ -97,7 +102,7 @@ pub(super) fn resolve<S: Store>(
         for id in record.participants.iter().filter(|id| may_lack(**id, record.txn.id)) {
             resolution.in_doubt.push(format!(
                 "group {id} may lack its part of a transaction that committed in slot {}",
-                record.txn.home.get()
+                record.txn.coordinator_slot.get()
             ));
         }
     }

@@ -142,13 +142,13 @@ pub enum Write {
         version: u64,
     },
     /// Native API: sets a key to a serialised collection, as exported by a view.
-    PutForm {
+    PutEncoded {
         /// The key.
         key: Bytes,
         /// The value's type.
         kind: Kind,
         /// The value in its row encoding.
-        form: Bytes,
+        encoding: Bytes,
         /// The expiry in milliseconds of log time, or 0 for none.
         expires: u64,
         /// The number of elements already stored, for a later part of a large collection. 0 for the
@@ -169,14 +169,14 @@ pub enum Write {
         step: Box<Step>,
     },
     /// A recovery step of a cross-group transaction, or any step at cluster version 2.
-    Joint {
+    TxnV2 {
         /// The step.
         step: Box<TxnStep>,
     },
     /// An opaque write to the group's slot ownership component (`SlotOwnership`), which replies
     /// with opaque bytes. It is exempt from the ownership check, and cannot be part of a
     /// transaction.
-    Steward {
+    Ownership {
         /// The encoded ownership command.
         call: Bytes,
     },
@@ -301,7 +301,7 @@ pub enum Read {
     },
     /// A query for the unresolved cross-group transactions ([`Unresolved`](crate::Unresolved)). It
     /// is exempt from the ownership check.
-    Unsettled {},
+    Unresolved {},
     /// A query for the unfinished transactions ([`InDoubt`](txn::protocol::InDoubt)). It is exempt
     /// from the ownership check.
     InDoubt {},
@@ -324,7 +324,7 @@ pub enum Read {
     /// An opaque query to the group's slot ownership component (`SlotOwnership`), which replies
     /// with opaque bytes. It is exempt from the ownership check, and cannot be part of a
     /// transaction.
-    Steward {
+    Ownership {
         /// The encoded ownership query.
         query: Bytes,
     },

@@ -130,7 +130,7 @@ command! {
         /// The elements of the earlier parts, as in [`KeyRow`](crate::KeyRow), or their bytes for a
         /// string.
         before: u64,
-        form: Bytes,
+        encoding: Bytes,
     }
 }
 
@@ -183,13 +183,15 @@ impl StagePart {
         }
         let malformed = |_| error::fixed(error::BAD_DATA);
         let part = match self.kind {
-            Kind::String => Value::String(self.form.clone()),
-            kind => Value::read(kind, &self.form).map_err(malformed)?,
+            Kind::String => Value::String(self.encoding.clone()),
+            kind => Value::read(kind, &self.encoding).map_err(malformed)?,
         };
         let elements = match &part {
             Value::String(bytes) => bytes.len(),
-            Value::Held(collection) => collection.elements(),
-            Value::Form(kind, form) => collection::read(*kind, form).map_err(malformed)?.elements(),
+            Value::Collection(collection) => collection.elements(),
+            Value::Encoded(kind, encoding) => {
+                collection::read(*kind, encoding).map_err(malformed)?.elements()
+            }
         };
         let copy = (self.number > 0).then(|| state.get(&self.copy)).flatten();
         let whole = match (copy.map(|record| record.value), part) {

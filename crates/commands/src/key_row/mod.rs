@@ -41,9 +41,9 @@ impl KeyRow {
     pub fn of(key: &Bytes, value: &Value, expires: Option<LogTime>) -> Vec<Self> {
         let (mut rows, mut next) = (Vec::new(), Some(0));
         while let Some(before) = next {
-            let (form, next_part) = restorable_part(value, before);
+            let (encoding, next_part) = restorable_part(value, before);
             let (kind, key) = (value.kind(), key.clone());
-            rows.push(Self { key, kind, value: form, before, expires });
+            rows.push(Self { key, kind, value: encoding, before, expires });
             next = next_part;
         }
         rows
@@ -54,11 +54,13 @@ impl KeyRow {
         let (what, bytes, bytes_max) = match value {
             _ if key.len() > KEY_BYTES_MAX => ("key", key.len(), KEY_BYTES_MAX),
             Value::String(bytes) => ("string", bytes.len(), MAX_VALUE_BYTES),
-            Value::Form(..) => return None,
-            Value::Held(collection) if matches!(collection.kind(), Kind::List | Kind::Stream) => {
+            Value::Encoded(..) => return None,
+            Value::Collection(collection)
+                if matches!(collection.kind(), Kind::List | Kind::Stream) =>
+            {
                 return None;
             }
-            Value::Held(collection) => {
+            Value::Collection(collection) => {
                 (collection.kind().name(), collection.bytes(), STORED_BYTES_MAX)
             }
         };
@@ -86,11 +88,11 @@ impl KeyRow {
     /// milliseconds of log time, or 0 for none. Returns `None` for a string or for malformed input.
     pub fn unpacked(key: &Bytes, kind: u8, value: &Bytes, expires: u64) -> Option<Write> {
         let value_kind = Kind::of_row(kind & !LATER_PART).filter(|kind| *kind != Kind::String)?;
-        let (before, form) = match kind & LATER_PART {
+        let (before, encoding) = match kind & LATER_PART {
             0 => (0, value.clone()),
             _ => (u64::from_be_bytes(*value.first_chunk()?), value.slice(8..)),
         };
-        Some(Write::PutForm { key: key.clone(), kind: value_kind, form, expires, before })
+        Some(Write::PutEncoded { key: key.clone(), kind: value_kind, encoding, expires, before })
     }
 }
 
@@ -100,7 +102,7 @@ impl KeyRow {
 pub fn restorable_part(value: &Value, before: u64) -> (Bytes, Option<u64>) {
     const MEMBERS_MAX: usize = 1024;
     let bytes = match value {
-        Value::Held(set) if set.kind() == Kind::SortedSet => {
+        Value::Collection(set) if set.kind() == Kind::SortedSet => {
             MEMBERS_MAX * set.bytes().div_ceil(set.elements().max(1))
         }
         _ => PART_BYTES,
@@ -119,8 +121,8 @@ pub fn restorable_part(value: &Value, before: u64) -> (Bytes, Option<u64>) {
 }
 
 fn export_bytes(value: &Value, before: u64, bytes_max: usize) -> (Bytes, Option<u64>) {
-    let Value::Held(collection) = value else { return (value.to_bytes(), None) };
-    let mut form = Vec::new();
-    let next = collection.put_part(before as usize, bytes_max, &mut form);
-    (form.into(), next.map(|next| next as u64))
+    let Value::Collection(collection) = value else { return (value.to_bytes(), None) };
+    let mut encoding = Vec::new();
+    let next = collection.put_part(before as usize, bytes_max, &mut encoding);
+    (encoding.into(), next.map(|next| next as u64))
 }

@@ -35,7 +35,9 @@ impl RdbExport {
         expires_at: Option<u64>,
     ) -> Result<(), BadBytes> {
         let (value, before) = match KeyRow::unpacked(&key, kind, &packed, 0) {
-            Some(Write::PutForm { kind, form, before, .. }) => (Value::Form(kind, form), before),
+            Some(Write::PutEncoded { kind, encoding, before, .. }) => {
+                (Value::Encoded(kind, encoding), before)
+            }
             _ if kind == 0 => (Value::String(packed), 0),
             _ => return Err(BadBytes::new(format!("unknown type {kind}"))),
         };

@@ -42,7 +42,7 @@ const COMMAND: usize = TIMESTAMP.end + WriteRequest::HEADER_BYTES;
 pub struct Proposal {
     /// The leader's timestamp (rule "log time"). At apply time, log time advances to the larger of
     /// this and its previous value.
-    pub stamp: LogTime,
+    pub timestamp: LogTime,
     /// The entry's effect, besides advancing log time.
     pub body: Body,
 }
@@ -62,37 +62,37 @@ pub enum Body {
     /// cross-group transaction.
     Commit(Box<Commit>),
     /// The predecessor of [`Body::Commit`] at cluster version 2.
-    Rehearsed(Box<ScriptEffects>),
+    Effects(Box<ScriptEffects>),
     /// Raises the group's cluster version.
-    Level(ClusterVersion),
+    Upgrade(ClusterVersion),
     /// Evicts these keys to enforce `maxmemory`, if their versions still match.
     Evict(Vec<(Bytes, u64)>),
 }
 
 impl Proposal {
     /// Creates a tick.
-    pub const fn tick(stamp: LogTime) -> Self {
-        Self { stamp, body: Body::Tick }
+    pub const fn tick(timestamp: LogTime) -> Self {
+        Self { timestamp, body: Body::Tick }
     }
 
     /// Creates a consistency check.
-    pub const fn check(stamp: LogTime, check: Check) -> Self {
-        Self { stamp, body: Body::Check(check) }
+    pub const fn check(timestamp: LogTime, check: Check) -> Self {
+        Self { timestamp, body: Body::Check(check) }
     }
 
-    /// Creates an upgrade to the cluster version `level`.
-    pub const fn upgrade(stamp: LogTime, level: ClusterVersion) -> Self {
-        Self { stamp, body: Body::Level(level) }
+    /// Creates an upgrade to the cluster version `version`.
+    pub const fn upgrade(timestamp: LogTime, version: ClusterVersion) -> Self {
+        Self { timestamp, body: Body::Upgrade(version) }
     }
 
     /// Creates an eviction of `victims`, each a key with its version.
-    pub const fn evict(stamp: LogTime, victims: Vec<(Bytes, u64)>) -> Self {
-        Self { stamp, body: Body::Evict(victims) }
+    pub const fn evict(timestamp: LogTime, victims: Vec<(Bytes, u64)>) -> Self {
+        Self { timestamp, body: Body::Evict(victims) }
     }
 
     /// Creates a write.
-    pub const fn write(stamp: LogTime, request: WriteRequest) -> Self {
-        Self { stamp, body: Body::Write(request) }
+    pub const fn write(timestamp: LogTime, request: WriteRequest) -> Self {
+        Self { timestamp, body: Body::Write(request) }
     }
 
     /// Appends the encoding (docs/internals/formats.md, "Log entries").
@@ -103,26 +103,26 @@ impl Proposal {
             Body::Write(_) => WRITE,
             Body::Slots(_) => SLOTS,
             Body::Check(_) => CHECK,
-            Body::Rehearsed(_) => SCRIPT_EFFECTS,
-            Body::Level(_) => CLUSTER_VERSION,
+            Body::Effects(_) => SCRIPT_EFFECTS,
+            Body::Upgrade(_) => CLUSTER_VERSION,
             Body::Evict(_) => EVICT,
             Body::Commit(_) => COMMIT,
         });
-        out.extend_from_slice(&self.stamp.0.to_be_bytes());
+        out.extend_from_slice(&self.timestamp.0.to_be_bytes());
         if let Body::Slots(payload) = &self.body {
             out.extend_from_slice(payload);
         }
         if let Body::Check(check) = &self.body {
             check.encode(out);
         }
-        if let Body::Rehearsed(effects) = &self.body {
+        if let Body::Effects(effects) = &self.body {
             effects.encode(out);
         }
         if let Body::Commit(commit) = &self.body {
             commit.put(out);
         }
-        if let Body::Level(level) = &self.body {
-            out.push(level.get());
+        if let Body::Upgrade(version) = &self.body {
+            out.push(version.get());
         }
         if let Body::Evict(victims) = &self.body {
             victims.put(out);
@@ -138,9 +138,9 @@ impl Proposal {
             Body::Tick => 0,
             Body::Slots(payload) => payload.len(),
             Body::Check(_) => 32,
-            Body::Rehearsed(_) => 256,
+            Body::Effects(_) => 256,
             Body::Commit(commit) => 128 + commit.effects.tail.len(),
-            Body::Level(_) => 1,
+            Body::Upgrade(_) => 1,
             Body::Evict(_) => 256,
             Body::Write(request) => WriteRequest::HEADER_BYTES + request.command.len(),
         };
@@ -187,7 +187,7 @@ impl Proposal {
             return Err(BadBytes::version("proposal", version, BUDGETED));
         }
         let kind = cursor.u8()?;
-        let stamp = LogTime(cursor.u64()?);
+        let timestamp = LogTime(cursor.u64()?);
         let body = match kind {
             TICK if cursor.is_empty() => Body::Tick,
             WRITE => Body::Write(WriteRequest::decode(bytes, &mut cursor)?),
@@ -195,14 +195,14 @@ impl Proposal {
             CHECK => Body::Check(Check::decode(&mut cursor)?),
             SCRIPT_EFFECTS => {
                 let effects = ScriptEffects::decode(&bytes.slice(cursor.position()..))?;
-                Body::Rehearsed(Box::new(effects))
+                Body::Effects(Box::new(effects))
             }
             COMMIT => Body::Commit(decode_exact(&bytes.slice(cursor.position()..), "commit")?),
             EVICT => Body::Evict(decode_exact(&bytes.slice(cursor.position()..), "eviction")?),
-            CLUSTER_VERSION => Body::Level(read_cluster_version("group", cursor.u8()?)?),
+            CLUSTER_VERSION => Body::Upgrade(read_cluster_version("group", cursor.u8()?)?),
             _ => return Err(BadBytes::new("proposal: unknown kind")),
         };
-        Ok(Self { stamp, body })
+        Ok(Self { timestamp, body })
     }
 
     /// Returns a copy of an encoded proposal for the log, in which a write has this release's memory
@@ -224,9 +224,9 @@ impl Proposal {
     }
 
     /// Returns the timestamp of an encoded proposal if it is a tick.
-    pub fn tick_stamp(encoded: &[u8]) -> Option<LogTime> {
-        let stamp = encoded.strip_prefix(&[VERSION, TICK])?.try_into().ok()?;
-        Some(LogTime(u64::from_be_bytes(stamp)))
+    pub fn tick_timestamp(encoded: &[u8]) -> Option<LogTime> {
+        let timestamp = encoded.strip_prefix(&[VERSION, TICK])?.try_into().ok()?;
+        Some(LogTime(u64::from_be_bytes(timestamp)))
     }
 
     /// Returns whether an encoded proposal is a consistency check, which reads a range of the
@@ -269,7 +269,7 @@ impl Proposal {
         }
         let effects = match Self::decode(encoded).ok()?.body {
             Body::Write(request) => return Some(vec![Write::decode(&request.command).ok()?]),
-            Body::Rehearsed(effects) => *effects,
+            Body::Effects(effects) => *effects,
             Body::Commit(commit) if commit.effects.staged == 0 => {
                 ScriptEffects::decode(&commit.effects.tail).ok()?
             }
@@ -297,7 +297,7 @@ impl Proposal {
             return None;
         }
         match Self::decode(encoded).ok()?.body {
-            Body::Level(level) => Some(level),
+            Body::Upgrade(version) => Some(version),
             _ => None,
         }
     }
@@ -364,15 +364,14 @@ impl Proposal {
         let Ok(proposal) = Self::decode(encoded) else { return false };
         match proposal.body {
             Body::Tick | Body::Evict(_) => true,
-            Body::Write(request) => {
-                Write::decode(&request.command).is_ok_and(|write| write.only_frees(proposal.stamp))
-            }
-            Body::Rehearsed(effects) => {
+            Body::Write(request) => Write::decode(&request.command)
+                .is_ok_and(|write| write.only_frees(proposal.timestamp)),
+            Body::Effects(effects) => {
                 let commands = effects.runs.iter().flat_map(|run| &run.commands);
                 commands.into_iter().all(|write| write.only_frees(effects.now))
             }
             Body::Commit(commit) => commit.frees,
-            Body::Slots(_) | Body::Check(_) | Body::Level(_) => false,
+            Body::Slots(_) | Body::Check(_) | Body::Upgrade(_) => false,
         }
     }
 
@@ -392,9 +391,9 @@ impl Proposal {
     ///
     /// # Errors
     /// [`BadBytes`] if `encoded` is too short to contain a timestamp.
-    pub fn restamp(encoded: &mut [u8], stamp: LogTime) -> Result<(), BadBytes> {
+    pub fn set_timestamp(encoded: &mut [u8], timestamp: LogTime) -> Result<(), BadBytes> {
         let field = encoded.get_mut(TIMESTAMP).ok_or(BadBytes::new("proposal: truncated"))?;
-        field.copy_from_slice(&stamp.0.to_be_bytes());
+        field.copy_from_slice(&timestamp.0.to_be_bytes());
         Ok(())
     }
 }
@@ -426,12 +425,13 @@ mod tests {
     fn proposals_round_trip() {
         let write = Proposal::write(LogTime(9), request());
         let first = WriteRequest { seq: Seq(1), low: Seq(0), after: None, ..request() };
-        let slots = Proposal { stamp: LogTime(3), body: Body::Slots(Bytes::from_static(b"any")) };
+        let slots =
+            Proposal { timestamp: LogTime(3), body: Body::Slots(Bytes::from_static(b"any")) };
         let first = Proposal::write(LogTime(0), first);
         let check = |before| Proposal::check(LogTime(8), Check { from: 1 << 50, before });
         let checks = [check(None), check(Some((kontiki_types::Index(7), 1 << 100)))];
-        let level = Proposal::upgrade(LogTime(6), ClusterVersion::NEWEST);
-        let all = [Proposal::tick(LogTime(5)), level, write, first, slots];
+        let version = Proposal::upgrade(LogTime(6), ClusterVersion::NEWEST);
+        let all = [Proposal::tick(LogTime(5)), version, write, first, slots];
         for proposal in all.into_iter().chain(checks) {
             let bytes = proposal.to_bytes();
             assert_eq!(Proposal::is_check(&bytes), matches!(proposal.body, Body::Check(_)));
@@ -444,7 +444,7 @@ mod tests {
     #[test]
     fn detects_encoded_ownership_write() {
         let writes = [
-            (Write::Steward { call: Bytes::from_static(b"any") }, true),
+            (Write::Ownership { call: Bytes::from_static(b"any") }, true),
             (Flush {}.into(), false),
             (Del { keys: vec![Bytes::from_static(b"k")] }.into(), false),
         ];
@@ -459,11 +459,11 @@ mod tests {
 
     #[test]
     fn detects_encoded_delete_only_write() {
-        let bytes = |write: &Write, stamp| {
+        let bytes = |write: &Write, timestamp| {
             let mut command = Vec::new();
             write.encode(&mut command);
             let request = WriteRequest { command: command.into(), ..request() };
-            Proposal::write(LogTime(stamp), request).to_bytes()
+            Proposal::write(LogTime(timestamp), request).to_bytes()
         };
         let key = Bytes::from_static(b"k");
         let (deadline, condition) = (Deadline::At(5), ExpireCondition::default());
@@ -489,12 +489,12 @@ mod tests {
     }
 
     #[test]
-    fn restamp_changes_only_timestamp() {
+    fn set_timestamp_changes_only_timestamp() {
         let mut bytes = Proposal::write(LogTime(9), request()).to_bytes().to_vec();
-        Proposal::restamp(&mut bytes, LogTime(77)).unwrap();
+        Proposal::set_timestamp(&mut bytes, LogTime(77)).unwrap();
         let proposal = Proposal::decode(&bytes.into()).unwrap();
         assert_eq!(proposal, Proposal::write(LogTime(77), request()));
-        assert!(Proposal::restamp(&mut [1, 0], LogTime(1)).is_err());
+        assert!(Proposal::set_timestamp(&mut [1, 0], LogTime(1)).is_err());
     }
 
     #[test]

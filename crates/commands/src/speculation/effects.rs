@@ -209,7 +209,7 @@ impl Speculation<'_> {
         let record = self.changes.get(key).flatten();
         let bytes = record.as_ref().map_or(0, |record| match &record.value {
             // A node also holds a large collection decoded, both as source and as destination.
-            value @ Value::Held(_) => 2 * copied_bytes(value),
+            value @ Value::Collection(_) => 2 * copied_bytes(value),
             value => copied_bytes(value),
         });
         // Charge first, so that an oversized collection is refused before its pages are loaded.
@@ -233,8 +233,8 @@ impl Speculation<'_> {
         let Some(PendingAssign { position, bytes }) = self.assigns.remove(key) else { return };
         let (_, effect) = &mut self.effects[position];
         if let Some(Assign { key, events, .. }) = effect.data() {
-            let (kind, form) = (Kind::String, Bytes::new());
-            let value = Some(TransferredValue { kind, form, expires: None, version: 0 });
+            let (kind, encoding) = (Kind::String, Bytes::new());
+            let value = Some(TransferredValue { kind, encoding, expires: None, version: 0 });
             let emptied = Write::from(Assign { key: key.clone(), value, events: events.clone() });
             *effect = emptied.with_no_touch(effect.is_no_touch());
             self.charges.refund_effect(bytes);

@@ -99,7 +99,7 @@ Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into())
         interpreter: &mut dyn Interpreter,
         load: &FunctionLoad,
     ) -> Result<Reply, Reply> {
-        let &FunctionLoad { ref code, replaces, home, is_repeated } = load;
+        let &FunctionLoad { ref code, replaces, system_key, is_repeated } = load;
         let (name, _) = functions::header(code)?;
         match functions::load_readable(self).get(&name).filter(|_| !replaces) {
             Some(existing) if is_repeated && existing.code == *code => {
@@ -113,7 +113,8 @@ Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into())
         let functions = interpreter.load(code, self)?;
         let library = Library { name: name.clone(), code: code.clone(), functions };
         let libraries = vec![library];
-        match self.write(&KeepLibraries { home, libraries, flushes: false, replaces }.into()) {
+        match self.write(&KeepLibraries { system_key, libraries, flushes: false, replaces }.into())
+        {
             Reply::Ok => Ok(Reply::Bulk(name)),
             error => Err(error),
         }
@@ -124,7 +125,7 @@ Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into())
         interpreter: &mut dyn Interpreter,
         restore: &FunctionRestore,
     ) -> Result<Reply, Reply> {
-        let &FunctionRestore { ref dump, flushes, replaces, home, is_repeated } = restore;
+        let &FunctionRestore { ref dump, flushes, replaces, system_key, is_repeated } = restore;
         let codes = functions::parse_sources(dump)?;
         let existing = functions::load_readable(self);
         let is_loaded =
@@ -135,6 +136,6 @@ Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into())
         };
         let codes = codes.iter().filter(|code| flushes || !is_loaded(code));
         let libraries = codes.map(&mut library).collect::<Result<_, _>>()?;
-        Ok(self.write(&KeepLibraries { home, libraries, flushes, replaces }.into()))
+        Ok(self.write(&KeepLibraries { system_key, libraries, flushes, replaces }.into()))
     }
 }

@@ -49,7 +49,7 @@ use crate::command::framework::error;
 use crate::command::generic::dump::LargeRestore;
 use crate::command::import::{ImportStep, is_following, is_import};
 use crate::command::scripting::functions::{self, Fcall, Function, Library, Running};
-use crate::command::scripting::scripts::{Eval, ExecScripts, KeepScript, Lacked};
+use crate::command::scripting::scripts::{Eval, ExecScripts, KeepScript, Missing};
 use crate::command::txn::locks::Footprint;
 use crate::command::txn::publish::Publish;
 use crate::command::{LARGE, Parsed, Write};
@@ -158,7 +158,7 @@ pub struct Execution {
     /// The plan for the writes that succeeded, or `None` if none did.
     pub plan: Option<Plan>,
     /// For each write, whether it is in the plan, or else why it must be retried.
-    pub fates: Vec<Result<(), SpeculationFailure>>,
+    pub outcomes: Vec<Result<(), SpeculationFailure>>,
     /// For each write, the keys that it was the first of the batch to read, and those that it wrote.
     pub footprints: Vec<Footprint>,
 }
@@ -173,8 +173,8 @@ pub fn execute_batch(
     writes: &[Bytes],
 ) -> Execution {
     let mut speculation = Speculation::new(base, interpreter, now);
-    let (fates, footprints) = speculation.execute_all(writes, bytes_max);
-    Execution { plan: speculation.into_plan(), fates, footprints }
+    let (outcomes, footprints) = speculation.execute_all(writes, bytes_max);
+    Execution { plan: speculation.into_plan(), outcomes, footprints }
 }
 
 /// The reason why a speculative execution must be retried.
@@ -241,14 +241,14 @@ pub struct Speculation<'a> {
     slot: Slot,
     /// Whether the current write may access other groups. If not, it reports what is `missing`.
     may_span: bool,
-    missing: RefCell<Lacked>,
+    missing: RefCell<Missing>,
     /// The limit on the current write's reply, if it is a command of a run.
     run_reply_bytes_max: Option<u64>,
     /// The leader's limit on a request.
     request_bytes_max: usize,
 }
 
-type Fates = Vec<Result<(), SpeculationFailure>>;
+type Outcomes = Vec<Result<(), SpeculationFailure>>;
 
 impl<'a> Speculation<'a> {
     /// Starts a speculative execution at `now`, the leader's estimate of log time.
@@ -290,7 +290,7 @@ impl<'a> Speculation<'a> {
         }
     }
 
-    fn execute_all(&mut self, writes: &[Bytes], bytes_max: usize) -> (Fates, Vec<Footprint>) {
+    fn execute_all(&mut self, writes: &[Bytes], bytes_max: usize) -> (Outcomes, Vec<Footprint>) {
         let decode = |write: &Bytes| match Proposal::decode(write).ok()?.body {
             Body::Write(request) => Some((Write::decode(&request.command).ok()?, request)),
             _ => None,
@@ -348,7 +348,7 @@ impl<'a> Speculation<'a> {
             true => Err(SpeculationFailure::NotAlone),
             false => self.execute(request, write, bytes_max),
         };
-        let is_retried = |run: &Run| Lacked::read(&run.reply).is_some();
+        let is_retried = |run: &Run| Missing::read(&run.reply).is_some();
         let is_final = result.is_ok() && !self.batch.runs.last().is_some_and(is_retried);
         if let Some(interpreter) = &mut self.interpreter {
             interpreter.end_write(is_final);

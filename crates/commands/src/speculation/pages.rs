@@ -77,7 +77,7 @@ impl FetchedPages {
 
     /// Charges the collection that was opened with this loader, and estimates its decoded pages.
     pub(super) fn charge_root_row(&self, root_row: &[u8], value: &Value) {
-        let Value::Held(collection) = value else { return };
+        let Value::Collection(collection) = value else { return };
         let (bytes, weight) = (collection.bytes() as u64, collection.weight() as u64);
         let mut readahead = self.readahead();
         readahead.charge.add(COLLECTION_BYTES + root_row.len() as u64);

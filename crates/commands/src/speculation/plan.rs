@@ -22,7 +22,7 @@ use crate::{Run, ScriptEffects, WriteRequest};
 pub struct Plan {
     /// The timestamp of the batch's entries: that of the execution, or a later time up to which it
     /// has seen keys expire.
-    pub stamp: LogTime,
+    pub timestamp: LogTime,
     /// The coordinator's part, whose payload is a [`ScriptEffects`].
     pub own: PlannedPart,
     /// The keyspace version that the coordinator must still have.
@@ -57,7 +57,7 @@ impl Plan {
         let runs = vec![Run::new(request, Vec::new(), reply)];
         let payload = encode_field(&script_effects(Reads::default(), runs, now));
         Self {
-            stamp: now,
+            timestamp: now,
             own: PlannedPart { slot: request.slot, frees: true, payload, ..PlannedPart::default() },
             keyspace: None,
             participants: BTreeMap::new(),
@@ -136,7 +136,7 @@ impl Batch {
             (group, planned)
         });
         Some(Plan {
-            stamp: source.horizon.get(),
+            timestamp: source.horizon.get(),
             own,
             keyspace,
             participants: participants.collect_btree(),
@@ -149,7 +149,7 @@ impl Batch {
 /// Returns a buffer size for a payload with whole values. Growing the buffer would copy them.
 fn payload_capacity<'a>(writes: impl Iterator<Item = &'a Write>) -> usize {
     let values = writes.filter_map(|write| write.data::<Assign>()?.value.as_ref());
-    values.map(|value| value.form.len()).sum::<usize>() / 8 * 9
+    values.map(|value| value.encoding.len()).sum::<usize>() / 8 * 9
 }
 
 fn encode_payload(payload: impl Field, capacity: usize) -> Bytes {

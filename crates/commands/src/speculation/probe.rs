@@ -9,7 +9,7 @@ use kontiki_values::Reply;
 
 use super::{Base, Interpreter, Plan, Speculation};
 use crate::command::probe::{ValidateReads, WriteProbe};
-use crate::command::scripting::scripts::{Eval, Lacked};
+use crate::command::scripting::scripts::{Eval, Missing};
 use crate::command::txn::encoding::decode_field;
 use crate::command::txn::protocol::{Part, Reads};
 use crate::{Access, Proposal, ScriptEffects, WriteRequest};
@@ -59,7 +59,7 @@ impl WriteProbe {
         let mut speculation = Speculation::new(&base, interpreter, state.now());
         let bytes = speculation.speculate(&anonymous_request(self.slot), write, usize::MAX);
         match speculation.batch.runs.pop().filter(|_| bytes.is_ok_and(|it| it <= BYTES_MAX)) {
-            Some(run) if run.commands.is_empty() && Lacked::read(&run.reply).is_none() => {
+            Some(run) if run.commands.is_empty() && Missing::read(&run.reply).is_none() => {
                 state.count_lookups(speculation.hits.get(), speculation.misses.get());
                 Self::accepted(run.reply)
             }
@@ -101,7 +101,7 @@ impl Plan {
         let is_unchecked_error =
             matches!(run.reply, Reply::Error(_)) && parts.iter().all(|(_, it)| it.keys.is_empty());
         if is_unchecked_error
-            || Lacked::read(&run.reply).is_some()
+            || Missing::read(&run.reply).is_some()
             || parts.iter().any(|(_, reads)| reads.keyspace.is_some())
         {
             return None;

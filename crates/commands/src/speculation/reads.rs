@@ -196,7 +196,7 @@ impl<'a> Source<'a> {
     /// a script may read any number of them. A paged collection is evicted by the size of its pages.
     fn add_to_cache(&self, value: &Value) -> bool {
         let is_paged = value.string_len().is_none()
-            && matches!(value, Value::Held(collection) if collection.bytes() > INLINE_BYTES);
+            && matches!(value, Value::Collection(collection) if collection.bytes() > INLINE_BYTES);
         is_paged || !value.is_loaded() || self.add_cached_bytes(value.weight())
     }
 
@@ -457,7 +457,8 @@ impl Speculation<'_> {
     /// is large and the running command [is opaque](is_opaque). A value with unread pages came from
     /// a key in the read set, and `read_base` checks that this key is unchanged.
     pub(super) fn load(&self, value: &Value) -> bool {
-        let is_large = matches!(value, Value::Held(collection) if collection.bytes() >= LARGE);
+        let is_large =
+            matches!(value, Value::Collection(collection) if collection.bytes() >= LARGE);
         self.source.groups.is_some()
             || self.source.base.is_pinned()
             || self.is_opaque && is_large

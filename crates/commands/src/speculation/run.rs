@@ -9,7 +9,7 @@ use kontiki_values::Reply;
 use super::{Speculation, SpeculationFailure};
 use crate::budget::{Budget, reply_weight};
 use crate::command::run::{Prefix, REPLY_BYTES_MAX, WriteRun};
-use crate::command::scripting::scripts::Lacked;
+use crate::command::scripting::scripts::Missing;
 use crate::command::txn::locks::{Footprint, KEYS_MAX};
 use crate::command::{Parsed, Write};
 use crate::{Run, WriteRequest};
@@ -87,7 +87,7 @@ impl Speculation<'_> {
         let fits = self.footprint.weight() < KEYS_MAX
             && locks <= KEYS_MAX
             && reply_weight(&reply) <= reply_bytes_max
-            && Lacked::read(&reply).is_none();
+            && Missing::read(&reply).is_none();
         fits.then(|| Reply::Array(vec![reply])).ok_or(SpeculationFailure::NotAlone)
     }
 }

@@ -335,10 +335,10 @@ impl LockRequests {
         let body = match step {
             LockStep::Acquire => {
                 let deadline = LogTime(now.0.saturating_add(RETENTION_MILLIS));
-                let txn = Txn { id: lock.id, home: slot, deadline };
+                let txn = Txn { id: lock.id, coordinator_slot: slot, deadline };
                 propose(lock.id.client, Control::AcquireBarrier(txn, lock.key.clone()))
             }
-            LockStep::ReadLocks | LockStep::Verify => RequestBody::Read(Read::Unsettled {}),
+            LockStep::ReadLocks | LockStep::Verify => RequestBody::Read(Read::Unresolved {}),
             LockStep::ReadPrepared => RequestBody::Read(Read::InDoubt {}),
             LockStep::Renew(_) => propose(context.new_session(), Control::RenewBarrier(lock.id)),
             LockStep::Release => {

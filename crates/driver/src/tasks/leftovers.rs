@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_commands::command::Write;
-use kontiki_commands::legacy_v2::{Change, Decided, TxnStep, Unresolved};
+use kontiki_commands::command::txn::legacy_v2::{Change, Decided, TxnStep, Unresolved};
 use kontiki_commands::{TxnId, WITHDRAWN};
 use kontiki_routing::{Response, Target};
 use kontiki_types::{GroupId, Slot};
@@ -41,8 +41,12 @@ impl Leftovers {
         let held = found.held.into_iter().map(|(id, lock)| {
             let keys = lock.keys.into_iter().map(|key| (key, None)).collect();
             let unlock = TxnStep::Release { id, keys, record: None };
-            let query = TxnStep::Withdraw { id, home: lock.home, deadline: lock.deadline };
-            (id, owner(context, lock.home).map(|to| vec![(group, unlock), (to, query)]))
+            let query = TxnStep::Withdraw {
+                id,
+                coordinator_slot: lock.coordinator_slot,
+                deadline: lock.deadline,
+            };
+            (id, owner(context, lock.coordinator_slot).map(|to| vec![(group, unlock), (to, query)]))
         });
         for (id, steps) in decided.chain(held).collect::<Vec<_>>() {
             let is_new = self.0.values().all(|it| (it.group, it.id) != (group, id));
@@ -79,13 +83,13 @@ fn delivery(
     context: &Context,
     coordinator: GroupId,
     id: TxnId,
-    Decided { home, keys, mut record }: Decided,
+    Decided { coordinator_slot, keys, mut record }: Decided,
 ) -> Option<Vec<(GroupId, TxnStep)>> {
     let mut participants: BTreeMap<GroupId, Vec<(Bytes, Change)>> = BTreeMap::new();
     for (key, change) in keys {
         participants.entry(owner(context, Slot::of(&key))?).or_default().push((key, change));
     }
-    let mut steps = vec![(coordinator, TxnStep::Forget { id, home })];
+    let mut steps = vec![(coordinator, TxnStep::Forget { id, coordinator_slot })];
     for (participant, keys) in participants {
         // The completion record goes to the participant that owns its slot.
         let owns = |slot| keys.iter().any(|(key, _)| Slot::of(key) == slot);

@@ -13,7 +13,7 @@ use kontiki_values::{BadBytes, KeyMeta, Row, Store, layout, sizes};
 
 use super::Batch;
 use crate::outcome::MachineError;
-use crate::ownership::{Gate, SlotOwnership};
+use crate::ownership::{SlotOwnership, SlotState};
 use crate::state::database_keys::DatabaseKeys;
 use crate::state::databases;
 use crate::state::flush_markers::{COUNTER_BITS, FlushMarker, MarkerId};
@@ -37,7 +37,10 @@ pub(crate) fn next_marker(
     slots: &Slots,
     ownership: Option<&dyn SlotOwnership>,
 ) -> Option<MarkerId> {
-    slots.flushed().ids().find(|(slot, _)| ownership.is_none_or(|it| it.gate(*slot) == Gate::Open))
+    slots
+        .flushed()
+        .ids()
+        .find(|(slot, _)| ownership.is_none_or(|it| it.slot_state(*slot) == SlotState::Open))
 }
 
 impl<S: Store> Batch<'_, S> {

@@ -29,13 +29,13 @@ use crate::{MachineError, TxnCounts};
 use kontiki_commands::TxnId;
 use kontiki_commands::command::txn::barrier::Barrier;
 use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
-use kontiki_commands::command::txn::legacy_v2::{Change, Decided, Held, TxnStep, Unresolved};
+use kontiki_commands::command::txn::legacy_v2::{Change, Decided, LockRecord, TxnStep, Unresolved};
 use kontiki_commands::command::txn::locks::LockSet;
 
 /// A group's lock table and commit records.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TxnTable {
-    locks: BTreeMap<TxnId, Held>,
+    locks: BTreeMap<TxnId, LockRecord>,
     by_key: BTreeMap<Bytes, TxnId>,
     commit_records: BTreeMap<TxnId, Decided>,
     /// The number of changes since the state was opened.
@@ -55,7 +55,7 @@ impl TxnTable {
             if is_decided {
                 txns.commit_records.insert(id, decode_field(&row)?);
             } else if Barrier::from_row(id, &row)?.is_none() {
-                let held: Held = decode_field(&row)?;
+                let held: LockRecord = decode_field(&row)?;
                 txns.by_key.extend(held.keys.iter().map(|key| (key.clone(), id)));
                 txns.locks.insert(id, held);
             }
@@ -97,7 +97,7 @@ impl TxnTable {
     /// Returns whether a slot matching `predicate` has a lock or a commit record, and thus cannot
     /// migrate.
     pub(crate) fn pins(&self, predicate: impl Fn(Slot) -> bool) -> bool {
-        let coordinators = self.commit_records.values().map(|decided| decided.home);
+        let coordinators = self.commit_records.values().map(|decided| decided.coordinator_slot);
         self.group_lock_slot(None).is_some()
             || self.by_key.keys().map(|key| Slot::of(key)).chain(coordinators).any(predicate)
     }
@@ -105,7 +105,8 @@ impl TxnTable {
     /// Returns a slot with a locked key or an undelivered commit record.
     fn unresolved_slot(&self) -> Option<Slot> {
         let locked_slot = self.by_key.keys().next().map(|key| Slot::of(key));
-        locked_slot.or_else(|| self.commit_records.values().next().map(|decided| decided.home))
+        locked_slot
+            .or_else(|| self.commit_records.values().next().map(|decided| decided.coordinator_slot))
     }
 
     /// Returns the slot of a group-wide lock held by a transaction other than `except`.
@@ -125,7 +126,7 @@ impl TxnTable {
         self.commit_records.contains_key(&id)
     }
 
-    pub(crate) fn lock(&mut self, id: TxnId, held: Held, overlay: &mut Overlay) {
+    pub(crate) fn lock(&mut self, id: TxnId, held: LockRecord, overlay: &mut Overlay) {
         self.changes += 1;
         self.by_key.extend(held.keys.iter().map(|key| (key.clone(), id)));
         let mut held = held;
@@ -180,7 +181,7 @@ impl TxnTable {
         }
     }
 
-    /// Returns the reply to `Read::Unsettled`, which lists the snapshot `barriers` as locks.
+    /// Returns the reply to `Read::Unresolved`, which lists the snapshot `barriers` as locks.
     pub(crate) fn unresolved(&self, barriers: &[Barrier]) -> Reply {
         let mut held = self.locks.clone();
         held.extend(barriers.iter().map(|barrier| (barrier.txn.id, barrier.into())));
@@ -198,7 +199,7 @@ impl TxnTable {
     ) -> Option<Slot> {
         // `own_txn` is the step's own transaction, whose locks are not conflicts.
         let own_txn = match write {
-            Write::Joint { step } if step.waits() => {
+            Write::TxnV2 { step } if step.waits() => {
                 if barrier.is_some() && matches!(**step, TxnStep::Hold { .. }) {
                     return barrier;
                 }
@@ -209,7 +210,7 @@ impl TxnTable {
                 }
                 Some(step.id())
             }
-            Write::Joint { .. } | Write::Txn { .. } => return None,
+            Write::TxnV2 { .. } | Write::Txn { .. } => return None,
             _ if self.is_empty() => return None,
             _ => None,
         };

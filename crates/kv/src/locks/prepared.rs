@@ -185,7 +185,7 @@ impl PreparedTable {
     /// migrate.
     pub(super) fn pins(&self, predicate: impl Fn(Slot) -> bool) -> bool {
         self.has_lock_in(&predicate)
-            || self.commit_records.values().any(|record| predicate(record.txn.home))
+            || self.commit_records.values().any(|record| predicate(record.txn.coordinator_slot))
     }
 
     fn has_lock_in(&self, predicate: impl Fn(Slot) -> bool) -> bool {

@@ -47,7 +47,10 @@ impl<S: Store> Machine<S> {
 
     /// Aborts a transaction unless it has committed. The abort record is a completion record under
     /// the transaction id, which fences a late commit.
-    fn abort_txn(&mut self, Txn { id, home: slot, deadline }: Txn) -> Result<Reply, MachineError> {
+    fn abort_txn(
+        &mut self,
+        Txn { id, coordinator_slot: slot, deadline }: Txn,
+    ) -> Result<Reply, MachineError> {
         let (now, TxnId { client, seq }) = (self.state.tables.log_time, id);
         let session = self.state.tables.clients.get_or_create(client);
         let may_commit = seq >= session.low(now) && now <= deadline;

@@ -63,7 +63,7 @@ impl<S: Store> Machine<S> {
         let mut before: Vec<(ClientId, Seq)> = Vec::new();
         for run in runs {
             rejections.push(match blocking_slot(self, run) {
-                Some(Closed { slot, gate }) => Some(Verdict::Closed { slot, gate }),
+                Some(Closed { slot, slot_state }) => Some(Verdict::Closed { slot, slot_state }),
                 None => self.admit_run(run, &before)?,
             });
             before.push((run.client, run.seq));
@@ -101,7 +101,7 @@ impl<S: Store> Machine<S> {
         for (number, command) in
             (first + 1..).zip(&run.commands).filter(|(number, _)| *number > done)
         {
-            if let Write::Joint { step } = command {
+            if let Write::TxnV2 { step } = command {
                 self.apply_legacy_v2_step((**step).clone(), now, None)?;
                 continue;
             }

@@ -28,11 +28,11 @@ const PRELOADED_BYTES_MAX: usize = 2 << 20;
 
 /// The result of [`Machine::query_or_offload`].
 #[derive(Debug)]
-pub enum Asked {
+pub enum ReadResult {
     /// The read was executed inline.
-    Answer(QueryAnswer),
+    Inline(QueryAnswer),
     /// The read is long, and should run on a background thread.
-    Aside(OffloadedRead),
+    Offloaded(OffloadedRead),
 }
 
 /// A read with a snapshot of its values, independent of the machine.
@@ -125,18 +125,22 @@ impl<S: Store> Machine<S> {
     ///
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
-    pub fn query_or_offload(&self, read: &Read, clock: LogTime) -> Result<Asked, MachineError> {
+    pub fn query_or_offload(
+        &self,
+        read: &Read,
+        clock: LogTime,
+    ) -> Result<ReadResult, MachineError> {
         let offload_threshold = match read {
             Read::Waiting { read, .. } => read.long_from(),
             read => read.long_from(),
         };
         if offload_threshold == usize::MAX {
-            return self.query(read, clock).map(Asked::Answer);
+            return self.query(read, clock).map(ReadResult::Inline);
         }
         self.check_usable()?;
         let read = match self.admit_read(read, clock) {
             Ok(read) => read,
-            Err(rejection) => return Ok(Asked::Answer(rejection)),
+            Err(rejection) => return Ok(ReadResult::Inline(rejection)),
         };
         let usage = Usage::new(self.read_budget, Scope::Query);
         let view = QueryView { meter: usage.meter(), ..self.view(clock) };
@@ -146,7 +150,7 @@ impl<S: Store> Machine<S> {
             let record = if read.is_no_touch() { view.look_at(key) } else { view.look_up(key) };
             bytes += record.as_ref().map_or(0, |record| record.value.weight());
             let copied = match record.as_ref().map(|record| &record.value) {
-                Some(Value::String(bytes) | Value::Form(_, bytes)) => bytes.len() as u64,
+                Some(Value::String(bytes) | Value::Encoded(_, bytes)) => bytes.len() as u64,
                 _ => 0,
             };
             if records.insert(key.clone(), record).is_none() {
@@ -154,7 +158,7 @@ impl<S: Store> Machine<S> {
             }
         });
         if let Some(refusal) = usage.rollback_error() {
-            return Ok(Asked::Answer(QueryAnswer::Reply(refusal)));
+            return Ok(ReadResult::Inline(QueryAnswer::Reply(refusal)));
         }
         let mut values = ReadSnapshot::new(records, view.now(), self.read_budget);
         values.rules = self.state.rules();
@@ -167,14 +171,14 @@ impl<S: Store> Machine<S> {
         }
         if view.needs_tick.get() {
             self.query_lookups.undo(lookups);
-            return Ok(Asked::Answer(QueryAnswer::Due));
+            return Ok(ReadResult::Inline(QueryAnswer::Due));
         }
         let offloaded = OffloadedRead { read: read.clone(), values, pages };
         if is_long {
-            return Ok(Asked::Aside(offloaded));
+            return Ok(ReadResult::Offloaded(offloaded));
         }
         let reply = offloaded.answer()?;
-        self.page_failure().map_or(Ok(Asked::Answer(QueryAnswer::Reply(reply))), Err)
+        self.page_failure().map_or(Ok(ReadResult::Inline(QueryAnswer::Reply(reply))), Err)
     }
 
     /// Makes values independent of the store, whose pages may change before the read runs.

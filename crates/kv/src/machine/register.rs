@@ -21,12 +21,12 @@ pub struct Register;
 impl Register {
     /// Returns the read of the register.
     pub fn read() -> Read {
-        Read::Steward { query: Bytes::from_static(&[TAG]) }
+        Read::Ownership { query: Bytes::from_static(&[TAG]) }
     }
 
     /// Returns the write that stores `new` if the register holds `old`.
     pub fn compare_and_swap(old: &[u8], new: &[u8]) -> Write {
-        Write::Steward { call: [&[TAG], &digest(old)[..], new].concat().into() }
+        Write::Ownership { call: [&[TAG], &digest(old)[..], new].concat().into() }
     }
 
     /// Returns whether an ownership call or query is for the register.

@@ -17,7 +17,7 @@ use crate::state::import_epoch::ImportEpoch;
 use crate::state::overlay::Stored;
 use crate::state::script_rows::ScriptCache;
 use crate::state::watch_markers::WatchMarkers;
-use crate::{Gate, MachineError, QueryAnswer, SlotOwnership};
+use crate::{MachineError, QueryAnswer, SlotOwnership, SlotState};
 
 /// The state besides the rows of keys on which all replicas agree.
 #[derive(Debug)]
@@ -68,14 +68,16 @@ impl ReplicatedState {
 
     /// Returns whether the group serves `slot`.
     pub(crate) fn is_open(&self, slot: Slot) -> bool {
-        self.ownership.as_ref().is_none_or(|ownership| ownership.gate(slot) == Gate::Open)
+        self.ownership
+            .as_ref()
+            .is_none_or(|ownership| ownership.slot_state(slot) == SlotState::Open)
     }
 
     /// Returns the slot that blocks `request`, if any: one that is frozen, not owned, or has a
     /// conflicting lock.
     pub(crate) fn blocking_slot_of_write(&self, slot: Slot, write: &Write) -> Option<Closed> {
         let ownership = self.ownership.as_ref()?;
-        if matches!(write, Write::Steward { .. }) {
+        if matches!(write, Write::Ownership { .. }) {
             return None;
         }
         // A run ends before a key that it cannot access, and a retry needs only its record.
@@ -88,7 +90,8 @@ impl ReplicatedState {
         if closed.is_none() && write.is_flush() {
             // A flush starts a new generation of the expiry index for all slots, including frozen
             // ones.
-            let frozen = ownership.frozen().map(|slot| Closed { slot, gate: Gate::Frozen });
+            let frozen =
+                ownership.frozen().map(|slot| Closed { slot, slot_state: SlotState::Frozen });
             return frozen.or_else(|| self.lock_conflict(write));
         }
         closed.or_else(|| self.lock_conflict(write))
@@ -104,8 +107,8 @@ impl ReplicatedState {
         let Some(ownership) = self.ownership.as_deref() else { return true };
         let mut is_accessible = true;
         command.each_key(&mut |key| {
-            is_accessible &=
-                ownership.gate(Slot::of(key)) == Gate::Open && !self.locks.is_locked(key);
+            is_accessible &= ownership.slot_state(Slot::of(key)) == SlotState::Open
+                && !self.locks.is_locked(key);
         });
         is_accessible
     }
@@ -117,7 +120,7 @@ impl ReplicatedState {
         read.each_key(&mut |key| slots.push(Slot::of(key)));
         slots.extend(read.start_slot());
         let closed = first_closed(&**ownership, slots);
-        closed.map(|Closed { slot, gate }| QueryAnswer::Closed { slot, gate })
+        closed.map(|Closed { slot, slot_state }| QueryAnswer::Closed { slot, slot_state })
     }
 
     /// Returns whether the group serves every key that is read or written. The keys of a migrated
@@ -142,15 +145,15 @@ impl ReplicatedState {
     /// record migrates with the home slot.
     pub(crate) fn may_be_aborted(&mut self, txn: Txn) -> bool {
         let ownership = self.ownership.as_deref();
-        ownership.is_some_and(|ownership| first_closed(ownership, [txn.home]).is_some())
+        ownership.is_some_and(|ownership| first_closed(ownership, [txn.coordinator_slot]).is_some())
             || self.is_fenced(txn)
     }
 
     /// Returns whether a participant may have been told that the transaction is aborted.
-    pub(crate) fn is_fenced(&mut self, Txn { id, home, deadline }: Txn) -> bool {
+    pub(crate) fn is_fenced(&mut self, Txn { id, coordinator_slot, deadline }: Txn) -> bool {
         let now = self.tables.log_time;
         let session = self.tables.clients.get_or_create(id.client);
-        now > deadline || session.record(id.seq, home, now).is_some()
+        now > deadline || session.record(id.seq, coordinator_slot, now).is_some()
     }
 
     /// Returns whether `now` is the timestamp of the importer's transactions.

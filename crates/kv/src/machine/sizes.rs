@@ -17,7 +17,7 @@ use kontiki_values::{Row, Store, sizes};
 use super::Machine;
 use crate::state::overlay::Rows;
 use crate::state::scan::ReadPacer;
-use crate::{Gate, MachineError};
+use crate::{MachineError, SlotState};
 
 impl<S: Store> Machine<S> {
     /// Returns the total size of all keys, measured as `MEMORY USAGE` does for strings, without
@@ -56,7 +56,7 @@ impl<S: Store> Machine<S> {
             }
             let with_keys = self.state.tables.slots.used().filter(|(_, state)| state.keys > 0);
             let with_keys = with_keys.map(|(slot, _)| slot);
-            with_keys.filter(|slot| ownership.gate(*slot) == Gate::Frozen).collect()
+            with_keys.filter(|slot| ownership.slot_state(*slot) == SlotState::Frozen).collect()
         })
     }
 

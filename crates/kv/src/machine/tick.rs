@@ -42,7 +42,7 @@ impl<S: Store> Machine<S> {
     /// on a thread which also sends heartbeats.
     pub fn expires_many(&self, payload: &[u8]) -> bool {
         const MASS_EXPIRY_KEYS: usize = 64;
-        let Some(timestamp) = Proposal::tick_stamp(payload) else { return false };
+        let Some(timestamp) = Proposal::tick_timestamp(payload) else { return false };
         if self.has_flushed_data() {
             return true;
         }

@@ -55,11 +55,12 @@ impl<S: Store> Machine<S> {
         };
         // Check ownership before deduplication: the completion record may have migrated with its
         // slot.
-        if let Some(Closed { slot, gate }) = self.state.blocking_slot_of_write(request.slot, &write)
+        if let Some(Closed { slot, slot_state }) =
+            self.state.blocking_slot_of_write(request.slot, &write)
         {
             self.state.locks.counts.conflicts +=
                 u64::from(self.state.lock_conflict(&write).is_some());
-            return Ok(Verdict::Closed { slot, gate });
+            return Ok(Verdict::Closed { slot, slot_state });
         }
         let mut now = self.state.tables.log_time;
         let WriteRequest { client: mut id, seq, slot, deadline, .. } = request;
@@ -81,7 +82,7 @@ impl<S: Store> Machine<S> {
 
         debug_assert!(now <= deadline, "a write executes whose completion record would be dead");
         let mut raised_low = raised_low.then_some(request.low);
-        if let (Write::Steward { .. }, Some(low)) = (&write, raised_low) {
+        if let (Write::Ownership { .. }, Some(low)) = (&write, raised_low) {
             // The ownership component may advance log time, and merge marks and records of the same
             // client. Log the mark first, so that recovery replays these changes in the same order
             // and at the same times.
@@ -193,7 +194,7 @@ impl<S: Store> Machine<S> {
         if let Some(rejection) = validate_keys(&write, self.state.rules()) {
             return Ok(rejection);
         }
-        if let Write::Steward { call } = &write {
+        if let Write::Ownership { call } = &write {
             return match self.is_for_register(call) {
                 true => self.swap_register(call),
                 false => self.call_ownership(self.progress.index(), call),
@@ -205,7 +206,7 @@ impl<S: Store> Machine<S> {
         if let Some(control) = Control::of(&write) {
             return self.apply_control(control);
         }
-        if let Write::Joint { step } = write {
+        if let Write::TxnV2 { step } = write {
             return self.apply_legacy_v2_step(*step, self.state.tables.log_time, budget);
         }
         let is_import = ImportFence::of(&write).is_some();

@@ -9,7 +9,7 @@ use kontiki_values::{Store, layout};
 use crate::state::name_index;
 use crate::state::overlay::for_each_row;
 use crate::state::pages::materialize;
-use crate::{Gate, Machine, MachineError};
+use crate::{Machine, MachineError, SlotState};
 
 impl<S: Store> Machine<S> {
     /// Returns the number of rows that are not live. Reads every row, so it is meant for tests.
@@ -28,8 +28,9 @@ impl<S: Store> Machine<S> {
         let first = layout::data_before(kontiki_types::Slot::default(), 0).0;
         for_each_row(&rows, first, &layout::data_end(), |key, row| {
             let (slot, incarnation, key) = layout::read_data_key(key)?;
-            let is_away =
-                self.ownership().is_some_and(|ownership| ownership.gate(slot) == Gate::Away);
+            let is_away = self
+                .ownership()
+                .is_some_and(|ownership| ownership.slot_state(slot) == SlotState::Away);
             let is_dead = incarnation != self.state.tables.slots.get(slot).incarnation;
             if is_away || is_dead {
                 dead += 1;

@@ -91,7 +91,7 @@ impl<S: Store> Machine<S> {
         let mut batch = self.batch();
         batch.now = effects.now;
         for write in commands {
-            if let Write::Joint { step } = write
+            if let Write::TxnV2 { step } = write
                 && let TxnStep::Decide(decision) = &**step
             {
                 decision.write.execute(&mut TxnView::new(&mut batch, decision)?);

@@ -15,7 +15,7 @@ use kontiki_commands::command::generic::keyspace::SwapDb;
 use kontiki_commands::command::scripting::scripts;
 use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
 use kontiki_commands::command::txn::legacy_v2::{
-    Decided, Decision, Held, RequestId, TxnStep, swapped_databases,
+    Decided, Decision, LockRecord, RequestId, TxnStep, swapped_databases,
 };
 use kontiki_commands::command::txn::swap_db::{self, SwapShare};
 use kontiki_commands::{Access as _, AccessMut as _, Meter, TransferredValue, Values};
@@ -49,12 +49,12 @@ impl<S: Store> Machine<S> {
             // Prepare: validate the watched keys, lock the keys, and return their values.
             TxnStep::Hold {
                 id,
-                home: coordinator,
+                coordinator_slot: coordinator,
                 deadline,
                 keys,
                 unread,
                 watched,
-                stamp: request_id,
+                request_id,
                 ..
             } => {
                 if let Some(reply) =
@@ -88,15 +88,16 @@ impl<S: Store> Machine<S> {
                 });
                 let values = Values(values.collect());
                 batch.error.take().map_or(Ok(()), Err)?;
-                let bytes: usize = values.0.iter().flatten().map(|value| value.form.len()).sum();
+                let bytes: usize =
+                    values.0.iter().flatten().map(|value| value.encoding.len()).sum();
                 if bytes > TRANSFER_BYTES_MAX {
                     return Ok(too_large(bytes as u64));
                 }
-                let held = Held { home: coordinator, deadline, since: now, keys };
+                let held = LockRecord { coordinator_slot: coordinator, deadline, since: now, keys };
                 self.state.locks.legacy_v2.lock(id, held, &mut self.overlay);
                 Ok(values.reply())
             }
-            TxnStep::Rehearse(_) => Ok(scripts::not_speculated_error().unwrap_or_else(identity)),
+            TxnStep::Speculate(_) => Ok(scripts::not_speculated_error().unwrap_or_else(identity)),
             TxnStep::Decide(decision) if decision.write.data::<SwapDb>().is_some() => {
                 self.commit_swap_db(decision, budget)
             }
@@ -104,12 +105,13 @@ impl<S: Store> Machine<S> {
                 let is_local = |request_id: &&RequestId| {
                     decision.own.iter().any(|key| Slot::of(key) == request_id.slot)
                 };
-                let local_request_id = decision.stamp.as_ref().filter(is_local);
+                let local_request_id = decision.request_id.as_ref().filter(is_local);
                 if let Some(reply) = local_request_id
                     .map_or(Ok(None), |request_id| self.recorded_reply(request_id))?
                 {
                     let keys = decision.held.into_iter().map(|(key, _)| (key, None)).collect();
-                    let decided = Decided { home: decision.home, keys, record: None };
+                    let decided =
+                        Decided { coordinator_slot: decision.coordinator_slot, keys, record: None };
                     self.state.locks.legacy_v2.commit(decision.id, decided, &mut self.overlay);
                     return Ok(reply);
                 }
@@ -120,7 +122,7 @@ impl<S: Store> Machine<S> {
                     let mut joined = TxnView::new(batch, &decision)?;
                     let reply = decision.write.execute(&mut joined);
                     // A native client's completion record travels with the values.
-                    let recorded = decision.stamp.as_ref().map_or(0, |_| reply_weight(&reply));
+                    let recorded = decision.request_id.as_ref().map_or(0, |_| reply_weight(&reply));
                     joined.meter().transfer(|| joined.changed_bytes() + recorded);
                     let is_aborted = joined.meter().is_aborted();
                     Ok::<_, BadBytes>((
@@ -136,14 +138,14 @@ impl<S: Store> Machine<S> {
                     ))
                 })?;
                 let is_local = local_request_id.is_some();
-                let Decision { id, home: coordinator, stamp: request_id, .. } = decision;
+                let Decision { id, coordinator_slot: coordinator, request_id, .. } = decision;
                 let mut record = request_id.map(|request_id| (request_id, reply.clone()));
                 if let Some((request_id, reply)) = record.take_if(|_| is_local) {
                     self.store_completion_record(&request_id, &reply);
                 }
                 self.state.locks.legacy_v2.commit(
                     id,
-                    Decided { home: coordinator, keys, record },
+                    Decided { coordinator_slot: coordinator, keys, record },
                     &mut self.overlay,
                 );
                 Ok(reply)
@@ -173,10 +175,12 @@ impl<S: Store> Machine<S> {
                 }
                 Ok(Reply::Ok)
             }
-            TxnStep::Withdraw { id, home, deadline } => {
-                self.apply_control(Control::Query(Txn { id, home, deadline }))
+            TxnStep::Withdraw { id, coordinator_slot, deadline } => {
+                self.apply_control(Control::Query(Txn { id, coordinator_slot, deadline }))
             }
-            TxnStep::Forget { id, home } => self.apply_control(Control::Forget { id, home }),
+            TxnStep::Forget { id, coordinator_slot } => {
+                self.apply_control(Control::Forget { id, coordinator_slot })
+            }
         }
     }
 
@@ -219,7 +223,7 @@ impl<S: Store> Machine<S> {
         decision: Decision,
         budget: Option<Budget>,
     ) -> Result<Reply, MachineError> {
-        let Decision { id, home: coordinator, own, held, .. } = decision;
+        let Decision { id, coordinator_slot: coordinator, own, held, .. } = decision;
         let oversized = self.reject_if_oversized(&own, &[], budget)?;
         let mut batch = self.batch();
         let mut reply = Reply::Ok;
@@ -238,7 +242,7 @@ impl<S: Store> Machine<S> {
             held.into_iter().map(|(key, share)| (key, is_committed.then_some(share))).collect();
         self.state.locks.legacy_v2.commit(
             id,
-            Decided { home: coordinator, keys, record: None },
+            Decided { coordinator_slot: coordinator, keys, record: None },
             &mut self.overlay,
         );
         Ok(reply)
@@ -278,11 +282,16 @@ impl<S: Store> Machine<S> {
 
 /// Encodes a group's share of a `SWAPDB` as the value of its lock key.
 fn encode_share(share: &SwapShare) -> TransferredValue {
-    TransferredValue { kind: Kind::String, form: encode_field(share), expires: None, version: 0 }
+    TransferredValue {
+        kind: Kind::String,
+        encoding: encode_field(share),
+        expires: None,
+        version: 0,
+    }
 }
 
 fn decode_share(value: &TransferredValue) -> Result<SwapShare, BadBytes> {
-    decode_field(&value.form)
+    decode_field(&value.encoding)
 }
 
 fn too_large(bytes: u64) -> Reply {

@@ -302,12 +302,12 @@ impl<V: StoreView> KeyView<V> {
                 row.value(row.header()?.kind).without_expired_fields(self.log_time)
             }
         };
-        let (form, next_offset) = restorable_part(&collection, offset);
+        let (encoding, next_offset) = restorable_part(&collection, offset);
         pages.map_or(Ok(()), |pages| pages.check())?;
         if next_offset.is_some() {
             *last = Some((key.clone(), collection));
         }
-        Ok((form, next_offset))
+        Ok((encoding, next_offset))
     }
 }
 

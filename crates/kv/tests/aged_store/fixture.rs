@@ -1,7 +1,7 @@
 //! The aged store.
 
 use kontiki_commands::command::scripts::KeepScript;
-use kontiki_storage::engine::FjallConfig;
+use kontiki_storage::engine::LsmConfig;
 use kontiki_types::ClusterVersion;
 
 use crate::replica::Replica;
@@ -20,7 +20,7 @@ pub fn element(n: usize) -> String {
 
 /// Builds a store with `size` of everything. Its tombstones are in tables, and not compacted.
 pub fn aged_store(size: usize) -> Replica {
-    let mut store = Replica::new(ClusterVersion::NEWEST, FjallConfig::default());
+    let mut store = Replica::new(ClusterVersion::NEWEST, LsmConfig::default());
     // A large store has keys in every slot. Few hash tags give a small one the same density.
     let key = |name: &str, n: usize| format!("{{{}}}{name}:{n}", n % 8);
     store.load(SETTINGS, 16, |n| format!("SET {} v", key("setting", n)));

@@ -2,7 +2,7 @@
 
 use kontiki_commands::{Check, Proposal};
 use kontiki_kv::{Limit, Policy};
-use kontiki_storage::engine::FjallConfig;
+use kontiki_storage::engine::LsmConfig;
 use kontiki_types::ClusterVersion;
 use kontiki_values::Reply;
 
@@ -129,7 +129,7 @@ fn flush_reclaims_in_proportion_to_its_keys() {
             let costs = [120, 1200].map(|size| {
                 let version =
                     if is_upgraded { ClusterVersion::FIFTH } else { ClusterVersion::NEWEST };
-                let mut store = Replica::new(version, FjallConfig::default());
+                let mut store = Replica::new(version, LsmConfig::default());
                 let before = size * tenths_before / 10;
                 store.load(kept, before, set);
                 store.load(flushed, FLUSHED_KEYS / 2, set);

@@ -2,14 +2,14 @@
 
 use kontiki_commands::KeyRow;
 use kontiki_kv::KeyView;
-use kontiki_storage::engine::FjallConfig;
+use kontiki_storage::engine::LsmConfig;
 use kontiki_types::ClusterVersion;
 use kontiki_values::{Reply, Store};
 
 use crate::replica::{Replica, parse};
 
-const SMALL_CACHES: FjallConfig =
-    FjallConfig { overlay_bytes: 1 << 20, cache_bytes: 512 << 10, block_cache_bytes: 1 << 20 };
+const SMALL_CACHES: LsmConfig =
+    LsmConfig { overlay_bytes: 1 << 20, cache_bytes: 512 << 10, block_cache_bytes: 1 << 20 };
 const ELEMENTS: usize = 500;
 
 /// Returns an element of a collection of 10 MB.
@@ -81,10 +81,8 @@ fn collections_are_written_read_copied_and_trimmed_within_the_caches() {
 
 #[test]
 fn huge_collections_refuse_whole_value_commands_before_loading() {
-    let mut store = Replica::new(
-        ClusterVersion::FOURTH,
-        FjallConfig { overlay_bytes: 1 << 30, ..SMALL_CACHES },
-    );
+    let mut store =
+        Replica::new(ClusterVersion::FOURTH, LsmConfig { overlay_bytes: 1 << 30, ..SMALL_CACHES });
     let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
     let add = |n: usize| {
         kontiki_commands::command::parse(
@@ -145,7 +143,7 @@ fn an_old_flush_is_committed_in_parts_and_resumes_after_a_crash() {
 
 #[test]
 fn the_deadlines_of_migrated_keys_are_collected_with_them() {
-    let mut store = Replica::new(ClusterVersion::NEWEST, FjallConfig::default());
+    let mut store = Replica::new(ClusterVersion::NEWEST, LsmConfig::default());
     store.load(0, 300, |n| format!("SET {{moved}}{n} v EX 100"));
     store.migrate();
     store.settle();

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kontiki_commands::command::{self, Cost, Parsed, Write};
 use kontiki_commands::{Proposal, WriteRequest};
-use kontiki_kv::{Asked, Gate, Machine, QueryAnswer, SlotOwnership, SlotRows, Verdict};
-use kontiki_storage::engine::{Engine, FjallConfig, FjallEngine, FjallStore, GroupStore, Persist};
+use kontiki_kv::{Machine, QueryAnswer, ReadResult, SlotOwnership, SlotRows, SlotState, Verdict};
+use kontiki_storage::engine::{Engine, GroupStore, LsmConfig, LsmEngine, LsmStore, Persist};
 use kontiki_types::{
     ClientId, ClusterVersion, GroupId, Incarnation, Index, LogId, LogTime, Seq, Slot, Term,
 };
@@ -12,10 +12,10 @@ use kontiki_values::{BadBytes, Reply};
 use tempfile::TempDir;
 
 pub struct Replica {
-    pub machine: Machine<FjallStore>,
+    pub machine: Machine<LsmStore>,
     /// Whether a node would have run the last command on its event loop.
     pub was_inline: bool,
-    engine: FjallEngine,
+    engine: LsmEngine,
     _directory: TempDir,
 }
 
@@ -28,9 +28,9 @@ pub struct Costs {
 }
 
 impl Replica {
-    pub fn new(version: ClusterVersion, config: FjallConfig) -> Self {
+    pub fn new(version: ClusterVersion, config: LsmConfig) -> Self {
         let directory = TempDir::new().unwrap();
-        let mut engine = FjallEngine::open(directory.path(), config).unwrap();
+        let mut engine = LsmEngine::open(directory.path(), config).unwrap();
         let machine = open(engine.open_group(GroupId(1)).unwrap());
         let mut replica = Self { machine, was_inline: true, engine, _directory: directory };
         replica.apply(&Proposal::upgrade(LogTime(1000), version));
@@ -101,10 +101,10 @@ impl Replica {
         let asked = self.machine.query_or_offload(read, self.machine.log_time()).unwrap();
         self.machine.report_usage();
         self.machine.commit_if_needed().unwrap();
-        self.was_inline = read.cost() < Cost::Long && matches!(asked, Asked::Answer(_));
+        self.was_inline = read.cost() < Cost::Long && matches!(asked, ReadResult::Inline(_));
         match asked {
-            Asked::Aside(offloaded) => offloaded.answer().unwrap(),
-            Asked::Answer(QueryAnswer::Reply(reply)) => reply,
+            ReadResult::Offloaded(offloaded) => offloaded.answer().unwrap(),
+            ReadResult::Inline(QueryAnswer::Reply(reply)) => reply,
             other => panic!("{other:?}"),
         }
     }
@@ -135,7 +135,7 @@ impl Replica {
         let rows = self.machine.export_rows(&slots, &Bytes::new(), 8 << 20).unwrap();
         let closing = self.machine.export_closing(&slots, &Bytes::new(), 1 << 20).unwrap();
         assert_eq!((rows.next, closing.next), (None, None));
-        self.write(&Write::Steward {
+        self.write(&Write::Ownership {
             call: [&rows.payload, &closing.payload[1..]].concat().into(),
         });
     }
@@ -151,7 +151,7 @@ pub fn parse(database: u8, line: &str) -> Parsed {
     command::parse_in(database, &words, 7).unwrap_or_else(|error| panic!("{line:.200}: {error:?}"))
 }
 
-fn open(store: FjallStore) -> Machine<FjallStore> {
+fn open(store: LsmStore) -> Machine<LsmStore> {
     let mut machine =
         Machine::open(store).unwrap().with_ownership(|_| Ok(Box::new(Loopback))).unwrap();
     machine.enable_write_back();
@@ -183,8 +183,8 @@ impl SlotOwnership for Loopback {
         Bytes::new()
     }
 
-    fn gate(&self, _: Slot) -> Gate {
-        Gate::Open
+    fn slot_state(&self, _: Slot) -> SlotState {
+        SlotState::Open
     }
 
     fn frozen(&self) -> Option<Slot> {

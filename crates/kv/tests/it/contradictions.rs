@@ -12,7 +12,7 @@ use crate::participant::{id, prepare, resolve, submit};
 use crate::support::group::{Group, WINDOW, Write, bulk, done};
 
 fn txn() -> Txn {
-    Txn { id: id(1), home: Slot::of(b"home"), deadline: LogTime(WINDOW) }
+    Txn { id: id(1), coordinator_slot: Slot::of(b"home"), deadline: LogTime(WINDOW) }
 }
 
 fn garbage() -> Payload {
@@ -40,7 +40,7 @@ fn prepare_with(payload: Payload) -> Step {
 fn commit_entry(effects: Payload) -> Proposal {
     let record = CommitRecord { txn: txn(), participants: vec![GroupId(2)], epoch: 1 };
     let commit = Commit { record, keyspace: None, valid_until: None, frees: false, effects };
-    Proposal { stamp: LogTime(0), body: Body::Commit(Box::new(commit)) }
+    Proposal { timestamp: LogTime(0), body: Body::Commit(Box::new(commit)) }
 }
 
 fn commit(group: &mut Group, effects: Payload) {
@@ -122,9 +122,11 @@ fn duplicates_and_overtaken_steps_are_not_reported() {
     assert_eq!(group.take_contradictions(), [""; 0]);
 
     let mut group = Group::new();
-    let Txn { id, home, deadline } = txn();
-    let abort = command::Write::Joint { step: Box::new(TxnStep::Withdraw { id, home, deadline }) };
-    group.write(Write::from_command(9, 1, home, &abort).proposal());
+    let Txn { id, coordinator_slot, deadline } = txn();
+    let abort = command::Write::TxnV2 {
+        step: Box::new(TxnStep::Withdraw { id, coordinator_slot, deadline }),
+    };
+    group.write(Write::from_command(9, 1, coordinator_slot, &abort).proposal());
     for (seq, step) in (1..).zip([stage(0), resolve(1, false), stage(1), prepare_with(chunks(2))]) {
         submit(&mut group, seq, step);
     }

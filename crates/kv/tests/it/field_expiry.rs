@@ -291,11 +291,11 @@ fn dump_needs_newer_versions_only_for_deadlines() {
 
 #[test]
 fn corrupt_encoding_is_rejected_or_usable() {
-    let form = export(&sample()).remove(0).value;
-    for at in 0..form.len() {
-        assert!(Value::read(Kind::Hash, &form.slice(..at)).is_err());
+    let encoding = export(&sample()).remove(0).value;
+    for at in 0..encoding.len() {
+        assert!(Value::read(Kind::Hash, &encoding.slice(..at)).is_err());
         for byte in [0, 1, b'a', 0x7f, 0xff] {
-            let corrupt = Bytes::from([&form[..at], &[byte], &form[at + 1..]].concat());
+            let corrupt = Bytes::from([&encoding[..at], &[byte], &encoding[at + 1..]].concat());
             if let Ok(value) = Value::read(Kind::Hash, &corrupt) {
                 rdb::dump(&value.without_expired_fields(LogTime(10))).unwrap();
             }
@@ -404,9 +404,10 @@ fn export_loads_in_redis_8_and_without_deadlines_in_redis_7() {
     ] {
         group.run(write);
         let mut file = RdbExport::default();
-        export(&group)
-            .iter()
-            .for_each(|row| file.add(row.key.clone(), row.packed(), None).unwrap());
+        export(&group).iter().for_each(|row| {
+            let (kind, packed) = row.packed();
+            file.add(row.key.clone(), kind, packed, None).unwrap();
+        });
         let (dir, name) = (env!("CARGO_TARGET_TMPDIR"), format!("{}.rdb", std::process::id()));
         let arguments = ["--dir", dir, "--dbfilename", &name, "--enable-debug-command", "local"];
         let Some(server) = RedisServer::start_reference(reference, &arguments) else { continue };

@@ -6,7 +6,7 @@ use kontiki_commands::command::txn::barrier::barrier_key;
 use kontiki_commands::command::txn::legacy_v2::{Decision, RequestId, TxnStep};
 use kontiki_commands::command::{Parsed, Read, Write as Command};
 use kontiki_commands::{TxnId, Values, WITHDRAWN};
-use kontiki_kv::{Gate, Verdict};
+use kontiki_kv::{SlotState, Verdict};
 use kontiki_types::{LogTime, Seq, Slot};
 use kontiki_values::{Kind, MemStore, Reply};
 
@@ -32,22 +32,29 @@ fn native_request_id() -> RequestId {
 }
 
 fn step(step: TxnStep) -> Command {
-    Command::Joint { step: Box::new(step) }
+    Command::TxnV2 { step: Box::new(step) }
 }
 
 fn commit(seq: u64) -> Write {
     let held = vec![("other".into(), None)];
     let write = Box::new(write("MSET own 1 other 2"));
     let own = vec!["own".into()];
-    let decision =
-        Decision { id: id(seq), home: coordinator_slot(), own, held, write, stamp: None };
+    let decision = Decision {
+        id: id(seq),
+        coordinator_slot: coordinator_slot(),
+        own,
+        held,
+        write,
+        request_id: None,
+    };
     Write::from_command(CLIENT, seq, coordinator_slot(), &step(TxnStep::Decide(decision)))
 }
 
 /// Queries the coordinator for the decision on transaction `number`.
 fn query_decision(group: &mut Group, number: u64, seq: u64) -> Verdict {
     let deadline = LogTime(WINDOW);
-    let query = step(TxnStep::Withdraw { id: id(number), home: coordinator_slot(), deadline });
+    let query =
+        step(TxnStep::Withdraw { id: id(number), coordinator_slot: coordinator_slot(), deadline });
     group.write(Write::from_command(LEADER, seq, coordinator_slot(), &query).proposal())
 }
 
@@ -58,7 +65,7 @@ fn coordinator_reports_pending_commit_record() {
     let answer =
         |has_commit_record| done(Reply::Array(vec![Reply::Integer(has_commit_record), Reply::Ok]));
     assert_eq!(query_decision(&mut group, 1, 1), answer(1));
-    let forget = step(TxnStep::Forget { id: id(1), home: coordinator_slot() });
+    let forget = step(TxnStep::Forget { id: id(1), coordinator_slot: coordinator_slot() });
     group.write(Write::from_command(LEADER, 2, coordinator_slot(), &forget).proposal());
     assert_eq!(query_decision(&mut group, 1, 3), answer(0));
 }
@@ -92,13 +99,13 @@ fn prepare_omits_unread_values() {
         let (id, keys) = (id(seq), vec!["own".into(), "none".into()]);
         let prepare = TxnStep::Hold {
             id,
-            home: coordinator_slot(),
+            coordinator_slot: coordinator_slot(),
             deadline,
             keys,
             unread,
             watched,
             frees: false,
-            stamp: None,
+            request_id: None,
         };
         let Verdict::Done(reply) = group
             .write(Write::from_command(CLIENT, seq, coordinator_slot(), &step(prepare)).proposal())
@@ -107,7 +114,7 @@ fn prepare_omits_unread_values() {
         };
         let Values(values) = Values::read(&reply).unwrap();
         let [Some(own), None] = &values[..] else { panic!("{values:?}") };
-        assert_eq!((own.kind, !own.form.is_empty()), (kind, is_full));
+        assert_eq!((own.kind, !own.encoding.is_empty()), (kind, is_full));
         let unlock = TxnStep::Release { id, keys: vec![("own".into(), None)], record: None };
         group.write(Write::from_command(LEADER, seq, coordinator_slot(), &step(unlock)).proposal());
     }
@@ -142,8 +149,14 @@ fn retried_transaction_executes_once() {
     let attempt = |seq, request_id: &RequestId| {
         let (held, own) = (vec![("other".into(), None)], vec!["own".into()]);
         let (write, request_id) = (Box::new(write("RPUSH own 1")), Some(request_id.clone()));
-        let decision =
-            Decision { id: id(seq), home: coordinator_slot(), own, held, write, stamp: request_id };
+        let decision = Decision {
+            id: id(seq),
+            coordinator_slot: coordinator_slot(),
+            own,
+            held,
+            write,
+            request_id,
+        };
         Write::from_command(CLIENT, seq, coordinator_slot(), &step(TxnStep::Decide(decision)))
             .proposal()
     };
@@ -169,13 +182,13 @@ fn participant_stores_completion_record() {
         let (deadline, request_id) = (LogTime(WINDOW), Some(request_id.clone()));
         let prepare = TxnStep::Hold {
             id: id(seq),
-            home: Slot::of(b"other"),
+            coordinator_slot: Slot::of(b"other"),
             deadline,
             keys: vec!["own".into()],
             unread: Vec::new(),
             watched: Vec::new(),
             frees: false,
-            stamp: request_id,
+            request_id,
         };
         Write::from_command(CLIENT, seq, coordinator_slot(), &step(prepare)).proposal()
     };
@@ -198,19 +211,19 @@ fn participant_stores_completion_record() {
 fn barrier_blocks_only_new_transactions() {
     let mut group = Group::of(ImportingOwnership::open_machine(MemStore::new()));
     let prepare = |seq: u64, key: Bytes| {
-        let (home, deadline) = (Slot::of(&key), LogTime(WINDOW));
+        let (coordinator_slot, deadline) = (Slot::of(&key), LogTime(WINDOW));
         let (id, keys) = (id(seq), vec![key]);
         let step = step(TxnStep::Hold {
             id,
-            home,
+            coordinator_slot,
             deadline,
             keys,
             unread: Vec::new(),
             watched: Vec::new(),
             frees: false,
-            stamp: None,
+            request_id: None,
         });
-        Write::from_command(CLIENT, seq, home, &step).proposal()
+        Write::from_command(CLIENT, seq, coordinator_slot, &step).proposal()
     };
     let unlock = |seq: u64, key: Bytes| {
         let slot = Slot::of(&key);
@@ -222,9 +235,9 @@ fn barrier_blocks_only_new_transactions() {
     assert!(is_locked(group.write(prepare(2, barrier_key(0)))));
     // Both kinds of lock share a table in the store.
     group.machine = ImportingOwnership::open_machine(group.machine.into_store());
-    let (slot, gate) = (Slot::of(&barrier_key(0)), Gate::Frozen);
+    let (slot, slot_state) = (Slot::of(&barrier_key(0)), SlotState::Frozen);
     for key in ["second".into(), barrier_key(1)] {
-        assert_eq!(group.write(prepare(3, key)), Verdict::Closed { slot, gate });
+        assert_eq!(group.write(prepare(3, key)), Verdict::Closed { slot, slot_state });
     }
     // Single-group writes proceed.
     assert_eq!(group.run("SET plain 1"), Reply::Ok);

@@ -47,16 +47,16 @@ fn writes_over_large_values_take_long() {
         watched: Vec::new(),
         commands: lines.iter().map(|line| parsed(line)).collect(),
     };
-    let lock = |unread: Vec<_>| Command::Joint {
+    let lock = |unread: Vec<_>| Command::TxnV2 {
         step: Box::new(TxnStep::Hold {
             id: TxnId { client: ClientId::default(), seq: Seq(1) },
-            home: Slot::default(),
+            coordinator_slot: Slot::default(),
             deadline: LogTime(0),
             keys: vec!["large".into()],
             unread,
             watched: Vec::new(),
             frees: false,
-            stamp: None,
+            request_id: None,
         }),
     };
     assert!(takes_long(&group, &lock(Vec::new())));

@@ -10,8 +10,8 @@ mod watch;
 use bytes::Bytes;
 use kontiki_commands::{Body, Proposal};
 use kontiki_kv::{
-    Gate, Import, KeyCounts, Machine, MachineError, Outcome, QueryAnswer, SlotOwnership, SlotRows,
-    Verdict,
+    Import, KeyCounts, Machine, MachineError, Outcome, QueryAnswer, SlotOwnership, SlotRows,
+    SlotState, Verdict,
 };
 use kontiki_shard::{
     BadPayload, Changes, Command, Controller, Cursor, Entry, Garbage, GroupCommand, GroupRef,
@@ -70,11 +70,11 @@ impl SlotOwnership for OwnershipAdapter {
         Bytes::new()
     }
 
-    fn gate(&self, slot: Slot) -> Gate {
-        match self.0.gate(slot) {
-            kontiki_shard::Gate::Open => Gate::Open,
-            kontiki_shard::Gate::Wait => Gate::Frozen,
-            kontiki_shard::Gate::Away => Gate::Away,
+    fn slot_state(&self, slot: Slot) -> SlotState {
+        match self.0.slot_state(slot) {
+            kontiki_shard::Gate::Open => SlotState::Open,
+            kontiki_shard::Gate::Wait => SlotState::Frozen,
+            kontiki_shard::Gate::Away => SlotState::Away,
         }
     }
 
@@ -169,7 +169,7 @@ impl Group {
 
     fn command(&mut self, command: &GroupCommand) {
         let body = Body::Slots(command.to_bytes().into());
-        assert!(self.apply(&Proposal { stamp: LogTime(0), body }).is_empty());
+        assert!(self.apply(&Proposal { timestamp: LogTime(0), body }).is_empty());
     }
 
     fn write(&mut self, write: &Write) -> Verdict {
@@ -444,7 +444,10 @@ fn migrates_all_slot_state() {
     assert_eq!(second.query("PTTL {k}ttl"), QueryAnswer::Reply(Reply::Integer(5_000)));
     assert_eq!(second.query("DBSIZE"), QueryAnswer::Reply(Reply::Integer(103)));
     assert_eq!(first.query("DBSIZE"), QueryAnswer::Reply(Reply::Integer(2)));
-    assert!(matches!(first.query("GET {k}42"), QueryAnswer::Closed { gate: Gate::Away, .. }));
+    assert!(matches!(
+        first.query("GET {k}42"),
+        QueryAnswer::Closed { slot_state: SlotState::Away, .. }
+    ));
     assert_eq!(first.query("GET other"), bulk("stays"));
     // Retries find their records, and abandoned writes are rejected.
     assert_eq!(second.write(&incr), integer(1));
@@ -564,8 +567,8 @@ fn flush_on_source_or_target() {
             cluster.run_migration(id, |cluster, number| {
                 if number == flushed_at {
                     let group = &mut cluster.groups[side];
-                    was_served =
-                        group.machine.ownership().unwrap().gate(Slot::of(b"{k}")) == Gate::Open;
+                    was_served = group.machine.ownership().unwrap().slot_state(Slot::of(b"{k}"))
+                        == SlotState::Open;
                     let mut flush = Write::new(7, 1, "FLUSHALL");
                     flush.request.slot = Slot::of(if side == 0 { b"" } else { b"{o}" });
                     let verdict = group.write(&flush);

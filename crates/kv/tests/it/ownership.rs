@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kontiki_commands::{Body, Proposal};
 use kontiki_kv::{
-    Export, Gate, Import, Machine, MachineError, OwnershipFactory, QueryAnswer, SlotOwnership,
-    SlotRows, Verdict,
+    Export, Import, Machine, MachineError, OwnershipFactory, QueryAnswer, SlotOwnership, SlotRows,
+    SlotState, Verdict,
 };
 use kontiki_types::{Index, LogId, LogTime, Slot, Term};
 use kontiki_values::{BadBytes, MemStore, Reply};
@@ -58,18 +58,18 @@ impl SlotOwnership for OneSlot {
         [&query[..], &self.0[..]].concat().into()
     }
 
-    fn gate(&self, slot: Slot) -> Gate {
+    fn slot_state(&self, slot: Slot) -> SlotState {
         let is_target = self.0[1..] == slot.get().to_be_bytes();
         match self.0[0] {
-            1 if is_target => Gate::Frozen,
-            2 if is_target => Gate::Away,
-            _ => Gate::Open,
+            1 if is_target => SlotState::Frozen,
+            2 if is_target => SlotState::Away,
+            _ => SlotState::Open,
         }
     }
 
     fn frozen(&self) -> Option<Slot> {
         let number = u16::from_be_bytes([self.0[1], self.0[2]]);
-        Slot::new(number).filter(|slot| self.gate(*slot) == Gate::Frozen)
+        Slot::new(number).filter(|slot| self.slot_state(*slot) == SlotState::Frozen)
     }
 
     fn is_tracked(&self, _: Slot) -> bool {
@@ -91,31 +91,31 @@ fn open_with_ownership(store: MemStore) -> Machine<MemStore> {
     Machine::open(store).unwrap().with_ownership(OneSlot::read).unwrap()
 }
 
-fn gate(gate: u8, key: &str, timestamp: u64) -> Proposal {
+fn slot_state(slot_state: u8, key: &str, timestamp: u64) -> Proposal {
     let [high, low] = Slot::of(key.as_bytes()).get().to_be_bytes();
-    let body = Body::Slots(Bytes::copy_from_slice(&[gate, high, low]));
-    Proposal { stamp: LogTime(timestamp), body }
+    let body = Body::Slots(Bytes::copy_from_slice(&[slot_state, high, low]));
+    Proposal { timestamp: LogTime(timestamp), body }
 }
 
-fn closed(key: &str, gate: Gate) -> Verdict {
-    Verdict::Closed { slot: Slot::of(key.as_bytes()), gate }
+fn closed(key: &str, slot_state: SlotState) -> Verdict {
+    Verdict::Closed { slot: Slot::of(key.as_bytes()), slot_state }
 }
 
 #[test]
 fn in_flight_write_is_rejected_by_closed_slot() {
-    for (number, expected) in [(1, Gate::Frozen), (2, Gate::Away)] {
+    for (number, expected) in [(1, SlotState::Frozen), (2, SlotState::Away)] {
         let mut group = group();
         group.run("SET k 1");
         let incr = Write::new(7, 1, "INCR k");
         // Both were proposed while the slot was open, and are applied in one batch.
-        let verdicts = group.apply(&[gate(number, "k", 0), incr.clone().proposal()]);
+        let verdicts = group.apply(&[slot_state(number, "k", 0), incr.clone().proposal()]);
         assert_eq!(verdicts, [closed("k", expected)]);
         let other = Write::new(8, 1, "INCR other").proposal();
         assert_eq!(group.write(other), Verdict::Done(Reply::Integer(1)));
-        let answer = QueryAnswer::Closed { slot: Slot::of(b"k"), gate: expected };
+        let answer = QueryAnswer::Closed { slot: Slot::of(b"k"), slot_state: expected };
         assert_eq!(group.query_at("GET k", 0), answer);
         // Once the slot is served again, the same write executes, since it had no effect before.
-        group.apply(&[gate(0, "k", 0)]);
+        group.apply(&[slot_state(0, "k", 0)]);
         assert_eq!(group.write(incr.clone().proposal()), Verdict::Done(Reply::Integer(2)));
         assert_eq!(group.write(incr.proposal()), Verdict::Done(Reply::Integer(2)));
         assert_eq!(group.query("GET k"), Reply::Bulk(Bytes::from_static(b"2")));
@@ -127,21 +127,21 @@ fn retry_is_rejected_by_closed_slot() {
     let mut group = group();
     let incr = Write::new(7, 1, "INCR k").proposal();
     assert_eq!(group.write(incr.clone()), Verdict::Done(Reply::Integer(1)));
-    group.apply(&[gate(2, "k", 0)]);
+    group.apply(&[slot_state(2, "k", 0)]);
     // The record has migrated with the slot, so the new owner must reply.
-    assert_eq!(group.write(incr), closed("k", Gate::Away));
+    assert_eq!(group.write(incr), closed("k", SlotState::Away));
 }
 
 #[test]
 fn one_closed_slot_blocks_multi_key_command() {
     let mut group = group();
-    group.apply(&[gate(2, "b", 0)]);
+    group.apply(&[slot_state(2, "b", 0)]);
     for command in ["MSET a 1 b 2", "DEL a b", "RENAME a b"] {
         let verdict = group.write(Write::new(7, 1, command).proposal());
-        assert_eq!(verdict, closed("b", Gate::Away), "{command}");
+        assert_eq!(verdict, closed("b", SlotState::Away), "{command}");
     }
     assert_eq!(group.query("GET a"), Reply::Nil);
-    let answer = QueryAnswer::Closed { slot: Slot::of(b"b"), gate: Gate::Away };
+    let answer = QueryAnswer::Closed { slot: Slot::of(b"b"), slot_state: SlotState::Away };
     assert_eq!(group.query_at("MGET a b", 0), answer);
 }
 
@@ -155,7 +155,7 @@ fn sort_patterns_stay_in_slot() {
         Reply::Array(texts.map(|text| Reply::Bulk(Bytes::from_static(text.as_bytes()))).into())
     };
     assert_eq!(group.query("SORT {k}list BY w:*"), numbers(["2", "1"]));
-    group.apply(&[gate(2, "other", 0)]);
+    group.apply(&[slot_state(2, "other", 0)]);
     assert_eq!(group.query("SORT {k}list"), numbers(["1", "2"]));
     assert_eq!(group.query("SORT {k}list BY {k}*"), numbers(["2", "1"]));
     assert_eq!(group.query("SORT {k}list BY {k}* GET {k}*"), numbers(["8", "9"]));
@@ -173,10 +173,10 @@ fn sort_patterns_stay_in_slot() {
 fn flush_waits_for_frozen_slot() {
     let mut group = group();
     group.run("SET k 1 PX 5000");
-    group.apply(&[gate(1, "k", 0)]);
+    group.apply(&[slot_state(1, "k", 0)]);
     let flush = Write::new(7, 1, "FLUSHALL").proposal();
-    assert_eq!(group.write(flush.clone()), closed("k", Gate::Frozen));
-    group.apply(&[gate(0, "k", 0)]);
+    assert_eq!(group.write(flush.clone()), closed("k", SlotState::Frozen));
+    group.apply(&[slot_state(0, "k", 0)]);
     assert_eq!(group.write(flush), Verdict::Done(Reply::Ok));
     assert_eq!(group.query("GET k"), Reply::Nil);
 }
@@ -189,7 +189,7 @@ fn frozen_slot_defers_expiry() {
         group.run(&format!("SET {{k}}{number} v PX 1000"));
     }
     group.run("SET other v PX 1000");
-    group.apply(&[gate(1, "k", 0)]);
+    group.apply(&[slot_state(1, "k", 0)]);
     let rows = group.rows();
     group.tick(5_000);
     group.tick(6_000);
@@ -202,7 +202,7 @@ fn frozen_slot_defers_expiry() {
     restarted.apply(&[last]).unwrap();
     assert_eq!(restarted.state_hash().unwrap(), group.hash());
     // After the slot is unfrozen, the next ticks delete its expired keys.
-    group.apply(&[gate(0, "k", 7_000)]);
+    group.apply(&[slot_state(0, "k", 7_000)]);
     assert!(group.machine.next_due().is_some_and(|due| due <= LogTime(7_000)));
     group.tick(7_001);
     assert_eq!(group.rows(), before);
@@ -214,11 +214,11 @@ fn ownership_survives_snapshot_and_restart() {
     let mut group = group();
     group.run("SET k 1");
     let open = group.hash();
-    group.apply(&[gate(2, "k", 0)]);
+    group.apply(&[slot_state(2, "k", 0)]);
     assert_ne!(group.hash(), open);
     let restarted = open_with_ownership(group.machine.store().clone());
     let ownership = restarted.ownership().unwrap();
-    assert_eq!(ownership.gate(Slot::of(b"k")), Gate::Away);
+    assert_eq!(ownership.slot_state(Slot::of(b"k")), SlotState::Away);
     let mut import = Import::new(MemStore::new()).unwrap();
     let export: Export<_> = group.machine.export().unwrap();
     for chunk in export {
@@ -228,23 +228,23 @@ fn ownership_survives_snapshot_and_restart() {
     assert_eq!(applied, group.machine.applied());
     let copy = open_with_ownership(store);
     assert_eq!(copy.state_hash().unwrap(), group.hash());
-    assert_eq!(copy.ownership().unwrap().gate(Slot::of(b"k")), Gate::Away);
+    assert_eq!(copy.ownership().unwrap().slot_state(Slot::of(b"k")), SlotState::Away);
 }
 
 #[test]
 fn invalid_ownership_entry_stops_machine() {
     let mut group = Group::new();
-    let error = group.try_apply(&[gate(1, "k", 0)]).unwrap_err();
+    let error = group.try_apply(&[slot_state(1, "k", 0)]).unwrap_err();
     assert!(matches!(error, MachineError::Entry { .. }), "{error}");
     let mut group = self::group();
     let body = Body::Slots(Bytes::from_static(b"what is this"));
-    let error = group.try_apply(&[Proposal { stamp: LogTime(WINDOW), body }]).unwrap_err();
+    let error = group.try_apply(&[Proposal { timestamp: LogTime(WINDOW), body }]).unwrap_err();
     assert!(matches!(error, MachineError::Entry { .. }), "{error}");
 }
 
 /// Builds a client's write that calls the ownership component.
 fn call(connection: u64, seq: u64, call: &'static [u8]) -> Write {
-    let command = kontiki_commands::command::Write::Steward { call: Bytes::from_static(call) };
+    let command = kontiki_commands::command::Write::Ownership { call: Bytes::from_static(call) };
     Write::from_command(connection, seq, Slot::default(), &command).low(1)
 }
 
@@ -253,7 +253,7 @@ fn ownership_call_executes_once_despite_gate() {
     let mut group = group();
     // The record is stored under slot 0, which is not owned.
     let body = Body::Slots(Bytes::from_static(&[2, 0, 0]));
-    group.apply(&[Proposal { stamp: LogTime(0), body }]);
+    group.apply(&[Proposal { timestamp: LogTime(0), body }]);
     let first = call(7, 1, &[1, 0, 0]);
     let bulk = |bytes: &'static [u8]| Verdict::Done(Reply::Bulk(Bytes::from_static(bytes)));
     assert_eq!(group.write(first.clone().proposal()), bulk(&[2, 0, 0]));
@@ -262,7 +262,7 @@ fn ownership_call_executes_once_despite_gate() {
     let before = group.machine.ownership_index();
     assert_eq!(group.write(first.proposal()), bulk(&[2, 0, 0]));
     assert_eq!(group.machine.ownership_index(), before);
-    let query = kontiki_commands::command::Read::Steward { query: Bytes::from_static(b"now ") };
+    let query = kontiki_commands::command::Read::Ownership { query: Bytes::from_static(b"now ") };
     let answer = group.machine.query(&query, LogTime(0)).unwrap();
     assert_eq!(answer, QueryAnswer::Reply(Reply::Bulk(Bytes::from_static(b"now \0\0\0"))));
 }
@@ -323,8 +323,8 @@ impl SlotOwnership for ImportingOwnership {
         Bytes::new()
     }
 
-    fn gate(&self, _: Slot) -> Gate {
-        Gate::Open
+    fn slot_state(&self, _: Slot) -> SlotState {
+        SlotState::Open
     }
 
     fn frozen(&self) -> Option<Slot> {
@@ -346,7 +346,7 @@ impl SlotOwnership for ImportingOwnership {
 #[test]
 fn imported_marks_replay_after_call_mark() {
     let ownership = |seq, call: Bytes| {
-        let command = kontiki_commands::command::Write::Steward { call };
+        let command = kontiki_commands::command::Write::Ownership { call };
         Write::from_command(7, seq, Slot::default(), &command)
     };
     let (mut source, mut target) = (Group::new(), Group::new());
@@ -389,7 +389,7 @@ fn factory_creates_persistent_ownership() {
     let created = Verdict::Done(Reply::Bulk(Bytes::from_static(&[0, 0, 0])));
     assert_eq!(group.write(call(7, 3, &[9, 0, 0]).proposal()), created);
     group.run("SET k 1");
-    group.apply(&[gate(2, "k", 0)]);
+    group.apply(&[slot_state(2, "k", 0)]);
     // The component also exists after a snapshot import or a restart.
     let mut import = Import::new(MemStore::new()).unwrap();
     for chunk in group.machine.export().unwrap() {
@@ -399,7 +399,7 @@ fn factory_creates_persistent_ownership() {
     for store in stores {
         group.machine =
             Machine::open(store).unwrap().with_ownership_factory(Box::new(TestFactory)).unwrap();
-        let answer = QueryAnswer::Closed { slot: Slot::of(b"k"), gate: Gate::Away };
+        let answer = QueryAnswer::Closed { slot: Slot::of(b"k"), slot_state: SlotState::Away };
         assert_eq!(group.query_at("GET k", 0), answer);
     }
 }
@@ -414,5 +414,8 @@ fn bootstraps_with_ownership() {
     let machine =
         Machine::open(store).unwrap().with_ownership_factory(Box::new(TestFactory)).unwrap();
     assert_eq!(machine.applied(), begins_after);
-    assert_eq!(machine.ownership().map(|steward| steward.gate(Slot::default())), Some(Gate::Away));
+    assert_eq!(
+        machine.ownership().map(|steward| steward.slot_state(Slot::default())),
+        Some(SlotState::Away)
+    );
 }

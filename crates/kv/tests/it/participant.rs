@@ -29,14 +29,15 @@ pub fn prepare(number: u64, reads: Reads) -> Step {
 }
 
 fn prepare_until(number: u64, reads: Reads, valid_until: Option<LogTime>) -> Step {
-    let txn = Txn { id: id(number), home: Slot::of(b"home"), deadline: LogTime(WINDOW) };
+    let txn =
+        Txn { id: id(number), coordinator_slot: Slot::of(b"home"), deadline: LogTime(WINDOW) };
     let writes = vec![(ClientId::default(), write(&format!("APPEND k {number}")))];
     let part = Payload {
         staged: 0,
         tail: encode_field(&Part { now: LogTime(1), valid_until, reads, writes }),
     };
     let locks = LockSet::Keys(["k".into()].into());
-    Step::Prepare { txn, stamp: LogTime(0), locks, frees: false, part }
+    Step::Prepare { txn, timestamp: LogTime(0), locks, frees: false, part }
 }
 
 pub fn resolve(number: u64, is_committed: bool) -> Step {

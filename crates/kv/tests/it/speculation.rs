@@ -101,13 +101,13 @@ pub fn entry_on(base: &dyn Base, now: u64, writes: &[Write]) -> Proposal {
         writes.iter().map(|write| write.clone().proposal().to_bytes()).collect();
     // Room for a reply with the longest string, plus overhead.
     const BYTES_MAX: usize = 16 << 20;
-    let Execution { plan, fates, .. } =
+    let Execution { plan, outcomes, .. } =
         execute_batch(base, &mut Requests, LogTime(now), BYTES_MAX, &writes);
-    assert!(fates.iter().all(Result::is_ok));
+    assert!(outcomes.iter().all(Result::is_ok));
     let plan = plan.expect("a plan");
     let mut effects = ScriptEffects::decode(&plan.own.payload).unwrap();
     base.look(&mut |_, applied| effects.directly_after = plan.keyspace.map(|_| applied));
-    Proposal { stamp: LogTime(now), body: Body::Rehearsed(Box::new(effects)) }
+    Proposal { timestamp: LogTime(now), body: Body::Effects(Box::new(effects)) }
 }
 
 fn replies(replies: impl IntoIterator<Item = Reply>) -> Verdict {
@@ -204,10 +204,10 @@ fn watch_is_checked_after_an_earlier_flush_of_the_same_batch() {
         let watching = exec(2, &[(key, group.version(key))], &[script(&[args("INCR a")])]);
         let flush = write(1, &["FLUSHALL"]);
         let batch = [&flush, &watching].map(|write| write.clone().proposal().to_bytes());
-        let fates =
+        let outcomes =
             execute_batch(&Applied(&group.machine), &mut Requests, LogTime(0), 1 << 20, &batch)
-                .fates;
-        assert_eq!(fates[1], Err(SpeculationFailure::NotAlone), "{key}");
+                .outcomes;
+        assert_eq!(outcomes[1], Err(SpeculationFailure::NotAlone), "{key}");
         group.write(entry(&group, 0, &[flush]));
         let verdict = group.write(entry(&group, 0, &[watching]));
         assert_eq!(verdict == done(Reply::NilArray), aborts, "{key}");
@@ -221,18 +221,18 @@ fn watch_waits_for_txn_lock() {
     let watching = exec(2, &[("w", group.version("w"))], &[script(&[args("INCR a")])]);
     let id = TxnId { client: watching.request.client, seq: Seq(9) };
     let step = |connection, step| {
-        let step = command::Write::Joint { step: Box::new(step) };
+        let step = command::Write::TxnV2 { step: Box::new(step) };
         Write::from_command(connection, 1, Slot::of(b"w"), &step).proposal()
     };
     let lock = TxnStep::Hold {
         id,
-        home: Slot::of(b"elsewhere"),
+        coordinator_slot: Slot::of(b"elsewhere"),
         deadline: LogTime(WINDOW),
         keys: vec!["w".into()],
         unread: Vec::new(),
         watched: Vec::new(),
         frees: false,
-        stamp: None,
+        request_id: None,
     };
     group.write(step(3, lock));
     let early = entry(&group, 0, std::slice::from_ref(&watching));
@@ -369,7 +369,7 @@ fn new_key_cannot_outlive_a_key_found_expired() {
         let batch = [write(1, &[set, "GET old", "GET a"]).proposal().to_bytes()];
         let mut results =
             execute_batch(&Applied(&group.machine), &mut Requests, LogTime(5), 1 << 20, &batch)
-                .fates;
+                .outcomes;
         assert_eq!(results.remove(0).err(), expected, "{set}");
     }
 }

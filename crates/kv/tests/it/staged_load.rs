@@ -39,25 +39,25 @@ pub(crate) fn source(add: &str) -> Group {
 pub(crate) fn parts_of(source: &Group, upload: u64, replaces: bool) -> Vec<StagePart> {
     let mut value = None;
     source.machine.inspect_at(LogTime(0), &mut |state, _| value = state.get(b"k")).unwrap();
-    let Value::Held(collection) = value.unwrap().value else { panic!("the value is small") };
+    let Value::Collection(collection) = value.unwrap().value else { panic!("the value is small") };
     let (mut parts, mut next) = (Vec::new(), Some(0));
     while let Some(before) = next {
-        let mut form = Vec::new();
-        next = collection.put_part(before, 10_000, &mut form);
+        let mut encoding = Vec::new();
+        next = collection.put_part(before, 10_000, &mut encoding);
         parts.push(StagePart {
             upload,
             number: parts.len() as u64,
             is_last: next.is_none(),
             replaces,
             before: before as u64,
-            ..first_part(collection.kind(), form.into())
+            ..first_part(collection.kind(), encoding.into())
         });
     }
     assert!(parts.len() > 2);
     parts
 }
 
-fn first_part(kind: Kind, form: Bytes) -> StagePart {
+fn first_part(kind: Kind, encoding: Bytes) -> StagePart {
     let (copy, record) = staging_keys(b"k");
     StagePart {
         key: "k".into(),
@@ -70,7 +70,7 @@ fn first_part(kind: Kind, form: Bytes) -> StagePart {
         expires: None,
         kind,
         before: 0,
-        form,
+        encoding,
     }
 }
 
@@ -270,8 +270,8 @@ fn hash_whose_earlier_parts_have_expired_keeps_the_rest() {
     group.tick(2000);
     let mut alive = ExpiringHash::default();
     alive.insert(&"field".into(), "value".into(), LogTime(0));
-    let form = Value::of(&alive).to_bytes();
-    send(&mut group, StagePart { form, is_last: true, ..parts[1].clone() });
+    let encoding = Value::of(&alive).to_bytes();
+    send(&mut group, StagePart { encoding, is_last: true, ..parts[1].clone() });
     assert_eq!(group.query("HVALS k"), Reply::Array(vec![bulk("value")]));
 }
 

@@ -20,7 +20,7 @@ fn staged(number: u64) -> Vec<Proposal> {
     let (command, slot) = (Bytes::from(command), Slot::of(b"key"));
     let Body::Write(leader) = Write::new(LEADER, number, APPEND).proposal().body else { panic!() };
     let id = TxnId { client: leader.client, seq: Seq(number) };
-    let txn = Txn { id, home: slot, deadline: LogTime(WINDOW) };
+    let txn = Txn { id, coordinator_slot: slot, deadline: LogTime(WINDOW) };
     let chunks = (0..3).zip(command.chunks(4)).map(|(nth, chunk)| {
         let chunk = command.slice_ref(chunk);
         let step = Step::Stage { txn, number: nth, chunk, frees: false };
@@ -41,7 +41,7 @@ fn newest() -> Group {
 fn staged_write_applies_once_and_leaves_no_chunks() {
     let (mut group, mut plain) = (newest(), newest());
     // In place of the chunks, since a key's version is the index of its entry.
-    plain.apply(&vec![Proposal { stamp: LogTime(0), body: Body::Tick }; 3]);
+    plain.apply(&vec![Proposal { timestamp: LogTime(0), body: Body::Tick }; 3]);
     let expected = plain.write(Write::new(1, 1, APPEND).proposal());
     for number in [1, 2] {
         assert_eq!(group.apply(&staged(number)).last(), Some(&expected));

@@ -130,12 +130,12 @@ impl Coordinator {
     fn commit_participant(&self, plan: &Plan) {
         let id = TxnId { client: ClientId::default(), seq: Seq(1) };
         let (txn, planned) = (
-            Txn { id, home: plan.own.slot, deadline: LogTime(WINDOW) },
+            Txn { id, coordinator_slot: plan.own.slot, deadline: LogTime(WINDOW) },
             &plan.participants[&OTHER],
         );
         let (locks, part) =
             (planned.locks.clone(), Payload { staged: 0, tail: planned.payload.clone() });
-        let prepare = Step::Prepare { txn, stamp: plan.stamp, locks, frees: false, part };
+        let prepare = Step::Prepare { txn, timestamp: plan.timestamp, locks, frees: false, part };
         for (seq, step) in (1..).zip([prepare, Step::Resolve { id, is_committed: true }]) {
             let proposal = Write::from_command(1, seq, planned.slot, &step.into()).proposal();
             assert_eq!(self.0.group(OTHER).write(proposal), done(Reply::Ok));
@@ -291,8 +291,8 @@ fn pages_in_use_are_limited() {
         assert_refused(&store.plan(write), EXECUTION);
     }
     // Each half fits, but not in one batch.
-    let fates = store.execute(&[exec(&edits[..8]), exec(&edits[8..16])]).fates;
-    assert_eq!(fates, [Ok(()), Err(SpeculationFailure::NotAlone)]);
+    let outcomes = store.execute(&[exec(&edits[..8]), exec(&edits[8..16])]).outcomes;
+    assert_eq!(outcomes, [Ok(()), Err(SpeculationFailure::NotAlone)]);
 }
 
 #[test]
@@ -301,9 +301,9 @@ fn batch_ends_when_its_effects_are_large() {
     store.run(OWN, "SETRANGE {own}string 1048575 x");
     let copies: Vec<_> =
         repeated(&["COPY {own}string to#"], 40).iter().map(|request| single(request)).collect();
-    let Execution { plan, fates, .. } = store.execute(&copies);
+    let Execution { plan, outcomes, .. } = store.execute(&copies);
     assert!(payload_bytes(&plan.unwrap()) < 18 * MIB);
-    assert_eq!(fates[39], Err(SpeculationFailure::NotAlone));
+    assert_eq!(outcomes[39], Err(SpeculationFailure::NotAlone));
 }
 
 #[test]
@@ -311,7 +311,8 @@ fn write_is_deferred_while_other_executions_use_the_memory() {
     let store = Coordinator::new(512 * MIB);
     store.run(OWN, "SETRANGE {own}string 1048575 x");
     store.0.available.store(0, Relaxed);
-    let fates = |times| store.execute(&[exec(&repeated(&["COPY {own}string to#"], times))]).fates;
-    assert_eq!(fates(1), [Ok(())]);
-    assert_eq!(fates(8), [Err(SpeculationFailure::Slow)]);
+    let outcomes =
+        |times| store.execute(&[exec(&repeated(&["COPY {own}string to#"], times))]).outcomes;
+    assert_eq!(outcomes(1), [Ok(())]);
+    assert_eq!(outcomes(8), [Err(SpeculationFailure::Slow)]);
 }

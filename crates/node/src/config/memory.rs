@@ -6,7 +6,7 @@
 //! while it exceeds the limit, and grow back once there is headroom. Most shares are rarely full, so
 //! the key tables may [borrow](super::memory_loan) what is free.
 
-use kontiki_storage::engine::{EngineMeter, FjallConfig};
+use kontiki_storage::engine::{EngineMeter, LsmConfig};
 
 use crate::config::memory_loan::Loan;
 use crate::config::settings::Settings;
@@ -62,9 +62,9 @@ impl Budgets {
     }
 
     /// Returns the state engine's memory configuration.
-    pub(crate) fn engine(&self) -> FjallConfig {
+    pub(crate) fn engine(&self) -> LsmConfig {
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
-        FjallConfig {
+        LsmConfig {
             overlay_bytes: size(self.overlay),
             cache_bytes: size(self.rows),
             block_cache_bytes: self.blocks,

@@ -1,6 +1,6 @@
 //! The description of the store for the command line.
 
-use kontiki_commands::command::users::{self, AllUsers, Home};
+use kontiki_commands::command::users::{self, AllUsers, SystemKey};
 use kontiki_driver::metadata::value;
 use kontiki_driver::views::list_groups;
 use kontiki_net::proto::{
@@ -36,7 +36,7 @@ impl KvService {
             ..DescribeStoreResponse::default()
         };
         if request.with_users {
-            let reply = self.read(AllUsers { home: Home }.into()).await?;
+            let reply = self.read(AllUsers { system_key: SystemKey }.into()).await?;
             response.users = users::split_reply(reply).map_err(error_reply_status)?.1.to_bytes();
         }
         Ok(response)

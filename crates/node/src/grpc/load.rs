@@ -36,8 +36,8 @@ pub(super) fn put_row(proto::SetOp { key, value, expires_at_ms, kind }: &proto::
 fn put_row_if_absent(row: &proto::SetOp) -> Parsed {
     let (key, ends) = (row.key.clone(), deadline(row.expires_at_ms));
     match KeyRow::unpacked(&key, u8::try_from(row.kind).unwrap_or_default(), &row.value, 0) {
-        Some(Write::PutForm { kind, form, before: 0, .. }) => {
-            Restore { key, kind, form, ends, replaces: false }.into()
+        Some(Write::PutEncoded { kind, encoding, before: 0, .. }) => {
+            Restore { key, kind, encoding, ends, replaces: false }.into()
         }
         Some(_) => Parsed::Read(Read::Answer(Reply::Error(
             "ERR a part of a collection cannot be loaded conditionally".into(),
@@ -78,7 +78,7 @@ pub(super) fn set(key: Bytes, value: Bytes, expires_at_ms: u64) -> Write {
 pub(super) fn allowance(write: &Write) -> usize {
     let Write::Transaction { commands, .. } = write else { return 0 };
     match commands.last() {
-        Some(Parsed::Write(Write::PutForm { .. })) => LOAD_ALLOWANCE_BYTES,
+        Some(Parsed::Write(Write::PutEncoded { .. })) => LOAD_ALLOWANCE_BYTES,
         Some(last) if last.data::<Restore>().is_some() || last.data::<StagePart>().is_some() => {
             LOAD_ALLOWANCE_BYTES
         }

@@ -1,6 +1,6 @@
 //! Opening of the node's state engine.
 
-use kontiki_storage::engine::{Damage, FjallConfig, FjallEngine};
+use kontiki_storage::engine::{Damage, LsmConfig, LsmEngine};
 use kontiki_wal::disk::RealDisk;
 use tracing::{error, warn};
 
@@ -9,9 +9,9 @@ use crate::error::StartError;
 
 pub(crate) fn open_engine(
     settings: &Settings,
-    config: FjallConfig,
+    config: LsmConfig,
     open_files: usize,
-) -> Result<FjallEngine, StartError> {
+) -> Result<LsmEngine, StartError> {
     // The data directory itself belongs to the operator, and keeps its mode.
     for path in ["log", "state", "snapshots"].map(|name| settings.dir.join(name)) {
         if let Err(error) = RealDisk.revoke_world_access(&path) {
@@ -19,7 +19,7 @@ pub(crate) fn open_engine(
         }
     }
     let path = settings.dir.join("state");
-    let engine = FjallEngine::open_with_files(&path, config, open_files)?;
+    let engine = LsmEngine::open_with_files(&path, config, open_files)?;
     for (group, Damage { path, detail }) in engine.damaged() {
         // Whether the log can rebuild the state is checked when the group is opened.
         error!(%group, detail, path = %path.display(), "corrupt state quarantined");

@@ -335,8 +335,8 @@ impl Runner {
 
 /// Returns the result for a batch that could not be executed.
 fn deferred(work: &ScriptBatch) -> Execution {
-    let fates = work.writes.iter().map(|_| Err(SpeculationFailure::Slow)).collect();
-    Execution { fates, ..Execution::default() }
+    let outcomes = work.writes.iter().map(|_| Err(SpeculationFailure::Slow)).collect();
+    Execution { outcomes, ..Execution::default() }
 }
 
 /// Starts the quick script thread, and returns its mailbox.

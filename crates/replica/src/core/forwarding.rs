@@ -99,9 +99,9 @@ impl Core {
             ForwardedAnswer::Numbered(order, reply) => {
                 self.on_forwarded_reply((from, order), number, reply)
             }
-            ForwardedAnswer::Closed { slot, gate } => {
+            ForwardedAnswer::Closed { slot, slot_state } => {
                 let Some(request) = self.forwarder.remove(number) else { return };
-                let returned = request.into_returned(ReturnReason::Closed(slot, gate));
+                let returned = request.into_returned(ReturnReason::Closed(slot, slot_state));
                 self.queues.returned.push_back(returned);
             }
             ForwardedAnswer::Retry => {

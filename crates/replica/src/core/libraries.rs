@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_commands::command::Read;
-use kontiki_commands::command::functions::{Home, LibrariesOf, library_reference};
+use kontiki_commands::command::functions::{LibrariesOf, SystemKey, library_reference};
 use kontiki_routing::{Caller, RequestBody, Response, Target};
 use kontiki_types::Instant;
 use kontiki_values::Reply;
@@ -81,7 +81,7 @@ impl Core {
             self.libraries.hold_until = self.context.now + HOLD_MAX;
             let calls = std::mem::take(&mut self.libraries.waiting);
             self.read_libraries(
-                Read::Versions { keys: vec![Home::key()] },
+                Read::Versions { keys: vec![SystemKey::key()] },
                 LibraryRead::Version(calls),
             );
         }
@@ -136,7 +136,7 @@ impl Core {
             if let Some(reply) = self.libraries.cache.reply(&call.functions) {
                 self.answer(call.caller, Response::Reply(reply));
             } else {
-                let read = LibrariesOf { home: Home, functions: call.functions.clone() };
+                let read = LibrariesOf { system_key: SystemKey, functions: call.functions.clone() };
                 self.read_libraries(read.into(), LibraryRead::Code(call, version.to_vec()));
             }
         }

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use kontiki_commands::command::{Read, Write};
 use kontiki_commands::{Body, Proposal};
-use kontiki_kv::Gate;
+use kontiki_kv::SlotState;
 use kontiki_routing::{Caller, FIRST_GROUP, Failure, PendingRead, RequestBody, Response, Target};
 use kontiki_types::{GroupId, Slot};
 
@@ -287,9 +287,9 @@ impl Core {
 
     /// Reroutes reads that hit a slot which the group does not serve. Each comes with the slot and
     /// its gate.
-    pub fn reroute_reads(&mut self, group: GroupId, reads: Vec<(PendingRead, Slot, Gate)>) {
-        for (question, slot, gate) in reads {
-            let (routed, reason) = (question.into(), ReturnReason::Closed(slot, gate));
+    pub fn reroute_reads(&mut self, group: GroupId, reads: Vec<(PendingRead, Slot, SlotState)>) {
+        for (question, slot, slot_state) in reads {
+            let (routed, reason) = (question.into(), ReturnReason::Closed(slot, slot_state));
             self.queues.returned.push_back(Returned { group, routed, reason });
         }
     }
@@ -324,7 +324,9 @@ impl Core {
                 }
                 Some(InternalCaller::Peer(node, asker)) => {
                     let answer = match reason {
-                        ReturnReason::Closed(slot, gate) => ForwardedAnswer::Closed { slot, gate },
+                        ReturnReason::Closed(slot, slot_state) => {
+                            ForwardedAnswer::Closed { slot, slot_state }
+                        }
                         ReturnReason::NotAdmitted => ForwardedAnswer::Retry,
                         ReturnReason::Moved | ReturnReason::ReplicaUnavailable => {
                             ForwardedAnswer::NotHere(self.context.gossip.epoch())
@@ -364,22 +366,22 @@ impl Core {
         match reason {
             ReturnReason::Moved | ReturnReason::ReplicaUnavailable => self.route(routed),
             ReturnReason::NotAdmitted => self.retry_later(routed),
-            ReturnReason::Closed(slot, gate) => {
+            ReturnReason::Closed(slot, slot_state) => {
                 if routed.to == Target::Group(FIRST_GROUP) && is_confined_to(slot, &routed.request)
                 {
                     // The request was addressed before sharding was enabled, when this group owned
                     // every slot.
                     routed.to = Target::Slot(slot);
                 }
-                self.on_slot_closed(group, routed, gate);
+                self.on_slot_closed(group, routed, slot_state);
             }
         }
     }
 
     /// Handles a request for a slot that `group` does not currently serve.
-    fn on_slot_closed(&mut self, group: GroupId, routed: Routed, gate: Gate) {
-        match (routed.to, gate) {
-            (Target::Slot(_), Gate::Away) => match self.context.gossip.owner(routed.to) {
+    fn on_slot_closed(&mut self, group: GroupId, routed: Routed, slot_state: SlotState) {
+        match (routed.to, slot_state) {
+            (Target::Slot(_), SlotState::Away) => match self.context.gossip.owner(routed.to) {
                 Some(owner) if owner != group => self.route_to(owner, routed),
                 _ => {
                     self.request_configuration();
@@ -387,7 +389,7 @@ impl Core {
                 }
             },
             (Target::Slot(_), _) => self.park(routed, true),
-            (Target::Group(_) | Target::Replica(_), Gate::Away) => {
+            (Target::Group(_) | Target::Replica(_), SlotState::Away) => {
                 // The request is addressed to this group, so it cannot be rerouted.
                 let is_definite = routed.attempts <= 1;
                 let failure = if is_definite { Failure::NotHere } else { Failure::Unknown };

@@ -131,13 +131,13 @@ impl Group {
         node: &mut Node<'_>,
     ) -> Admission {
         match step {
-            Step::Prepare { txn, stamp, locks, part, .. }
+            Step::Prepare { txn, timestamp, locks, part, .. }
                 if self.leading.locks.may_log(txn.id, &locks, true)
                     && self.hand_off_prepare(&part, node) =>
             {
-                let stamp = self.leading.locks.timestamp(&locks, stamp);
+                let timestamp = self.leading.locks.timestamp(&locks, timestamp);
                 self.leading.locks.logged(txn.id, locks, node.now);
-                return Admission::Propose(proposal, Some(stamp));
+                return Admission::Propose(proposal, Some(timestamp));
             }
             Step::Prepare { txn, .. } => {
                 // Vote to abort: log an empty write under the request's id, whose reply is not OK.
@@ -154,16 +154,19 @@ impl Group {
         Admission::Propose(proposal, None)
     }
 
-    /// Returns whether a write has keys in other groups. If its own slot `home` has moved too, the
+    /// Returns whether a write has keys in other groups. If its own slot `coordinator_slot` has moved too, the
     /// log returns it to the gateway.
-    fn spans_groups(&self, write: &Write, home: Slot, node: &Node<'_>) -> bool {
+    fn spans_groups(&self, write: &Write, coordinator_slot: Slot, node: &Node<'_>) -> bool {
         let Some(configuration) = node.configuration else { return false };
-        let is_foreign = |slot| slot != home && configuration.owner(slot) != Some(self.id);
+        let is_foreign =
+            |slot| slot != coordinator_slot && configuration.owner(slot) != Some(self.id);
         let mut spans = false;
         write.each_key(&mut |key| {
             spans = spans || is_foreign(Slot::of(key));
         });
-        spans && configuration.owner(home) == Some(self.id) && !write.is_bound_to_group()
+        spans
+            && configuration.owner(coordinator_slot) == Some(self.id)
+            && !write.is_bound_to_group()
     }
 
     /// Returns the keys that a write declares, by group.
@@ -260,9 +263,9 @@ fn needs_speculation(proposal: &[u8], node: &Node<'_>) -> bool {
 pub(super) fn may_use_reserve(proposal: &Bytes) -> bool {
     Proposal::only_frees(proposal)
         || Proposal::is_for_ownership(proposal)
-            && matches!(decode(proposal), Some((_, Write::Steward { call })) if !is_chunk(&call))
+            && matches!(decode(proposal), Some((_, Write::Ownership { call })) if !is_chunk(&call))
         // A new controller cannot store the roster before its upgrade.
-        || Proposal::decode(proposal).is_ok_and(|it| matches!(it.body, Body::Level(_)))
+        || Proposal::decode(proposal).is_ok_and(|it| matches!(it.body, Body::Upgrade(_)))
 }
 
 /// Decodes a proposal that is a write.
@@ -277,7 +280,7 @@ fn lock_set(write: &Write) -> LockSet {
     let mut locks = LockSet::default();
     match write {
         // A freeze fails while its slots have locks, so it would starve without a place in the queue.
-        Write::Steward { call } if is_freeze(call) && !injected(InjectedBug::FrozenWhileHeld) => {
+        Write::Ownership { call } if is_freeze(call) && !injected(InjectedBug::FrozenWhileHeld) => {
             locks = LockSet::Group
         }
         _ if write.unlocks_keys() => {}

@@ -125,7 +125,8 @@ impl Group {
         let Upload { txn, rest: Payload { staged: number, ref tail }, frees, .. } = *upload;
         let step = Step::Stage { txn, number, chunk: tail.slice(..node.chunk_bytes), frees };
         let (client, seq, write) = (txn.id.client, txn.id.seq, upload.write.clone());
-        let chunk = SessionWrite::new(&step.into(), client, seq, seq, txn.home, LogTime(0));
+        let chunk =
+            SessionWrite::new(&step.into(), client, seq, seq, txn.coordinator_slot, LogTime(0));
         let index = match self.propose(&chunk.proposal, node) {
             Ok(entry) => entry.index,
             Err(Reason::StorageFull) => {

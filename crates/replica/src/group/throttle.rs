@@ -114,7 +114,7 @@ impl Throttle {
         let mut slots = Vec::new();
         match Write::decode(&request.command) {
             // An ownership command has no key, and may be the one that ends the migration.
-            Ok(Write::Steward { .. }) => return true,
+            Ok(Write::Ownership { .. }) => return true,
             Ok(Write::Txn { step }) => {
                 if let Step::Prepare { locks: LockSet::Keys(keys), .. } = *step {
                     slots.extend(keys.iter().map(|key| Slot::of(key)));
@@ -204,7 +204,7 @@ mod tests {
         assert!((expected..expected + (128 << 10)).contains(&admitted), "{admitted} of {expected}");
         assert!(throttle.deferred_count() >= 900);
         // Commands that end a migration are never throttled.
-        let call = Write::Steward { call: Bytes::from_static(b"a") };
+        let call = Write::Ownership { call: Bytes::from_static(b"a") };
         assert!(throttle.admits(&proposal(slot(5), &call), at(899)));
         // Throttling expires unless it is renewed.
         assert!(!throttle.admits(&append(slot(7), 64 << 10), at(899)));

@@ -236,8 +236,8 @@ impl Group {
             return Dispatch::Later;
         }
         let write = QueuedWrite { id, from: None, proposal: pending.proposal.clone() };
-        let (proposal, stamp) = match self.admit(write, node) {
-            Admission::Propose(proposal, stamp) => (proposal, stamp),
+        let (proposal, timestamp) = match self.admit(write, node) {
+            Admission::Propose(proposal, timestamp) => (proposal, timestamp),
             Admission::Later => {
                 pending.backoff_until = Some(node.now);
                 return Dispatch::Later;
@@ -251,7 +251,7 @@ impl Group {
                 return Dispatch::Sent;
             }
         };
-        match self.propose_at(&proposal, stamp, node) {
+        match self.propose_at(&proposal, timestamp, node) {
             Ok(_id) => {
                 #[cfg(feature = "plants")]
                 {
@@ -282,15 +282,15 @@ impl Group {
         self.propose_at(proposal, None, node)
     }
 
-    /// Like [`Group::propose`], with the timestamp `stamp` if there is one.
+    /// Like [`Group::propose`], with the timestamp `timestamp` if there is one.
     pub(super) fn propose_at(
         &mut self,
         proposal: &Bytes,
-        stamp: Option<LogTime>,
+        timestamp: Option<LogTime>,
         node: &mut Node<'_>,
     ) -> Result<LogId, Reason> {
-        let timestamp = match stamp.or_else(|| self.leading.locks.frozen_time()) {
-            Some(stamp) => stamp,
+        let timestamp = match timestamp.or_else(|| self.leading.locks.frozen_time()) {
+            Some(timestamp) => timestamp,
             None => self.next_timestamp(node.now, node.wall, node.id, node.clocks),
         };
         let staged = match node.is_large(proposal) {
@@ -300,7 +300,7 @@ impl Group {
         };
         let logged = staged.as_ref().map_or(proposal, |(_, entry)| entry);
         let mut entry = Proposal::for_log(logged);
-        if Proposal::restamp(&mut entry, timestamp).is_err() {
+        if Proposal::set_timestamp(&mut entry, timestamp).is_err() {
             return Err(Reason::TooLarge);
         }
         let entry = Bytes::from(entry);
@@ -439,15 +439,15 @@ impl Group {
             let frames = node.frames.to(from);
             return frames.refused(self.id, id.0, id.1, Refusal::OutOfMemory);
         }
-        let (proposal, stamp) = match self.admit(write.clone(), node) {
-            Admission::Propose(proposal, stamp) => (proposal, stamp),
+        let (proposal, timestamp) = match self.admit(write.clone(), node) {
+            Admission::Propose(proposal, timestamp) => (proposal, timestamp),
             Admission::Later => return self.refuse(&write, Refusal::Overloaded, node),
             Admission::StillQueued => {
                 return self.refuse(&write, Refusal::Queued, node);
             }
             Admission::Queued => return,
         };
-        let reason = match self.propose_at(&proposal, stamp, node) {
+        let reason = match self.propose_at(&proposal, timestamp, node) {
             Ok(id) => return self.raft.commit_is_awaited(from, id.index),
             Err(Reason::Full | Reason::TooLarge) => Refusal::Overloaded,
             Err(Reason::StorageFull) => Refusal::StorageFull,
@@ -526,9 +526,9 @@ impl Group {
                     continue;
                 }
                 Verdict::Stale => continue,
-                Verdict::Closed { slot, gate } => {
+                Verdict::Closed { slot, slot_state } => {
                     was_returned = true;
-                    self.return_write(id, ReturnReason::Closed(slot, gate), node);
+                    self.return_write(id, ReturnReason::Closed(slot, slot_state), node);
                     continue;
                 }
                 Verdict::Unknown if outcome.client.incarnation == self.me.incarnation => {
@@ -667,7 +667,7 @@ pub(crate) fn retry_weight(proposal: &[u8]) -> usize {
 /// Returns whether this release can apply a proposal as a write.
 pub(crate) fn is_valid_write(proposal: &Bytes) -> bool {
     match decode_write(proposal) {
-        Some(Write::Steward { call }) => required_version_of_call(&call).is_some(),
+        Some(Write::Ownership { call }) => required_version_of_call(&call).is_some(),
         write => write.is_some(),
     }
 }
@@ -677,10 +677,10 @@ pub(crate) fn is_valid_write(proposal: &Bytes) -> bool {
 pub fn required_version(proposal: &Bytes) -> Option<ClusterVersion> {
     match Proposal::decode(proposal).ok()?.body {
         Body::Write(_) => match decode_write(proposal)? {
-            Write::Steward { call } => required_version_of_call(&call),
+            Write::Ownership { call } => required_version_of_call(&call),
             write => Some(write.min_cluster_version()),
         },
-        Body::Level(version) => Some(version),
+        Body::Upgrade(version) => Some(version),
         _ => Some(ClusterVersion::OLDEST_SERVED),
     }
 }

@@ -113,7 +113,7 @@ impl World {
 
     fn write(&mut self, group: GroupId, proposal: &bytes::Bytes) -> WriteVerdict {
         let mut entry = proposal.to_vec();
-        Proposal::restamp(&mut entry, LogTime(self.now)).expect("a proposal");
+        Proposal::set_timestamp(&mut entry, LogTime(self.now)).expect("a proposal");
         self.append(group, Some(entry.into())).remove(0).verdict
     }
 
@@ -254,7 +254,7 @@ fn chunk_position(proposal: &bytes::Bytes) -> Option<(Tag, Place)> {
     let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(proposal) else {
         return None;
     };
-    let Ok(Write::Steward { call }) = Write::decode(&request.command) else { return None };
+    let Ok(Write::Ownership { call }) = Write::decode(&request.command) else { return None };
     match Call::from_bytes(&call) {
         Ok(Call::Carry { command }) => match command.op {
             GroupOp::Chunk { place, .. } => Some((command.tag, place)),

@@ -33,7 +33,7 @@ use core::fmt;
 
 use bytes::Bytes;
 use kontiki_commands::command::{Read, Write};
-use kontiki_kv::{Gate, OwnershipFactory, Register, SlotOwnership, SlotRows};
+use kontiki_kv::{OwnershipFactory, Register, SlotOwnership, SlotRows, SlotState};
 use kontiki_shard::{
     Answer, Call, Controller, Entry, GroupCommand, GroupOp, GroupRef, ImportStatus, Op, OwnedSlots,
     Query, Refusal, Told, What, balance, initial_slots,
@@ -66,7 +66,7 @@ pub enum OwnershipError {
 
 /// Encodes an ownership command as a write.
 pub fn encode_command(call: &Call) -> Write {
-    Write::Steward { call: call.to_bytes().into() }
+    Write::Ownership { call: call.to_bytes().into() }
 }
 
 /// Decodes the reply to a command from [`encode_command`].
@@ -79,7 +79,7 @@ pub fn decode_command_reply(reply: &Reply) -> Result<Told, OwnershipError> {
 
 /// Encodes an ownership query as a read.
 pub fn encode_query(query: &Query) -> Read {
-    Read::Steward { query: query.to_bytes().into() }
+    Read::Ownership { query: query.to_bytes().into() }
 }
 
 /// Decodes the reply to an ownership query.
@@ -302,8 +302,8 @@ impl SlotOwnership for ControllerOwnership {
         answer.to_bytes().into()
     }
 
-    fn gate(&self, _: Slot) -> Gate {
-        Gate::Away
+    fn slot_state(&self, _: Slot) -> SlotState {
+        SlotState::Away
     }
 
     fn frozen(&self) -> Option<Slot> {
@@ -381,11 +381,11 @@ impl SlotOwnership for GroupOwnership {
         answer.to_bytes().into()
     }
 
-    fn gate(&self, slot: Slot) -> Gate {
-        match self.0.gate(slot) {
-            kontiki_shard::Gate::Open => Gate::Open,
-            kontiki_shard::Gate::Wait => Gate::Frozen,
-            kontiki_shard::Gate::Away => Gate::Away,
+    fn slot_state(&self, slot: Slot) -> SlotState {
+        match self.0.slot_state(slot) {
+            kontiki_shard::Gate::Open => SlotState::Open,
+            kontiki_shard::Gate::Wait => SlotState::Frozen,
+            kontiki_shard::Gate::Away => SlotState::Away,
         }
     }
 

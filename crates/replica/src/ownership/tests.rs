@@ -49,7 +49,7 @@ impl Group {
         outcomes.remove(0).verdict
     }
 
-    fn command(&mut self, call: &Call) -> Result<Told, OwnershipError> {
+    fn command(&mut self, call: &Call) -> Result<CallReply, OwnershipError> {
         match self.write(&encode_command(call)) {
             Verdict::Done(reply) => decode_command_reply(&reply),
             other => panic!("{other:?}"),
@@ -78,7 +78,7 @@ fn controller_serves_commands_and_queries() {
     let slots = SlotSet::range(Slot::default(), Slot::default());
     let plan = Op::Plan { at: Some(Epoch(1)), parts: vec![(slots, GroupId(2))] };
     let response = controller.command(&Call::Decide { op: plan });
-    let Ok(Told::Decided { reply: Decision::Planned { first, .. }, .. }) = response else {
+    let Ok(CallReply::Decided { reply: Decision::Planned { first, .. }, .. }) = response else {
         panic!("{response:?}")
     };
     for store in [controller.machine.store().clone(), controller.machine.into_store()] {
@@ -103,7 +103,7 @@ fn controller_serves_commands_and_queries() {
 fn controller_rejects_keys() {
     let mut controller = Group::bootstrap(&InitialOwnership::FoundingController(initial_groups()));
     let slot = Slot::of(b"k");
-    assert_eq!(controller.write(&set(b"k")), Verdict::Closed { slot, gate: Gate::Away });
+    assert_eq!(controller.write(&set(b"k")), Verdict::Closed { slot, slot_state: SlotState::Away });
 }
 
 #[test]
@@ -115,14 +115,16 @@ fn initial_groups_serve_only_their_slots() {
     let (mut first, mut second) = (group(0), group(1));
     for key in [&b"foo"[..], b"bar"] {
         let slot = Slot::of(key);
-        let (away, done) =
-            (Verdict::Closed { slot, gate: Gate::Away }, Verdict::Done(Reply::Integer(1)));
+        let (away, done) = (
+            Verdict::Closed { slot, slot_state: SlotState::Away },
+            Verdict::Done(Reply::Integer(1)),
+        );
         let is_low = slot.get() < 8192;
         let expected = if is_low { (done, away) } else { (away, done) };
         assert_eq!((first.write(&set(key)), second.write(&set(key))), expected);
     }
     let response = first.command(&Call::Decide { op: Op::Leave { groups: vec![GroupId(2)] } });
-    assert_eq!(response, Ok(Told::Elsewhere));
+    assert_eq!(response, Ok(CallReply::Elsewhere));
 }
 
 #[test]
@@ -132,7 +134,7 @@ fn first_share_call_enables_sharding() {
     assert!(matches!(group.query(&Query::Holdings), Err(OwnershipError::Refused(_))));
     let group_ref = GroupRef { id: GroupId(1), joined: 0 };
     let share = Call::Share { group: group_ref, controller: NodeId(3) };
-    let shares = Told::Shares { group: group_ref, controller: Some(NodeId(3)) };
+    let shares = CallReply::Shares { group: group_ref, controller: Some(NodeId(3)) };
     assert_eq!(group.command(&share), Ok(shares.clone()));
     let other = GroupRef { id: GroupId(9), joined: 4 };
     let late = Call::Share { group: other, controller: NodeId(4) };
@@ -149,7 +151,7 @@ fn joined_group_serves_no_slots() {
     let group_ref = GroupRef { id: GroupId(7), joined: 12 };
     let mut group = Group::bootstrap(&InitialOwnership::Joined(group_ref));
     let slot = Slot::of(b"k");
-    assert_eq!(group.write(&set(b"k")), Verdict::Closed { slot, gate: Gate::Away });
+    assert_eq!(group.write(&set(b"k")), Verdict::Closed { slot, slot_state: SlotState::Away });
     let owned_slots = owned_slots_of(group.machine.ownership().expect("the group is sharded"));
     assert_eq!(owned_slots.map(|owned_slots| owned_slots.group()).ok(), Some(group_ref));
 }

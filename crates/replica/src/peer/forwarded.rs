@@ -1,7 +1,7 @@
 //! Wire format of requests forwarded to a node with a replica of their group.
 
 use bytes::Bytes;
-use kontiki_kv::Gate;
+use kontiki_kv::SlotState;
 use kontiki_routing::Failure;
 use kontiki_types::{Epoch, GroupId, Slot};
 use kontiki_values::Reply;
@@ -57,7 +57,7 @@ pub enum ForwardedAnswer {
         /// The slot.
         slot: Slot,
         /// Whether the slot is frozen or owned by another group.
-        gate: Gate,
+        slot_state: SlotState,
     },
     /// The write had no effect, because its session does not admit it yet.
     Retry,
@@ -143,10 +143,10 @@ impl FrameBuilder {
                     return reply.encode_head(out);
                 }
                 ForwardedAnswer::Failed(failure) => put_failure(*failure, out),
-                ForwardedAnswer::Closed { slot, gate } => {
+                ForwardedAnswer::Closed { slot, slot_state } => {
                     out.push(CLOSED);
                     out.extend_from_slice(&slot.get().to_be_bytes());
-                    out.push(if *gate == Gate::Frozen { FROZEN } else { AWAY });
+                    out.push(if *slot_state == SlotState::Frozen { FROZEN } else { AWAY });
                 }
                 ForwardedAnswer::Retry => out.push(SENT_BACK),
                 ForwardedAnswer::Queued => out.push(QUEUED),
@@ -227,12 +227,12 @@ impl Frame {
             CLOSED => {
                 let number = u16::from_be_bytes([self.u8(end)?, self.u8(end)?]);
                 let Some(slot) = Slot::new(number) else { return self.malformed("no such slot") };
-                let gate = match self.u8(end)? {
-                    FROZEN => Gate::Frozen,
-                    AWAY => Gate::Away,
+                let slot_state = match self.u8(end)? {
+                    FROZEN => SlotState::Frozen,
+                    AWAY => SlotState::Away,
                     _ => return self.malformed("unknown state of a slot"),
                 };
-                ForwardedAnswer::Closed { slot, gate }
+                ForwardedAnswer::Closed { slot, slot_state }
             }
             SENT_BACK => ForwardedAnswer::Retry,
             QUEUED => ForwardedAnswer::Queued,

@@ -568,7 +568,7 @@ impl Frame {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_kv::{Expiring, Gate, KeyCounts};
+    use kontiki_kv::{Expiring, KeyCounts, SlotState};
     use kontiki_raft::StorageSpace;
     use kontiki_routing::Failure;
     use kontiki_types::{Epoch, Term};
@@ -640,8 +640,8 @@ mod tests {
             ForwardedAnswer::Reply(Reply::Array(vec![Reply::Integer(7), Reply::Nil])),
             ForwardedAnswer::Numbered(9, Reply::Ok),
             ForwardedAnswer::Failed(Failure::ReplyTooLarge),
-            ForwardedAnswer::Closed { slot, gate: Gate::Frozen },
-            ForwardedAnswer::Closed { slot, gate: Gate::Away },
+            ForwardedAnswer::Closed { slot, slot_state: SlotState::Frozen },
+            ForwardedAnswer::Closed { slot, slot_state: SlotState::Away },
             ForwardedAnswer::Retry,
             ForwardedAnswer::NotHere(None),
             ForwardedAnswer::NotHere(Some(Epoch(4))),

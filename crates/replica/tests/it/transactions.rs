@@ -96,7 +96,7 @@ fn control(world: &mut World, seq: u64, control: Control) -> Reply {
 fn acquire_barrier(world: &mut World) -> TxnId {
     let key = world.core(1).routing_table().key_in_each_group(barrier_key)[&GroupId(2)].clone();
     let id = TxnId { client: client(2), seq: Seq(1) };
-    let txn = Txn { id, home: Slot::of(&key), deadline: LogTime(u64::MAX) };
+    let txn = Txn { id, coordinator_slot: Slot::of(&key), deadline: LogTime(u64::MAX) };
     control(world, 1, Control::AcquireBarrier(txn, key));
     id
 }

@@ -475,8 +475,8 @@ impl World {
                             self.deliver_answer(id, question.caller, Response::Reply(reply));
                         }
                         QueryAnswer::Due => node.core.retry_expiring_reads(group, vec![question]),
-                        QueryAnswer::Closed { slot, gate } => {
-                            node.core.reroute_reads(group, vec![(question, slot, gate)]);
+                        QueryAnswer::Closed { slot, slot_state } => {
+                            node.core.reroute_reads(group, vec![(question, slot, slot_state)]);
                         }
                     }
                 }

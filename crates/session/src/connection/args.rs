@@ -5,7 +5,7 @@ use kontiki_commands::command::keyspace::SwapDb;
 use kontiki_commands::command::sort::{Sort, SortStore, Sorting};
 use kontiki_commands::command::{Parsed, Spread, no_writes, parse_in};
 use kontiki_commands::table::{self, Entry};
-use kontiki_values::{FormLimits, Reply};
+use kontiki_values::{EncodingLimits, Reply};
 
 use super::reply::errors::error;
 use crate::host::{ARGUMENT_BYTES_MAX, Host};
@@ -44,13 +44,13 @@ pub(crate) fn parse_resolved(
 }
 
 /// Returns the node's settings that `OBJECT ENCODING` depends on.
-fn form_limits(host: &dyn Host) -> FormLimits {
-    let FormLimits { hash, sorted_set, integers } = FormLimits::default();
+fn form_limits(host: &dyn Host) -> EncodingLimits {
+    let EncodingLimits { hash, sorted_set, integers } = EncodingLimits::default();
     let number = |name: &'static str, default: u64| {
         let settings = host.config_get(&[Bytes::from_static(name.as_bytes())]);
         settings.first().and_then(|(_, value)| value.parse().ok()).unwrap_or(default)
     };
-    FormLimits {
+    EncodingLimits {
         hash: (
             number("hash-max-listpack-entries", hash.0),
             number("hash-max-listpack-value", hash.1),

@@ -40,7 +40,9 @@ impl DataCommand {
 
     /// Calls `visit` with the slots that the command declares.
     pub(crate) fn each_slot(&self, mut visit: impl FnMut(Slot)) {
-        if let Some(slot) = self.slot.or_else(|| self.command.data().and_then(scripts::home)) {
+        if let Some(slot) =
+            self.slot.or_else(|| self.command.data().and_then(scripts::keyless_slot))
+        {
             return visit(slot);
         }
         self.command.each_key(&mut |key| visit(Slot::of(key)));

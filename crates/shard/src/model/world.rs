@@ -418,7 +418,7 @@ impl World {
     /// Adds the transitions that deliver an increment to a group: either the pending request or a
     /// delayed duplicate.
     fn increment(&self, to: usize, seq: u64, out: &mut Vec<(Label, Self)>) {
-        if self.groups[to].owned_slots.gate(SLOT) != Gate::Open {
+        if self.groups[to].owned_slots.slot_state(SLOT) != Gate::Open {
             return;
         }
         let mut reply = None;
@@ -578,7 +578,7 @@ impl System for World {
             && self.messages.is_empty()
             && self.controller.moves().len() == 0
             && self.groups.iter().all(is_idle)
-            && self.groups.iter().any(|group| group.owned_slots.gate(SLOT) == Gate::Open)
+            && self.groups.iter().any(|group| group.owned_slots.slot_state(SLOT) == Gate::Open)
     }
 }
 

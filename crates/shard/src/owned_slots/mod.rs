@@ -1,6 +1,6 @@
 //! A data group's replicated slot ownership: the slots that it serves, exports and imports.
 //!
-//! Data commands check [`OwnedSlots::gate`] *when they are applied*, so neither a stale leader nor
+//! Data commands check [`OwnedSlots::slot_state`] *when they are applied*, so neither a stale leader nor
 //! an in-flight proposal can write to a frozen or migrated slot.
 //!
 //! Invariants
@@ -228,7 +228,7 @@ impl OwnedSlots {
     }
 
     /// Checks whether a data command on `slot` may execute. Must be called at apply time.
-    pub fn gate(&self, slot: Slot) -> Gate {
+    pub fn slot_state(&self, slot: Slot) -> Gate {
         match self.slots.get(slot).stage {
             Stage::Serving { .. } => Gate::Open,
             Stage::Frozen { .. } if injected(InjectedBug::CheckAtProposeOnly) => Gate::Open,

@@ -133,14 +133,14 @@ const VOID: fn(Void) -> Verdict = Verdict::Void;
 fn slot_is_served_frozen_then_dropped() {
     let mut fixture = Fixture::new();
     fixture.open();
-    assert_eq!(fixture.source.gate(slot(7)), Gate::Open);
+    assert_eq!(fixture.source.slot_state(slot(7)), Gate::Open);
     assert_eq!(fixture.at_source(GroupOp::Freeze), Verdict::Done);
     assert_eq!(fixture.at_source(GroupOp::Freeze), VOID(Void::Already));
-    assert_eq!(fixture.source.gate(slot(7)), Gate::Wait);
-    assert_eq!(fixture.source.gate(slot(4)), Gate::Open);
+    assert_eq!(fixture.source.slot_state(slot(7)), Gate::Wait);
+    assert_eq!(fixture.source.slot_state(slot(4)), Gate::Open);
     assert_eq!(fixture.at_target(chunk(1, 0)), Verdict::Done);
     assert_eq!(fixture.at_target(complete(1, 1, 450)), Verdict::Done);
-    assert_eq!(fixture.target.gate(slot(7)), Gate::Away);
+    assert_eq!(fixture.target.slot_state(slot(7)), Gate::Away);
     let tag = fixture.migration().tag;
     fixture.decide(Op::Commit { tag });
     let migration = fixture.migration();
@@ -148,13 +148,13 @@ fn slot_is_served_frozen_then_dropped() {
     let Move { slots, incarnation, .. } = migration;
     let activate = GroupOp::Activate { cites: proof, slots, incarnation, is_founding: false };
     assert_eq!(fixture.at_target(activate.clone()), Verdict::Done);
-    assert_eq!(fixture.target.gate(slot(7)), Gate::Open);
+    assert_eq!(fixture.target.slot_state(slot(7)), Gate::Open);
     assert_eq!(fixture.target.incarnation(slot(7)), Some(SlotIncarnation(4)));
     // The target's log time advances to at least that of the freeze.
     assert_eq!(fixture.target_data.activated, Some(LogTime(400)));
     assert_eq!(fixture.at_target(activate), VOID(Void::Old));
     assert_eq!(fixture.at_source(GroupOp::Drop { cites: proof }), Verdict::Done);
-    assert_eq!(fixture.source.gate(slot(7)), Gate::Away);
+    assert_eq!(fixture.source.slot_state(slot(7)), Gate::Away);
     let [dead] = &fixture.source_data.dead[..] else { panic!() };
     assert!(dead.covers(SlotIncarnation(0)) && !dead.covers(incarnation));
     assert!(fixture.source.is_closed(tag, dead.slots()));

@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kontiki_storage::engine::{Engine, FjallConfig, FjallEngine, GroupStore, Persist};
+use kontiki_storage::engine::{Engine, GroupStore, LsmConfig, LsmEngine, Persist};
 use kontiki_types::{GroupId, Index, LogId, Term};
 use kontiki_values::Store;
 
@@ -28,8 +28,8 @@ fn violation(error: &dyn std::fmt::Display) -> Violation {
     Violation::new(PROPERTY, error.to_string())
 }
 
-fn open(dir: &Path) -> Result<FjallEngine, kontiki_storage::engine::EngineError> {
-    FjallEngine::open(&dir.join("state"), FjallConfig::default())
+fn open(dir: &Path) -> Result<LsmEngine, kontiki_storage::engine::EngineError> {
+    LsmEngine::open(&dir.join("state"), LsmConfig::default())
 }
 
 fn run(dir: &Path, seed: u64) -> Checked {

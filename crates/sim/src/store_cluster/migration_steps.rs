@@ -67,14 +67,14 @@ impl MoveStep {
         let call = match Proposal::decode(payload).ok()?.body {
             Body::Slots(call) => call,
             Body::Write(request) => match Write::decode(&request.command).ok()? {
-                Write::Steward { call } => call,
+                Write::Ownership { call } => call,
                 _ => return None,
             },
             Body::Tick
             | Body::Check(_)
-            | Body::Rehearsed(_)
+            | Body::Effects(_)
             | Body::Commit(_)
-            | Body::Level(_)
+            | Body::Upgrade(_)
             | Body::Evict(_) => {
                 return None;
             }

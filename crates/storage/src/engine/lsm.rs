@@ -57,9 +57,9 @@ pub use recovery::Damage;
 /// for every row of the longest user key.
 const KEY_MAX: usize = 65_500;
 
-/// Memory limits of a [`FjallEngine`].
+/// Memory limits of a [`LsmEngine`].
 #[derive(Clone, Copy, Debug)]
-pub struct FjallConfig {
+pub struct LsmConfig {
     /// Maximum unflushed bytes, across all groups. Above it, a commit stalls and flushes the
     /// largest group. Default 64 MiB.
     pub overlay_bytes: usize,
@@ -70,16 +70,16 @@ pub struct FjallConfig {
     pub block_cache_bytes: u64,
 }
 
-impl Default for FjallConfig {
+impl Default for LsmConfig {
     fn default() -> Self {
         Self { overlay_bytes: 64 << 20, cache_bytes: 64 << 20, block_cache_bytes: 32 << 20 }
     }
 }
 
 /// The on-disk state engine, with one LSM tree per group in a common directory.
-pub struct FjallEngine {
+pub struct LsmEngine {
     path: PathBuf,
-    config: FjallConfig,
+    config: LsmConfig,
     trees: Arc<Trees>,
     groups: BTreeMap<GroupId, Tree>,
     installing: BTreeMap<GroupId, Tree>,
@@ -97,19 +97,19 @@ pub struct FjallEngine {
     _lock: RealLock,
 }
 
-/// A group's state in a [`FjallEngine`].
-pub struct FjallStore {
+/// A group's state in a [`LsmEngine`].
+pub struct LsmStore {
     shared: Arc<GroupShared>,
 }
 
 /// See [`GroupStore::persister`].
 #[derive(Clone)]
-pub struct FjallPersister {
+pub struct LsmPersister {
     shared: Arc<GroupShared>,
 }
 
-/// A point-in-time view of a [`FjallStore`].
-pub struct FjallView {
+/// A point-in-time view of a [`LsmStore`].
+pub struct LsmView {
     /// The frozen layers, newest first.
     layers: Vec<Arc<Layer>>,
     tree: Tree,
@@ -150,15 +150,15 @@ pub(super) struct GroupShared {
 
 /// See [`Store::page_rows`]. The reference is weak, because collections in the overlay hold one and
 /// would form a cycle.
-struct FjallPages(Weak<GroupShared>);
+struct LsmPages(Weak<GroupShared>);
 
-impl std::fmt::Debug for FjallPages {
+impl std::fmt::Debug for LsmPages {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("FjallPages")
+        f.write_str("LsmPages")
     }
 }
 
-impl PageRows for FjallPages {
+impl PageRows for LsmPages {
     fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
         let shared = self.0.upgrade().ok_or_else(|| StoreError::new("the state is closed"))?;
         if let Some(row) = shared.overlay().unflushed(key) {
@@ -176,23 +176,23 @@ impl PageRows for FjallPages {
     }
 }
 
-impl FjallEngine {
+impl LsmEngine {
     /// Opens or creates the engine in `path`, with only the persisted data. A corrupt state is
-    /// quarantined, which leaves its group without a state; see [`FjallEngine::damaged`].
+    /// quarantined, which leaves its group without a state; see [`LsmEngine::damaged`].
     ///
     /// # Errors
     /// Returns I/O errors and [`EngineError::Locked`]. No state is lost on error.
-    pub fn open(path: &Path, config: FjallConfig) -> Result<Self, EngineError> {
+    pub fn open(path: &Path, config: LsmConfig) -> Result<Self, EngineError> {
         Self::open_with_files(path, config, OPEN_FILES)
     }
 
-    /// Like [`FjallEngine::open`], but keeps at most `open_files` table files open between reads.
+    /// Like [`LsmEngine::open`], but keeps at most `open_files` table files open between reads.
     ///
     /// # Errors
-    /// See [`FjallEngine::open`].
+    /// See [`LsmEngine::open`].
     pub fn open_with_files(
         path: &Path,
-        config: FjallConfig,
+        config: LsmConfig,
         open_files: usize,
     ) -> Result<Self, EngineError> {
         RealDisk.create_dir(path).map_err(io_error("create", path))?;
@@ -219,7 +219,7 @@ impl FjallEngine {
         })
     }
 
-    /// Deletes the engine's files, so that the next [`FjallEngine::open`] starts empty.
+    /// Deletes the engine's files, so that the next [`LsmEngine::open`] starts empty.
     ///
     /// # Errors
     /// Returns I/O errors.
@@ -258,7 +258,7 @@ impl FjallEngine {
         group: GroupId,
         tree: Tree,
         installing: bool,
-    ) -> Result<FjallStore, EngineError> {
+    ) -> Result<LsmStore, EngineError> {
         let applied = tree.applied().map_err(|error| match corruption::is_corruption(&error) {
             true => EngineError::Unusable { path: tree.path.clone(), detail: error.to_string() },
             false => engine_error("read", group, &error),
@@ -285,7 +285,7 @@ impl FjallEngine {
         };
         let shared = Arc::new(shared);
         self.budget.register(&shared);
-        Ok(FjallStore { shared })
+        Ok(LsmStore { shared })
     }
 
     fn create_tree(&mut self, group: GroupId) -> Tree {
@@ -299,8 +299,8 @@ impl FjallEngine {
     }
 }
 
-impl Engine for FjallEngine {
-    type Store = FjallStore;
+impl Engine for LsmEngine {
+    type Store = LsmStore;
 
     fn groups(&self) -> Vec<GroupId> {
         self.groups.keys().copied().collect()
@@ -339,7 +339,7 @@ impl Engine for FjallEngine {
         self.remove_quarantined(group)
     }
 
-    fn open_group(&mut self, group: GroupId) -> Result<FjallStore, EngineError> {
+    fn open_group(&mut self, group: GroupId) -> Result<LsmStore, EngineError> {
         let tree = match self.groups.get(&group) {
             Some(tree) => tree.clone(),
             None => {
@@ -359,14 +359,14 @@ impl Engine for FjallEngine {
         self.remove_quarantined(group)
     }
 
-    fn begin_install(&mut self, group: GroupId) -> Result<FjallStore, EngineError> {
+    fn begin_install(&mut self, group: GroupId) -> Result<LsmStore, EngineError> {
         self.installing.remove(&group).map_or(Ok(()), Self::remove_tree)?;
         let tree = self.create_tree(group);
         self.installing.insert(group, tree.clone());
         self.open_store(group, tree, true)
     }
 
-    fn finish_install(&mut self, group: GroupId, store: &FjallStore) -> Result<(), EngineError> {
+    fn finish_install(&mut self, group: GroupId, store: &LsmStore) -> Result<(), EngineError> {
         store.shared.installing.store(false, Ordering::Release);
         // Write the applied position even if all rows are already flushed.
         if let Err(error) = store.shared.persist(true) {
@@ -492,7 +492,7 @@ fn check_key(key: &[u8]) -> Result<(), StoreError> {
     }
 }
 
-impl FjallStore {
+impl LsmStore {
     /// Passes the rows and tombstones in `from..to` to `collect`.
     fn read_range<T>(
         &self,
@@ -543,8 +543,8 @@ impl FjallStore {
     }
 }
 
-impl Store for FjallStore {
-    type View = FjallView;
+impl Store for LsmStore {
+    type View = LsmView;
 
     fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
         let shared = &*self.shared;
@@ -557,7 +557,7 @@ impl Store for FjallStore {
     }
 
     fn page_rows(&self) -> Option<Arc<dyn PageRows>> {
-        Some(Arc::new(FjallPages(Arc::downgrade(&self.shared))))
+        Some(Arc::new(LsmPages(Arc::downgrade(&self.shared))))
     }
 
     fn page_failure(&self) -> Option<StoreError> {
@@ -624,7 +624,7 @@ impl Store for FjallStore {
         self.shared.overlay().applied
     }
 
-    fn view(&self) -> Result<FjallView, StoreError> {
+    fn view(&self) -> Result<LsmView, StoreError> {
         let mut overlay = self.shared.overlay();
         let mut layers = overlay.freeze();
         layers.reverse();
@@ -632,23 +632,23 @@ impl Store for FjallStore {
         let tree = self.shared.tree.clone();
         let reader = tree.reader();
         let seqno = tree.open_view();
-        Ok(FjallView { layers, tree, reader, seqno })
+        Ok(LsmView { layers, tree, reader, seqno })
     }
 }
 
-impl GroupStore for FjallStore {
-    type Persister = FjallPersister;
+impl GroupStore for LsmStore {
+    type Persister = LsmPersister;
 
     fn has_huge_rows(&self) -> bool {
         self.shared.tree.reader().is_some_and(|reader| reader.has_huge_rows())
     }
 
-    fn persister(&self) -> FjallPersister {
-        FjallPersister { shared: Arc::clone(&self.shared) }
+    fn persister(&self) -> LsmPersister {
+        LsmPersister { shared: Arc::clone(&self.shared) }
     }
 }
 
-impl Persist for FjallPersister {
+impl Persist for LsmPersister {
     fn persist(&self) -> Result<LogId, EngineError> {
         self.shared.persist(false)
     }
@@ -685,7 +685,7 @@ impl Persist for FjallPersister {
     }
 }
 
-impl StoreView for FjallView {
+impl StoreView for LsmView {
     fn share(&self) -> Option<Arc<dyn StoreView + Sync>> {
         self.tree.share_view(self.seqno);
         Some(Arc::new(Self {
@@ -716,7 +716,7 @@ impl StoreView for FjallView {
     }
 }
 
-impl Drop for FjallView {
+impl Drop for LsmView {
     fn drop(&mut self) {
         self.tree.close_view(self.seqno);
     }

@@ -32,8 +32,7 @@ use kontiki_values::Store;
 use kontiki_wal::disk::{hint, is_full};
 
 pub use lsm::{
-    Damage, EngineMeter, EngineUsage, FjallConfig, FjallEngine, FjallPersister, FjallStore,
-    FjallView,
+    Damage, EngineMeter, EngineUsage, LsmConfig, LsmEngine, LsmPersister, LsmStore, LsmView,
 };
 pub use memory::{MemoryEngine, MemoryPersister, MemoryStore, MemoryView};
 pub use memtable::overlay::EngineCounts;

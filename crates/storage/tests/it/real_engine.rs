@@ -9,7 +9,7 @@
 
 use std::fs;
 
-use kontiki_storage::engine::{FjallConfig, FjallEngine};
+use kontiki_storage::engine::{LsmConfig, LsmEngine};
 use kontiki_testkit::form::scaled;
 use kontiki_types::SplitMix64;
 use tempfile::TempDir;
@@ -22,10 +22,10 @@ const PAGE: usize = 512;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-fn open_engine(dir: &TempDir) -> FjallEngine {
+fn open_engine(dir: &TempDir) -> LsmEngine {
     let config =
-        FjallConfig { overlay_bytes: 1 << 20, cache_bytes: 1 << 12, block_cache_bytes: 1 << 20 };
-    let engine = FjallEngine::open(dir.path(), config).unwrap();
+        LsmConfig { overlay_bytes: 1 << 20, cache_bytes: 1 << 12, block_cache_bytes: 1 << 20 };
+    let engine = LsmEngine::open(dir.path(), config).unwrap();
     assert!(engine.damaged().is_empty(), "synced data is corrupt: {:?}", engine.damaged());
     engine
 }

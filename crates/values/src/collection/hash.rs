@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::blob::Blob;
 use super::members::Members;
 use super::pages::{Paged, Pages};
-use super::{Collection, FormLimits, Typed};
+use super::{Collection, EncodingLimits, Typed};
 use crate::encoding::Cursor;
 use crate::{BadBytes, Kind};
 
@@ -48,8 +48,8 @@ impl Collection for Hash {
         self.0.len() == 0
     }
 
-    fn encoding(&self, limits: &FormLimits) -> &'static str {
-        if self.0.is_in_small_form(limits.hash) { "listpack" } else { "hashtable" }
+    fn encoding(&self, limits: &EncodingLimits) -> &'static str {
+        if self.0.has_small_encoding(limits.hash) { "listpack" } else { "hashtable" }
     }
 
     fn each_tree(&mut self, visit: &mut dyn FnMut(&mut dyn Paged)) {

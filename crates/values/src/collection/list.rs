@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::blob::Blob;
 use super::pages::{Paged, Pages, TreeItem};
 use super::tree::{Items, Tree};
-use super::{Collection, FormLimits, Typed, count_fitting};
+use super::{Collection, EncodingLimits, Typed, count_fitting};
 use crate::Rules;
 use crate::encoding::{Cursor, put_blob, put_varint};
 use crate::{BadBytes, Kind};
@@ -197,7 +197,7 @@ impl Collection for List {
         self.elements.is_empty()
     }
 
-    fn encoding(&self, _: &FormLimits) -> &'static str {
+    fn encoding(&self, _: &EncodingLimits) -> &'static str {
         "quicklist"
     }
 

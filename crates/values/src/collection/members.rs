@@ -10,7 +10,7 @@ use kontiki_types::Slot;
 use super::blob::Blob;
 use super::pages::{PageLocation, Paged, Pages, Stored, TreeItem};
 use super::tree::Tree;
-use super::{count_fitting, is_in_small_form};
+use super::{count_fitting, has_small_encoding};
 use crate::BadBytes;
 use crate::checksum::hash64;
 use crate::encoding::{Cursor, put_blob, put_varint};
@@ -37,8 +37,8 @@ pub trait MemberValue: Clone + std::fmt::Debug + Send + Sync + 'static {
 
     fn put(&self, out: &mut Vec<u8>);
 
-    /// Decodes a value from `cursor`, which must be over `form`.
-    fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes>;
+    /// Decodes a value from `cursor`, which must be over `encoding`.
+    fn take(cursor: &mut Cursor<'_>, encoding: &Bytes) -> Result<Self, BadBytes>;
 }
 
 impl MemberValue for () {
@@ -237,11 +237,11 @@ impl<V: MemberValue> Members<V> {
     }
 
     /// Returns whether Redis would use its compact encoding under these limits.
-    pub(crate) fn is_in_small_form(&self, limits: (u64, u64)) -> bool {
+    pub(crate) fn has_small_encoding(&self, limits: (u64, u64)) -> bool {
         let small_limits = self.is_large().then_some((SMALL_ENTRIES_MAX, SMALL_LENGTH_MAX));
         let length = |(name, value): (&Blob, &V)| name.len().max(value.len());
         let longest = || self.iter().map(length).max().unwrap_or_default();
-        is_in_small_form(limits, small_limits, self.len(), longest)
+        has_small_encoding(limits, small_limits, self.len(), longest)
     }
 
     /// Returns the approximate memory usage.

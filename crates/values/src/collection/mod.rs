@@ -50,7 +50,7 @@ use crate::{BadBytes, Kind};
 /// Redis' size limits for its compact encodings. They only affect `OBJECT ENCODING`, not how
 /// collections are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FormLimits {
+pub struct EncodingLimits {
     /// The maximum number of fields in a hash, and the maximum length of a field or value.
     pub hash: (u64, u64),
     /// The maximum number of members in a sorted set, and the maximum length of a member.
@@ -59,7 +59,7 @@ pub struct FormLimits {
     pub integers: u64,
 }
 
-impl Default for FormLimits {
+impl Default for EncodingLimits {
     /// Returns the defaults of `redis-server`.
     fn default() -> Self {
         Self { hash: (512, 64), sorted_set: (128, 64), integers: 512 }
@@ -71,7 +71,7 @@ impl Default for FormLimits {
 ///
 /// `small_limits` gives our own limits if the collection is large. If it is within them, it must
 /// have shrunk, and Redis never converts back to a compact encoding.
-fn is_in_small_form(
+fn has_small_encoding(
     limits: (u64, u64),
     small_limits: Option<(usize, usize)>,
     entries: usize,
@@ -130,7 +130,7 @@ pub trait Collection: Any + Debug + Send + Sync {
 
     /// Returns the reply of `OBJECT ENCODING`: the encoding that Redis would use under these
     /// limits.
-    fn encoding(&self, limits: &FormLimits) -> &'static str;
+    fn encoding(&self, limits: &EncodingLimits) -> &'static str;
 
     /// Calls `each` with every tree that can be paged, always in the same order.
     fn each_tree(&mut self, each: &mut dyn FnMut(&mut dyn Paged));
@@ -167,7 +167,7 @@ pub trait Typed: Collection + Clone + Default {
     const BYTES_MAX: usize = BYTES_MAX;
 
     /// Decodes a collection written by [`Collection::put`].
-    fn take(form: &Bytes) -> Result<Self, BadBytes>;
+    fn take(encoding: &Bytes) -> Result<Self, BadBytes>;
 
     /// Appends a part from [`Collection::put_part`] that starts at index `from`. Idempotent.
     fn add_part(&mut self, from: usize, part: &Self);

@@ -36,9 +36,9 @@ pub trait Stored: TreeItem + Debug + Send + Sync + 'static {
     /// Appends the encoded item to `out`.
     fn put(&self, out: &mut Vec<u8>);
 
-    /// Decodes an item from `cursor`, which must be over `form`. The item does not keep `form`
+    /// Decodes an item from `cursor`, which must be over `encoding`. The item does not keep `encoding`
     /// alive.
-    fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes>;
+    fn take(cursor: &mut Cursor<'_>, encoding: &Bytes) -> Result<Self, BadBytes>;
 }
 
 /// A tree node that can be stored as a row.

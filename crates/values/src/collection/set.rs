@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::members::Members;
 use super::pages::{Paged, Pages};
-use super::{Collection, FormLimits, Typed};
+use super::{Collection, EncodingLimits, Typed};
 use crate::encoding::{Cursor, put_varint};
 use crate::integer::{format_i64, parse_i64};
 use crate::{BadBytes, Kind};
@@ -184,7 +184,7 @@ impl Collection for Set {
         self.len() == 0
     }
 
-    fn encoding(&self, limits: &FormLimits) -> &'static str {
+    fn encoding(&self, limits: &EncodingLimits) -> &'static str {
         let has_integers = match self {
             Self::Integers(_) => true,
             // Too large for our integer set, but Redis may have a higher limit.
@@ -270,7 +270,10 @@ mod tests {
         let mut encoded = Vec::new();
         set.put(&mut encoded);
         let decoded = Set::take(&encoded.into()).unwrap();
-        assert_eq!(decoded.encoding(&FormLimits::default()), set.encoding(&FormLimits::default()));
+        assert_eq!(
+            decoded.encoding(&EncodingLimits::default()),
+            set.encoding(&EncodingLimits::default())
+        );
         decoded
     }
 
@@ -299,7 +302,7 @@ mod tests {
                     assert_eq!(built.iter().collect::<BTreeSet<_>>(), model);
                 }
             }
-            assert_eq!(set.encoding(&FormLimits::default()), "hashtable");
+            assert_eq!(set.encoding(&EncodingLimits::default()), "hashtable");
         }
     }
 
@@ -311,10 +314,13 @@ mod tests {
         }
         let names = |set: &Set| round_trip(set).iter().collect::<Vec<_>>();
         assert_eq!(names(&set), ["-3", "0", "5", "7", "100"]);
-        assert_eq!(set.encoding(&FormLimits::default()), "intset");
+        assert_eq!(set.encoding(&EncodingLimits::default()), "intset");
         // Not a canonical integer.
         set.insert(&Bytes::from_static(b"05"));
-        assert_eq!(set.encoding(&FormLimits::default()), "hashtable");
-        assert_eq!(Set::from_members(names(&set)).encoding(&FormLimits::default()), "hashtable");
+        assert_eq!(set.encoding(&EncodingLimits::default()), "hashtable");
+        assert_eq!(
+            Set::from_members(names(&set)).encoding(&EncodingLimits::default()),
+            "hashtable"
+        );
     }
 }

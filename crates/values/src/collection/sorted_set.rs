@@ -10,7 +10,7 @@ use super::blob::Blob;
 use super::members::{LargeMap, MemberValue, SMALL_ENTRIES_MAX, SMALL_LENGTH_MAX, name_hash};
 use super::pages::{Paged, Pages, Stored, TreeItem};
 use super::tree::Tree;
-use super::{Collection, FormLimits, Typed, count_fitting, is_in_small_form};
+use super::{Collection, EncodingLimits, Typed, count_fitting, has_small_encoding};
 use crate::Rules;
 use crate::encoding::{Cursor, put_blob, put_varint};
 use crate::{BadBytes, Kind};
@@ -58,10 +58,10 @@ pub fn sort_members(mut members: Vec<Scored>) -> Vec<Scored> {
 pub fn split_by_index(mut members: Vec<Scored>, count: usize) -> Vec<(Bytes, usize)> {
     members.sort_by_cached_key(|member| name_hash(&member.name));
     let encode = |part: &[Scored]| {
-        let mut form = vec![1];
-        put_varint(&mut form, part.len() as u64);
-        sort_members(part.to_vec()).iter().for_each(|member| Stored::put(member, &mut form));
-        (form.into(), part.len())
+        let mut encoding = vec![1];
+        put_varint(&mut encoding, part.len() as u64);
+        sort_members(part.to_vec()).iter().for_each(|member| Stored::put(member, &mut encoding));
+        (encoding.into(), part.len())
     };
     members.chunks(members.len().div_ceil(count.max(1)).max(1)).map(encode).collect()
 }
@@ -331,11 +331,11 @@ impl Collection for SortedSet {
         self.order.is_empty()
     }
 
-    fn encoding(&self, limits: &FormLimits) -> &'static str {
+    fn encoding(&self, limits: &EncodingLimits) -> &'static str {
         let small_limits = self.is_large().then_some((SMALL_ENTRIES_MAX, SMALL_LENGTH_MAX));
         let longest =
             || self.order.iter().map(|member| member.name.len()).max().unwrap_or_default();
-        match is_in_small_form(limits.sorted_set, small_limits, self.len(), longest) {
+        match has_small_encoding(limits.sorted_set, small_limits, self.len(), longest) {
             true => "listpack",
             false => "skiplist",
         }

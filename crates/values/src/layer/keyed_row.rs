@@ -51,7 +51,7 @@ impl KeyedRow {
     /// Builds a data row, like [`Row::of`].
     pub fn of(key: &[u8], header: Header, value: &Value) -> Self {
         let packed = match (value, header.location) {
-            (Value::String(bytes) | Value::Form(_, bytes), None) => {
+            (Value::String(bytes) | Value::Encoded(_, bytes), None) => {
                 Self::pack(key, Some((&layout::short_header(header), bytes)))
             }
             _ => None,
@@ -118,10 +118,10 @@ impl KeyedRow {
         }
     }
 
-    /// Returns whether this is a [`Row::Held`].
+    /// Returns whether this is a [`Row::Collection`].
     #[inline]
     pub fn is_decoded(&self) -> bool {
-        matches!(self.unpacked(), Some(Row::Held(_)))
+        matches!(self.unpacked(), Some(Row::Collection(_)))
     }
 
     /// Returns the row if it is not packed, and this was the last reference to it.
@@ -172,6 +172,6 @@ impl KeyedRow {
         }
         let row = self.packed();
         let bytes = Box::<[u8]>::from(&row[layout::value_offset(row)..]).into();
-        if kind == Kind::String { Value::String(bytes) } else { Value::Form(kind, bytes) }
+        if kind == Kind::String { Value::String(bytes) } else { Value::Encoded(kind, bytes) }
     }
 }

@@ -189,8 +189,8 @@ fn rejects_decompression_bomb() {
 #[test]
 fn reads_zipmaps() {
     let map = b"\x09\x11\x02\x01a\x01\x00b\x02cc\x03\x02ddd--\xff";
-    let Ok(Value::Form(_, form)) = read(&Bytes::from_static(map)) else { panic!("no hash") };
-    let hash = Hash::take(&form).unwrap();
+    let Ok(Value::Encoded(_, encoding)) = read(&Bytes::from_static(map)) else { panic!("no hash") };
+    let hash = Hash::take(&encoding).unwrap();
     let pairs: Vec<_> = hash.0.iter().map(|(field, value)| (&field[..], &value[..])).collect();
     assert_eq!(pairs, [(&b"a"[..], &b"b"[..]), (b"cc", b"ddd")]);
 }

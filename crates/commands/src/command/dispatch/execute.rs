@@ -63,11 +63,11 @@ impl Write {
                 state.choose(before);
                 reply
             }
-            Self::PutForm { key, kind, form, expires, before } => {
-                put_form(state, key, (*kind, form), *expires, *before)
+            Self::PutEncoded { key, kind, encoding, expires, before } => {
+                put_form(state, key, (*kind, encoding), *expires, *before)
             }
             // The state machine intercepts ownership commands and 2PC steps before dispatch.
-            Self::Steward { .. } | Self::Joint { .. } | Self::Txn { .. } => not_sharded_error(),
+            Self::Ownership { .. } | Self::TxnV2 { .. } | Self::Txn { .. } => not_sharded_error(),
         }
     }
 }
@@ -137,7 +137,7 @@ impl Read {
             Self::GetWithVersion { key } => get_with_version(state, key),
             Self::Fetch { fetch, .. } => Reply::Bulk(encode_field(&fetch.execute(state))),
             Self::Waiting { read, .. } => read.execute(state),
-            Self::Steward { .. } | Self::Unsettled {} | Self::InDoubt {} => not_sharded_error(),
+            Self::Ownership { .. } | Self::Unresolved {} | Self::InDoubt {} => not_sharded_error(),
         }
     }
 }
@@ -243,17 +243,17 @@ fn put_if_version(state: &mut dyn AccessMut, key: &[u8], value: &Bytes, version:
 fn put_form(
     state: &mut dyn AccessMut,
     key: &[u8],
-    (kind, form): (Kind, &Bytes),
+    (kind, encoding): (Kind, &Bytes),
     expires: u64,
     before: u64,
 ) -> Reply {
     let mut value = match kind {
-        Kind::String => Ok(Value::String(form.clone())),
-        kind => Value::read(kind, form),
+        Kind::String => Ok(Value::String(encoding.clone())),
+        kind => Value::read(kind, encoding),
     };
     // Append a later part of a large collection to the parts already stored. Those of a hash are
     // gone if all their fields have expired.
-    let has_expired = || FieldExpiry::read(kind, form).is_some() && state.get(key).is_none();
+    let has_expired = || FieldExpiry::read(kind, encoding).is_some() && state.get(key).is_none();
     if before > 0 && !has_expired() {
         let Some(stored) = state.get(key) else {
             return error::fixed("ERR a part of a collection that is not there");

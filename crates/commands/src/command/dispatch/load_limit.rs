@@ -52,7 +52,7 @@ fn check<C: ?Sized + Command>(
         if rules.large_collections()
             && result.is_ok()
             && reads(key)
-            && let Some(value @ Value::Held(collection)) = &state.peek(key)
+            && let Some(value @ Value::Collection(collection)) = &state.peek(key)
             && collection.bytes() > BYTES_MAX
             && value.string_len().is_none()
         {

@@ -55,7 +55,7 @@ impl Write {
         encoded.get(1) == Some(&TXN_TAG)
     }
 
-    /// Returns whether `encoded` is a [`Write::Steward`].
+    /// Returns whether `encoded` is a [`Write::Ownership`].
     pub(crate) fn is_ownership_write(encoded: &[u8]) -> bool {
         encoded.get(1) == Some(&OWNERSHIP_TAG)
     }
@@ -92,10 +92,10 @@ tagged!(Write, "write", {
     21 => Transaction { compare, commands }
     22 => PutIfVersion { key, value, version }
     23 => FlushSlots { slots }
-    24 => Steward { call }
-    26 => PutForm { key, kind, form, expires, before }
+    24 => Ownership { call }
+    26 => PutEncoded { key, kind, encoding, expires, before }
     150 => InDatabase { database, write }
-    230 => Joint { step }
+    230 => TxnV2 { step }
     231 => Txn { step }
 } else Data tags::write_decoder);
 
@@ -106,13 +106,13 @@ tagged!(Read, "read", {
     22 => GetWithVersion { key }
     23 => CountSlots { slots }
     24 => KeysOfSlots { slots, pattern, limit }
-    25 => Steward { query }
+    25 => Ownership { query }
     26 => IfKind { key, kind, live, absent }
     29 => Ready { attempts, watches }
     88 => Begin { reads }
     89 => Wait { client, since, is_new, attempts }
     150 => InDatabase { database, read }
-    230 => Unsettled {}
+    230 => Unresolved {}
     231 => Dated { reads, watched }
     232 => Values { keys }
     233 => InDoubt {}
@@ -140,15 +140,15 @@ impl Field for Parsed {
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         reader.nested(|reader| match reader.byte()? {
             0 => match Read::take(reader)? {
-                Read::Steward { .. } => Err(DecodeError::TooDeep),
+                Read::Ownership { .. } => Err(DecodeError::TooDeep),
                 read => Ok(Self::Read(read)),
             },
             1 => match Write::take(reader)? {
                 Write::Exec { .. }
                 | Write::Transaction { .. }
-                | Write::Joint { .. }
+                | Write::TxnV2 { .. }
                 | Write::Txn { .. }
-                | Write::Steward { .. } => Err(DecodeError::TooDeep),
+                | Write::Ownership { .. } => Err(DecodeError::TooDeep),
                 write => Ok(Self::Write(write)),
             },
             tag => Err(DecodeError::UnknownTag { what: "command", tag }),

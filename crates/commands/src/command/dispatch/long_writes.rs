@@ -69,7 +69,7 @@ impl Write {
             Self::Exec { commands, .. } | Self::Transaction { commands, .. } => {
                 return total_effort(commands, work);
             }
-            Self::Joint { step } => return step.effort(&mut |key| work(key, &|_| Pattern::Whole)),
+            Self::TxnV2 { step } => return step.effort(&mut |key| work(key, &|_| Pattern::Whole)),
             _ => {}
         }
         total

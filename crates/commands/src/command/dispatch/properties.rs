@@ -125,15 +125,15 @@ impl Write {
     fn each_key_of_any<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
         match self {
             Self::Data(command) => command.each_key(visit),
-            Self::PutIfVersion { key, .. } | Self::PutForm { key, .. } => visit(key),
+            Self::PutIfVersion { key, .. } | Self::PutEncoded { key, .. } => visit(key),
             Self::InDatabase { write, .. } => write.each_key(visit),
             Self::Exec { watched: keys, commands }
             | Self::Transaction { compare: keys, commands } => {
                 keys.iter().for_each(|(key, _)| visit(key));
                 commands.iter().for_each(|command| command.each_key(visit));
             }
-            Self::Joint { step } => step.each_key(visit),
-            Self::FlushSlots { .. } | Self::Steward { .. } | Self::Txn { .. } => {}
+            Self::TxnV2 { step } => step.each_key(visit),
+            Self::FlushSlots { .. } | Self::Ownership { .. } | Self::Txn { .. } => {}
         }
     }
 
@@ -147,16 +147,16 @@ impl Write {
     /// Returns the slot that stores the completion record: normally the first key's, or slot 0 if
     /// there are no keys.
     pub fn home_slot(&self) -> Slot {
-        let mut home = match self {
+        let mut slot = match self {
             Self::FlushSlots { slots } => slots.first().map(|(first, _)| *first),
             Self::InDatabase { write, .. } => return write.home_slot(),
-            Self::Joint { step } => step.home(),
+            Self::TxnV2 { step } => step.coordinator_slot(),
             _ => None,
         };
         self.each_key(&mut |key| {
-            home.get_or_insert_with(|| Slot::of(key));
+            slot.get_or_insert_with(|| Slot::of(key));
         });
-        home.unwrap_or_default()
+        slot.unwrap_or_default()
     }
 
     /// Returns whether the command can only delete data if applied at `now` or later, so that it is
@@ -173,14 +173,14 @@ impl Write {
                     Parsed::Write(write) => write.only_frees(now),
                 })
             }
-            Self::Joint { step } => step.only_frees(now),
+            Self::TxnV2 { step } => step.only_frees(now),
             Self::Txn { step } => match &**step {
                 Step::Stage { frees, .. } | Step::Prepare { frees, .. } => *frees,
                 // Locked keys are unreadable until they are unlocked. Few unlocks can be pending,
                 // since a full disk grants no new locks to writes that add data.
                 Step::Resolve { .. } => true,
             },
-            Self::PutIfVersion { .. } | Self::PutForm { .. } | Self::Steward { .. } => false,
+            Self::PutIfVersion { .. } | Self::PutEncoded { .. } | Self::Ownership { .. } => false,
         }
     }
 
@@ -197,22 +197,22 @@ impl Write {
                 });
                 writes.any(Self::needs_memory)
             }
-            Self::Joint { step } => step.needs_memory(),
-            Self::PutIfVersion { .. } | Self::PutForm { .. } => true,
-            Self::FlushSlots { .. } | Self::Steward { .. } | Self::Txn { .. } => false,
+            Self::TxnV2 { step } => step.needs_memory(),
+            Self::PutIfVersion { .. } | Self::PutEncoded { .. } => true,
+            Self::FlushSlots { .. } | Self::Ownership { .. } | Self::Txn { .. } => false,
         }
     }
 
     /// Returns whether the write is a protocol step that stays with the group to which it was sent,
     /// even if its keys have migrated.
     pub fn is_bound_to_group(&self) -> bool {
-        matches!(self, Self::Joint { .. })
+        matches!(self, Self::TxnV2 { .. })
     }
 
     /// Returns whether the write unlocks its keys, and so must not wait for them.
     #[inline]
     pub fn unlocks_keys(&self) -> bool {
-        matches!(self, Self::Joint { step } if step.is_unlock())
+        matches!(self, Self::TxnV2 { step } if step.is_unlock())
     }
 
     /// Returns whether the write flushes the whole keyspace, by itself or inside a transaction.
@@ -246,7 +246,7 @@ impl Write {
         let commands = match (self, self.data::<ExecScripts>()) {
             (Self::Exec { commands, .. }, _) | (_, Some(ExecScripts { commands, .. })) => commands,
             (Self::FlushSlots { .. } | Self::InDatabase { .. }, _) => return true,
-            (Self::Joint { step }, _) => return step.needs_group_lock(),
+            (Self::TxnV2 { step }, _) => return step.needs_group_lock(),
             _ => return self.is_flush(),
         };
         commands.iter().any(|command| match command {
@@ -320,10 +320,10 @@ impl Read {
             Self::Answer(_)
             | Self::CountSlots { .. }
             | Self::KeysOfSlots { .. }
-            | Self::Unsettled {}
+            | Self::Unresolved {}
             | Self::InDoubt {}
             | Self::Fetch { .. }
-            | Self::Steward { .. } => {}
+            | Self::Ownership { .. } => {}
         }
     }
 
@@ -396,9 +396,9 @@ impl Read {
             | Self::GetWithVersion { .. }
             | Self::Values { .. }
             | Self::WithValues { .. }
-            | Self::Unsettled {}
+            | Self::Unresolved {}
             | Self::InDoubt {}
-            | Self::Steward { .. } => Cost::Value,
+            | Self::Ownership { .. } => Cost::Value,
         }
     }
 

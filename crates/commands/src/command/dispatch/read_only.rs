@@ -100,7 +100,7 @@ fn changes_imported_data(write: &Write) -> bool {
         (Write::Data(command), _) => {
             !HARMLESS.contains(&command.tag()) && !scripts::needs_leader(write)
         }
-        (Write::Steward { .. } | Write::Txn { .. } | Write::Joint { .. }, _) => false,
+        (Write::Ownership { .. } | Write::Txn { .. } | Write::TxnV2 { .. }, _) => false,
         _ => true,
     }
 }

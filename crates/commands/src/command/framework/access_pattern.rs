@@ -41,7 +41,7 @@ pub(crate) struct Operand<'a> {
 impl<'a> Operand<'a> {
     /// Returns the value if it is a large collection of type `C`.
     pub(crate) fn collection<C: Any>(self) -> Option<&'a C> {
-        let Value::Held(collection) = self.value else { return None };
+        let Value::Collection(collection) = self.value else { return None };
         (&**collection as &dyn Any).downcast_ref()
     }
 }
@@ -58,7 +58,7 @@ impl Pattern {
     /// Estimates the work on `value`, of which [`LARGE`] takes about a millisecond.
     pub(crate) fn work(self, value: &Value) -> usize {
         const PER_ELEMENT: u64 = LARGE as u64 / FEW;
-        let Value::Held(collection) = value else { return value.weight() };
+        let Value::Collection(collection) = value else { return value.weight() };
         let work = match self {
             // Long elements are shared or copied, which is quicker than processing short ones.
             Self::Range(count) | Self::Scan(count) => {

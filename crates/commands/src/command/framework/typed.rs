@@ -134,7 +134,7 @@ pub(crate) fn update_in_place<C: Typed, T>(
     update: impl FnOnce(&mut C) -> Result<(T, bool), Reply>,
 ) -> Result<T, Reply> {
     let (value, expires) = match state.borrow(key) {
-        Some(Record { value: Value::Held(shared), expires, .. })
+        Some(Record { value: Value::Collection(shared), expires, .. })
             // From half the limit, no single command is large enough to exceed it.
             if (&*shared as &dyn Any).is::<C>() && (shared.bytes() <= C::BYTES_MAX / 2 || shared.bytes() <= STORED_BYTES_MAX / 2 && state.rules().large_collections()) =>
         {
@@ -144,8 +144,8 @@ pub(crate) fn update_in_place<C: Typed, T>(
             let Some(collection) = collection else { unreachable!("the collection is unshared and has the expected type") };
             let result = update(collection);
             match &result {
-                Ok((_, true)) => state.put_value(key, Value::Held(owned), expires),
-                _ => state.give_back(key, Value::Held(owned)),
+                Ok((_, true)) => state.put_value(key, Value::Collection(owned), expires),
+                _ => state.give_back(key, Value::Collection(owned)),
             }
             return result.map(|(output, _)| output);
         }

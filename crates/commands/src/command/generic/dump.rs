@@ -89,7 +89,7 @@ command! {
         key: Bytes,
         kind: Kind,
         /// The value in its row encoding.
-        form: Bytes,
+        encoding: Bytes,
         ends: Option<Deadline>,
         replaces: bool,
     }
@@ -175,9 +175,9 @@ impl LargeRestore {
         reader.set_budget(budget);
         match decode_value(&mut reader, element_bytes_max) {
             Ok(value) => {
-                let (kind, form) = (value.kind(), value.to_bytes());
-                (form.len() <= bytes_max)
-                    .then(|| Ok(Restore { key, kind, form, ends, replaces }.into()))
+                let (kind, encoding) = (value.kind(), value.to_bytes());
+                (encoding.len() <= bytes_max)
+                    .then(|| Ok(Restore { key, kind, encoding, ends, replaces }.into()))
             }
             Err(_) if reader.is_over_budget() => None,
             Err(error) => Some(refuse(key, replaces, error)),
@@ -222,7 +222,7 @@ fn decode_value(reader: &mut rdb::Reader, bytes_max: usize) -> Result<Value, Rep
         }
         Ok(Decoded::Empty) | Err(_) => return Err(error::fixed(error::BAD_DATA)),
     };
-    let Value::Held(collection) = &value else {
+    let Value::Collection(collection) = &value else {
         // A stream counts as small however long the names of its consumers are.
         let fits = value.to_bytes().len() <= bytes_max;
         let refusal = || Reply::Error(format!("ERR a value may have at most {mib} MiB").into());
@@ -255,13 +255,13 @@ fn has_oversized_part(collection: &dyn Collection, bytes_max: usize) -> bool {
 
 impl WriteCommand for Restore {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Self { key, kind, form, ends, replaces } = self;
+        let Self { key, kind, encoding, ends, replaces } = self;
         if !replaces && state.get(key).is_some() {
             return Err(error::fixed(error::BUSY_KEY));
         }
         let value = match kind {
-            Kind::String => Value::String(form.clone()),
-            _ => Value::read(*kind, form).map_err(|_| error::fixed(error::BAD_DATA))?,
+            Kind::String => Value::String(encoding.clone()),
+            _ => Value::read(*kind, encoding).map_err(|_| error::fixed(error::BAD_DATA))?,
         };
         let expires = match ends.map(|ends| ResolvedExpiry::resolve(state, ends)) {
             Some(ResolvedExpiry::Expired) => {

@@ -5,7 +5,7 @@ use std::any::Any;
 use bytes::Bytes;
 use kontiki_types::{LogTime, key_in, split_key};
 use kontiki_values::collection::set::Set;
-use kontiki_values::{FormLimits, Reply, Value, collection, sizes};
+use kontiki_values::{EncodingLimits, Reply, Value, collection, sizes};
 
 use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{
@@ -393,14 +393,14 @@ command! {
 
 impl ReadCommand for ObjectEncoding {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(encoding_reply(state, &self.key, &FormLimits::default()))
+        Ok(encoding_reply(state, &self.key, &EncodingLimits::default()))
     }
 }
 
 impl ReadCommand for EncodingBy {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let &Self { hash, sorted_set, integers, .. } = self;
-        Ok(encoding_reply(state, &self.key, &FormLimits { hash, sorted_set, integers }))
+        Ok(encoding_reply(state, &self.key, &EncodingLimits { hash, sorted_set, integers }))
     }
 }
 
@@ -409,7 +409,7 @@ impl ReadCommand for EncodingBy {
 fn encoding_of(
     collection: &dyn collection::Collection,
     state: &dyn Access,
-    limits: &FormLimits,
+    limits: &EncodingLimits,
 ) -> &'static str {
     let is_small = |set: &Set| set.len() <= 128 && set.iter().all(|member| member.len() <= 64);
     match collection.encoding(limits) {
@@ -420,14 +420,14 @@ fn encoding_of(
     }
 }
 
-fn encoding_reply(state: &dyn Access, key: &[u8], limits: &FormLimits) -> Reply {
+fn encoding_reply(state: &dyn Access, key: &[u8], limits: &EncodingLimits) -> Reply {
     state.look_at(key).map_or(Reply::Nil, |record| {
         let name = match &record.value {
             Value::String(value) if text::parse_i64(value).is_some() => "int",
             Value::String(value) if value.len() <= EMBEDDED_MAX => "embstr",
             Value::String(_) => "raw",
-            Value::Held(collection) => encoding_of(&**collection, state, limits),
-            Value::Form(kind, form) => match collection::read(*kind, form) {
+            Value::Collection(collection) => encoding_of(&**collection, state, limits),
+            Value::Encoded(kind, encoding) => match collection::read(*kind, encoding) {
                 Ok(collection) => encoding_of(&*collection, state, limits),
                 Err(error) => {
                     state.is_damaged(error);
@@ -472,12 +472,12 @@ impl Parsed {
     /// Attaches the node's encoding thresholds to an OBJECT ENCODING. Returns other commands
     /// unchanged.
     #[must_use]
-    pub fn with_encoding_limits(self, limits: impl FnOnce() -> FormLimits) -> Self {
+    pub fn with_encoding_limits(self, limits: impl FnOnce() -> EncodingLimits) -> Self {
         let Self::Read(read) = &self else { return self };
         let Some(ObjectEncoding { key }) = read.data() else { return self };
-        let FormLimits { hash, sorted_set, integers } = match limits() {
+        let EncodingLimits { hash, sorted_set, integers } = match limits() {
             // Prefer the plain command, which every cluster version supports.
-            defaults if defaults == FormLimits::default() => return self,
+            defaults if defaults == EncodingLimits::default() => return self,
             custom => custom,
         };
         EncodingBy { key: key.clone(), hash, sorted_set, integers }.into()

@@ -41,7 +41,7 @@ pub(crate) const FLAGS_RO: &[Flag] = &[
 const DIFFERS: &str = "A script is aborted with an error after 5 seconds.";
 
 /// The prefix of the internal error for scripts that need keys or scripts from other groups. An
-/// encoded [`Lacked`] follows. Nothing was written. The gateway intercepts the error and reruns the
+/// encoded [`Missing`] follows. Nothing was written. The gateway intercepts the error and reruns the
 /// scripts, so clients never see it.
 const MISSING_PREFIX: &[u8] = b"ELSEWHERE ";
 
@@ -215,7 +215,7 @@ fn is_speculative_tag(tag: u8) -> bool {
 
 /// Returns the slot to route a keyless script to, derived from its SHA-1. Returns `None` if the
 /// script declares keys.
-pub fn home(script: &Eval) -> Option<Slot> {
+pub fn keyless_slot(script: &Eval) -> Option<Slot> {
     if !script.keys.is_empty() {
         return None;
     }
@@ -268,14 +268,14 @@ pub const UNKNOWN: &str =
 
 /// The keys and scripts that a speculative execution found missing.
 #[derive(Debug, Default)]
-pub struct Lacked {
+pub struct Missing {
     /// Keys owned by other groups.
     pub keys: BTreeSet<Bytes>,
     /// SHA-1s of scripts that other groups may have cached.
     pub scripts: BTreeSet<Bytes>,
 }
 
-impl Lacked {
+impl Missing {
     /// Encodes `self` as an internal error reply.
     pub fn reply(self) -> Reply {
         let mut line = MISSING_PREFIX.to_vec();
@@ -285,7 +285,7 @@ impl Lacked {
         Reply::Error(line.into())
     }
 
-    /// Decodes [`Lacked::reply`]. Returns `None` for any other reply.
+    /// Decodes [`Missing::reply`]. Returns `None` for any other reply.
     pub fn read(reply: &Reply) -> Option<Self> {
         let Reply::Error(line) = reply else { return None };
         let line = line.starts_with(MISSING_PREFIX).then(|| line.slice(MISSING_PREFIX.len()..))?;

@@ -45,7 +45,7 @@ impl WriteCommand for RenewBarrier {
     }
 }
 
-/// The reply to [`Read::Unsettled`](crate::command::Read::Unsettled).
+/// The reply to [`Read::Unresolved`](crate::command::Read::Unresolved).
 #[derive(Debug, Default)]
 pub struct BarrierStatus {
     /// The group's barriers.

@@ -8,16 +8,27 @@ use super::barrier::{BARRIER_PREFIX, Barrier, BarrierStatus, RenewBarrier};
 use super::encoding::{decode_field, encode_field};
 use super::protocol::{Control, Txn, TxnId};
 use crate::command::Write;
-use crate::command::txn::legacy_v2::{Held, TxnStep, Unresolved};
+use crate::command::txn::legacy_v2::{LockRecord, TxnStep, Unresolved};
 
 impl From<Control> for Write {
     fn from(control: Control) -> Self {
         Self::from(match control {
-            Control::Query(Txn { id, home, deadline }) => TxnStep::Withdraw { id, home, deadline },
-            Control::Forget { id, home } => TxnStep::Forget { id, home },
-            Control::AcquireBarrier(Txn { id, home, deadline }, key) => {
+            Control::Query(Txn { id, coordinator_slot, deadline }) => {
+                TxnStep::Withdraw { id, coordinator_slot, deadline }
+            }
+            Control::Forget { id, coordinator_slot } => TxnStep::Forget { id, coordinator_slot },
+            Control::AcquireBarrier(Txn { id, coordinator_slot, deadline }, key) => {
                 let (keys, unread, watched, frees) = (vec![key], Vec::new(), Vec::new(), true);
-                TxnStep::Hold { id, home, deadline, keys, unread, watched, frees, stamp: None }
+                TxnStep::Hold {
+                    id,
+                    coordinator_slot,
+                    deadline,
+                    keys,
+                    unread,
+                    watched,
+                    frees,
+                    request_id: None,
+                }
             }
             Control::ReleaseBarrier(id, key) => {
                 TxnStep::Release { id, keys: vec![(key, None)], record: None }
@@ -31,19 +42,22 @@ impl Control {
     /// Returns the control entry that `write` encodes, if any.
     #[inline]
     pub fn of(write: &Write) -> Option<Self> {
-        let Write::Joint { step } = write else {
+        let Write::TxnV2 { step } = write else {
             return write.data().map(|&RenewBarrier { id }| Self::RenewBarrier(id));
         };
         Some(match **step {
-            TxnStep::Withdraw { id, home, deadline } => Self::Query(Txn { id, home, deadline }),
-            TxnStep::Forget { id, home } => Self::Forget { id, home },
-            TxnStep::Hold { id, home, deadline, ref keys, .. } => {
-                Self::AcquireBarrier(Txn { id, home, deadline }, as_barrier_key(keys.first()?)?)
+            TxnStep::Withdraw { id, coordinator_slot, deadline } => {
+                Self::Query(Txn { id, coordinator_slot, deadline })
             }
+            TxnStep::Forget { id, coordinator_slot } => Self::Forget { id, coordinator_slot },
+            TxnStep::Hold { id, coordinator_slot, deadline, ref keys, .. } => Self::AcquireBarrier(
+                Txn { id, coordinator_slot, deadline },
+                as_barrier_key(keys.first()?)?,
+            ),
             TxnStep::Release { id, ref keys, .. } => {
                 Self::ReleaseBarrier(id, as_barrier_key(&keys.first()?.0)?)
             }
-            TxnStep::Decide(_) | TxnStep::Rehearse(_) => return None,
+            TxnStep::Decide(_) | TxnStep::Speculate(_) => return None,
         })
     }
 }
@@ -52,29 +66,34 @@ fn as_barrier_key(key: &Bytes) -> Option<Bytes> {
     key.starts_with(BARRIER_PREFIX).then(|| key.clone())
 }
 
-impl Held {
+impl LockRecord {
     /// Returns the snapshot barrier that these locks encode, if any.
     pub fn as_barrier(&self, id: TxnId) -> Option<Barrier> {
-        let txn = Txn { id, home: self.home, deadline: self.deadline };
+        let txn = Txn { id, coordinator_slot: self.coordinator_slot, deadline: self.deadline };
         Some(Barrier { txn, key: as_barrier_key(self.keys.first()?)?, since: self.since })
     }
 }
 
-impl From<&Barrier> for Held {
+impl From<&Barrier> for LockRecord {
     fn from(Barrier { txn, key, since }: &Barrier) -> Self {
-        Self { home: txn.home, deadline: txn.deadline, since: *since, keys: vec![key.clone()] }
+        Self {
+            coordinator_slot: txn.coordinator_slot,
+            deadline: txn.deadline,
+            since: *since,
+            keys: vec![key.clone()],
+        }
     }
 }
 
 impl Barrier {
     /// Encodes the barrier as a lock row.
     pub fn to_row(&self) -> Bytes {
-        encode_field(&Held::from(self))
+        encode_field(&LockRecord::from(self))
     }
 
     /// Decodes a lock row. Returns `None` if it is not a barrier.
     pub fn from_row(id: TxnId, row: &Bytes) -> Result<Option<Self>, BadBytes> {
-        Ok(decode_field::<Held>(row)?.as_barrier(id))
+        Ok(decode_field::<LockRecord>(row)?.as_barrier(id))
     }
 }
 

@@ -130,7 +130,7 @@ impl Field for Detached {
         Ok(match Field::take(reader)? {
             (kind, (Some(location), root_row)) => Self::Paged(kind, location, root_row),
             (Kind::String, (None, bytes)) => Self::Whole(Value::String(bytes)),
-            (kind, (None, form)) => Self::Whole(Value::Form(kind, form)),
+            (kind, (None, encoding)) => Self::Whole(Value::Encoded(kind, encoding)),
         })
     }
 }

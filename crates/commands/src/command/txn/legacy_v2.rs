@@ -50,7 +50,7 @@ pub struct Decision {
     /// The transaction id. The enclosing write request has the same client and sequence number.
     pub id: TxnId,
     /// The coordinator slot, which stores the commit request's completion record.
-    pub home: Slot,
+    pub coordinator_slot: Slot,
     /// The keys that the coordinator owns.
     pub own: Vec<Bytes>,
     /// The participants' locked keys, with their values.
@@ -58,10 +58,10 @@ pub struct Decision {
     /// The write to execute.
     pub write: Box<Write>,
     /// The client's request id, if the client may retry the write.
-    pub stamp: Option<RequestId>,
+    pub request_id: Option<RequestId>,
 }
 
-fields!(Decision { id, home, own, held, write, stamp });
+fields!(Decision { id, coordinator_slot, own, held, write, request_id });
 
 /// A two-phase commit step in one group's log.
 #[derive(Clone, Debug, PartialEq)]
@@ -72,7 +72,7 @@ pub enum TxnStep {
         /// The transaction id.
         id: TxnId,
         /// The coordinator slot.
-        home: Slot,
+        coordinator_slot: Slot,
         /// The log time after which the transaction can no longer commit.
         deadline: LogTime,
         /// The keys to lock.
@@ -87,12 +87,12 @@ pub enum TxnStep {
         /// The client's request id, if the client may retry the write and this group stores its
         /// completion record. If the write was already executed, nothing is locked, and the reply
         /// is an array of the recorded reply.
-        stamp: Option<RequestId>,
+        request_id: Option<RequestId>,
     },
     /// Commit: the coordinator executes the write.
     Decide(Decision),
     /// A commit that contains scripts, for which its leader logged a [`TxnStep::Decide`] instead.
-    Rehearse(Decision),
+    Speculate(Decision),
     /// Unlock: the participant applies the transaction's writes and releases its locks.
     Release {
         /// The transaction id.
@@ -111,7 +111,7 @@ pub enum TxnStep {
         /// The transaction id.
         id: TxnId,
         /// The coordinator slot, which would store the request's completion record.
-        home: Slot,
+        coordinator_slot: Slot,
         /// See [`TxnStep::Hold`].
         deadline: LogTime,
     },
@@ -120,38 +120,30 @@ pub enum TxnStep {
         /// The transaction id.
         id: TxnId,
         /// The coordinator slot.
-        home: Slot,
+        coordinator_slot: Slot,
     },
 }
 
 tagged!(TxnStep, "two-phase commit step", {
-    1 => Hold { id, home, deadline, keys, unread, watched, frees, stamp }
+    1 => Hold { id, coordinator_slot, deadline, keys, unread, watched, frees, request_id }
     2 => Decide { 0: decision }
     3 => Release { id, keys, record }
-    4 => Withdraw { id, home, deadline }
-    5 => Forget { id, home }
-    6 => Rehearse { 0: decision }
+    4 => Withdraw { id, coordinator_slot, deadline }
+    5 => Forget { id, coordinator_slot }
+    6 => Speculate { 0: decision }
 });
 
 impl From<TxnStep> for Write {
     fn from(step: TxnStep) -> Self {
-        Self::Joint { step: Box::new(step) }
+        Self::TxnV2 { step: Box::new(step) }
     }
 }
 
 impl TxnStep {
-    /// Returns whether an encoded write is a [`TxnStep::Decide`] or a [`TxnStep::Rehearse`].
-    pub(crate) fn is_encoded_decision(encoded: &[u8]) -> bool {
-        matches!(encoded, [_, Self::TAG, 2 | 6, ..])
-    }
-
-    /// The log tag of `Write::Joint`.
-    const TAG: u8 = 230;
-
     /// Returns the transaction id.
     pub fn id(&self) -> TxnId {
         match self {
-            Self::Decide(decision) | Self::Rehearse(decision) => decision.id,
+            Self::Decide(decision) | Self::Speculate(decision) => decision.id,
             Self::Hold { id, .. }
             | Self::Release { id, .. }
             | Self::Withdraw { id, .. }
@@ -163,7 +155,7 @@ impl TxnStep {
     pub(crate) fn each_key<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
         match self {
             Self::Hold { keys, .. } => keys.iter().for_each(visit),
-            Self::Decide(decision) | Self::Rehearse(decision) => {
+            Self::Decide(decision) | Self::Speculate(decision) => {
                 decision.own.iter().for_each(visit);
             }
             Self::Release { keys, .. } => keys.iter().for_each(|(key, _)| visit(key)),
@@ -172,10 +164,12 @@ impl TxnStep {
     }
 
     /// Returns the slot of the step's completion record, if that is not the first key's slot.
-    pub(crate) fn home(&self) -> Option<Slot> {
+    pub(crate) fn coordinator_slot(&self) -> Option<Slot> {
         match self {
-            Self::Decide(decision) | Self::Rehearse(decision) => Some(decision.home),
-            Self::Withdraw { home, .. } | Self::Forget { home, .. } => Some(*home),
+            Self::Decide(decision) | Self::Speculate(decision) => Some(decision.coordinator_slot),
+            Self::Withdraw { coordinator_slot, .. } | Self::Forget { coordinator_slot, .. } => {
+                Some(*coordinator_slot)
+            }
             _ => None,
         }
     }
@@ -186,7 +180,7 @@ impl TxnStep {
             Self::Withdraw { .. } | Self::Forget { .. } | Self::Release { .. } => true,
             Self::Hold { frees, .. } => *frees,
             Self::Decide(decision) => decision.write.only_frees(now),
-            Self::Rehearse(_) => false,
+            Self::Speculate(_) => false,
         }
     }
 
@@ -216,7 +210,7 @@ impl TxnStep {
 
     /// Returns whether this is a commit step, in which the coordinator executes the write.
     pub fn is_decision(&self) -> bool {
-        matches!(self, Self::Decide(_) | Self::Rehearse(_))
+        matches!(self, Self::Decide(_) | Self::Speculate(_))
     }
 
     /// Returns whether the step must wait for keys that another transaction has locked.
@@ -231,7 +225,7 @@ pub struct Unresolved {
     /// The commit records that participants have yet to acknowledge.
     pub decided: Vec<(TxnId, Decided)>,
     /// The locks held in this group.
-    pub held: Vec<(TxnId, Held)>,
+    pub held: Vec<(TxnId, LockRecord)>,
 }
 
 fields!(Unresolved { decided, held });
@@ -253,9 +247,9 @@ impl Unresolved {
 
 /// The locks that a transaction holds in a participant.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Held {
+pub struct LockRecord {
     /// The coordinator slot.
-    pub home: Slot,
+    pub coordinator_slot: Slot,
     /// The log time after which the transaction can no longer commit.
     pub deadline: LogTime,
     /// The log time at which the locks were acquired.
@@ -264,20 +258,20 @@ pub struct Held {
     pub keys: Vec<Bytes>,
 }
 
-fields!(Held { home, deadline, since, keys });
+fields!(LockRecord { coordinator_slot, deadline, since, keys });
 
 /// The commit record of a transaction that this group coordinated.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decided {
     /// The coordinator slot.
-    pub home: Slot,
+    pub coordinator_slot: Slot,
     /// The writes to the participants' keys.
     pub keys: Vec<(Bytes, Change)>,
     /// The completion record that a participant must store, if any.
     pub record: Option<(RequestId, Reply)>,
 }
 
-fields!(Decided { home, keys, record });
+fields!(Decided { coordinator_slot, keys, record });
 
 /// The prefix of the group-wide lock keys. A number follows, which is the hash tag and determines
 /// the slot.

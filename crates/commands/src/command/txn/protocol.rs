@@ -29,12 +29,12 @@ pub struct Txn {
     /// The attempt's id, which is never reused.
     pub id: TxnId,
     /// A slot of the coordinator. Its owner answers queries about the decision.
-    pub home: Slot,
+    pub coordinator_slot: Slot,
     /// The coordinator's log time after which the attempt cannot commit.
     pub deadline: LogTime,
 }
 
-fields!(Txn { id, home, deadline });
+fields!(Txn { id, coordinator_slot, deadline });
 
 /// Everything that a speculative execution has read from one group.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -97,7 +97,7 @@ pub enum Step {
         /// The transaction.
         txn: Txn,
         /// The entry's timestamp. A later one could expire keys that the transaction saw alive.
-        stamp: LogTime,
+        timestamp: LogTime,
         /// All keys that the part reads or writes.
         locks: LockSet,
         /// Whether the writes can only delete, so that a full disk accepts them.
@@ -116,7 +116,7 @@ pub enum Step {
 
 tagged!(Step, "transaction step", {
     1 => Stage { txn, number, chunk, frees }
-    2 => Prepare { txn, stamp, locks, frees, part }
+    2 => Prepare { txn, timestamp, locks, frees, part }
     3 => Resolve { id, is_committed }
 });
 
@@ -138,8 +138,8 @@ pub enum Control {
     Forget {
         /// The transaction.
         id: TxnId,
-        /// See [`Txn::home`].
-        home: Slot,
+        /// See [`Txn::coordinator_slot`].
+        coordinator_slot: Slot,
     },
     /// Acquires a [snapshot barrier](super::barrier) on this key, after any other one has ended.
     AcquireBarrier(Txn, Bytes),

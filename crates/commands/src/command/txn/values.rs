@@ -14,7 +14,7 @@ pub struct TransferredValue {
     /// The value's type.
     pub kind: Kind,
     /// The value in its row encoding.
-    pub form: Bytes,
+    pub encoding: Bytes,
     /// The expiry, in log time.
     pub expires: Option<LogTime>,
     /// The key's version. 0 once the transaction has modified the value, since the owning group
@@ -22,26 +22,31 @@ pub struct TransferredValue {
     pub version: u64,
 }
 
-fields!(TransferredValue { kind, form, expires, version });
+fields!(TransferredValue { kind, encoding, expires, version });
 
 impl TransferredValue {
     /// Serialises a record for transfer to another group.
     pub fn of(record: &Record) -> Self {
         let Record { value, expires, version } = record;
-        Self { kind: value.kind(), form: value.to_bytes(), expires: *expires, version: *version }
+        Self {
+            kind: value.kind(),
+            encoding: value.to_bytes(),
+            expires: *expires,
+            version: *version,
+        }
     }
 
     /// Returns a placeholder with only the metadata, for a value that the transaction never reads.
     pub fn unread(record: &Record) -> Self {
         let Record { expires, version, .. } = *record;
-        Self { kind: Kind::String, form: Bytes::new(), expires, version }
+        Self { kind: Kind::String, encoding: Bytes::new(), expires, version }
     }
 
     /// Decodes the value.
     pub fn value(&self) -> Result<Value, BadBytes> {
         match self.kind {
-            Kind::String => Ok(Value::String(self.form.clone())),
-            kind => Value::read(kind, &self.form),
+            Kind::String => Ok(Value::String(self.encoding.clone())),
+            kind => Value::read(kind, &self.encoding),
         }
     }
 }

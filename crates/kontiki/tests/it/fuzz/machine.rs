@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kontiki_commands::command::{Parsed, parse_in};
 use kontiki_commands::table::Group;
 use kontiki_commands::{Proposal, WriteRequest};
-use kontiki_kv::{Asked, Machine, QueryAnswer, Verdict};
+use kontiki_kv::{Machine, QueryAnswer, ReadResult, Verdict};
 use kontiki_sim::random::Random;
 use kontiki_types::{ClientId, ClusterVersion, Index, LogId, LogTime, Seq, Term};
 use kontiki_values::{MemStore, Reply};
@@ -52,9 +52,9 @@ impl Replica {
             Err(error) => error,
             Ok(Parsed::Read(read)) => match self.0.query_or_offload(&read, now).expect("no damage")
             {
-                Asked::Answer(QueryAnswer::Reply(reply)) => reply,
-                Asked::Answer(other) => panic!("{other:?}"),
-                Asked::Aside(aside) => aside.answer().expect("no damage"),
+                ReadResult::Inline(QueryAnswer::Reply(reply)) => reply,
+                ReadResult::Inline(other) => panic!("{other:?}"),
+                ReadResult::Offloaded(aside) => aside.answer().expect("no damage"),
             },
             Ok(Parsed::Write(write)) => {
                 let mut command = Vec::new();

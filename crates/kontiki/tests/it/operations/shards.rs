@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use kontiki_commands::legacy_v2::group_lock_key;
+use kontiki_commands::command::txn::legacy_v2::group_lock_key;
 use kontiki_types::Slot;
 
 use crate::support::{Client, Cluster, temp_dir, until};

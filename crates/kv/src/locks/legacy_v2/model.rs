@@ -19,7 +19,7 @@ use kontiki_testkit::form::scaled;
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 use kontiki_values::Kind;
 
-use super::{Change, Decided, Held, TxnTable};
+use super::{Change, Decided, LockRecord, TxnTable};
 use crate::state::overlay::Overlay;
 
 const KEYS: [&[u8]; 2] = [b"a", b"b"];
@@ -61,12 +61,12 @@ struct KeyState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Client {
     Starting(u64),
-    /// Has locked the key `first` and read its value, and will send the commit to the group `home`.
+    /// Has locked the key `first` and read its value, and will send the commit to the group `coordinator_slot`.
     Prepared {
         attempt: u64,
         first: usize,
         value: u64,
-        home: usize,
+        coordinator_slot: usize,
     },
     /// The coordinator no longer owned its key.
     Redirected {
@@ -113,14 +113,14 @@ fn slot(key: usize) -> Slot {
 fn transferred_value(value: u64) -> TransferredValue {
     TransferredValue {
         kind: Kind::String,
-        form: value.to_string().into(),
+        encoding: value.to_string().into(),
         expires: None,
         version: 0,
     }
 }
 
 fn number(carried: &TransferredValue) -> u64 {
-    std::str::from_utf8(&carried.form).unwrap().parse().unwrap()
+    std::str::from_utf8(&carried.encoding).unwrap().parse().unwrap()
 }
 
 impl World {
@@ -185,8 +185,9 @@ impl World {
                 if self.is_locked(key, Some(id)) {
                     return None;
                 }
-                let (home, keys) = (slot(1 - key), vec![name(key)]);
-                let held = Held { home, deadline: LogTime(0), since: LogTime(0), keys };
+                let (coordinator_slot, keys) = (slot(1 - key), vec![name(key)]);
+                let held =
+                    LockRecord { coordinator_slot, deadline: LogTime(0), since: LogTime(0), keys };
                 self.groups[to].lock(id, held, &mut overlay);
                 self.keys[key].records.insert((false, id), Record::Locked);
             }
@@ -204,7 +205,7 @@ impl World {
                     let keys = vec![(name(1 - key), Some(Some(transferred_value(value + 1))))];
                     self.groups[to].commit(
                         id,
-                        Decided { home: slot(key), keys, record: None },
+                        Decided { coordinator_slot: slot(key), keys, record: None },
                         &mut overlay,
                     );
                 }
@@ -294,12 +295,17 @@ impl World {
                 let to = self.keys[first].owner;
                 self.send(Message::Hold { id, key: first, to }, |next, accepted| {
                     next.clients[client] = match accepted {
-                        true => Client::Prepared { attempt, first, value, home: coordinator },
+                        true => Client::Prepared {
+                            attempt,
+                            first,
+                            value,
+                            coordinator_slot: coordinator,
+                        },
                         false => retry(attempt),
                     };
                 })
             }
-            Client::Prepared { attempt, first, value, home: coordinator } => {
+            Client::Prepared { attempt, first, value, coordinator_slot: coordinator } => {
                 let (id, key) = (id(client, attempt), 1 - first);
                 let decide = Message::Decide { id, key, to: coordinator, value };
                 self.send(decide, |next, accepted| {

@@ -115,7 +115,7 @@ pub fn script_entry(first_client: u64, scripts: &[&[String]]) -> Proposal {
         scripts: Vec::new(),
         runs: (first_client..).zip(scripts).map(run).collect(),
     };
-    Proposal { stamp: LogTime(0), body: Body::Rehearsed(Box::new(effects)) }
+    Proposal { timestamp: LogTime(0), body: Body::Effects(Box::new(effects)) }
 }
 
 fn script(group: &mut Group, commands: &[String]) -> Verdict {

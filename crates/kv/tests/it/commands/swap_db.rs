@@ -6,7 +6,7 @@ use kontiki_commands::command::txn::legacy_v2::{
 };
 use kontiki_commands::command::{Parsed, Read, Write as Command, parse_in};
 use kontiki_commands::{TxnId, Values};
-use kontiki_kv::{Gate, Machine, QueryAnswer, SlotOwnership, SlotRows, Verdict};
+use kontiki_kv::{Machine, QueryAnswer, SlotOwnership, SlotRows, SlotState, Verdict};
 use kontiki_types::{Index, LogTime, Seq, Slot};
 use kontiki_values::{BadBytes, MemStore, Reply};
 
@@ -49,8 +49,8 @@ impl SlotOwnership for Range {
         Bytes::new()
     }
 
-    fn gate(&self, slot: Slot) -> Gate {
-        if (self.0..=self.1).contains(&slot.get()) { Gate::Open } else { Gate::Away }
+    fn slot_state(&self, slot: Slot) -> SlotState {
+        if (self.0..=self.1).contains(&slot.get()) { SlotState::Open } else { SlotState::Away }
     }
 
     fn frozen(&self) -> Option<Slot> {
@@ -93,20 +93,20 @@ fn id() -> TxnId {
 
 /// Applies a transaction step in a group.
 fn apply_step(group: &mut Group, seq: u64, key: &Bytes, step: TxnStep) -> Verdict {
-    let write = Command::Joint { step: Box::new(step) };
+    let write = Command::TxnV2 { step: Box::new(step) };
     group.write(Write::from_command(CLIENT, seq, Slot::of(key), &write).proposal())
 }
 
 fn prepare((group, key): &mut (Group, Bytes), coordinator: &Bytes) -> Values {
     let hold = TxnStep::Hold {
         id: id(),
-        home: Slot::of(coordinator),
+        coordinator_slot: Slot::of(coordinator),
         deadline: LogTime(WINDOW),
         keys: vec![key.clone()],
         unread: Vec::new(),
         watched: Vec::new(),
         frees: false,
-        stamp: None,
+        request_id: None,
     };
     let Verdict::Done(reply) = apply_step(group, 8, key, hold) else {
         panic!("the prepare failed")
@@ -123,11 +123,12 @@ fn commit(
     let held = vec![(other.clone(), values.pop().unwrap())];
     let (coordinator, own, write) =
         (Slot::of(key), vec![key.clone()], Box::new(write("SWAPDB 0 1")));
-    let decision = Decision { id: id(), home: coordinator, own, held, write, stamp: None };
+    let decision =
+        Decision { id: id(), coordinator_slot: coordinator, own, held, write, request_id: None };
     let Verdict::Done(reply) = apply_step(group, 9, key, TxnStep::Decide(decision)) else {
         panic!("the commit failed")
     };
-    let unresolved = Unresolved::read(&group.execute_read(&Read::Unsettled {})).unwrap();
+    let unresolved = Unresolved::read(&group.execute_read(&Read::Unresolved {})).unwrap();
     (reply, unresolved.decided.into_iter().next().unwrap().1.keys)
 }
 
@@ -162,10 +163,14 @@ fn swaps_both_groups_under_lock() {
     put(&mut coordinator.0, 1, &far, "one");
     let values = prepare(&mut participant, &coordinator.1);
 
-    let frozen = QueryAnswer::Closed { slot: Slot::of(&participant.1), gate: Gate::Frozen };
+    let frozen =
+        QueryAnswer::Closed { slot: Slot::of(&participant.1), slot_state: SlotState::Frozen };
     assert_eq!(participant.0.query_at(&format!("GET {near}"), 0), frozen);
     let other = Write::new(50, 1, &format!("SET {near} 2")).proposal();
-    assert!(matches!(participant.0.write(other), Verdict::Closed { gate: Gate::Frozen, .. }));
+    assert!(matches!(
+        participant.0.write(other),
+        Verdict::Closed { slot_state: SlotState::Frozen, .. }
+    ));
 
     let (reply, keys) = commit(&mut coordinator, &participant.1, values);
     assert_eq!(reply, Reply::Ok);
@@ -188,7 +193,7 @@ fn swaps_both_groups_under_lock() {
 fn imported_slot_is_not_swapped_twice() {
     let [mut participant, mut coordinator] = groups();
     let serve = |group: &mut Group, seq, slots: Range| {
-        let call = Command::Steward { call: slots.to_bytes() };
+        let call = Command::Ownership { call: slots.to_bytes() };
         group.write(Write::from_command(7, seq, Slot::default(), &call).proposal());
     };
     let (near, far) = (key_in_range(0, MIDDLE - 1), key_in_range(MIDDLE, Slot::LAST.get()));
@@ -215,7 +220,7 @@ fn fails_while_a_slot_is_missing() {
     let near = key_in_range(0, MIDDLE - 1);
     put(&mut participant.0, 0, &near, "zero");
     let values = prepare(&mut participant, &coordinator.1);
-    let call = Command::Steward { call: Range(MIDDLE, Slot::LAST.get() - 1).to_bytes() };
+    let call = Command::Ownership { call: Range(MIDDLE, Slot::LAST.get() - 1).to_bytes() };
     coordinator.0.write(Write::from_command(7, 1, Slot::default(), &call).proposal());
     let (reply, keys) = commit(&mut coordinator, &participant.1, values);
     assert!(matches!(&reply, Reply::Error(line) if line.starts_with(b"TRYAGAIN SWAPDB needs all")));
@@ -246,7 +251,10 @@ fn local_swap_waits_for_locks() {
     let mut single = (group(Range(0, Slot::LAST.get())), key.clone());
     prepare(&mut single, &key);
     let exchange = || Write::new(50, 1, "SWAPDB 0 1").proposal();
-    assert!(matches!(single.0.write(exchange()), Verdict::Closed { gate: Gate::Frozen, .. }));
+    assert!(matches!(
+        single.0.write(exchange()),
+        Verdict::Closed { slot_state: SlotState::Frozen, .. }
+    ));
     let release = TxnStep::Release { id: id(), keys: vec![(key.clone(), None)], record: None };
     apply_step(&mut single.0, 10, &key, release);
     assert_eq!(single.0.write(exchange()), done(Reply::Ok));

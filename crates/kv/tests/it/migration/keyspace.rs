@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::keyspace::Scan;
 use kontiki_commands::command::{Read, ScanPosition};
-use kontiki_kv::{Gate, QueryAnswer, Verdict};
+use kontiki_kv::{QueryAnswer, SlotState, Verdict};
 use kontiki_shard::SlotSet;
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::Reply;
@@ -207,7 +207,7 @@ fn partial_command_for_foreign_slot_is_redirected() {
     let slot = Slot::of(b"k");
     let [first, second] = &mut cluster.groups;
     let count = Read::CountSlots { slots: vec![(slot, slot)] };
-    let away = QueryAnswer::Closed { slot, gate: Gate::Away };
+    let away = QueryAnswer::Closed { slot, slot_state: SlotState::Away };
     assert_eq!(first.machine.query(&count, LogTime(0)).unwrap(), away);
     let from = ScanPosition::start_of(slot);
     let scan = Scan { from, pattern: None, count: 10, other_type: false }.into();
@@ -215,7 +215,7 @@ fn partial_command_for_foreign_slot_is_redirected() {
     let flush = kontiki_commands::command::Write::FlushSlots { slots: all_slots() };
     let first_slot = Slot::default();
     let part = Write::from_command(77, 1, first_slot, &flush).at(0);
-    let away = Verdict::Closed { slot: first_slot, gate: Gate::Away };
+    let away = Verdict::Closed { slot: first_slot, slot_state: SlotState::Away };
     assert_eq!(second.write(&part), away);
     // The record is in the first slot, so a retry gets the same reply and flushes nothing.
     let answer = first.write(&part);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use kontiki_commands::{Access, Base, Proposal, command};
-use kontiki_kv::{Asked, Machine, QueryAnswer, Verdict};
+use kontiki_kv::{Machine, QueryAnswer, ReadResult, Verdict};
 use kontiki_types::{Index, LogId, LogTime, Slot, Term};
 use kontiki_values::{MemStore, MemView, PageRows, Reply, Row, Store, StoreError, WriteSet};
 
@@ -139,7 +139,7 @@ fn selective_search_is_inline_and_wide_one_offloaded() {
     ] {
         // The machine keeps the last collection that it has read.
         ask("EXISTS other");
-        let Asked::Answer(answer) = ask(request) else { panic!("{request} was offloaded") };
+        let ReadResult::Inline(answer) = ask(request) else { panic!("{request} was offloaded") };
         let pages = cold.pages();
         assert!((1..200).contains(&pages), "{request}: {pages} pages");
         assert_eq!(answer, expected(request), "{request}");
@@ -151,7 +151,9 @@ fn selective_search_is_inline_and_wide_one_offloaded() {
         "ZINTERCARD 2 geo set",
         "GEOSEARCH geo FROMLONLAT 10 7 BYRADIUS 5000 km COUNT 3",
     ] {
-        let Asked::Aside(offloaded) = ask(request) else { panic!("{request} was not offloaded") };
+        let ReadResult::Offloaded(offloaded) = ask(request) else {
+            panic!("{request} was not offloaded")
+        };
         assert_eq!(QueryAnswer::Reply(offloaded.answer().unwrap()), expected(request), "{request}");
     }
 }

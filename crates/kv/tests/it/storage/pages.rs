@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::{Parsed, parse};
 use kontiki_commands::{Check, KeyRow, Proposal};
-use kontiki_kv::{Asked, Import, KeyView, Limit, Policy, QueryAnswer, Verdict};
+use kontiki_kv::{Import, KeyView, Limit, Policy, QueryAnswer, ReadResult, Verdict};
 use kontiki_testkit::form::scaled;
 use kontiki_types::{LogTime, PAGE_MARK, Slot};
 use kontiki_values::{MemStore, Reply, Row, Store, WriteSet};
@@ -369,10 +369,10 @@ fn offloaded_read_sees_a_snapshot() {
         "SORT short ALPHA",
         "SORT list BY weight-* ALPHA LIMIT 0 1",
     ] {
-        assert!(matches!(ask(&group, quick), Asked::Answer(QueryAnswer::Reply(_))), "{quick}");
+        assert!(matches!(ask(&group, quick), ReadResult::Inline(QueryAnswer::Reply(_))), "{quick}");
     }
     for slow in ["ZRANGEBYSCORE zset 1 5", "XRANGE stream - +", "XREVRANGE stream + 3"] {
-        assert!(matches!(ask(&group, slow), Asked::Aside(_)), "{slow}");
+        assert!(matches!(ask(&group, slow), ReadResult::Offloaded(_)), "{slow}");
     }
     let requests = [
         "LRANGE list 0 -1",
@@ -382,8 +382,8 @@ fn offloaded_read_sees_a_snapshot() {
         "LRANGE list 0 -1",
     ];
     let before = requests.map(|request| match ask(&group, request) {
-        Asked::Aside(offloaded) => offloaded,
-        Asked::Answer(answer) => panic!("{request}: {answer:?}"),
+        ReadResult::Offloaded(offloaded) => offloaded,
+        ReadResult::Inline(answer) => panic!("{request}: {answer:?}"),
     });
     group.run("LPOP list 1500");
     group.run("DEL list zset stream");
@@ -417,7 +417,8 @@ fn sweep_does_not_depend_on_rows_of_other_incarnations() {
             foreign.iter().map(|key| (key.clone(), Some(Row::from(Bytes::new())))).collect();
         store.commit(&mut rows, group.machine.applied()).unwrap();
         let mut replica = Group::with_store(store);
-        replica.write(Proposal { stamp: LogTime(10), ..Write::new(77, 1, "SET k v").proposal() });
+        replica
+            .write(Proposal { timestamp: LogTime(10), ..Write::new(77, 1, "SET k v").proposal() });
         (pages(&replica), replica.machine.store().rows().count() - foreign.len())
     };
     for count in 1..10 {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_commands::KeyEvent;
 use kontiki_commands::command::{self, Parsed, Read};
 use kontiki_commands::{Proposal, WriteRequest};
-use kontiki_kv::{Applied, Asked, Machine, MachineError, Outcome, QueryAnswer, Verdict};
+use kontiki_kv::{Applied, Machine, MachineError, Outcome, QueryAnswer, ReadResult, Verdict};
 use kontiki_types::{
     ClientId, ClusterVersion, Incarnation, Index, LogId, LogTime, Seq, Slot, Term,
 };
@@ -142,8 +142,8 @@ impl Group {
 
     fn answer(&self, read: &Read, clock: u64) -> QueryAnswer {
         match self.machine.query_or_offload(read, LogTime(clock)).unwrap() {
-            Asked::Answer(answer) => answer,
-            Asked::Aside(offloaded) => QueryAnswer::Reply(offloaded.answer().unwrap()),
+            ReadResult::Inline(answer) => answer,
+            ReadResult::Offloaded(offloaded) => QueryAnswer::Reply(offloaded.answer().unwrap()),
         }
     }
 

@@ -87,8 +87,8 @@ impl AccessMut for Model {
         self.version += 1;
         // Alternate between in-memory and serialized values, as a real store does.
         let value = match value {
-            Value::Held(_) if self.version.is_multiple_of(3) => {
-                Value::Form(value.kind(), value.to_bytes())
+            Value::Collection(_) if self.version.is_multiple_of(3) => {
+                Value::Encoded(value.kind(), value.to_bytes())
             }
             value => value,
         };

@@ -27,7 +27,7 @@ impl Random {
 #[derive(Clone, Debug)]
 pub enum Step {
     Tick(u64),
-    Write { connection: u64, seq: u64, low: u64, deadline: u64, after: u64, stamp: u64, op: Op },
+    Write { connection: u64, seq: u64, low: u64, deadline: u64, after: u64, timestamp: u64, op: Op },
 }
 
 #[derive(Clone, Debug)]
@@ -94,7 +94,7 @@ impl Step {
     pub fn proposal(&self) -> Proposal {
         match self {
             Self::Tick(timestamp) => Proposal::tick(LogTime(*timestamp)),
-            Self::Write { connection, seq, low, deadline, after, stamp: timestamp, op } => {
+            Self::Write { connection, seq, low, deadline, after, timestamp, op } => {
                 let mut write = op.write(*connection, *seq).low(*low).deadline(*deadline);
                 write.request.after = Some((*after).into()).filter(|_| *after > 0);
                 write.with_timestamp(*timestamp).proposal()
@@ -125,7 +125,7 @@ pub fn log(seed: u64, length: usize) -> Vec<Step> {
             0 => Step::Tick(timestamp),
             1..4 if !history.is_empty() => {
                 let mut retry = history[random.below(history.len() as u64) as usize].clone();
-                if let Step::Write { stamp: old, seq, low: old_low, .. } = &mut retry {
+                if let Step::Write { timestamp: old, seq, low: old_low, .. } = &mut retry {
                     *old = timestamp;
                     // A delayed copy still carries its original low-water mark.
                     if random.below(2) == 0 {
@@ -143,15 +143,8 @@ pub fn log(seed: u64, length: usize) -> Vec<Step> {
                 let after = if random.below(3) == 0 { next - 1 } else { 0 };
                 let op = Op::random(&mut random);
                 let seq = next;
-                let step = Step::Write {
-                    connection,
-                    seq,
-                    low: *low,
-                    deadline,
-                    after,
-                    stamp: timestamp,
-                    op,
-                };
+                let step =
+                    Step::Write { connection, seq, low: *low, deadline, after, timestamp, op };
                 history.push(step.clone());
                 step
             }
@@ -175,7 +168,7 @@ pub struct Model {
 
 impl Model {
     pub fn apply(&mut self, step: &Step) -> Option<Verdict> {
-        let (Step::Tick(timestamp) | Step::Write { stamp: timestamp, .. }) = step;
+        let (Step::Tick(timestamp) | Step::Write { timestamp, .. }) = step;
         self.now = self.now.max(*timestamp);
         let now = self.now;
         self.keys.retain(|_, (_, expires)| expires.is_none_or(|at| at > now));

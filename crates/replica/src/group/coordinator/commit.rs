@@ -55,7 +55,11 @@ impl Group {
         if batch.lane != Lane::Slow && !plan.participants.is_empty() {
             batch.lane = Lane::Distributed;
         }
-        let txn = Txn { id: batch.id, home: plan.own.slot, deadline: self.retry_deadline(node) };
+        let txn = Txn {
+            id: batch.id,
+            coordinator_slot: plan.own.slot,
+            deadline: self.retry_deadline(node),
+        };
         let groups: Vec<GroupId> = plan.participants.keys().copied().chain([self.id]).collect();
         let (staged, involved) = (BTreeMap::new(), BTreeSet::new());
         let mut planned = Box::new(Planned { txn, plan, staged, involved, side_effects });
@@ -97,11 +101,11 @@ impl Group {
     }
 
     fn prepare(&mut self, mut batch: Batch, mut planned: Box<Planned>, node: &mut Node<'_>) {
-        let Planned { txn, plan: Plan { stamp, .. }, .. } = *planned;
+        let Planned { txn, plan: Plan { timestamp, .. }, .. } = *planned;
         planned.involved.extend(planned.plan.participants.keys());
         for (&group, PlannedPart { locks, slot, frees, .. }) in &planned.plan.participants {
             let (locks, part) = (locks.clone(), planned.payload(group, node.chunk_bytes));
-            let step = Step::Prepare { txn, stamp, locks, frees: *frees, part };
+            let step = Step::Prepare { txn, timestamp, locks, frees: *frees, part };
             batch.awaited.insert(group);
             batch.leased.remove(&group);
             self.send_write((group, *slot), &step.into(), Purpose::Batch(txn.id.seq.0), node);
@@ -186,9 +190,9 @@ impl Group {
         let record = self.commit_record(&planned, node);
         let PlannedPart { valid_until, frees, .. } = *own;
         let commit = Commit { record, keyspace: *keyspace, valid_until, frees, effects };
-        let stamp = self.leading.locks.timestamp(&own.locks, planned.plan.stamp);
-        let proposal = Proposal { stamp, body: Body::Commit(Box::new(commit)) }.to_bytes();
-        let entry = match self.propose_at(&proposal, Some(stamp), node) {
+        let timestamp = self.leading.locks.timestamp(&own.locks, planned.plan.timestamp);
+        let proposal = Proposal { timestamp, body: Body::Commit(Box::new(commit)) }.to_bytes();
+        let entry = match self.propose_at(&proposal, Some(timestamp), node) {
             Ok(entry) => entry,
             Err(reason) => {
                 batch.phase = Phase::Preparing(planned);

@@ -13,10 +13,10 @@ use std::time::Duration;
 use kontiki_commands::TxnId;
 use kontiki_commands::command::txn::barrier::BarrierStatus;
 use kontiki_commands::command::txn::encoding::decode_field;
+use kontiki_commands::command::txn::legacy_v2::Unresolved;
 use kontiki_commands::command::txn::locks::Footprint;
 use kontiki_commands::command::txn::protocol::{CommitRecord, Control, InDoubt, Step, Txn};
 use kontiki_commands::command::{Read, Write};
-use kontiki_commands::legacy_v2::Unresolved;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{CollectBTree, GroupId, Index, Instant, Slot};
 use kontiki_values::Reply;
@@ -99,7 +99,7 @@ impl Group {
 
     pub(in crate::group) fn scan_if_due(&mut self, node: &mut Node<'_>) {
         if self.leading.coordinator.decisions.scan_at.take_if(|at| *at <= node.now).is_some() {
-            self.send_read(self.id, Read::Unsettled {}, Purpose::BarrierScan, node);
+            self.send_read(self.id, Read::Unresolved {}, Purpose::BarrierScan, node);
             self.send_read(self.id, Read::InDoubt {}, Purpose::Scan, node);
         }
     }
@@ -133,17 +133,17 @@ impl Group {
             }
             for (&group, is_in_flight) in pending.iter_mut().filter(|(_, in_flight)| !**in_flight) {
                 *is_in_flight = true;
-                steps.push((id, group, record.txn.home));
+                steps.push((id, group, record.txn.coordinator_slot));
             }
         }
-        for (id, group, home) in steps {
+        for (id, group, coordinator_slot) in steps {
             if group == self.id {
                 let since = (self.last_proposed(), node.now);
                 let decisions = &mut self.leading.coordinator.decisions;
                 if decisions.acknowledged.is_empty() {
                     decisions.acknowledged_since = since;
                 }
-                decisions.acknowledged.push((id, home));
+                decisions.acknowledged.push((id, coordinator_slot));
             } else {
                 let step = Step::Resolve { id, is_committed: true };
                 self.send_write((group, Slot::default()), &step.into(), Purpose::Deliver(id), node);
@@ -162,9 +162,11 @@ impl Group {
                 || node.now >= *since + FORGET_DELAY
         };
         if !acknowledged.is_empty() && is_due() {
-            for (id, home) in std::mem::take(&mut self.leading.coordinator.decisions.acknowledged) {
-                let write = Write::from(Control::Forget { id, home });
-                self.send_write((self.id, home), &write, Purpose::Forget(id), node);
+            for (id, coordinator_slot) in
+                std::mem::take(&mut self.leading.coordinator.decisions.acknowledged)
+            {
+                let write = Write::from(Control::Forget { id, coordinator_slot });
+                self.send_write((self.id, coordinator_slot), &write, Purpose::Forget(id), node);
             }
         }
     }
@@ -260,7 +262,12 @@ impl Group {
             let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
             if Duration::from_millis(now.0.saturating_sub(barrier.since.0)) >= DOUBT_AFTER {
                 let write = Write::from(Control::ReleaseBarrier(barrier.txn.id, barrier.key));
-                self.send_write((self.id, barrier.txn.home), &write, Purpose::BestEffort, node);
+                self.send_write(
+                    (self.id, barrier.txn.coordinator_slot),
+                    &write,
+                    Purpose::BestEffort,
+                    node,
+                );
             }
         }
     }
@@ -276,15 +283,15 @@ impl Group {
         if injected(InjectedBug::ReleasedByTimer) {
             return self.resolve(txn.id, &groups, false, node);
         }
-        let Txn { id, home, .. } = txn;
-        let owner = node.configuration.map_or(Some(self.id), |known| known.owner(home));
+        let Txn { id, coordinator_slot, .. } = txn;
+        let owner = node.configuration.map_or(Some(self.id), |known| known.owner(coordinator_slot));
         let Some(coordinator) = owner.filter(|_| !groups.is_empty()) else { return };
         let waiting = self.leading.coordinator.decisions.queried.entry(id).or_default();
         let is_in_flight = !waiting.is_empty();
         waiting.extend(groups);
         if !is_in_flight {
             let write = Write::from(Control::Query(txn));
-            self.send_write((coordinator, home), &write, Purpose::Query(txn), node);
+            self.send_write((coordinator, coordinator_slot), &write, Purpose::Query(txn), node);
         }
     }
 

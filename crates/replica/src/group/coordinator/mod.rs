@@ -313,8 +313,8 @@ impl Group {
     }
 
     /// Returns a transaction that holds only chunks, and never commits.
-    pub(super) fn new_txn(&mut self, home: Slot, node: &Node<'_>) -> Txn {
-        Txn { id: self.next_txn_id(), home, deadline: self.retry_deadline(node) }
+    pub(super) fn new_txn(&mut self, coordinator_slot: Slot, node: &Node<'_>) -> Txn {
+        Txn { id: self.next_txn_id(), coordinator_slot, deadline: self.retry_deadline(node) }
     }
 
     /// Returns a client id that only this group's leader uses, and only in this term.
@@ -409,7 +409,7 @@ impl Group {
     pub(crate) fn on_execution(
         &mut self,
         (term, number): (Term, u64),
-        Execution { plan, fates, footprints }: Execution,
+        Execution { plan, outcomes, footprints }: Execution,
         trace: ScriptTrace,
         node: &mut Node<'_>,
     ) {
@@ -421,7 +421,7 @@ impl Group {
         assert!(matches!(batch.phase, Phase::Executing), "batch {number} was not executing");
         self.leading.coordinator.reschedule();
         debug_assert!(
-            fates.len() >= batch.requests.len(),
+            outcomes.len() >= batch.requests.len(),
             "batch {number} has requests without a result"
         );
         let mut side_effects = Vec::new();
@@ -436,7 +436,7 @@ impl Group {
             }
         }
         let mut retried: Vec<Request> = Vec::new();
-        for (mut request, fate) in std::mem::take(&mut batch.requests).into_iter().zip(fates) {
+        for (mut request, fate) in std::mem::take(&mut batch.requests).into_iter().zip(outcomes) {
             match fate {
                 Ok(_) => {
                     batch.requests.push(request);
@@ -453,7 +453,7 @@ impl Group {
             Some(mut plan) => {
                 if batch.is_import() {
                     // Log time keeps running during an import.
-                    plan.stamp = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+                    plan.timestamp = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
                 }
                 self.begin_commit(batch, plan, side_effects, node);
             }

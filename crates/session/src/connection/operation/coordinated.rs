@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_commands::command::scripts::{self, ExecScripts, Lacked, ScriptText};
+use kontiki_commands::command::scripts::{self, ExecScripts, Missing, ScriptText};
 use kontiki_commands::command::{Parsed, Read, Write, functions};
 use kontiki_routing::{Failure, Request, RequestBody, Response, RoutingTable, Target};
 use kontiki_types::{GroupId, Instant, Seq, Slot};
@@ -37,7 +37,7 @@ pub(crate) struct CoordinatedTxn {
     /// The libraries, as long as the write has only references to them.
     unsent_libraries: Option<Vec<Reply>>,
     /// The keys and scripts that the last attempt lacked.
-    missing: Lacked,
+    missing: Missing,
     stage: TxnStage,
     /// The slot that stores the completion record.
     pub(crate) record_slot: Slot,
@@ -72,7 +72,7 @@ impl CoordinatedTxn {
             unwraps_reply: false,
             libraries: functions::libraries_of(&write),
             unsent_libraries: None,
-            missing: Lacked::default(),
+            missing: Missing::default(),
             stage: TxnStage::Executing,
             record_slot: routing.coordinator_slot(&write),
             pinned_slot: None,
@@ -244,7 +244,7 @@ impl CoordinatedTxn {
     ) -> TxnAction {
         self.seq.into_iter().for_each(|seq| context.ids.complete(seq));
         let reply = into_reply(answer);
-        let Some(missing) = Lacked::read(&reply) else { return TxnAction::Done(reply) };
+        let Some(missing) = Missing::read(&reply) else { return TxnAction::Done(reply) };
         if let Some(libraries) = self.unsent_libraries.take() {
             self.write = functions::with_libraries(&self.write, libraries);
             return self.next_action(context);

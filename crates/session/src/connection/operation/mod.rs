@@ -12,7 +12,7 @@ mod validator;
 pub(crate) mod waiters;
 
 use kontiki_commands::command::Parsed;
-use kontiki_commands::command::scripts::{self, Lacked};
+use kontiki_commands::command::scripts::{self, Missing};
 use kontiki_routing::{Failure, Request, RequestBody, Response, Target};
 use kontiki_types::{Instant, Seq};
 use kontiki_values::Reply;
@@ -107,7 +107,7 @@ impl Operation {
 /// Returns the client's reply for a write that is not rerun. A script reports missing keys here if
 /// the store was sharded while it was in flight. It had no effect.
 fn without_retry(reply: Reply) -> Reply {
-    match Lacked::read(&reply) {
+    match Missing::read(&reply) {
         None => reply,
         Some(missing) if missing.keys.is_empty() => error(scripts::NO_SCRIPT),
         Some(_) => error(Failure::NotHere.line()),

@@ -98,7 +98,7 @@ impl RequestPlanner<'_> {
         if matches!(&command, Parsed::Write(write) if libraries_of(write).is_some()) {
             return self.coordinate(CoordinatedTxn::from_command(command, routing));
         }
-        if let Some(slot) = slot.or_else(|| command.data().and_then(scripts::home)) {
+        if let Some(slot) = slot.or_else(|| command.data().and_then(scripts::keyless_slot)) {
             return match command {
                 // The script's source may have to come from another group.
                 Parsed::Write(write) if scripts::needs_leader(&write) => {

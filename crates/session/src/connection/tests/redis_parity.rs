@@ -90,7 +90,7 @@ impl Kontiki {
                     self.index += 1;
                     let id = LogId { term: Term(1), index: Index(self.index) };
                     let mut proposal = write.proposal.to_vec();
-                    Proposal::restamp(&mut proposal, self.client.host.log_time())
+                    Proposal::set_timestamp(&mut proposal, self.client.host.log_time())
                         .expect("well-formed");
                     let entry = (id, Some(proposal.into()));
                     let kontiki_kv::Applied { mut outcomes, changed_keys: changed, .. } =

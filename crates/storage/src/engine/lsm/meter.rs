@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{FjallConfig, GroupShared};
+use super::{GroupShared, LsmConfig};
 use crate::engine::budget::Budget;
 use crate::engine::cache_pool::CachePool;
 use crate::engine::memtable::overlay::{EngineCounters, EngineCounts};
@@ -13,7 +13,7 @@ use crate::engine::sst::tables::Trees;
 /// A handle for monitoring and throttling an engine while it is in use.
 #[derive(Clone)]
 pub struct EngineMeter {
-    pub(super) config: FjallConfig,
+    pub(super) config: LsmConfig,
     pub(in crate::engine) trees: Arc<Trees>,
     pub(in crate::engine) budget: Arc<Budget<GroupShared>>,
     pub(super) cache_pool: Arc<CachePool>,
@@ -48,7 +48,7 @@ impl EngineMeter {
     }
 
     /// Returns the configured memory limits.
-    pub fn limits(&self) -> FjallConfig {
+    pub fn limits(&self) -> LsmConfig {
         self.config
     }
 

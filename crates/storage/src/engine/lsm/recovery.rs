@@ -15,7 +15,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, LogId};
 use kontiki_wal::disk::{Disk, RealDisk};
 
-use super::{FjallEngine, io_error};
+use super::{LsmEngine, io_error};
 use crate::engine::corruption::{self, Problem};
 use crate::engine::layout::{QUARANTINE_SUFFIX, REMOVED_SUFFIX, parse_tree_name};
 use crate::engine::sst::orphans::remove_temporary;
@@ -83,7 +83,7 @@ pub(super) fn choose_trees(path: &Path, trees: &Arc<Trees>) -> Result<RecoveredT
             }
         };
         let dropped = if complete { groups.insert(group, tree) } else { Some(tree) };
-        dropped.map_or(Ok(()), FjallEngine::remove_tree)?;
+        dropped.map_or(Ok(()), LsmEngine::remove_tree)?;
     }
     Ok(RecoveredTrees { groups, damaged, quarantined, last_number })
 }
@@ -155,7 +155,7 @@ fn rename(from: &Path, to: &Path) -> Result<(), EngineError> {
     }
 }
 
-impl FjallEngine {
+impl LsmEngine {
     /// Returns the groups whose states this startup quarantined. They currently have no state.
     pub fn damaged(&self) -> &BTreeMap<GroupId, Damage> {
         &self.damaged

@@ -14,7 +14,7 @@ const LARGE_ROW_BYTES: usize = 1 << 20;
 /// Drops a row that was evicted, deleted or replaced by another type.
 pub(crate) fn drop_row(row: KeyedRow) {
     let is_large = |row: &Row| {
-        matches!(row, Row::Held(_))
+        matches!(row, Row::Collection(_))
             && row.paged().map_or(row.weight(), |it| it.resident_bytes() + it.root_row_bytes())
                 >= LARGE_ROW_BYTES
     };

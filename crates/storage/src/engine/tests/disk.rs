@@ -11,10 +11,10 @@ use kontiki_values::store::TableUsage;
 use super::*;
 use kontiki_types::SplitMix64;
 
-pub(super) fn open(path: &Path) -> Result<FjallEngine, EngineError> {
+pub(super) fn open(path: &Path) -> Result<LsmEngine, EngineError> {
     let config =
-        FjallConfig { overlay_bytes: 1 << 20, cache_bytes: 1 << 12, block_cache_bytes: 1 << 20 };
-    FjallEngine::open(path, config)
+        LsmConfig { overlay_bytes: 1 << 20, cache_bytes: 1 << 12, block_cache_bytes: 1 << 20 };
+    LsmEngine::open(path, config)
 }
 
 pub(super) fn fill(path: &Path) -> Rows {
@@ -184,8 +184,8 @@ fn concurrent_flush_is_atomic() {
 #[test]
 fn install_does_not_stall_other_groups() {
     let dir = tempfile::tempdir().unwrap();
-    let config = FjallConfig { overlay_bytes: 80_000, cache_bytes: 0, block_cache_bytes: 1 << 20 };
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let config = LsmConfig { overlay_bytes: 80_000, cache_bytes: 0, block_cache_bytes: 1 << 20 };
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     let mut live = engine.open_group(GROUP_2).unwrap();
     let mut new = engine.begin_install(GROUP_1).unwrap();
     let value = "v".repeat(1000);
@@ -203,8 +203,8 @@ fn install_does_not_stall_other_groups() {
 #[test]
 fn commit_over_budget_stalls_and_flushes() {
     let dir = tempfile::tempdir().unwrap();
-    let config = FjallConfig { overlay_bytes: 20_000, cache_bytes: 0, block_cache_bytes: 1 << 20 };
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let config = LsmConfig { overlay_bytes: 20_000, cache_bytes: 0, block_cache_bytes: 1 << 20 };
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     let mut store = engine.open_group(GROUP_1).unwrap();
     let value = "v".repeat(1000);
     for index in 1..=60 {
@@ -260,8 +260,8 @@ fn unflushed_group_has_no_files() {
 #[test]
 fn large_dropped_state_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
-    let config = FjallConfig { overlay_bytes: 16 << 20, ..FjallConfig::default() };
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let config = LsmConfig { overlay_bytes: 16 << 20, ..LsmConfig::default() };
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     let mut store = engine.open_group(GROUP_1).unwrap();
     let mut random = SplitMix64::new(1);
     for index in 1..=12 {
@@ -284,8 +284,8 @@ fn large_dropped_state_is_deleted() {
 #[test]
 fn full_disk_lowers_reclaim_threshold() {
     let dir = tempfile::tempdir().unwrap();
-    let config = FjallConfig { overlay_bytes: 64 << 20, ..FjallConfig::default() };
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let config = LsmConfig { overlay_bytes: 64 << 20, ..LsmConfig::default() };
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     let mut store = engine.open_group(GROUP_1).unwrap();
     let mut random = SplitMix64::new(1);
     for index in 1..=12 {
@@ -313,7 +313,7 @@ fn stall_flushes_largest_group() {
     let (mut idle, mut busy) =
         (engine.open_group(GROUP_1).unwrap(), engine.open_group(GROUP_2).unwrap());
     let value = "x".repeat(1 << 10);
-    let fill = |store: &mut FjallStore, from: u64, count: u64| {
+    let fill = |store: &mut LsmStore, from: u64, count: u64| {
         for index in from..from + count {
             commit(store, index, &[put(&format!("key {index}"), &value)]);
         }
@@ -334,8 +334,8 @@ fn stall_flushes_largest_group() {
 fn limits_rows_of_state_machine() {
     let dir = tempfile::tempdir().unwrap();
     let config =
-        FjallConfig { overlay_bytes: 4 << 20, cache_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+        LsmConfig { overlay_bytes: 4 << 20, cache_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     let (mut store, meter) = (engine.open_group(GROUP_1).unwrap(), engine.meter());
     let usage = |dirty_bytes| TableUsage { dirty_bytes, cached_bytes: 900 << 10, hits: 0 };
     assert!(store.report_usage(usage(1 << 20)).may_defer && !store.persister().is_due());
@@ -358,7 +358,7 @@ fn limits_rows_of_state_machine() {
 #[test]
 fn newest_of_large_and_small_commits_wins() {
     let dir = tempfile::tempdir().unwrap();
-    let mut engine = FjallEngine::open(dir.path(), FjallConfig::default()).unwrap();
+    let mut engine = LsmEngine::open(dir.path(), LsmConfig::default()).unwrap();
     let mut store = engine.open_group(GROUP_1).unwrap();
     let mut model = std::collections::BTreeMap::new();
     for (round, count) in [10, 5500, 20, 5400, 5300, 30, 5200, 5100].into_iter().enumerate() {
@@ -409,7 +409,7 @@ fn late_flush_of_dropped_state_is_ignored() {
 }
 
 /// Returns a state with enough runs that a compaction is due, and its table files.
-fn state_due_for_compaction(path: &Path) -> (FjallEngine, FjallStore, Vec<PathBuf>) {
+fn state_due_for_compaction(path: &Path) -> (LsmEngine, LsmStore, Vec<PathBuf>) {
     let mut engine = open(path).unwrap();
     let mut store = engine.open_group(GROUP_1).unwrap();
     for index in 1..=14 {
@@ -458,7 +458,7 @@ fn idle_group_compacts_level_0() {
     let mut engine = open(dir.path()).unwrap();
     let mut store = engine.open_group(GROUP_1).unwrap();
     let mut index = 0;
-    let mut add = |store: &mut FjallStore, bytes: usize| {
+    let mut add = |store: &mut LsmStore, bytes: usize| {
         index += 1;
         let mut random = SplitMix64::new(index);
         let text: String = (0..bytes / 16).map(|_| format!("{:016x}", random.number())).collect();

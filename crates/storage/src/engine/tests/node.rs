@@ -27,8 +27,8 @@ static NOISE: LazyLock<Bytes> = LazyLock::new(|| {
 /// An engine, and a model of its rows.
 pub(super) struct Node {
     pub(super) path: PathBuf,
-    pub(super) engine: FjallEngine,
-    pub(super) stores: Vec<FjallStore>,
+    pub(super) engine: LsmEngine,
+    pub(super) stores: Vec<LsmStore>,
     pub(super) models: Vec<Rows>,
     pub(super) index: u64,
     pub(super) random: SplitMix64,
@@ -59,7 +59,7 @@ pub(super) const PATTERNS: [Pattern; 6] = [
 
 impl Node {
     pub(super) fn open(path: &Path, models: Vec<Rows>, index: u64, random: SplitMix64) -> Self {
-        let mut engine = FjallEngine::open(path, FjallConfig::default()).unwrap();
+        let mut engine = LsmEngine::open(path, LsmConfig::default()).unwrap();
         assert!(engine.damaged().is_empty());
         let groups = (1..).take(models.len());
         let stores = groups.map(|group| engine.open_group(GroupId(group)).unwrap()).collect();
@@ -149,7 +149,7 @@ impl Node {
 
     /// Runs a compaction step in each group. Returns whether any did something.
     pub(super) fn step(&self) -> bool {
-        let step = |store: &FjallStore| store.persister().compact(Effort::Space).unwrap();
+        let step = |store: &LsmStore| store.persister().compact(Effort::Space).unwrap();
         self.stores.iter().map(step).filter(|outcome| *outcome != Compacted::Nothing).count() > 0
     }
 

@@ -32,8 +32,8 @@ fn prefetch_and_get(store: &impl Store, key: &[u8]) -> Option<Bytes> {
 /// Checks lookups against the model. `expected` validates the numbers of row indexes and tables.
 fn check_lookups(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
     let dir = tempfile::tempdir().unwrap();
-    let config = FjallConfig { overlay_bytes: 4 << 20, cache_bytes: 0, block_cache_bytes };
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let config = LsmConfig { overlay_bytes: 4 << 20, cache_bytes: 0, block_cache_bytes };
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     let mut groups: Vec<_> = (1..=GROUPS)
         .map(|group| (engine.open_group(GroupId(group)).unwrap(), Model::new()))
         .collect();
@@ -53,7 +53,7 @@ fn check_lookups(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
             store.persister().compact(Effort::Needed).unwrap();
         }
     }
-    let row_indexes = |engine: &FjallEngine| engine.meter().trees.row_indexes.count();
+    let row_indexes = |engine: &LsmEngine| engine.meter().trees.row_indexes.count();
     let views: Vec<_> =
         groups.iter().map(|(store, model)| (store.view().unwrap(), model.clone())).collect();
     for (store, model) in &mut groups {
@@ -83,7 +83,7 @@ fn check_lookups(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
     }
     let models: Vec<_> = groups.into_iter().map(|(_, model)| model).collect();
     drop(engine);
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     assert_eq!(row_indexes(&engine), 0);
     for (group, model) in (1..).zip(models) {
         let store = engine.open_group(GroupId(group)).unwrap();
@@ -113,7 +113,7 @@ fn lookups_without_row_indexes() {
 #[test]
 fn prefetch_finds_block() {
     let dir = tempfile::tempdir().unwrap();
-    let mut engine = FjallEngine::open(dir.path(), FjallConfig::default()).unwrap();
+    let mut engine = LsmEngine::open(dir.path(), LsmConfig::default()).unwrap();
     let mut store = engine.open_group(GroupId(1)).unwrap();
     let key = |number: u64| bytes(&format!("{number:05}"));
     let mut changes = (0..1000).map(|number| (key(number), Some(key(number).into()))).collect();
@@ -133,8 +133,8 @@ fn prefetch_finds_block() {
 #[test]
 fn absent_keys_are_not_disk_bound() {
     let dir = tempfile::tempdir().unwrap();
-    let config = FjallConfig { cache_bytes: 0, ..FjallConfig::default() };
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let config = LsmConfig { cache_bytes: 0, ..LsmConfig::default() };
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     let mut store = engine.open_group(GroupId(1)).unwrap();
     commit(&mut store, 1, &[put("a", "1"), put("c", "1")]);
     store.persister().persist().unwrap();
@@ -161,9 +161,8 @@ fn bytes_read() -> u64 {
 fn neighbours_of_large_row_are_read_without_it() {
     const LARGE: u64 = 3 << 20;
     let dir = tempfile::tempdir().unwrap();
-    let config =
-        FjallConfig { overlay_bytes: 64 << 20, cache_bytes: 0, block_cache_bytes: 4 << 20 };
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let config = LsmConfig { overlay_bytes: 64 << 20, cache_bytes: 0, block_cache_bytes: 4 << 20 };
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     let mut store = engine.open_group(GroupId(1)).unwrap();
     let mut random = SplitMix64::new(1);
     let large: Bytes = (0..LARGE / 8).flat_map(|_| random.number().to_be_bytes()).collect();
@@ -209,9 +208,8 @@ fn neighbours_of_large_row_are_read_without_it() {
 #[test]
 fn only_the_group_with_a_huge_row_reports_it() {
     let dir = tempfile::tempdir().unwrap();
-    let config =
-        FjallConfig { overlay_bytes: 64 << 20, cache_bytes: 0, block_cache_bytes: 4 << 20 };
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let config = LsmConfig { overlay_bytes: 64 << 20, cache_bytes: 0, block_cache_bytes: 4 << 20 };
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     let mut random = SplitMix64::new(1);
     for (group, length, is_huge) in [(1, 3 << 20, false), (2, 8 << 20, true), (3, 8, false)] {
         let mut store = engine.open_group(GroupId(group)).unwrap();

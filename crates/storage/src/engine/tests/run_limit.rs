@@ -12,7 +12,7 @@ use crate::engine::sst::run_limit::MERGE_FROM_RUNS;
 use crate::engine::sst::tables::{APPLIED_KEY, ROW_PREFIX, encode_applied};
 use crate::engine::write_rate::SLOWDOWN_RUNS;
 
-fn runs(engine: &FjallEngine) -> usize {
+fn runs(engine: &LsmEngine) -> usize {
     engine.meter().usage().runs as usize
 }
 
@@ -85,8 +85,8 @@ fn flush_at_the_limit_fails_if_no_runs_can_be_merged() {
 #[test]
 fn installation_merges_its_runs() {
     let dir = tempfile::tempdir().unwrap();
-    let config = FjallConfig { overlay_bytes: 8 << 10, ..FjallConfig::default() };
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let config = LsmConfig { overlay_bytes: 8 << 10, ..LsmConfig::default() };
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     let mut expected = Rows::new();
     for is_finished in [false, true] {
         let mut store = engine.begin_install(GROUP_1).unwrap();
@@ -108,7 +108,7 @@ fn installation_merges_its_runs() {
             assert_eq!(store.persister().write_rate(), None);
         }
         drop((store, engine));
-        engine = FjallEngine::open(dir.path(), config).unwrap();
+        engine = LsmEngine::open(dir.path(), config).unwrap();
         assert_eq!(engine.groups().len(), usize::from(is_finished));
     }
     assert!(rows(&engine.open_group(GROUP_1).unwrap()) == expected);
@@ -178,7 +178,7 @@ fn repair_resumes_after_running_out_of_space() {
     drop((stores, engine));
     let opens = |free: &u64| {
         disk.leave_free(*free);
-        let opened = FjallEngine::open(&path, FjallConfig::default());
+        let opened = LsmEngine::open(&path, LsmConfig::default());
         opened.inspect_err(|error| assert!(error.to_string().contains("disk is full"))).is_ok()
     };
     let needed = (0..256 << 10).step_by(4096).find(opens);

@@ -8,10 +8,10 @@ use kontiki_types::SplitMix64;
 
 const ROWS: u64 = 4000;
 
-fn open(path: &Path) -> FjallEngine {
+fn open(path: &Path) -> LsmEngine {
     let config =
-        FjallConfig { overlay_bytes: 1 << 20, cache_bytes: 1 << 12, block_cache_bytes: 1 << 20 };
-    FjallEngine::open(path, config).unwrap()
+        LsmConfig { overlay_bytes: 1 << 20, cache_bytes: 1 << 12, block_cache_bytes: 1 << 20 };
+    LsmEngine::open(path, config).unwrap()
 }
 
 /// Returns the total size of the files under a directory.
@@ -33,22 +33,18 @@ fn value(number: u64) -> String {
 }
 
 /// Commits each change separately, starting after the position `after`.
-fn write(
-    store: &mut FjallStore,
-    after: u64,
-    changes: impl Iterator<Item = (Bytes, Option<Bytes>)>,
-) {
+fn write(store: &mut LsmStore, after: u64, changes: impl Iterator<Item = (Bytes, Option<Bytes>)>) {
     changes.zip(after + 1..).for_each(|(change, index)| commit(store, index, &[change]));
 }
 
-fn fill(store: &mut FjallStore) {
+fn fill(store: &mut LsmStore) {
     write(store, 0, (0..ROWS).map(|number| put(&key(number), &value(number))));
     store.persister().persist().unwrap();
     compact_fully(store);
 }
 
 /// Compacts until no step is due. Returns the last outcome and the number of reclaiming steps.
-fn compact_fully(store: &FjallStore) -> (Compacted, usize) {
+fn compact_fully(store: &LsmStore) -> (Compacted, usize) {
     let mut reclaims = 0;
     for _ in 0..1000 {
         match store.persister().compact(Effort::Space).unwrap() {
@@ -62,13 +58,13 @@ fn compact_fully(store: &FjallStore) -> (Compacted, usize) {
 
 /// Also writes a new highest key, so that the upper tables' key range extends beyond the lower
 /// ones.
-fn delete_all_but_one(store: &mut FjallStore) {
+fn delete_all_but_one(store: &mut LsmStore) {
     let beyond = put(&key(ROWS), "beyond");
     write(store, ROWS, (0..ROWS - 1).map(|number| delete(&key(number))).chain([beyond]));
     store.persister().persist().unwrap();
 }
 
-fn assert_survivors(store: &FjallStore) {
+fn assert_survivors(store: &LsmStore) {
     let expected = Rows::from([
         (bytes(&key(ROWS - 1)), bytes(&value(ROWS - 1))),
         (bytes(&key(ROWS)), bytes("beyond")),
@@ -137,7 +133,7 @@ fn open_view_pins_space() {
     assert_eq!(rows(&store).len() as u64, ROWS + 1);
 }
 
-fn fill_again(store: &mut FjallStore) {
+fn fill_again(store: &mut LsmStore) {
     write(store, 2 * ROWS, (0..ROWS).map(|number| put(&key(number), &value(number))));
     store.persister().persist().unwrap();
     compact_fully(store);
@@ -225,8 +221,8 @@ fn large_key(number: u64) -> String {
 }
 
 /// Opens a state in which less than 1% of the rows take nearly all the space. No commit stalls.
-fn open_skewed(path: &Path) -> (FjallEngine, FjallStore) {
-    let mut engine = FjallEngine::open(path, FjallConfig::default()).unwrap();
+fn open_skewed(path: &Path) -> (LsmEngine, LsmStore) {
+    let mut engine = LsmEngine::open(path, LsmConfig::default()).unwrap();
     let mut store = engine.open_group(GROUP_1).unwrap();
     let small = (0..ROWS).map(|number| put(&key(number), "small"));
     write(&mut store, 0, small.chain((0..LARGE_ROWS).map(put_large)));
@@ -281,8 +277,8 @@ fn churn_at_constant_size_causes_no_extra_writes() {
 fn space_check_finds_deletions_that_a_stall_has_flushed() {
     let dir = tempfile::tempdir().unwrap();
     drop(open_skewed(dir.path()));
-    let config = FjallConfig { overlay_bytes: 100, ..FjallConfig::default() };
-    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let config = LsmConfig { overlay_bytes: 100, ..LsmConfig::default() };
+    let mut engine = LsmEngine::open(dir.path(), config).unwrap();
     let mut store = engine.open_group(GROUP_1).unwrap();
     let deletions: Vec<_> = (0..LARGE_ROWS).map(|number| delete(&large_key(number))).collect();
     commit(&mut store, 2 * ROWS, &deletions);

@@ -13,28 +13,28 @@ trait Subject {
 
 struct OnDisk {
     dir: tempfile::TempDir,
-    config: FjallConfig,
-    engine: Option<FjallEngine>,
+    config: LsmConfig,
+    engine: Option<LsmEngine>,
 }
 
 impl OnDisk {
     fn new(overlay_bytes: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let config = FjallConfig { overlay_bytes, cache_bytes: 4000, block_cache_bytes: 1 << 20 };
-        let engine = FjallEngine::open(&dir.path().join("state"), config).unwrap();
+        let config = LsmConfig { overlay_bytes, cache_bytes: 4000, block_cache_bytes: 1 << 20 };
+        let engine = LsmEngine::open(&dir.path().join("state"), config).unwrap();
         Self { dir, config, engine: Some(engine) }
     }
 }
 
 impl Subject for OnDisk {
-    type Engine = FjallEngine;
-    fn engine(&mut self) -> &mut FjallEngine {
+    type Engine = LsmEngine;
+    fn engine(&mut self) -> &mut LsmEngine {
         self.engine.as_mut().unwrap()
     }
     fn restart(&mut self) {
         self.engine = None;
         let path = self.dir.path().join("state");
-        self.engine = Some(FjallEngine::open(&path, self.config).unwrap());
+        self.engine = Some(LsmEngine::open(&path, self.config).unwrap());
     }
 }
 

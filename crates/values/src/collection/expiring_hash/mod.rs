@@ -23,7 +23,7 @@ use super::field_expiry::FieldExpiry;
 use super::hash::Hash;
 use super::members::Members;
 use super::pages::{Paged, Pages};
-use super::{Collection, FormLimits, Typed};
+use super::{Collection, EncodingLimits, Typed};
 use crate::encoding::{Cursor, put_varint};
 use crate::{BadBytes, Kind};
 
@@ -216,8 +216,8 @@ impl Collection for ExpiringHash {
         self.fields.len() == 0
     }
 
-    fn encoding(&self, limits: &FormLimits) -> &'static str {
-        match (self.fields.is_in_small_form(limits.hash), self.field_expiry()) {
+    fn encoding(&self, limits: &EncodingLimits) -> &'static str {
+        match (self.fields.has_small_encoding(limits.hash), self.field_expiry()) {
             (true, FieldExpiry::NONE) => "listpack",
             (true, _) => "listpackex",
             (false, _) => "hashtable",

@@ -18,7 +18,7 @@ pub use self::pending_parts::PENDING_PARTS;
 use super::members::take_blob;
 use super::pages::{Paged, Pages, Stored, TreeItem};
 use super::tree::{Items, Tree};
-use super::{Collection, FormLimits, Typed};
+use super::{Collection, EncodingLimits, Typed};
 use crate::Rules;
 use crate::encoding::{Cursor, put_blob, put_varint};
 use crate::{BadBytes, Kind};
@@ -403,7 +403,7 @@ impl Collection for Stream {
         self.entries.is_empty()
     }
 
-    fn encoding(&self, _: &FormLimits) -> &'static str {
+    fn encoding(&self, _: &EncodingLimits) -> &'static str {
         "stream"
     }
 

@@ -1,5 +1,5 @@
 use kontiki_types::{ClientId, Index, LogTime, Seq, Slot};
-use kontiki_values::{FormLimits, Kind, Reply, Value, rdb};
+use kontiki_values::{EncodingLimits, Kind, Reply, Value, rdb};
 use proptest::prelude::*;
 
 use super::*;
@@ -10,7 +10,7 @@ use crate::command::import::{
 use crate::command::probe::{ValidateReads, WriteProbe};
 use crate::command::run::{AwaitedKeys, ReadRun, StaleReadVersions, StaleVersions, WriteRun};
 use crate::command::scripting::functions::{
-    Function, Home, KeepLibraries, Library, libraries_of, with_libraries,
+    Function, KeepLibraries, Library, SystemKey, libraries_of, with_libraries,
 };
 use crate::command::scripting::scripts::{ExecScripts, KeepScript, text_of};
 use crate::command::staging::{SetStagingLease, StagePart};
@@ -267,16 +267,16 @@ fn samples() -> Vec<Parsed> {
         Parsed::Read(libraries_of(&fcall()).unwrap()),
         Parsed::Write(with_libraries(&fcall(), vec![Reply::Bulk(key.clone())])),
         Parsed::Write(Write::Transaction { compare: versions, commands }),
-        Parsed::Read(Read::Unsettled {}),
-        Parsed::Write(Write::PutForm {
+        Parsed::Read(Read::Unresolved {}),
+        Parsed::Write(Write::PutEncoded {
             key: key.clone(),
             kind: Kind::Hash,
-            form: key.clone(),
+            encoding: key.clone(),
             expires: 300,
             before: 200,
         }),
         parse_line("OBJECT ENCODING k")
-            .with_encoding_limits(|| FormLimits { integers: 300, ..FormLimits::default() }),
+            .with_encoding_limits(|| EncodingLimits { integers: 300, ..EncodingLimits::default() }),
         parse_line("TOUCH a b"),
         parse_line("FLUSHDB").in_database(0),
         parse_line("DBSIZE").in_database(15),
@@ -289,8 +289,8 @@ fn samples() -> Vec<Parsed> {
         Parsed::Read(Read::Values { keys: vec![key.clone()] }),
         Parsed::Read(Read::GetWithVersion { key: key.clone() }),
         Parsed::Write(Write::FlushSlots { slots: slots.clone() }),
-        Parsed::Write(Write::Steward { call: Bytes::from_static(b"any") }),
-        Parsed::Read(Read::Steward { query: Bytes::new() }),
+        Parsed::Write(Write::Ownership { call: Bytes::from_static(b"any") }),
+        Parsed::Read(Read::Ownership { query: Bytes::new() }),
         Parsed::Read(Read::CountSlots { slots: slots.clone() }),
         Parsed::Read(Read::Ready { attempts: vec![parse_line("LPOP k")], watches: true }),
         Parsed::Read(Read::Begin { reads: vec![parse_line("LLEN k")] }),
@@ -332,7 +332,13 @@ fn keep_libraries(text: &Bytes) -> Parsed {
         code: text.clone(),
         functions: vec![function.clone(), function],
     };
-    KeepLibraries { home: Home, libraries: vec![library], flushes: true, replaces: false }.into()
+    KeepLibraries {
+        system_key: SystemKey,
+        libraries: vec![library],
+        flushes: true,
+        replaces: false,
+    }
+    .into()
 }
 
 fn replies() -> Vec<Reply> {
@@ -367,9 +373,10 @@ fn replies() -> Vec<Reply> {
 fn coordinator_requests() -> Vec<Parsed> {
     let (key, now) = (Bytes::from_static(b"k"), LogTime(300));
     let id = TxnId { client: ClientId::from_bytes(&[7; ClientId::BYTES]), seq: Seq(9) };
-    let txn = Txn { id, home: Slot::of(&key), deadline: LogTime(1 << 40) };
+    let txn = Txn { id, coordinator_slot: Slot::of(&key), deadline: LogTime(1 << 40) };
     let part = Payload { staged: 1, tail: key.clone() };
-    let prepare = |locks| Step::Prepare { txn, stamp: now, locks, frees: true, part: part.clone() };
+    let prepare =
+        |locks| Step::Prepare { txn, timestamp: now, locks, frees: true, part: part.clone() };
     let writes: [Write; 4] = [
         Step::Stage { txn, number: 2, chunk: key.clone(), frees: false }.into(),
         prepare(LockSet::Keys([key.clone()].into())).into(),
@@ -403,7 +410,7 @@ fn coordinator_requests() -> Vec<Parsed> {
         parse_line("FCALL f 1 k v").without_seed(),
         StaleVersions { keys: vec![key.clone()] }.into(),
         StaleReadVersions { reads: vec![parse_line("HGET k f")] }.into(),
-        WriteProbe::new(txn.home, evalsha()).into(),
+        WriteProbe::new(txn.coordinator_slot, evalsha()).into(),
         ValidateReads { keys: vec![key.clone()], reads: Default::default(), valid_until: None }
             .into(),
         AwaitedKeys { keys: vec![key.clone()] }.into(),
@@ -436,54 +443,62 @@ fn coordinator_requests() -> Vec<Parsed> {
             expires: Some(now),
             kind: Kind::List,
             before: 400,
-            form: key.clone(),
+            encoding: key.clone(),
         }
         .into(),
         SetStagingLease { copy: key.clone(), record: key.clone(), upload: 300, releases: true }
             .into(),
-        AwaitResolved { slot: txn.home }.into(),
+        AwaitResolved { slot: txn.coordinator_slot }.into(),
         WatchAbsent { keys: vec![key.clone()] }.into(),
         RecordAccess { keys: vec![key.clone()], scripts: vec![key.clone()] }.into(),
         Assign { key: key.clone(), value: None, events: vec![key] }.into(),
-        SwapSlots { one: 0, other: 1, slots: vec![(txn.home, txn.home)] }.into(),
+        SwapSlots { one: 0, other: 1, slots: vec![(txn.coordinator_slot, txn.coordinator_slot)] }
+            .into(),
     ]);
     requests
 }
 
 fn txn_steps() -> impl Iterator<Item = Parsed> {
-    let (client, home) = (ClientId::from_bytes(&[7; ClientId::BYTES]), Slot::of(b"k"));
+    let (client, coordinator_slot) = (ClientId::from_bytes(&[7; ClientId::BYTES]), Slot::of(b"k"));
     let (id, deadline) = (TxnId { client, seq: Seq(9) }, LogTime(1 << 40));
     let (key, other) = (Bytes::from_static(b"k"), Bytes::from_static(b"other"));
-    let form = Bytes::from_static(b"v");
+    let encoding = Bytes::from_static(b"v");
     let value =
-        TransferredValue { kind: Kind::String, form, expires: Some(LogTime(5)), version: 7 };
+        TransferredValue { kind: Kind::String, encoding, expires: Some(LogTime(5)), version: 7 };
     let write = Box::new(Write::Exec { watched: vec![(key.clone(), 3)], commands: Vec::new() });
     let held = vec![(key.clone(), None), (other.clone(), Some(value.clone()))];
-    let stamp =
-        Some(RequestId { client, seq: Seq(2), low: Seq(1), deadline, slot: home, digest: 3 });
-    let record = stamp.clone().map(|stamp| (stamp, Reply::Ok));
+    let request_id = Some(RequestId {
+        client,
+        seq: Seq(2),
+        low: Seq(1),
+        deadline,
+        slot: coordinator_slot,
+        digest: 3,
+    });
+    let record = request_id.clone().map(|request_id| (request_id, Reply::Ok));
     let own = vec![key.clone()];
-    let decision = Decision { id, home, own, held, write, stamp: stamp.clone() };
+    let decision =
+        Decision { id, coordinator_slot, own, held, write, request_id: request_id.clone() };
     let keys = vec![(key.clone(), None), (other.clone(), Some(None)), (other, Some(Some(value)))];
     let watched = vec![(key.clone(), 8)];
     let steps = [
         TxnStep::Hold {
             id,
-            home,
+            coordinator_slot,
             deadline,
             keys: vec![key.clone()],
             unread: vec![key],
             watched,
             frees: false,
-            stamp,
+            request_id,
         },
         TxnStep::Decide(decision.clone()),
-        TxnStep::Rehearse(decision),
+        TxnStep::Speculate(decision),
         TxnStep::Release { id, keys, record },
-        TxnStep::Withdraw { id, home, deadline },
-        TxnStep::Forget { id, home },
+        TxnStep::Withdraw { id, coordinator_slot, deadline },
+        TxnStep::Forget { id, coordinator_slot },
     ];
-    steps.map(|step| Parsed::Write(Write::Joint { step: Box::new(step) })).into_iter()
+    steps.map(|step| Parsed::Write(Write::TxnV2 { step: Box::new(step) })).into_iter()
 }
 
 fn encode(command: &Parsed) -> Vec<u8> {
@@ -697,7 +712,7 @@ fn recognizes_client_writes_by_their_tag() {
         assert!(is_client_write(write), "{line}");
     }
     assert!(is_client_write(Write::Exec { watched: Vec::new(), commands: Vec::new() }));
-    assert!(!is_client_write(Write::Steward { call: Bytes::new() }));
+    assert!(!is_client_write(Write::Ownership { call: Bytes::new() }));
     let id = TxnId { client: Default::default(), seq: Default::default() };
     assert!(!is_client_write(super::RenewBarrier { id }.into()));
 }

@@ -62,13 +62,14 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
             .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
             .syntax("library-name")
             .parses_to::<FunctionDelete>(|args| {
-                Ok(FunctionDelete { home: Home, name: args.at(2), is_repeated: false }.into())
+                Ok(FunctionDelete { system_key: SystemKey, name: args.at(2), is_repeated: false }
+                    .into())
             })
             .doc("O(N) in the size of all libraries", "Deletes a library and its functions."),
         Entry::new("function|dump", 2, Group::Scripting, "7.0.0")
             .flags(&[Flag::Noscript])
             .categories(&[Category::Scripting])
-            .parses_to::<FunctionDump>(|_| Ok(FunctionDump { home: Home }.into()))
+            .parses_to::<FunctionDump>(|_| Ok(FunctionDump { system_key: SystemKey }.into()))
             .doc(
                 "O(N) in the size of all libraries",
                 "Serialises all libraries for FUNCTION RESTORE.",
@@ -83,7 +84,7 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
                 Some(word) if !is(word, "SYNC") && !is(word, "ASYNC") => {
                     fail("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
                 }
-                _ => Ok(FunctionFlush { home: Home }.into()),
+                _ => Ok(FunctionFlush { system_key: SystemKey }.into()),
             })
             .doc("O(1)", "Deletes all libraries."),
         Entry::new("function|help", 2, Group::Scripting, "7.0.0")
@@ -94,7 +95,7 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
             .flags(&[Flag::Noscript, Flag::AllowBusy])
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
-            .parses_to::<FunctionKill>(|_| Ok(FunctionKill { home: Home }.into()))
+            .parses_to::<FunctionKill>(|_| Ok(FunctionKill { system_key: SystemKey }.into()))
             .doc("O(1)", "Kills long-running functions.")
             .differs(
                 "A function can be killed even after it has written. None of its writes then take \
@@ -133,7 +134,7 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
                 "request_policy:all_shards",
                 "response_policy:special",
             ])
-            .parses_to::<FunctionStats>(|_| Ok(FunctionStats { home: Home }.into()))
+            .parses_to::<FunctionStats>(|_| Ok(FunctionStats { system_key: SystemKey }.into()))
             .doc(
                 "O(N) in the size of all libraries",
                 "Returns library and function counts, and any long-running function.",
@@ -143,22 +144,22 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
 /// A zero-sized stand-in for the libraries' system key, which routes a command to the group that
 /// owns that key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Home;
+pub struct SystemKey;
 
-impl Home {
+impl SystemKey {
     /// Returns the system key.
     pub fn key() -> Bytes {
         FUNCTIONS_KEY.clone()
     }
 }
 
-impl Keys for Home {
+impl Keys for SystemKey {
     fn each<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
         visit(&FUNCTIONS_KEY);
     }
 }
 
-impl Field for Home {
+impl Field for SystemKey {
     fn put(&self, _: &mut Vec<u8>) {}
 
     fn take(_: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -189,8 +190,8 @@ command! {
 command! {
     /// FUNCTION LOAD. Executed only by a [`Speculation`](crate::Speculation), since it runs the
     /// library's code.
-    write 161: FunctionLoad [home] {
-        home: Home,
+    write 161: FunctionLoad [system_key] {
+        system_key: SystemKey,
         code: Bytes,
         replaces: bool,
         /// See [`mark_broadcast`].
@@ -201,8 +202,8 @@ command! {
 command! {
     /// FUNCTION RESTORE. Executed only by a [`Speculation`](crate::Speculation), like FUNCTION
     /// LOAD.
-    write 162: FunctionRestore [home] {
-        home: Home,
+    write 162: FunctionRestore [system_key] {
+        system_key: SystemKey,
         dump: Bytes,
         flushes: bool,
         replaces: bool,
@@ -213,19 +214,19 @@ command! {
 
 command! {
     /// FUNCTION KILL. Executed only by a [`Speculation`](crate::Speculation).
-    write 163: FunctionKill [home] { home: Home }
+    write 163: FunctionKill [system_key] { system_key: SystemKey }
 }
 
 command! {
     /// FUNCTION STATS. Executed only by a [`Speculation`](crate::Speculation), which can query the
     /// running functions.
-    write 164: FunctionStats [home] { home: Home }
+    write 164: FunctionStats [system_key] { system_key: SystemKey }
 }
 
 command! {
     /// The replicated effect of loading libraries.
-    write 165: KeepLibraries [home] {
-        home: Home,
+    write 165: KeepLibraries [system_key] {
+        system_key: SystemKey,
         libraries: Vec<Library>,
         /// Whether to delete all other libraries.
         flushes: bool,
@@ -236,8 +237,8 @@ command! {
 
 command! {
     /// FUNCTION DELETE.
-    write 166: FunctionDelete [home] {
-        home: Home,
+    write 166: FunctionDelete [system_key] {
+        system_key: SystemKey,
         name: Bytes,
         /// See [`mark_broadcast`].
         is_repeated: bool,
@@ -246,29 +247,29 @@ command! {
 
 command! {
     /// FUNCTION FLUSH.
-    write 167: FunctionFlush [home] { home: Home }
+    write 167: FunctionFlush [system_key] { system_key: SystemKey }
 }
 
 command! {
     /// FUNCTION LIST.
-    read 160: FunctionList [home] { home: Home, pattern: Option<Bytes>, with_code: bool }
+    read 160: FunctionList [system_key] { system_key: SystemKey, pattern: Option<Bytes>, with_code: bool }
 }
 
 command! {
     /// FUNCTION DUMP.
-    read 163: FunctionDump [home] { home: Home }
+    read 163: FunctionDump [system_key] { system_key: SystemKey }
 }
 
 command! {
     /// An FCALL with invalid arguments. The error is reported only if the function exists.
-    read 161: RefusedCall [home] { home: Home, function: Bytes, refusal: Reply }
+    read 161: RefusedCall [system_key] { system_key: SystemKey, function: Bytes, refusal: Reply }
 }
 
 command! {
     /// An internal read that fetches libraries for calls in a sharded store. Replies with each
     /// function's library, or nil for an unknown function. The gateway's cache may append a
     /// [`library_reference`] for each.
-    read 162: LibrariesOf [home] { home: Home, functions: Vec<Bytes> }
+    read 162: LibrariesOf [system_key] { system_key: SystemKey, functions: Vec<Bytes> }
 }
 
 /// The error for an unknown function.
@@ -278,7 +279,7 @@ fn parse_call(args: &Args<'_>, only_reads: bool) -> Result<Parsed, Reply> {
     let function = args.at(1);
     let reject = |text| {
         let refusal = error::fixed(text);
-        Ok(RefusedCall { home: Home, function: function.clone(), refusal }.into())
+        Ok(RefusedCall { system_key: SystemKey, function: function.clone(), refusal }.into())
     };
     let Some(keys) = text::parse_i64(&args[2]) else {
         return reject("ERR Bad number of keys provided");
@@ -300,8 +301,13 @@ fn parse_load(args: &Args<'_>) -> Result<Parsed, Reply> {
     if let Some(option) = args[2..last].iter().find(|option| !is(option, "REPLACE")) {
         return Err(error::concat(&[b"ERR Unknown option given: ", option]));
     }
-    Ok(FunctionLoad { home: Home, code: args.at(last), replaces: last > 2, is_repeated: false }
-        .into())
+    Ok(FunctionLoad {
+        system_key: SystemKey,
+        code: args.at(last),
+        replaces: last > 2,
+        is_repeated: false,
+    }
+    .into())
 }
 
 fn parse_restore(args: &Args<'_>) -> Result<Parsed, Reply> {
@@ -317,7 +323,8 @@ fn parse_restore(args: &Args<'_>) -> Result<Parsed, Reply> {
         );
     }
     let dump = args.at(2);
-    Ok(FunctionRestore { home: Home, dump, flushes, replaces, is_repeated: false }.into())
+    Ok(FunctionRestore { system_key: SystemKey, dump, flushes, replaces, is_repeated: false }
+        .into())
 }
 
 fn parse_list(args: &Args<'_>) -> Result<Parsed, Reply> {
@@ -335,7 +342,7 @@ fn parse_list(args: &Args<'_>) -> Result<Parsed, Reply> {
             return Err(error::concat(&[b"ERR Unknown argument ", argument]));
         }
     }
-    Ok(FunctionList { home: Home, pattern, with_code }.into())
+    Ok(FunctionList { system_key: SystemKey, pattern, with_code }.into())
 }
 
 impl WriteCommand for Fcall {
@@ -509,7 +516,7 @@ impl ReadCommand for LibrariesOf {
 /// calls none.
 pub fn libraries_of(write: &Write) -> Option<Read> {
     let functions: Vec<Bytes> = calls(write).map(|call| call.function.clone()).collect();
-    (!functions.is_empty()).then(|| LibrariesOf { home: Home, functions }.into())
+    (!functions.is_empty()).then(|| LibrariesOf { system_key: SystemKey, functions }.into())
 }
 
 /// Embeds the reply to [`libraries_of`] in the write's calls.

@@ -126,15 +126,15 @@ const ACL: Entry = Entry::new("acl", -2, Group::Server, "6.0.0")
 /// A zero-sized stand-in for the users' system key, which routes a command to the group that owns
 /// that key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Home;
+pub struct SystemKey;
 
-impl Keys for Home {
+impl Keys for SystemKey {
     fn each<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
         visit(&USERS_KEY);
     }
 }
 
-impl Field for Home {
+impl Field for SystemKey {
     fn put(&self, _: &mut Vec<u8>) {}
 
     fn take(_: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -144,17 +144,17 @@ impl Field for Home {
 
 command! {
     /// ACL SETUSER. Passwords are hashed before they enter the command.
-    write 180: ChangeUser [home] { home: Home, name: Bytes, words: Vec<Bytes> }
+    write 180: ChangeUser [system_key] { system_key: SystemKey, name: Bytes, words: Vec<Bytes> }
 }
 
 command! {
     /// ACL DELUSER.
-    write 181: DeleteUsers [home] { home: Home, names: Vec<Bytes> }
+    write 181: DeleteUsers [system_key] { system_key: SystemKey, names: Vec<Bytes> }
 }
 
 command! {
     /// An internal read that fetches the current users.
-    read 180: AllUsers [home] { home: Home }
+    read 180: AllUsers [system_key] { system_key: SystemKey }
 }
 
 /// The stored form of the users: their version, and each user's name and rules.
@@ -319,14 +319,14 @@ pub fn split_reply_if_changed(
 pub fn parse_request(args: &[Bytes]) -> Result<Parsed, Reply> {
     let is = |word: &str| args[1].eq_ignore_ascii_case(word.as_bytes());
     if !args[0].eq_ignore_ascii_case(b"acl") || !is("setuser") && !is("deluser") {
-        return Ok(AllUsers { home: Home }.into());
+        return Ok(AllUsers { system_key: SystemKey }.into());
     }
     let names = &args[2..];
     if is("deluser") {
         if names.iter().any(|name| name == DEFAULT) {
             return Err(error::fixed("ERR The 'default' user cannot be removed"));
         }
-        return Ok(DeleteUsers { home: Home, names: names.to_vec() }.into());
+        return Ok(DeleteUsers { system_key: SystemKey, names: names.to_vec() }.into());
     }
     let name = names[0].clone();
     if has_space(&name) {
@@ -351,7 +351,7 @@ pub fn parse_request(args: &[Bytes]) -> Result<Parsed, Reply> {
         _ => word.clone(),
     };
     let words = names[1..].iter().map(hash_password).collect();
-    Ok(ChangeUser { home: Home, name, words }.into())
+    Ok(ChangeUser { system_key: SystemKey, name, words }.into())
 }
 
 /// Attaches `user` to a script or function call, so that it runs with the user's permissions.

@@ -1,6 +1,6 @@
 //! Tests of the requests that a gateway sends to a coordinator.
 
-use kontiki_commands::command::scripts::Lacked;
+use kontiki_commands::command::scripts::Missing;
 
 use super::*;
 use crate::connection::cluster::CROSS_SLOT;
@@ -111,6 +111,6 @@ fn cross_slot_refuse_rejects_undeclared_keys() {
     let mut client = splitting_client();
     client.send("EVAL x 1 a");
     client.writes();
-    client.answer(0, Lacked { keys: ["b".into()].into(), ..Lacked::default() }.reply());
+    client.answer(0, Missing { keys: ["b".into()].into(), ..Missing::default() }.reply());
     assert_eq!(client.output(), format!("-{CROSS_SLOT}\r\n"));
 }

@@ -1,11 +1,11 @@
 //! Tests of scripts in a sharded store, whose gateways fetch missing scripts from other groups.
 
-use kontiki_commands::command::scripts::{Eval, ExecScripts, Lacked, NO_SCRIPT, Source, UNKNOWN};
+use kontiki_commands::command::scripts::{Eval, ExecScripts, Missing, NO_SCRIPT, Source, UNKNOWN};
 
 use super::*;
 
 fn missing_script(sha1: &str) -> Reply {
-    Lacked { scripts: [sha1.to_owned().into()].into(), ..Lacked::default() }.reply()
+    Missing { scripts: [sha1.to_owned().into()].into(), ..Missing::default() }.reply()
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn exec_fetches_only_missing_scripts() {
     client.output();
     let (ticket, ..) = client.single_request();
     let missing = [&elsewhere, &nowhere].map(|sha1| sha1.clone().into());
-    client.answer(ticket, Lacked { scripts: missing.into(), ..Lacked::default() }.reply());
+    client.answer(ticket, Missing { scripts: missing.into(), ..Missing::default() }.reply());
     for text in [bulk("text"), Reply::Nil, Reply::Nil] {
         let (ticket, to, _) = client.single_request();
         assert!(matches!(to, Target::Group(_)), "{to:?}");

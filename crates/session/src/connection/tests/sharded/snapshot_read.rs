@@ -131,8 +131,9 @@ fn gateway_executes_on_fetched_values() {
         assert_eq!(client.requests.len(), 2);
         client.answer_parts(|keys| {
             let text = if keys[0] == "a" { "my tea" } else { other };
-            let form = Bytes::copy_from_slice(text.as_bytes());
-            let value = TransferredValue { kind: Kind::String, form, expires: None, version: 1 };
+            let encoding = Bytes::copy_from_slice(text.as_bytes());
+            let value =
+                TransferredValue { kind: Kind::String, encoding, expires: None, version: 1 };
             (vec![Values(vec![Some(value)]).reply()], 1)
         });
         assert_eq!(client.output(), "", "keys may have changed in between");

@@ -1,6 +1,6 @@
 //! Tests of a node that does not know yet whether the store is sharded.
 
-use kontiki_commands::command::scripts::Lacked;
+use kontiki_commands::command::scripts::Missing;
 
 use super::*;
 
@@ -50,6 +50,6 @@ fn script_overtaken_by_sharding_is_retryable() {
     let mut client = Client::with(FakeHost::default());
     client.send("EVAL return 2 a b");
     let (ticket, ..) = client.single_request();
-    client.answer(ticket, Lacked { keys: ["b".into()].into(), ..Lacked::default() }.reply());
+    client.answer(ticket, Missing { keys: ["b".into()].into(), ..Missing::default() }.reply());
     assert!(client.output().starts_with("-TRYAGAIN "));
 }
