@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_commands::{Checked, KeyEvent};
 use kontiki_kv::{Outcome, SlotState};
 use kontiki_raft::{Entries, Receipt, RestartError, SnapshotMeta, StorageSpace};
-use kontiki_replica::{Core, Opened};
+use kontiki_replica::{Core, RecoveredReplica};
 use kontiki_routing::{Caller, PendingRead, Response};
 use kontiki_shard::Configuration;
 use kontiki_storage::engine::Presence;
@@ -83,7 +83,7 @@ pub enum Event {
         /// The group.
         group: GroupId,
         /// The new cluster version.
-        level: ClusterVersion,
+        cluster_version: ClusterVersion,
     },
     /// The data directory's version was durably raised.
     DirectoryRaised(ClusterVersion),
@@ -118,7 +118,7 @@ pub enum Event {
     /// Answers to the core's internal reads and to reads forwarded by other nodes.
     Answered(Vec<(Caller, Response)>),
     /// The group's slot ownership state has changed.
-    Stewarded {
+    OwnershipChanged {
         /// The group.
         group: GroupId,
         /// The resulting slot configuration, if the group is the controller.
@@ -173,7 +173,7 @@ pub enum Event {
         state: Option<(LogTime, Option<LogTime>)>,
     },
     /// A new local replica was opened.
-    Opened(Box<Opened>),
+    Opened(Box<RecoveredReplica>),
     /// A replica was removed: its tombstone is durable, and its state and log are deleted.
     Closed {
         /// The group.
@@ -208,14 +208,14 @@ impl Event {
             Self::Victims { group, victims } => core.victims(group, victims),
             Self::Changed { group, keys } => core.blocked_keys_changed(group, keys),
             Self::Joints { group } => core.txns_changed(group),
-            Self::Raised { group, level: version } => core.group_upgraded(group, version),
+            Self::Raised { group, cluster_version: version } => core.group_upgraded(group, version),
             Self::DirectoryRaised(version) => core.directory_upgraded(version),
             Self::Checked { group, checked } => core.checked(group, checked),
             Self::Due { group, reads } => core.retry_expiring_reads(group, reads),
             Self::Barred { group, reads } => core.reroute_reads(group, reads),
             Self::Locked { group, reads } => core.wait_for_unlock(group, reads),
             Self::Answered(answers) => core.answered(answers),
-            Self::Stewarded { group, configuration } => {
+            Self::OwnershipChanged { group, configuration } => {
                 core.ownership_changed(group);
                 if let Some(configuration) = configuration {
                     core.set_configuration(configuration);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_raft::{Base, Entry, Receipt, Recovered, WriteBatch};
-use kontiki_replica::Opened;
+use kontiki_replica::RecoveredReplica;
 use kontiki_types::{GroupId, Index, Member};
 use kontiki_wal::disk::Disk;
 use kontiki_wal::log::{Log, LogError};
@@ -28,10 +28,10 @@ pub enum LogRequest {
         max: usize,
     },
     /// Creates a group's log, then reports the replica as opened.
-    Begin(GroupId, Base, Box<Opened>),
+    Begin(GroupId, Base, Box<RecoveredReplica>),
     /// Moves the start of a replica's log to the end of a state fetched from a peer, then reports
     /// the replica as opened.
-    Adopt(Box<Opened>),
+    Adopt(Box<RecoveredReplica>),
     /// Drops all log records of a tombstoned replica, then reports it as closed. Otherwise, startup
     /// would attribute the leftover records to the replica's successor.
     Forget(GroupId, Member),
@@ -129,10 +129,13 @@ fn read_entries<D: Disk>(
     })
 }
 
-fn adopt<L: LogDriver>(driver: &mut L, mut opened: Opened) -> Result<Opened, LogError> {
+fn adopt<L: LogDriver>(
+    driver: &mut L,
+    mut opened: RecoveredReplica,
+) -> Result<RecoveredReplica, LogError> {
     let (group, applied) = (opened.group, opened.applied);
     let recovered = std::mem::take(&mut opened.recovered);
     let snapshots = driver.snapshots().clone();
     let recovered = finish_install(driver.log(), &snapshots, group, applied, recovered)?;
-    Ok(Opened { recovered: Recovered { applied: applied.index, ..recovered }, ..opened })
+    Ok(RecoveredReplica { recovered: Recovered { applied: applied.index, ..recovered }, ..opened })
 }

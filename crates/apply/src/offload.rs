@@ -211,7 +211,9 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             outputs.events.push(Event::Changed { group, keys });
         }
         if machine.cluster_version() != before.cluster_version {
-            outputs.events.push(Event::Raised { group, level: machine.cluster_version() });
+            outputs
+                .events
+                .push(Event::Raised { group, cluster_version: machine.cluster_version() });
         }
         // After the upgrade: a leader that replays its log at once recovers the transactions that are
         // in doubt only if it knows that the group has their cluster version.
@@ -225,7 +227,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         if self.record_ownership_change(group, changed_at) {
             let configuration =
                 self.machines().get(group).and_then(|machine| configuration(group, machine));
-            outputs.events.push(Event::Stewarded { group, configuration });
+            outputs.events.push(Event::OwnershipChanged { group, configuration });
         }
     }
 }

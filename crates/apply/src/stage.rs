@@ -19,7 +19,7 @@ use kontiki_kv::{
     Limit, Machine, MachineError, OffloadedRead, QueryAnswer, ReadResult, SlotSizes, SlotState,
 };
 use kontiki_raft::{Base, Config, Entries, EntryData, Membership, Recovered, SnapshotMeta};
-use kontiki_replica::Opened;
+use kontiki_replica::RecoveredReplica;
 use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
 use kontiki_routing::{Caller, Failure, PendingRead, Response};
 use kontiki_storage::engine::Engine;
@@ -632,8 +632,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         // Count the state's size even if no entry follows.
         self.prepare(group);
         self.ownership_changed_at.remove(group);
-        outputs.events.push(Event::Stewarded { group, configuration });
-        outputs.events.push(Event::Raised { group, level: version });
+        outputs.events.push(Event::OwnershipChanged { group, configuration });
+        outputs.events.push(Event::Raised { group, cluster_version: version });
         let Some(lost) = lost else {
             let state = Some((log_time, next_due));
             outputs.events.push(Event::SnapshotInstalled { group, meta, state });
@@ -641,10 +641,10 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         };
         // The log completes the installation, as it does after a crash, and then reports the
         // replica as opened.
-        let opened = Opened {
+        let opened = RecoveredReplica {
             recovered: lost.recovered,
             applied,
-            level: version,
+            cluster_version: version,
             log_time,
             next_due,
             ..self.empty_replica(group, lost.member)
@@ -655,13 +655,13 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     }
 
     /// Returns a replica with no log and no state.
-    fn empty_replica(&self, group: GroupId, member: Member) -> Opened {
-        Opened {
+    fn empty_replica(&self, group: GroupId, member: Member) -> RecoveredReplica {
+        RecoveredReplica {
             group,
             raft: Config { me: member, ..self.raft.clone() },
             recovered: Recovered::default(),
             applied: LogId::ZERO,
-            level: ClusterVersion::default(),
+            cluster_version: ClusterVersion::default(),
             log_time: LogTime(0),
             next_due: None,
             seed: self.seed ^ member.replica.0,
@@ -716,7 +716,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             .map_err(|error| StageError::failed(group, "cannot bootstrap the group", error))?;
         if let Some(configuration) = configuration(group, &machine) {
             let configuration = Some(configuration);
-            outputs.events.push(Event::Stewarded { group, configuration });
+            outputs.events.push(Event::OwnershipChanged { group, configuration });
         }
         let membership = Arc::new(Membership::new(
             self.initial_voters.remove(&group).unwrap_or_else(|| vec![member]),
@@ -726,8 +726,11 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         self.add(group, machine, (base.membership_id, Arc::clone(&base.membership)));
         let applied = BEGINS_AFTER.index;
         let recovered = Recovered { base: Some(base.clone()), applied, ..Recovered::default() };
-        let opened =
-            Opened { recovered, applied: BEGINS_AFTER, ..self.empty_replica(group, member) };
+        let opened = RecoveredReplica {
+            recovered,
+            applied: BEGINS_AFTER,
+            ..self.empty_replica(group, member)
+        };
         outputs.log.push(LogRequest::Begin(group, base, Box::new(opened)));
         Ok(())
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_kv::{Machine, MachineError};
 use kontiki_raft::{Base, Config, Membership, Recovered};
-use kontiki_replica::Opened;
+use kontiki_replica::RecoveredReplica;
 use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
 use kontiki_storage::engine::{Engine, EngineError, RestoreOutcome, fits};
 use kontiki_types::{GroupId, LogId, Member};
@@ -147,7 +147,7 @@ pub fn bootstrap_groups<D: Disk>(
 /// An opened replica with its state.
 pub struct OpenedReplica<S: kontiki_values::Store> {
     /// The replica's Raft state, for the core.
-    pub opened: Opened,
+    pub opened: RecoveredReplica,
     /// The state machine.
     pub machine: Machine<S>,
     /// The membership as of the applied index, with the id of the membership entry.
@@ -220,11 +220,11 @@ impl<E: Engine, D: Disk> Opener<'_, E, D> {
         let applied = machine.applied();
         info!(%group, %member, %applied, "replica opened");
         let members = members_at(&recovered, applied);
-        let opened = Opened {
+        let opened = RecoveredReplica {
             group,
             raft: Config { me: member, ..self.raft.clone() },
             applied,
-            level: machine.cluster_version(),
+            cluster_version: machine.cluster_version(),
             log_time: machine.log_time(),
             next_due: machine.next_due(),
             recovered: Recovered { applied: applied.index, ..recovered },

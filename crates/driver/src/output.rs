@@ -11,7 +11,7 @@ use kontiki_net::Failure;
 use kontiki_net::proto::{Register, Resting};
 use kontiki_raft::{ElectionEvent, Role};
 use kontiki_replica::membership::MembershipEvent;
-use kontiki_replica::{EventSetting, FrameError, Pace, Report, ScriptTrace};
+use kontiki_replica::{EventSetting, FrameError, Report, ScriptTrace, TimeClass};
 use kontiki_routing::{Caller, ChangeFailure, Message, NodeInfo, Response, RoutingTable};
 use kontiki_shard::{Side, Stage};
 use kontiki_types::{Epoch, GroupId, LogTime, Member, NodeId, Term};
@@ -40,7 +40,7 @@ pub struct ScriptBatch {
     pub batch: u64,
     pub term: Term,
     pub log_time: LogTime,
-    pub pace: Pace,
+    pub time_class: TimeClass,
     /// The remaining time budget of a slow script.
     pub time_left: Duration,
     /// See [`kontiki_commands::Base::is_full`].

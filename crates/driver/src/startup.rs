@@ -8,7 +8,7 @@ use kontiki_apply::{
     bootstrap_groups, notes, open_log,
 };
 use kontiki_raft::Config;
-use kontiki_replica::Opened;
+use kontiki_replica::RecoveredReplica;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_shard::Configuration;
 use kontiki_storage::engine::Engine;
@@ -31,7 +31,7 @@ pub struct RecoveredStorage<E: Engine, D: Disk> {
 /// The recovered state that the driver starts from.
 #[derive(Default)]
 pub struct RecoveredReplicas {
-    pub opened: Vec<Opened>,
+    pub opened: Vec<RecoveredReplica>,
     /// The replicas whose state must be fetched from a peer.
     pub lost: Vec<LostReplica>,
     pub(crate) diverged: Vec<GroupId>,

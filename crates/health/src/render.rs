@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use kontiki_net::proto::{Condition, HealthResponse};
-use kontiki_replica::membership::Planner;
+use kontiki_replica::membership::PlacementPlanner;
 use serde_json::{Value, json};
 
 use crate::{sickness, text};
@@ -62,7 +62,7 @@ pub fn fault(health: &HealthResponse, id: u64) -> Option<String> {
 
 /// Renders the metrics of automatic moves in the OpenMetrics text format.
 #[doc(hidden)]
-pub fn move_metrics(planner: &Planner) -> String {
+pub fn move_metrics(planner: &PlacementPlanner) -> String {
     let (mut page, blocked) = (String::new(), planner.blocked_moves());
     let mut gauge = |name, help, series| write_gauge(&mut page, name, help, series);
     gauge(

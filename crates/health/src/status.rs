@@ -2,7 +2,7 @@
 
 use kontiki_net::proto::{self, InspectResponse, MembershipEntry};
 use kontiki_raft::PeerState;
-use kontiki_replica::membership::Planner;
+use kontiki_replica::membership::PlacementPlanner;
 use kontiki_replica::{Core, GroupStatus};
 use kontiki_routing::NodeInfo;
 use kontiki_types::{GroupId, NodeId};
@@ -17,7 +17,7 @@ pub struct StatusReport {
     /// The groups whose local replica has lost its state.
     pub without_state: Vec<GroupId>,
     /// The roster and the desired placements.
-    pub planner: Planner,
+    pub planner: PlacementPlanner,
 }
 
 impl StatusReport {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kontiki_net::proto::{ClusterStatusResponse, InspectResponse};
 use kontiki_replica::Core;
 use kontiki_replica::health::ClusterHealth;
-use kontiki_replica::membership::Planner;
+use kontiki_replica::membership::PlacementPlanner;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_routing::{FIRST_GROUP, RoutingTable};
 use kontiki_types::{CollectBTree, NodeId, SLOTS};
@@ -31,7 +31,7 @@ impl Survey {
     /// Combines the nodes' responses with the polling node's view of the cluster.
     pub fn new(
         routing: &RoutingTable,
-        planner: &Planner,
+        planner: &PlacementPlanner,
         responses: impl Iterator<Item = InspectResponse>,
     ) -> Self {
         let report = |response: InspectResponse| {

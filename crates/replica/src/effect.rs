@@ -18,19 +18,19 @@ use crate::membership::MembershipEvent;
 
 /// The time limit for the speculative execution of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
-    /// Limited to [`Pace::QUICK`]; a slower script is deferred. Other scripts wait meanwhile.
+pub enum TimeClass {
+    /// Limited to [`TimeClass::QUICK`]; a slower script is deferred. Other scripts wait meanwhile.
     Quick,
-    /// Limited to [`Pace::URGENT`]; a slower script is deferred. The batch holds locks.
+    /// Limited to [`TimeClass::URGENT`]; a slower script is deferred. The batch holds locks.
     Urgent,
     /// Limited only by the script timeout. Runs in the background.
     Slow,
 }
 
-impl Pace {
-    /// The time limit of [`Pace::Quick`].
+impl TimeClass {
+    /// The time limit of [`TimeClass::Quick`].
     pub const QUICK: Duration = Duration::from_millis(10);
-    /// The time limit of [`Pace::Urgent`].
+    /// The time limit of [`TimeClass::Urgent`].
     pub const URGENT: Duration = Duration::from_millis(100);
 
     /// Returns the time after which a script is deferred, or `None` if it never is.
@@ -100,7 +100,7 @@ pub enum Effect {
     },
     /// Prefetch the rows of these reads, which will follow in an [`Effect::Query`]. Emitted only
     /// while [reads are disk-bound](crate::Core::set_reads_slow).
-    Expect {
+    Prefetch {
         /// The group.
         group: GroupId,
         /// The upcoming reads.
@@ -122,7 +122,7 @@ pub enum Effect {
     },
     /// Execute the writes speculatively ([`kontiki_commands::execute_batch`]), then call
     /// [`Core::batch_executed`](crate::Core::batch_executed).
-    Rehearse {
+    Speculate {
         /// The group.
         group: GroupId,
         /// The batch id, to be echoed in the result.
@@ -132,7 +132,7 @@ pub enum Effect {
         /// The log time at which to execute the writes.
         log_time: LogTime,
         /// The time limit for each write.
-        pace: Pace,
+        time_class: TimeClass,
         /// The time after which a slow script is aborted with an error.
         left: Duration,
         /// Encoded proposals.
@@ -278,10 +278,10 @@ pub enum Effect {
     /// subscribers.
     Publish(Message),
     /// Messages may have been lost. Disconnect the local subscribers to signal that.
-    Missed,
+    MessagesLost,
     /// A snapshot or the replica's removal has skipped entries, whose keyspace notifications and
     /// invalidations were never sent.
-    Skipped,
+    EntriesSkipped,
     /// The `maxmemory` settings have changed.
     Limit(Limit),
     /// The store has become full, or has room again. Subsequent speculative executions must see
@@ -302,12 +302,12 @@ pub enum Effect {
     /// The `notify-keyspace-events` setting has changed.
     Events(EventFlags),
     /// Pause background I/O briefly, because a migration's cutover is about to start.
-    Hush,
+    PauseIo,
     /// A node was removed from the cluster and is no longer alive. Nothing more will be sent to it.
-    Forget(NodeId),
+    ForgetPeer(NodeId),
     /// Durably raise the cluster version of the data directory, then call
     /// [`Core::directory_upgraded`](crate::Core::directory_upgraded). Repeated until that call.
     RaiseDirectory(ClusterVersion),
     /// This node was removed from the cluster. Terminate the process.
-    Dismissed,
+    NodeRemoved,
 }

@@ -39,15 +39,16 @@ mod routing;
 mod silence;
 mod txn;
 
-pub use self::core::{Core, CoreSettings, Opened};
+pub use self::core::{Core, CoreSettings, RecoveredReplica};
 pub use change_feed::FeedOutput;
-pub use effect::{Effect, Pace, ScriptTrace};
+pub use effect::{Effect, ScriptTrace, TimeClass};
 pub use group::{GroupConfig, GroupStatus, required_version};
 pub use migrator::{
     Inspection, InspectionResult, Migrator, MigratorLimits, MigratorOutput, Report,
 };
 pub use peer::{
-    Asker, BootId, EventSetting, Forwarded, ForwardedAnswer, ForwardedRequest, Frame, FrameError,
-    Gossip, GroupUsage, Led, LedGroup, LimitSetting, PEER_VERSION, PeerMessage, Published, Refusal,
+    BootId, EventSetting, Forwarded, ForwardedAnswer, ForwardedId, ForwardedRequest, Frame,
+    FrameError, Gossip, GroupUsage, Leaderships, LedGroup, LimitSetting, PEER_VERSION, PeerMessage,
+    Published, Refusal,
 };
 pub use txn::messages::{LockMessage, LockMessageKind};

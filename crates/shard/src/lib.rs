@@ -38,21 +38,21 @@ mod runs;
 mod slot_set;
 
 pub use controller::{
-    ATTEMPTS_MAX, Aborted, Command, Committed, Configuration, Controller, DEADLINE_MAX_MS,
-    FINISHED_MAX, Finished, GROUPS_MAX, GroupEntry, HISTORY_MAX, MOVES_MAX, Move, MoveAnswer,
-    NODES_PER_GROUP_MAX, Observed, Op, Phase, REMOVED_NODES_MAX, Refusal, Reply, SESSIONS_MAX,
-    Session, Side, Then, What, Why, initial_slots,
+    ATTEMPTS_MAX, Aborted, AfterAbort, CancelReason, Command, Committed, Configuration, Controller,
+    DEADLINE_MAX_MS, FINISHED_MAX, Finished, GROUPS_MAX, GroupEntry, HISTORY_MAX, MOVES_MAX, Move,
+    MoveAnswer, NODES_PER_GROUP_MAX, Observed, Op, Phase, REMOVED_NODES_MAX, Refusal, Reply,
+    Resource, SESSIONS_MAX, Session, Side, initial_slots,
 };
 pub use driver::{
     Limits, Source, Stage, Step, activation, complete_step, source_stage, source_step,
     target_stage, target_step,
 };
 pub use ids::{Attempt, GroupRef, MoveId, SlotIncarnation, Tag};
-pub use message::{Answer, Call, Query, Told};
+pub use message::{Answer, Call, CallReply, Query};
 pub use owned_slots::{
-    BadPayload, CHUNK_BYTES_MAX, Changes, Cursor, Entry, Export, Frozen, Garbage, Gate,
-    GroupCommand, GroupOp, Import, ImportProgress, ImportStage, ImportStatus, OwnedSlots, Piece,
-    Place, Reached, SKEW_MAX_MS, SlotData, SourceData, Sums, Verdict, Void,
+    BadPayload, CHUNK_BYTES_MAX, Changes, Checksums, ChunkPosition, Cursor, Entry, Export, Frozen,
+    Garbage, Gate, GroupCommand, GroupOp, Import, ImportProgress, ImportStage, ImportStatus,
+    OwnedSlots, Piece, Reached, SKEW_MAX_MS, SlotData, SourceData, Verdict, Void,
 };
 pub use slot_set::{NotSlots, SlotSet};
 

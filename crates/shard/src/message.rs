@@ -2,7 +2,7 @@
 //!
 //! The host's log applies each [`Call`] exactly once, even if it is retried. A [`Query`] is a
 //! linearizable read (read index) of a single state. Every group accepts every message, and
-//! responds with [`Told::Elsewhere`] or [`Answer::Elsewhere`] to one meant for another kind of
+//! responds with [`CallReply::Elsewhere`] or [`Answer::Elsewhere`] to one meant for another kind of
 //! group.
 //!
 //! | recipient | call | query |
@@ -49,7 +49,7 @@ pub enum Call {
 
 /// The response to a [`Call`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Told {
+pub enum CallReply {
     /// The controller's reply.
     Decided {
         /// The reply.
@@ -171,7 +171,7 @@ pub enum Answer {
 }
 
 tagged!(Call, "call", { 1 => Decide { op } 2 => Carry { command } 3 => Share { group, controller } });
-tagged!(Told, "told", {
+tagged!(CallReply, "told", {
     1 => Decided { reply, found }
     2 => Carried { verdict, status }
     3 => Shares { group, controller }
@@ -217,7 +217,7 @@ macro_rules! byte_form {
     )*};
 }
 
-byte_form!(Call, Told, Query, Answer);
+byte_form!(Call, CallReply, Query, Answer);
 
 impl Call {
     /// Like [`Call::from_bytes`], but does not copy the payload of a chunk.
@@ -249,8 +249,8 @@ mod tests {
         let query = Query::Import { tag: Tag::default(), slots: slots.clone() };
         assert_eq!(Query::from_bytes(&query.to_bytes()), Ok(query));
         let status = OwnedSlots::new(group).status(Tag::default(), &slots, LogTime(5));
-        let response = Told::Carried { verdict: Verdict::Void(crate::Void::Old), status };
-        assert_eq!(Told::from_bytes(&response.to_bytes()), Ok(response));
+        let response = CallReply::Carried { verdict: Verdict::Void(crate::Void::Old), status };
+        assert_eq!(CallReply::from_bytes(&response.to_bytes()), Ok(response));
         let controller = Controller::adopting(GroupId(1), vec![NodeId(4)]);
         let configuration = Some(controller.configuration().clone());
         let answer = Answer::Configuration { found: configuration, oldest: Epoch(0) };

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use kontiki_replica::ownership::{decode_command_reply, encode_command};
 use kontiki_shard::{
-    Call, Gate, GroupRef, Import, ImportStage, Move, OwnedSlots, Phase, SlotSet, Told, Verdict,
-    activation,
+    Call, CallReply, Gate, GroupRef, Import, ImportStage, Move, OwnedSlots, Phase, SlotSet,
+    Verdict, activation,
 };
 use kontiki_types::{CollectBTree, GroupId, LogTime, Slot};
 use kontiki_values::Store;
@@ -61,7 +61,7 @@ pub(super) fn activate_imports<S: Store>(
     for command in committed.filter_map(|migration| activation(&migration)) {
         let reply = group.execute(&encode_command(&Call::Carry { command }))?;
         match decode_command_reply(&reply) {
-            Ok(Told::Carried { verdict: Verdict::Done, .. }) => {}
+            Ok(CallReply::Carried { verdict: Verdict::Done, .. }) => {}
             other => return Err(format!("cannot activate migrated slots: {other:?}")),
         }
     }
@@ -92,8 +92,8 @@ fn complete_imports(owned_slots: &OwnedSlots) -> impl Iterator<Item = &Import> {
 #[cfg(test)]
 mod tests {
     use kontiki_shard::{
-        Attempt, BadPayload, Entry, Garbage, GroupCommand, GroupOp, Place, SlotData,
-        SlotIncarnation, Sums, Tag, Why,
+        Attempt, BadPayload, CancelReason, Checksums, ChunkPosition, Entry, Garbage, GroupCommand,
+        GroupOp, SlotData, SlotIncarnation, Tag,
     };
     use kontiki_types::{Index, Term};
 
@@ -110,8 +110,8 @@ mod tests {
         fn stage(&mut self, _: &SlotSet, _: SlotIncarnation, _: &[u8]) -> Result<(), BadPayload> {
             Ok(())
         }
-        fn sums(&self, _: &SlotSet, _: SlotIncarnation) -> Sums {
-            Sums::default()
+        fn sums(&self, _: &SlotSet, _: SlotIncarnation) -> Checksums {
+            Checksums::default()
         }
         fn activate(&mut self, _: &SlotSet, _: SlotIncarnation, _: LogTime) {}
         fn retire(&mut self, _: &Garbage) {}
@@ -134,7 +134,8 @@ mod tests {
             (source.id, OwnedSlots::with_all_slots(source)),
             (target.id, OwnedSlots::new(target)),
         ]);
-        let (place, sums, time) = (Place::first(Term(1), 1), Sums::default(), LogTime(0));
+        let (place, sums, time) =
+            (ChunkPosition::first(Term(1), 1), Checksums::default(), LogTime(0));
         for (group, op, owner) in [
             (source, GroupOp::ExportOpen { slots: SlotSet::all() }, source),
             (target, GroupOp::ImportOpen { slots: SlotSet::all(), incarnation }, source),
@@ -152,8 +153,9 @@ mod tests {
         let committed = as_committed(groups[&target.id].import(tag.id).unwrap(), target);
         let drop = GroupOp::Drop { cites: committed.committed().unwrap() };
         assert_eq!(apply(&mut groups.clone(), source, drop), target.id);
-        let cites =
-            Move { phase: Phase::Cancelled { why: Why::Late }, ..committed }.aborted().unwrap();
+        let cites = Move { phase: Phase::Cancelled { why: CancelReason::Late }, ..committed }
+            .aborted()
+            .unwrap();
         for slots in [SlotSet::all(), SlotSet::range(Slot::default(), Slot::default())] {
             assert_eq!(
                 apply(&mut groups.clone(), source, GroupOp::Unfreeze { cites, slots }),

@@ -29,18 +29,26 @@ impl Driver {
                 log.push(LogRequest::Read { group, to, from, max });
             }
             Effect::Apply { group, entries } => work.push(Work::Apply { group, entries }),
-            Effect::Expect { group, reads } => work.push(Work::Prefetch { group, reads }),
+            Effect::Prefetch { group, reads } => work.push(Work::Prefetch { group, reads }),
             Effect::Query { group, log_time, reads } => {
                 work.push(Work::Query { group, log_time, reads });
             }
-            Effect::Rehearse { group, batch, term, log_time, pace, left: time_left, writes } => {
+            Effect::Speculate {
+                group,
+                batch,
+                term,
+                log_time,
+                time_class,
+                left: time_left,
+                writes,
+            } => {
                 let is_full = self.is_store_full;
                 scripts.push(ScriptBatch {
                     group,
                     batch,
                     term,
                     log_time,
-                    pace,
+                    time_class,
                     time_left,
                     is_full,
                     writes,
@@ -98,20 +106,20 @@ impl Driver {
             Effect::Faulted { group } => {
                 return Err(Exit::Failed(format!("group {group}: the log has failed")));
             }
-            Effect::Hush => notices.push(Notice::PauseIo),
+            Effect::PauseIo => notices.push(Notice::PauseIo),
 
             // Pub/sub and client-side caches.
             Effect::Publish(message) if message.is_control() => {
                 notices.push(Notice::ControlMessage(message));
             }
             Effect::Publish(message) => drop(self.clients.deliver(&message, act)),
-            Effect::Missed => {
+            Effect::MessagesLost => {
                 self.clients.close_subscribers(act);
                 notices.push(Notice::MessagesLost);
             }
             Effect::Feed(output) => self.clients.on_feed_output(output, act),
             Effect::ViewPacket { from, packet } => self.view_packets.push((from, packet)),
-            Effect::Skipped => self.clients.on_entries_skipped(act),
+            Effect::EntriesSkipped => self.clients.on_entries_skipped(act),
             Effect::Events(flags) => {
                 self.clients.set_events(flags);
                 notices.push(Notice::Events(core.event_setting()));
@@ -129,8 +137,8 @@ impl Driver {
 
             // Peers.
             Effect::Info(peer) => notices.push(Notice::PeerUpdated(Box::new(peer))),
-            Effect::Forget(peer) => notices.push(Notice::PeerForgotten(peer)),
-            Effect::Dismissed => notices.push(Notice::Removed),
+            Effect::ForgetPeer(peer) => notices.push(Notice::PeerForgotten(peer)),
+            Effect::NodeRemoved => notices.push(Notice::Removed),
             Effect::Mismatch { group, from, to } => {
                 warn!(%group, %from, %to, "a peer addressed a different member on this node: \
                     the data directory was replaced or the replica was removed");

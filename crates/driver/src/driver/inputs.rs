@@ -167,7 +167,7 @@ impl Driver {
                     }
                 }
             }
-            Event::Stewarded { group: CONTROLLER, .. } => self.on_controller_changed(),
+            Event::OwnershipChanged { group: CONTROLLER, .. } => self.on_controller_changed(),
             Event::Opened(opened) => {
                 self.has_snapshots = true;
                 self.clients.add_replica(opened.group)

@@ -19,7 +19,7 @@ use kontiki_apply::notes::INITIAL_REPLICA;
 use kontiki_replica::ownership::{self, BEGINS_AFTER, CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::{first_replica, generation_of};
 use kontiki_routing::{FIRST_GROUP, RequestBody, Response, Target};
-use kontiki_shard::{Call, Configuration, GroupRef, Observed, Op, Query, Told};
+use kontiki_shard::{Call, CallReply, Configuration, GroupRef, Observed, Op, Query};
 use kontiki_types::{GroupId, Instant, Member, ReplicaId, Slot};
 use kontiki_values::Reply;
 use tracing::info;
@@ -187,7 +187,7 @@ impl GroupLifecycle {
     /// Bootstraps the controller, if the first group's log designates this node.
     fn on_share_reply(&mut self, context: &mut Context, reply: &Reply) {
         match ownership::decode_command_reply(reply) {
-            Ok(Told::Shares { controller: Some(node), .. }) if node == context.id() => {
+            Ok(CallReply::Shares { controller: Some(node), .. }) if node == context.id() => {
                 // The designated node need not have a replica of the group.
                 let placement = context.routing.groups.get(&FIRST_GROUP);
                 if let Some(nodes) =

@@ -60,10 +60,10 @@ impl Migrations {
 
     fn dispatch(&mut self, context: &mut Context, output: MigratorOutput) {
         match output {
-            MigratorOutput::Ask { ticket, to, body } => {
+            MigratorOutput::Request { ticket, to, body } => {
                 context.request((Requester::Migration, ticket), Target::Group(to), body);
             }
-            MigratorOutput::Look { ticket, group, mut look } => {
+            MigratorOutput::Inspect { ticket, group, mut look } => {
                 look.set_clock(context.core.next_timestamp(group));
                 if let Some(node) = context.core.node_without_space(look.target())
                     && look.cancel()
@@ -72,8 +72,8 @@ impl Migrations {
                 }
                 context.submit(StageRequest::Inspect { group, ticket, look });
             }
-            MigratorOutput::Slow { group, slots } => context.core.throttle(group, slots),
-            MigratorOutput::Hush => context.core.pause_background_io(),
+            MigratorOutput::Throttle { group, slots } => context.core.throttle(group, slots),
+            MigratorOutput::PauseIo => context.core.pause_background_io(),
             MigratorOutput::Report(report @ Report::Stage { side, stage, .. })
                 if self.has_failpoints =>
             {

@@ -14,10 +14,10 @@ use kontiki_kv::{
     SlotState, Verdict,
 };
 use kontiki_shard::{
-    BadPayload, Changes, Command, Controller, Cursor, Entry, Garbage, GroupCommand, GroupRef,
-    ImportStatus, Limits, Move, MoveAnswer, MoveId, Op, OwnedSlots, Phase, Piece, Session,
-    SlotData, SlotIncarnation, SlotSet, Source, SourceData, Step, Sums, Then, Why, source_step,
-    target_step,
+    AfterAbort, BadPayload, CancelReason, Changes, Checksums, Command, Controller, Cursor, Entry,
+    Garbage, GroupCommand, GroupRef, ImportStatus, Limits, Move, MoveAnswer, MoveId, Op,
+    OwnedSlots, Phase, Piece, Session, SlotData, SlotIncarnation, SlotSet, Source, SourceData,
+    Step, source_step, target_step,
 };
 use kontiki_types::{GroupId, Index, LogId, LogTime, Seq, Slot, Term};
 use kontiki_values::{BadBytes, MemStore, Reply};
@@ -130,9 +130,9 @@ impl SlotData for Rows<'_> {
         self.0.stage(&list(slots), incarnation_number(incarnation), payload).map_err(|_| BadPayload)
     }
 
-    fn sums(&self, slots: &SlotSet, incarnation: SlotIncarnation) -> Sums {
+    fn sums(&self, slots: &SlotSet, incarnation: SlotIncarnation) -> Checksums {
         let checksums = self.0.staged_sums(&list(slots), incarnation_number(incarnation));
-        Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records }
+        Checksums { keys: checksums.keys, rows: checksums.rows, records: checksums.records }
     }
 
     fn activate(&mut self, slots: &SlotSet, incarnation: SlotIncarnation, time: LogTime) {
@@ -292,9 +292,9 @@ impl SourceData for SourceRows<'_> {
         self.0.export_closing(&list(slots), from, bytes_max).map(piece)
     }
 
-    fn live_sums(&self, slots: &SlotSet) -> Result<Sums, MachineError> {
+    fn live_sums(&self, slots: &SlotSet) -> Result<Checksums, MachineError> {
         let checksums = self.0.live_checksums(&list(slots))?;
-        Ok(Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records })
+        Ok(Checksums { keys: checksums.keys, rows: checksums.rows, records: checksums.records })
     }
 }
 
@@ -533,8 +533,8 @@ fn aborted_attempt_leaves_one_owner() {
         let id = cluster.plan(slots_of("{k}"), 1);
         cluster.run_migration(id, |cluster, number| {
             if let Some(migration) = cluster.migration(id).filter(|_| number == aborted_at) {
-                let then = if number % 2 == 0 { Then::Cancel } else { Then::Retry };
-                cluster.decide(Op::Abort { tag: migration.tag, then, why: Why::Asked });
+                let then = if number % 2 == 0 { AfterAbort::Cancel } else { AfterAbort::Retry };
+                cluster.decide(Op::Abort { tag: migration.tag, then, why: CancelReason::Asked });
             }
         });
         let owner = cluster.controller.configuration().owner(Slot::of(b"{k}")).unwrap();
@@ -631,7 +631,7 @@ fn rejects_target_with_clock_skew() {
     let id = cluster.plan(slots_of("{k}"), 1);
     while cluster.step(id, true) {
         if let Some(Move { phase: Phase::Cancelled { why }, .. }) = cluster.migration(id) {
-            assert_eq!(why, Why::Skew { millis: 5_000 });
+            assert_eq!(why, CancelReason::Skew { millis: 5_000 });
             return;
         }
     }

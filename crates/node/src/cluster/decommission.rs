@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::membership::{NodeState, Planner, RosterChange};
+use kontiki_replica::membership::{NodeState, PlacementPlanner, RosterChange};
 use kontiki_types::NodeId;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
@@ -16,7 +16,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the planner on the node's current view.
-pub(super) async fn planner(node: &LocalNode) -> Result<Planner, Status> {
+pub(super) async fn planner(node: &LocalNode) -> Result<PlacementPlanner, Status> {
     let report = node.status_report().await;
     Ok(report.ok_or_else(|| Status::unavailable("the node is stopping"))?.planner)
 }

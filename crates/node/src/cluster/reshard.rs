@@ -18,8 +18,8 @@ use kontiki_values::Reply as KvReply;
 use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
 use kontiki_shard::balance::{self, BatchLimits, Loads, Placements};
 use kontiki_shard::{
-    Answer, Call, Configuration, GroupRef, Move, Observed, Op, Phase, Query, Refusal, Reply,
-    SlotSet, Then, Told, Why,
+    AfterAbort, Answer, Call, CallReply, CancelReason, Configuration, GroupRef, Move, Observed, Op,
+    Phase, Query, Refusal, Reply, SlotSet,
 };
 use kontiki_types::{CollectBTree, Epoch, GroupId, NodeId, Seq, Slot};
 use tokio::sync::oneshot;
@@ -107,13 +107,13 @@ async fn query_controller(node: &LocalNode, query: &Query) -> Result<Answer, Sta
 /// Submits an operation to the controller.
 async fn submit_op(node: &LocalNode, op: Op) -> Result<Reply, Status> {
     match submit_call(node, CONTROLLER, &Call::Decide { op }).await? {
-        Told::Decided { reply, .. } => Ok(reply),
+        CallReply::Decided { reply, .. } => Ok(reply),
         _ => Err(unexpected()),
     }
 }
 
 /// Submits a slot ownership command to a group, as an exactly-once write.
-async fn submit_call(node: &LocalNode, to: GroupId, call: &Call) -> Result<Told, Status> {
+async fn submit_call(node: &LocalNode, to: GroupId, call: &Call) -> Result<CallReply, Status> {
     let write = ownership::encode_command(call);
     // Use a one-shot session.
     let (client, seq) = (node.client_id(node.registry.next_id()), Seq(1));
@@ -213,16 +213,20 @@ fn migration_to_proto(migration: &Move) -> proto::SlotMove {
     }
 }
 
-pub(super) fn cancel_reason(why: Why) -> String {
+pub(super) fn cancel_reason(why: CancelReason) -> String {
     match why {
-        Why::Asked => "cancelled on request, or because the target is low on disk space".to_owned(),
-        Why::Late => "timed out".to_owned(),
-        Why::SumsDiffer => "checksum mismatch between source and target".to_owned(),
-        Why::Unreadable => "the target cannot decode the transferred data".to_owned(),
-        Why::Skew { millis } => format!(
+        CancelReason::Asked => {
+            "cancelled on request, or because the target is low on disk space".to_owned()
+        }
+        CancelReason::Late => "timed out".to_owned(),
+        CancelReason::SumsDiffer => "checksum mismatch between source and target".to_owned(),
+        CancelReason::Unreadable => "the target cannot decode the transferred data".to_owned(),
+        CancelReason::Skew { millis } => format!(
             "the target's log time is {millis} ms ahead of the source's: check the nodes' clocks"
         ),
-        Why::TooManyChanges => "too many keys were modified during the migration".to_owned(),
+        CancelReason::TooManyChanges => {
+            "too many keys were modified during the migration".to_owned()
+        }
     }
 }
 
@@ -545,7 +549,7 @@ async fn cancel_migrations(
     let mut cancelled = Vec::new();
     let mut epoch = state.configuration.epoch();
     for migration in open.filter(|migration| migration.phase == Phase::Planned) {
-        let (tag, then, why) = (migration.tag, Then::Cancel, Why::Asked);
+        let (tag, then, why) = (migration.tag, AfterAbort::Cancel, CancelReason::Asked);
         // If the move was committed meanwhile, the controller refuses the abort, as it should.
         if let Reply::Done { epoch: after } =
             submit_op(&node.local, Op::Abort { tag, then, why }).await?

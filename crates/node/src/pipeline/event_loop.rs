@@ -285,7 +285,7 @@ impl EventLoop {
                     "cluster version raised; older releases cannot open the directory"
                 );
             }
-            Event::Raised { group, level: version } => {
+            Event::Raised { group, cluster_version: version } => {
                 info!(%group, level = %version, "group raised its cluster version")
             }
             Event::Checked { .. } => {
@@ -296,7 +296,7 @@ impl EventLoop {
                 local.published.storage_full.store(is_full, Ordering::Relaxed);
                 self.node.engine.set_space_scarce(is_full);
             }
-            Event::Stewarded { group, configuration: Some(configuration) } => {
+            Event::OwnershipChanged { group, configuration: Some(configuration) } => {
                 debug!(%group, epoch = %configuration.epoch(), "slot configuration applied");
             }
             _ => {}

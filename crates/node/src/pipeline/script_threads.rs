@@ -14,7 +14,7 @@ use bytes::Bytes;
 use kontiki_commands::command::functions::{self, Fcall};
 use kontiki_commands::{Emitted, Execution, SpeculationFailure, execute_batch};
 use kontiki_driver::ScriptBatch;
-use kontiki_replica::{Pace, ScriptTrace};
+use kontiki_replica::{ScriptTrace, TimeClass};
 use kontiki_script::{Control, Engine, STACK_BYTES, Stop};
 use tracing::warn;
 
@@ -81,7 +81,7 @@ impl SlowScripts {
 /// The time and memory limits of a thread's scripts.
 struct Limits {
     slow: Arc<SlowScripts>,
-    pace: Pace,
+    time_class: TimeClass,
     time_left: Duration,
     /// The start time of the current script. `write_started_at` is that of its enclosing write.
     started_at: Instant,
@@ -101,10 +101,10 @@ struct Limits {
 }
 
 impl Limits {
-    fn begin_batch(&mut self, pace: Pace, time_left: Duration) {
+    fn begin_batch(&mut self, time_class: TimeClass, time_left: Duration) {
         let now = Instant::now();
-        (self.pace, self.time_left, self.write_started_at, self.timeouts) =
-            (pace, time_left, now, 0);
+        (self.time_class, self.time_left, self.write_started_at, self.timeouts) =
+            (time_class, time_left, now, 0);
         self.resident_at_batch = self.resident.bytes(now);
     }
 
@@ -123,7 +123,7 @@ impl Limits {
         let is_exhausted =
             self.memory.is_exhausted(self.resident_at_batch, self.resident.bytes(now));
         let write_elapsed = now - self.write_started_at;
-        if let Some(limit) = self.pace.time_limit() {
+        if let Some(limit) = self.time_class.time_limit() {
             let limit = if self.timeouts < FULL_TIMEOUTS_MAX { limit } else { limit / 10 };
             let is_late = now - self.started_at > limit || write_elapsed > QUICK_WRITE_MAX;
             self.timeouts += u32::from(is_late);
@@ -150,7 +150,7 @@ impl Control for ScriptControl {
         let mut limits = self.0.borrow_mut();
         limits.started_at = Instant::now();
         // A kill applies to the rest of the write, which is all that a slow thread runs.
-        if limits.pace == Pace::Slow && !limits.is_killed() {
+        if limits.time_class == TimeClass::Slow && !limits.is_killed() {
             limits.running = Some(limits.slow.register(call));
         }
     }
@@ -227,20 +227,20 @@ impl Control for ScriptControl {
 impl Runner {
     /// Creates an interpreter and its limits. On failure, such as out of memory, the next batch
     /// retries.
-    fn create_engine(&self, pace: Pace) -> Option<(Engine, Rc<RefCell<Limits>>)> {
+    fn create_engine(&self, time_class: TimeClass) -> Option<(Engine, Rc<RefCell<Limits>>)> {
         let now = Instant::now();
         let mut resident = ResidentSize::new();
         let resident_at_start = resident.bytes(now);
         let limits = Limits {
             slow: Arc::clone(&self.slow),
-            pace,
+            time_class,
             time_left: Duration::ZERO,
             started_at: now,
             write_started_at: now,
             timeouts: 0,
             running: None,
             memory: Arc::clone(&self.memory),
-            lease: (pace == Pace::Slow).then(|| self.memory.lease()),
+            lease: (time_class == TimeClass::Slow).then(|| self.memory.lease()),
             resident,
             resident_at_start,
             resident_at_batch: resident_at_start,
@@ -267,12 +267,12 @@ impl Runner {
         work: ScriptBatch,
         may_wait: bool,
     ) -> Option<ScriptBatch> {
-        let ScriptBatch { group, log_time, pace, time_left, is_full, ref writes, .. } = work;
+        let ScriptBatch { group, log_time, time_class, time_left, is_full, ref writes, .. } = work;
         // Recreate the interpreter: library variables can pin many times their size in fragmented
         // pages.
         engine.take_if(|(_, limits)| limits.borrow_mut().exceeds_node_memory());
         if engine.is_none() {
-            *engine = self.create_engine(pace);
+            *engine = self.create_engine(time_class);
         }
         let Some((engine, limits)) = engine else {
             self.report(&work, deferred(&work), ScriptTrace::default());
@@ -289,8 +289,8 @@ impl Runner {
             may_wait,
             would_block: AtomicBool::new(false),
         });
-        limits.borrow_mut().begin_batch(pace, time_left);
-        let state = GroupState { groups, is_full, is_quick: pace != Pace::Slow };
+        limits.borrow_mut().begin_batch(time_class, time_left);
+        let state = GroupState { groups, is_full, is_quick: time_class != TimeClass::Slow };
         let bytes_max = self.node.local.request_limit().bytes;
         let mut execution =
             engine.batch(|engine| execute_batch(&state, engine, log_time, bytes_max, writes));
@@ -320,7 +320,7 @@ impl Runner {
         let (runner, owned) = (self.clone(), work.clone());
         let run = move || {
             let _guard = FailOnPanic(runner.node.local.events.clone(), "slow script");
-            if owned.pace == Pace::Slow {
+            if owned.time_class == TimeClass::Slow {
                 lower_priority();
             }
             runner.run(&mut None, owned, true);
@@ -362,9 +362,9 @@ pub(crate) fn start(
         loop {
             work.receive(&mut items, None);
             for work in items.drain(..) {
-                let blocking = match work.pace {
-                    Pace::Slow => Some(work),
-                    Pace::Quick | Pace::Urgent => runner.run(&mut engine, work, false),
+                let blocking = match work.time_class {
+                    TimeClass::Slow => Some(work),
+                    TimeClass::Quick | TimeClass::Urgent => runner.run(&mut engine, work, false),
                 };
                 blocking.into_iter().for_each(|work| runner.spawn(work));
             }

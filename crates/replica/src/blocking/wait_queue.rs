@@ -17,7 +17,7 @@ use kontiki_commands::command::{Parsed, Read};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, CollectBTree, Instant, LogTime, NodeId};
 
-use crate::peer::Asker;
+use crate::peer::ForwardedId;
 
 /// How long a woken client keeps its reservation, and the interval between repeated wake-ups.
 const WAKEUP_TIMEOUT: Duration = Duration::from_millis(100);
@@ -33,7 +33,7 @@ const LEASE: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WakeTarget {
     Local(u64),
-    Remote(NodeId, Asker),
+    Remote(NodeId, ForwardedId),
 }
 
 /// A client's position in the queue. The longest-waiting client sorts first.

@@ -21,7 +21,7 @@ use kontiki_types::{Epoch, GroupId, Incarnation, Instant, LogTime, NodeId, Term}
 
 use crate::membership::Roster;
 use crate::ownership::CONTROLLER;
-use crate::peer::{BootId, EventSetting, Frames, Gossip, Led, LedGroup, LimitSetting};
+use crate::peer::{BootId, EventSetting, Frames, Gossip, Leaderships, LedGroup, LimitSetting};
 use crate::replicas::Replicas;
 
 /// Minimum interval between identical requests to a peer.
@@ -231,21 +231,25 @@ impl GossipState {
         for chunk in changed.chunks(GROUPS_PER_MESSAGE_MAX) {
             let end = chunk.last().map_or(from, |(change, _)| *change);
             let groups = chunk.iter().map(|(_, group)| group.clone()).collect();
-            frames.to(to).leaderships(&Led { life: boot_id, from, to: end, groups });
+            frames.to(to).leaderships(&Leaderships { boot_id, from, to: end, groups });
             from = end;
         }
         if from < self.last_change {
             // The remaining changes concern groups that are no longer led here.
-            let led = Led { life: boot_id, from, to: self.last_change, groups: Vec::new() };
+            let led = Leaderships { boot_id, from, to: self.last_change, groups: Vec::new() };
             frames.to(to).leaderships(&led);
         }
     }
 
     /// Records a peer's announcement of the groups that it leads. Returns the groups whose leader
     /// or voters have changed.
-    pub(crate) fn record_leaderships(&mut self, from: NodeId, led: Led) -> BTreeSet<GroupId> {
+    pub(crate) fn record_leaderships(
+        &mut self,
+        from: NodeId,
+        led: Leaderships,
+    ) -> BTreeSet<GroupId> {
         let peer = self.peers.entry(from).or_default();
-        peer.set_boot_id(led.life);
+        peer.set_boot_id(led.boot_id);
         if led.from <= peer.last_change {
             peer.last_change = peer.last_change.max(led.to);
         }
@@ -298,15 +302,15 @@ impl GossipState {
     pub(crate) fn summary(&self, to: NodeId, boot_id: BootId, now: Instant) -> Gossip {
         let peer = self.peers.get(&to);
         Gossip {
-            life: boot_id,
+            boot_id,
             epoch: self.epoch(),
             led: self.last_change,
             log_time: extrapolate(self.led_log_time, now),
-            your_life: peer.map(|peer| peer.boot_id).unwrap_or_default(),
+            your_boot_id: peer.map(|peer| peer.boot_id).unwrap_or_default(),
             your_led: peer.map_or(0, |peer| peer.last_change),
             space: self.local_space,
-            mail: 0,
-            mail_before_restart: None,
+            publish_count: 0,
+            publish_count_before_restart: None,
             events: EventSetting::default(),
             limit: LimitSetting::default(),
             keys: None,
@@ -321,7 +325,7 @@ impl GossipState {
         }
         let local_epoch = self.epoch();
         let peer = self.peers.entry(from).or_default();
-        peer.set_boot_id(summary.life);
+        peer.set_boot_id(summary.boot_id);
         peer.epoch = summary.epoch;
         peer.log_time = (summary.log_time, now);
         peer.space = summary.space;
@@ -347,7 +351,7 @@ impl GossipState {
         {
             frames.to(to).configuration(configuration);
         }
-        let known = if summary.your_life == boot_id { summary.your_led } else { 0 };
+        let known = if summary.your_boot_id == boot_id { summary.your_led } else { 0 };
         self.send_leaderships(to, known, boot_id, frames);
     }
 

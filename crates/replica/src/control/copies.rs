@@ -11,7 +11,7 @@ use kontiki_types::{CollectBTree, GroupId, Index, Instant, NodeId};
 
 use super::ControlPlane;
 use crate::context::CoreContext;
-use crate::membership::Planner;
+use crate::membership::PlacementPlanner;
 use crate::membership::automation::GroupReport;
 use crate::membership::message::MembershipMessage;
 use crate::membership::space::{copy_cost, replica_cost};
@@ -120,7 +120,7 @@ impl ControlPlane {
     }
 
     /// Records the pending copies, and forgets those that their receivers have reported since.
-    pub(super) fn track_copies(&mut self, planner: &Planner, context: &CoreContext) {
+    pub(super) fn track_copies(&mut self, planner: &PlacementPlanner, context: &CoreContext) {
         let (recent, now) = (&mut self.capacity.recent_copies, context.now);
         recent.retain(|_, reported_at| now < *reported_at);
         recent.extend(planner.pending_copies().map(|copy| (copy, now + REPORT_DELAY)));
@@ -131,7 +131,7 @@ impl ControlPlane {
         &mut self,
         (id, status): (GroupId, &Status),
         node: Option<NodeId>,
-        planner: &Planner,
+        planner: &PlacementPlanner,
     ) -> bool {
         let is_new = |node: &NodeId| status.membership.learners.iter().all(|it| it.node != *node);
         let awaited = node.filter(|node| is_new(node) && !planner.may_start_copy(id, *node));
@@ -173,7 +173,7 @@ impl ControlPlane {
     pub(super) fn cancel_overflowing_copy(
         &mut self,
         (id, status): (GroupId, &Status),
-        planner: &Planner,
+        planner: &PlacementPlanner,
         context: &mut CoreContext,
     ) -> bool {
         let cost = planner.replica_cost(id);

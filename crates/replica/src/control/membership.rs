@@ -16,7 +16,8 @@ use crate::membership::evidence::{Attestation, Evidence};
 use crate::membership::message::{MemberSummary, MembershipMessage};
 use crate::membership::removal::Rejections;
 use crate::membership::{
-    BootTokens, ClusterSettings, MembershipEvent, Planner, Roster, RosterChange, RosterEntry,
+    BootTokens, ClusterSettings, MembershipEvent, PlacementPlanner, Roster, RosterChange,
+    RosterEntry,
 };
 use crate::silence;
 
@@ -92,7 +93,7 @@ impl ControlPlane {
         self.membership.rejections.record(has_leader, context.now)
     }
 
-    pub(crate) fn planner(&self, context: &CoreContext) -> Planner {
+    pub(crate) fn planner(&self, context: &CoreContext) -> PlacementPlanner {
         let group = context.metadata_group();
         let gossiped = || Some(context.gossip.remote_leader(group)?.1.to_vec());
         let local = context.replicas.voters(group).filter(|voters| !voters.is_empty());
@@ -101,13 +102,13 @@ impl ControlPlane {
         voters.sort_indirect_by_key(|voter| Some(*voter) != leader);
         let is_long_down =
             |node| node != context.nodes.id() && self.silence(node, context) >= silence::STOPPED;
-        let planner = Planner {
+        let planner = PlacementPlanner {
             roster: Arc::clone(context.gossip.roster()),
             configuration: context.gossip.shared_configuration(),
             nodes: context.nodes(),
             seen: self.observations(context),
             voters,
-            ..Planner::default()
+            ..PlacementPlanner::default()
         };
         planner.with_policy(&self.membership.settings, context.nodes.me(), is_long_down)
     }
@@ -248,7 +249,7 @@ impl ControlPlane {
             }
         }
         if roster.is_removed(context.nodes.id(), context.nodes.me().incarnation) {
-            context.effects.push(Effect::Dismissed);
+            context.effects.push(Effect::NodeRemoved);
         }
         context.gossip.set_roster(Arc::new(roster));
         self.add_roster_nodes(

@@ -14,7 +14,7 @@ use kontiki_raft::Status;
 use kontiki_routing::{
     CONTROLLER, ChangeKind, FIRST_GROUP, Readiness, RequestBody, Response, SessionWrite,
 };
-use kontiki_shard::{Call, GroupRef, Observed, Op, Query, Told};
+use kontiki_shard::{Call, CallReply, GroupRef, Observed, Op, Query};
 use kontiki_types::{ClientId, GroupId, Instant, Member, NodeId, Seq, Slot, Term};
 use kontiki_values::Reply;
 
@@ -26,10 +26,10 @@ use crate::membership::message::MembershipMessage;
 use crate::membership::pacing::{ControllerState, Paced, Pacing};
 use crate::membership::reshape::ReshapeStep;
 use crate::membership::{
-    MembershipEvent, NodeState, Planner, Roster, RosterChange, describe_changes,
+    MembershipEvent, NodeState, PlacementPlanner, Roster, RosterChange, describe_changes,
 };
 use crate::ownership;
-use crate::placement::{Pace, Placing, place, readmission};
+use crate::placement::{Placing, TransferPacing, place, readmission};
 
 /// The delay of a pass after a change, which lets a burst of changes share it.
 const DEBOUNCE: Duration = Duration::from_millis(20);
@@ -55,7 +55,7 @@ pub(crate) struct Reconciler {
     /// For each locally led group, the term, and the time at which the leadership or the last
     /// change began.
     led: BTreeMap<GroupId, (Term, Instant)>,
-    pace: Pace,
+    pace: TransferPacing,
     /// The voters that the controller has on record, as last read or reported.
     observed: BTreeMap<GroupId, Observed>,
     /// Whether `observed` was read since the last pass that could send requests.
@@ -154,7 +154,7 @@ impl ControlPlane {
         }
     }
 
-    fn plan_roster(&mut self, planner: &Planner, pass: &mut Pass, context: &CoreContext) {
+    fn plan_roster(&mut self, planner: &PlacementPlanner, pass: &mut Pass, context: &CoreContext) {
         pass.is_waiting |= planner.may_change_with_time();
         let id = planner.metadata_group();
         let Some(group) = context.replicas.get(id) else { return };
@@ -195,7 +195,7 @@ impl ControlPlane {
     /// Takes the next step under `groups = "auto"`. Returns it if it is a change of the roster.
     fn plan_reshape(
         &mut self,
-        planner: &Planner,
+        planner: &PlacementPlanner,
         status: &Status,
         pass: &mut Pass,
         context: &CoreContext,
@@ -257,7 +257,7 @@ impl ControlPlane {
         &mut self,
         (id, status): (GroupId, &Status),
         leader: Option<NodeId>,
-        planner: &Planner,
+        planner: &PlacementPlanner,
         context: &mut CoreContext,
     ) -> bool {
         if self.cancel_overflowing_copy((id, status), planner, context) {
@@ -362,7 +362,11 @@ impl ControlPlane {
 
     /// Returns whether this leader has confirmed its group's desired placement. After a restart, the
     /// known one may be as old as the cluster.
-    fn knows_placement(&self, (id, status): (GroupId, &Status), planner: &Planner) -> bool {
+    fn knows_placement(
+        &self,
+        (id, status): (GroupId, &Status),
+        planner: &PlacementPlanner,
+    ) -> bool {
         if id != planner.metadata_group() {
             // The read of the observed voters also returns the configuration.
             self.reconciler.observed.contains_key(&id)
@@ -379,7 +383,12 @@ impl ControlPlane {
     }
 
     /// Reports a data group's committed voters, unless the controller has them on record.
-    fn report_voters(&self, (id, status): (GroupId, &Status), planner: &Planner, pass: &mut Pass) {
+    fn report_voters(
+        &self,
+        (id, status): (GroupId, &Status),
+        planner: &PlacementPlanner,
+        pass: &mut Pass,
+    ) {
         let Some(group) = planner.configuration.as_ref().and_then(|it| it.group_ref(id)) else {
             return;
         };
@@ -475,7 +484,7 @@ impl ControlPlane {
                 context.report(MembershipEvent::ChangeCompleted(group, kind));
             }
             (ReconcilerCall::Share, reply) => {
-                if let Ok(Told::Shares { controller: Some(BY_ROSTER), .. }) =
+                if let Ok(CallReply::Shares { controller: Some(BY_ROSTER), .. }) =
                     ownership::decode_command_reply(&reply)
                 {
                     self.bootstrap_controller(context);
@@ -489,7 +498,7 @@ impl ControlPlane {
 }
 
 /// Adapts the data groups' desired placements to the policy.
-fn plan_placements(planner: &Planner, pass: &mut Pass) {
+fn plan_placements(planner: &PlacementPlanner, pass: &mut Pass) {
     for (id, nodes) in planner.plan_data_groups() {
         let group = planner.configuration.as_ref().and_then(|it| it.group_ref(id));
         if let Some((group, instead_of)) = group.zip(planner.desired(id)) {

@@ -15,7 +15,7 @@ use super::internal::InternalCaller;
 use crate::blocking::{QueryOutcome, Waiter, WakeTarget, Wakeup};
 use crate::effect::Effect;
 use crate::group::Group;
-use crate::peer::{Asker, Forwarded, ForwardedAnswer};
+use crate::peer::{Forwarded, ForwardedAnswer, ForwardedId};
 use crate::routing::forwarding::encode_read;
 
 // The gateway's side.
@@ -72,8 +72,8 @@ impl Core {
 
     fn send_registration(&mut self, group: GroupId, node: NodeId, number: u64, read: &Read) {
         if node != self.context.nodes.id() {
-            let asker = Asker { life: self.context.nodes.boot_id(), number };
-            let request = Forwarded { asker, group, wait_ms: 0, what: encode_read(read) };
+            let forwarded_id = ForwardedId { boot_id: self.context.nodes.boot_id(), number };
+            let request = Forwarded { forwarded_id, group, wait_ms: 0, what: encode_read(read) };
             self.context.frames.to(node).request(&request);
         } else if let Some(waiter) = Waiter::from_read(read) {
             self.enqueue_waiter(group, WakeTarget::Local(number), waiter);
@@ -171,7 +171,9 @@ impl Core {
     fn notify_waiter(&mut self, target: WakeTarget, answer: ForwardedAnswer) {
         match target {
             WakeTarget::Local(number) => self.on_registration_answer(number, &answer),
-            WakeTarget::Remote(node, asker) => self.context.frames.to(node).answer(asker, &answer),
+            WakeTarget::Remote(node, forwarded_id) => {
+                self.context.frames.to(node).answer(forwarded_id, &answer)
+            }
         }
     }
 

@@ -106,11 +106,11 @@ impl Core {
         for node in removed {
             // A node that has crashed for good never reports how many messages it has sent.
             if self.messaging.pubsub.may_have_crashed(node) {
-                self.context.effects.push(Effect::Missed);
+                self.context.effects.push(Effect::MessagesLost);
             }
             self.context.nodes.forget(node);
             self.control.membership.evidence.forget(node);
-            self.context.effects.push(Effect::Forget(node));
+            self.context.effects.push(Effect::ForgetPeer(node));
         }
     }
 

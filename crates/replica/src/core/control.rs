@@ -14,7 +14,8 @@ use crate::control::{ControlPlane, Directive, ReconcilerCall};
 use crate::group::Group;
 use crate::health::{ClusterHealth, SyncTotals};
 use crate::membership::{
-    AutoGroups, AutomationSettings, BootTokens, ClusterSettings, Planner, Roster, RosterChange,
+    AutoGroups, AutomationSettings, BootTokens, ClusterSettings, PlacementPlanner, Roster,
+    RosterChange,
 };
 
 /// The pause after transferring leaderships away. A transfer that fails blocks writes for a while.
@@ -158,7 +159,7 @@ impl Core {
     }
 
     /// Returns a planner on this node's current view.
-    pub fn planner(&self) -> Planner {
+    pub fn planner(&self) -> PlacementPlanner {
         self.control.planner(&self.context)
     }
 }

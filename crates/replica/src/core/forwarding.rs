@@ -14,7 +14,7 @@ use super::Core;
 use super::internal::InternalCaller;
 use crate::blocking::{Waiter, WakeTarget};
 use crate::group::{Group, is_valid_write, staging_time};
-use crate::peer::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
+use crate::peer::{Forwarded, ForwardedAnswer, ForwardedId, ForwardedRequest};
 use crate::routed_request::{ReturnReason, Routed, is_ordered};
 use crate::routing::forwarding;
 
@@ -57,7 +57,7 @@ impl Core {
         }
         let to = self.next_node(group, request.tries());
         let to = to.filter(|node| self.control.fence.admits(*node));
-        let id = Asker { life: self.context.nodes.boot_id(), number };
+        let id = ForwardedId { boot_id: self.context.nodes.boot_id(), number };
         self.forwarder.send(id, to, self.context.now, &self.config, &mut self.context.frames);
     }
 
@@ -73,8 +73,13 @@ impl Core {
     }
 
     /// Handles the answer to a forwarded request.
-    pub(super) fn on_forwarded_answer(&mut self, from: NodeId, id: Asker, answer: ForwardedAnswer) {
-        if id.life != self.context.nodes.boot_id() {
+    pub(super) fn on_forwarded_answer(
+        &mut self,
+        from: NodeId,
+        id: ForwardedId,
+        answer: ForwardedAnswer,
+    ) {
+        if id.boot_id != self.context.nodes.boot_id() {
             return;
         }
         let number = id.number;
@@ -177,7 +182,7 @@ impl Core {
 
     /// Handles a request forwarded by a peer.
     pub(super) fn on_forwarded_request(&mut self, from: NodeId, forwarded: Forwarded) {
-        let Forwarded { asker, group, wait_ms, what: body } = forwarded;
+        let Forwarded { forwarded_id, group, wait_ms, what: body } = forwarded;
         let is_served = self.context.replicas.serves(group);
         let request = match body {
             ForwardedRequest::Read(bytes) => Read::decode(&bytes).ok().map(RequestBody::Read),
@@ -185,21 +190,21 @@ impl Core {
         };
         let Some(request) = request.filter(|_| is_served) else {
             let answer = ForwardedAnswer::NotHere(self.context.gossip.epoch());
-            return self.context.frames.to(from).answer(asker, &answer);
+            return self.context.frames.to(from).answer(forwarded_id, &answer);
         };
         if let RequestBody::Read(read) = &request
             && let Some(waiter) = Waiter::from_read(read)
         {
-            return self.enqueue_waiter(group, WakeTarget::Remote(from, asker), waiter);
+            return self.enqueue_waiter(group, WakeTarget::Remote(from, forwarded_id), waiter);
         }
         if self.internal.len() >= self.config.waiting_max {
             let answer = ForwardedAnswer::Failed(Failure::Overloaded);
-            return self.context.frames.to(from).answer(asker, &answer);
+            return self.context.frames.to(from).answer(forwarded_id, &answer);
         }
         let wait_max = self.config.request_timeout + staging_time(&request);
         let wait = Duration::from_millis(u64::from(wait_ms)).min(wait_max);
         let routed = Routed {
-            caller: self.internal.register(InternalCaller::Peer(from, asker)),
+            caller: self.internal.register(InternalCaller::Peer(from, forwarded_id)),
             to: Target::Group(group),
             request,
             deadline: self.context.now + wait,

@@ -12,7 +12,7 @@ use super::Core;
 use crate::effect::Effect;
 use crate::group::Group;
 use crate::ownership::CONTROLLER;
-use crate::peer::{Gossip, Led, LedGroup};
+use crate::peer::{Gossip, Leaderships, LedGroup};
 
 // The view of the cluster.
 impl Core {
@@ -36,7 +36,7 @@ impl Core {
             groups.all(|(_, it)| it.nodes.contains(&self.context.nodes.id()));
         self.router.schedule_reroute(self.context.now);
         if is_removed {
-            self.context.effects.push(Effect::Dismissed);
+            self.context.effects.push(Effect::NodeRemoved);
         }
         true
     }
@@ -110,7 +110,12 @@ impl Core {
     /// Handles a peer's gossip: sends the changes that the peer lacks, and requests those missing
     /// locally.
     pub(super) fn on_gossip(&mut self, from: NodeId, summary: Gossip) {
-        self.check_message_gap(from, summary.life, summary.mail, summary.mail_before_restart);
+        self.check_message_gap(
+            from,
+            summary.boot_id,
+            summary.publish_count,
+            summary.publish_count_before_restart,
+        );
         self.messaging.adopt_events(summary.events, &mut self.context);
         self.adopt_limit(summary.limit);
         self.remote_keys.record(from, summary.keys);
@@ -133,7 +138,7 @@ impl Core {
     }
 
     /// Handles a peer's announcement of the groups that it leads.
-    pub(super) fn on_leaderships(&mut self, from: NodeId, led: Led) {
+    pub(super) fn on_leaderships(&mut self, from: NodeId, led: Leaderships) {
         let changed = self.context.gossip.record_leaderships(from, led);
         self.reregister_for_leaders(&changed);
         self.resend_to_leader(from, &changed);
@@ -141,8 +146,8 @@ impl Core {
 
     pub(super) fn send_gossip(&mut self, to: NodeId) {
         let summary = Gossip {
-            mail: self.messaging.pubsub.sent_count(to),
-            mail_before_restart: self.messaging.pubsub.sent_before_restart(to),
+            publish_count: self.messaging.pubsub.sent_count(to),
+            publish_count_before_restart: self.messaging.pubsub.sent_before_restart(to),
             events: self.messaging.pubsub.events(),
             limit: self.maxmemory.setting(),
             keys: self.remote_keys.outgoing(to),

@@ -8,14 +8,14 @@ use kontiki_types::{GroupId, NodeId};
 use kontiki_values::Reply;
 
 use crate::control::ReconcilerCall;
-use crate::peer::Asker;
+use crate::peer::ForwardedId;
 use crate::txn::messages::StepTicket;
 
 /// The recipient of an answer to an internal request.
 #[derive(Debug)]
 pub(super) enum InternalCaller {
     /// A peer that forwarded the request.
-    Peer(NodeId, Asker),
+    Peer(NodeId, ForwardedId),
     /// The caller whose request is the probe for its slot.
     Probe(Caller, Target),
     /// The clients blocked on this key of the group.

@@ -74,7 +74,7 @@ impl Core {
     }
 
     pub(super) fn on_published(&mut self, from: NodeId, published: Published) {
-        self.check_message_gap(from, published.life, published.number.saturating_sub(1), None);
+        self.check_message_gap(from, published.boot_id, published.number.saturating_sub(1), None);
         if self.messaging.pubsub.accept(from, published.number) {
             self.context.effects.push(Effect::Publish(published.message));
         }
@@ -90,7 +90,7 @@ impl Core {
         sent_before_restart: Option<u64>,
     ) {
         if self.messaging.pubsub.detect_gap(from, boot_id, sent, sent_before_restart) {
-            self.context.effects.push(Effect::Missed);
+            self.context.effects.push(Effect::MessagesLost);
         }
         self.open_channel(from);
     }

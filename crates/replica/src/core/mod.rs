@@ -43,7 +43,7 @@ use crate::cluster::{CatchUp, Drain, Nodes, RemoteKeys};
 use crate::context::CoreContext;
 use crate::control::ControlPlane;
 use crate::effect::Effect;
-use crate::group::{Group, GroupConfig, Node};
+use crate::group::{Group, GroupConfig, GroupContext};
 use crate::maxmemory::MaxMemory;
 use crate::messaging::Messaging;
 use crate::peer::{
@@ -60,7 +60,7 @@ use libraries::LibraryReads;
 
 /// A replica's recovered state, passed to [`Core::open`].
 #[derive(Debug)]
-pub struct Opened {
+pub struct RecoveredReplica {
     /// The group.
     pub group: GroupId,
     /// Timing and limits of the Raft core.
@@ -70,7 +70,7 @@ pub struct Opened {
     /// The state machine's last applied entry.
     pub applied: LogId,
     /// The group's cluster version.
-    pub level: ClusterVersion,
+    pub cluster_version: ClusterVersion,
     /// The applied log time.
     pub log_time: LogTime,
     /// The earliest key expiry.
@@ -301,23 +301,25 @@ impl Core {
                     });
                 }
                 PeerMessage::Info(info) => self.on_node_info(from, info),
-                PeerMessage::News(summary) => self.on_gossip(from, summary),
-                PeerMessage::Led(led) => self.on_leaderships(from, led),
+                PeerMessage::Gossip(summary) => self.on_gossip(from, summary),
+                PeerMessage::Leaderships(led) => self.on_leaderships(from, led),
                 PeerMessage::Configuration(configuration) => {
                     self.adopt_configuration(configuration);
                 }
-                PeerMessage::Ask(request) => {
+                PeerMessage::Request(request) => {
                     let seen = &mut self.seen_frames;
                     if !*is_first.get_or_insert_with(|| seen.is_first(from, frame.checksum())) {
                         continue;
                     }
                     self.on_forwarded_request(from, request);
                 }
-                PeerMessage::Answer(asker, answer) => self.on_forwarded_answer(from, asker, answer),
+                PeerMessage::Response(forwarded_id, answer) => {
+                    self.on_forwarded_answer(from, forwarded_id, answer)
+                }
                 PeerMessage::Usage(groups) => self.receive_usage(groups),
                 PeerMessage::Lock(message) => self.on_lock_message(from, message),
-                PeerMessage::Hush => self.pause_local_io(),
-                PeerMessage::Work(report) => {
+                PeerMessage::PauseIo => self.pause_local_io(),
+                PeerMessage::SlotLoad(report) => {
                     self.context.load.record_report(from, report, self.context.now)
                 }
                 PeerMessage::Published(published) => self.on_published(from, published),
@@ -485,7 +487,7 @@ impl Core {
     fn with_group<R>(
         &mut self,
         group: GroupId,
-        action: impl FnOnce(&mut Group, &mut Node<'_>) -> R,
+        action: impl FnOnce(&mut Group, &mut GroupContext<'_>) -> R,
     ) -> Option<R> {
         let result = self.with_group_clean(group, action)?;
         self.context.replicas.mark_dirty(group);
@@ -496,14 +498,14 @@ impl Core {
     fn with_group_clean<R>(
         &mut self,
         group: GroupId,
-        action: impl FnOnce(&mut Group, &mut Node<'_>) -> R,
+        action: impl FnOnce(&mut Group, &mut GroupContext<'_>) -> R,
     ) -> Option<R> {
         let replica = self.context.replicas.get_mut(group)?;
         if self.context.gossip.configuration().is_some() {
             replica
                 .follow_log_time(self.context.now, self.context.clock.estimate(self.context.now));
         }
-        let mut node = Node {
+        let mut node = GroupContext {
             config: &self.config,
             configuration: self.context.gossip.configuration(),
             chunk_bytes: self.chunk_bytes,

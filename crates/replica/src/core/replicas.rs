@@ -11,7 +11,7 @@ use kontiki_shard::SlotSet;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Index, LogId, LogTime, Member, NodeId, ReplicaId};
 
-use super::{Core, Opened};
+use super::{Core, RecoveredReplica};
 use crate::clock::GroupClock;
 use crate::effect::Effect;
 use crate::group::{AppliedState, Group, GroupStatus};
@@ -29,9 +29,17 @@ impl Core {
     ///
     /// # Errors
     /// Fails if the recovered state is inconsistent.
-    pub fn open(&mut self, opened: Opened) -> Result<(), RestartError> {
-        let Opened { group, raft, recovered, applied, level: version, log_time, next_due, seed } =
-            opened;
+    pub fn open(&mut self, opened: RecoveredReplica) -> Result<(), RestartError> {
+        let RecoveredReplica {
+            group,
+            raft,
+            recovered,
+            applied,
+            cluster_version: version,
+            log_time,
+            next_due,
+            seed,
+        } = opened;
         assert!(self.context.replicas.get(group).is_none(), "group {group} is opened twice");
         let me = raft.me;
         let mut raft = Raft::new(raft, recovered, seed, self.context.now)?;
@@ -44,7 +52,7 @@ impl Core {
         replica.set_bypassed(self.control.health.view.should_avoid(self.context.nodes.id()));
         // A lost state is replaced by a snapshot, which may skip any messages.
         if self.withheld().any(|withheld| withheld == group) {
-            self.context.effects.extend([Effect::Skipped, Effect::Missed]);
+            self.context.effects.extend([Effect::EntriesSkipped, Effect::MessagesLost]);
         }
         self.context.replicas.insert(group, replica);
         self.refresh_voters(group);

@@ -143,6 +143,6 @@ impl Core {
     pub(super) fn pause_local_io(&mut self) {
         // Consistency checks read a lot, so postpone them too.
         self.consistency_checks.postpone(self.context.now + self.config.check_interval);
-        self.context.effects.push(Effect::Hush);
+        self.context.effects.push(Effect::PauseIo);
     }
 }

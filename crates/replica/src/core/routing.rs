@@ -107,7 +107,7 @@ impl Core {
         }
     }
 
-    /// Sets whether reads are disk-bound. If so, [`Effect::Expect`] announces reads for
+    /// Sets whether reads are disk-bound. If so, [`Effect::Prefetch`] announces reads for
     /// prefetching, and nodes that lead groups forward their reads to each group's leader.
     pub fn set_reads_slow(&mut self, slow: bool) {
         self.forwarder.set_reads_slow(slow);
@@ -230,7 +230,7 @@ impl Core {
     fn answer_internal(&mut self, number: u64, answer: Response) {
         match self.internal.remove(number) {
             None => {}
-            Some(InternalCaller::Peer(node, asker)) => {
+            Some(InternalCaller::Peer(node, forwarded_id)) => {
                 let answer = match answer {
                     Response::Reply(reply) => {
                         ForwardedAnswer::Numbered(self.internal.next_number(), reply)
@@ -238,9 +238,9 @@ impl Core {
                     Response::Failed(failure) => ForwardedAnswer::Failed(failure),
                 };
                 // A later answer that overtook this one would make the gateway repeat its read.
-                let subject = (Subject::Answer(asker), answer.bytes_max());
+                let subject = (Subject::Answer(forwarded_id), answer.bytes_max());
                 self.context.frames.send_in_order(node, subject, self.context.now, |frame| {
-                    frame.answer(asker, &answer)
+                    frame.answer(forwarded_id, &answer)
                 });
             }
             Some(InternalCaller::Probe(caller, to)) => {
@@ -322,7 +322,7 @@ impl Core {
                 {
                     self.internal.insert(routed.caller.ticket, peer);
                 }
-                Some(InternalCaller::Peer(node, asker)) => {
+                Some(InternalCaller::Peer(node, forwarded_id)) => {
                     let answer = match reason {
                         ReturnReason::Closed(slot, slot_state) => {
                             ForwardedAnswer::Closed { slot, slot_state }
@@ -332,7 +332,7 @@ impl Core {
                             ForwardedAnswer::NotHere(self.context.gossip.epoch())
                         }
                     };
-                    return self.context.frames.to(node).answer(asker, &answer);
+                    return self.context.frames.to(node).answer(forwarded_id, &answer);
                 }
                 Some(cache @ InternalCaller::Libraries(_)) => {
                     self.internal.insert(routed.caller.ticket, cache);

@@ -11,8 +11,8 @@ use kontiki_values::Reply;
 
 use super::*;
 use crate::peer::{
-    Asker, BootId, EventSetting, Forwarded, ForwardedAnswer, ForwardedRequest, FrameBuilder,
-    Gossip, Led, LedGroup, LimitSetting,
+    BootId, EventSetting, Forwarded, ForwardedAnswer, ForwardedId, ForwardedRequest, FrameBuilder,
+    Gossip, Leaderships, LedGroup, LimitSetting,
 };
 
 const GROUP: GroupId = GroupId(7);
@@ -26,13 +26,13 @@ fn node() -> Core {
     Core::new(CoreSettings::new(me, Vec::new()))
 }
 
-fn opened(replica: Member) -> Opened {
-    Opened {
+fn opened(replica: Member) -> RecoveredReplica {
+    RecoveredReplica {
         group: GROUP,
         raft: Config::new(replica),
         recovered: Recovered::default(),
         applied: LogId::ZERO,
-        level: ClusterVersion::NEWEST,
+        cluster_version: ClusterVersion::NEWEST,
         log_time: LogTime(0),
         next_due: None,
         seed: 1,
@@ -93,7 +93,7 @@ fn gateway() -> Core {
         let group = LedGroup { group: GROUP, term: Term(1), voters: vec![NodeId(2), NodeId(3)] };
         let groups = if leads { vec![group] } else { Vec::new() };
         let mut frame = FrameBuilder::default();
-        frame.leaderships(&Led { life: boot_id, from: 0, to: 1, groups });
+        frame.leaderships(&Leaderships { boot_id, from: 0, to: 1, groups });
         core.receive(NodeId(from), frame.take(LogTime(0)).unwrap()).unwrap();
     }
     core
@@ -102,22 +102,22 @@ fn gateway() -> Core {
 /// The later read may have been executed first, on an older state.
 #[test]
 fn read_is_repeated_if_answers_may_be_out_of_order() {
-    let is_delivered = |core: &mut Core, (from, number): (u64, u64), asker: Asker| {
+    let is_delivered = |core: &mut Core, (from, number): (u64, u64), forwarded_id: ForwardedId| {
         let mut frame = FrameBuilder::default();
-        frame.answer(asker, &ForwardedAnswer::Numbered(number, Reply::Nil));
+        frame.answer(forwarded_id, &ForwardedAnswer::Numbered(number, Reply::Nil));
         core.set_time(Instant(core.context.now.0 + 1), LogTime(0));
         core.receive(NodeId(from), frame.take(LogTime(0)).unwrap()).unwrap();
         core.context.effects.drain(..).any(|effect| matches!(effect, Effect::Answer { .. }))
     };
     for (second, is_in_order) in [((2, 6), true), ((2, 4), false), ((3, 6), false)] {
         let mut core = gateway();
-        let askers = [0, 1].map(|ticket| {
+        let forwarded_ids = [0, 1].map(|ticket| {
             let read = RequestBody::Read(Read::Versions { keys: vec!["k".into()] });
             core.request(Target::Group(GROUP), Caller { connection: 1, ticket }, read);
             take_forwarded(&mut core).1
         });
-        assert!(is_delivered(&mut core, (2, 5), askers[0]));
-        assert_eq!(is_delivered(&mut core, second, askers[1]), is_in_order, "{second:?}");
+        assert!(is_delivered(&mut core, (2, 5), forwarded_ids[0]));
+        assert_eq!(is_delivered(&mut core, second, forwarded_ids[1]), is_in_order, "{second:?}");
         if !is_in_order {
             let (_, repeated) = take_forwarded(&mut core);
             assert!(is_delivered(&mut core, second, repeated), "{second:?}");
@@ -130,14 +130,14 @@ fn read_is_repeated_if_answers_may_be_out_of_order() {
 fn blocked_client_tries_next_node() {
     let mut core = gateway();
     block_on_key(&mut core);
-    let (first, asker) = take_forwarded(&mut core);
+    let (first, forwarded_id) = take_forwarded(&mut core);
     assert_eq!(first, NodeId(2));
     let mut frame = FrameBuilder::default();
-    frame.answer(asker, &ForwardedAnswer::NotHere(None));
+    frame.answer(forwarded_id, &ForwardedAnswer::NotHere(None));
     core.receive(first, frame.take(LogTime(0)).unwrap()).unwrap();
     core.set_time(Instant(0) + GroupConfig::default().retry_interval, LogTime(0));
     core.tick();
-    assert_eq!(take_forwarded(&mut core), (NodeId(3), asker));
+    assert_eq!(take_forwarded(&mut core), (NodeId(3), forwarded_id));
 }
 
 /// A leader sends no heartbeats to a node outside its group, so only a follower may look alive.
@@ -160,15 +160,15 @@ fn rejected_blocked_client_requests_gossip_from_suspected_peer() {
     );
     core.tick();
     block_on_key(&mut core);
-    let (stale_leader, asker) = take_forwarded(&mut core);
-    core.on_forwarded_answer(stale_leader, asker, ForwardedAnswer::NotHere(None));
+    let (stale_leader, forwarded_id) = take_forwarded(&mut core);
+    core.on_forwarded_answer(stale_leader, forwarded_id, ForwardedAnswer::NotHere(None));
     core.set_time(Instant(0) + GroupConfig::default().retry_interval, LogTime(0));
     core.tick();
     let mut recipients = Vec::new();
     for (to, frame) in frames(&mut core) {
         let (_, mut frame) = Frame::open(frame).unwrap();
         while let Some(message) = frame.next_message().unwrap() {
-            recipients.extend(matches!(message, PeerMessage::News(_)).then_some(to));
+            recipients.extend(matches!(message, PeerMessage::Gossip(_)).then_some(to));
         }
     }
     assert_eq!(recipients, [NodeId(4)]);
@@ -181,20 +181,21 @@ fn blocked_client_retries_full_local_queue() {
     let membership = Arc::new(Membership::new([replica(1)], []));
     let base = Base { id: LogId::ZERO, membership, membership_id: LogId::ZERO };
     let recovered = Recovered { base: Some(base), ..Recovered::default() };
-    core.open(Opened { recovered, ..opened(replica(1)) }).unwrap();
+    core.open(RecoveredReplica { recovered, ..opened(replica(1)) }).unwrap();
     for _ in 0..10 {
         run_until_idle(&mut core);
         core.set_time(core.next_deadline(), LogTime(0));
         core.tick();
     }
     assert!(core.context.replicas.leads(GROUP));
-    let asker = Asker { life: BootId { incarnation: Incarnation(2), boot: 1 }, number: 1 };
+    let forwarded_id =
+        ForwardedId { boot_id: BootId { incarnation: Incarnation(2), boot: 1 }, number: 1 };
     let register_remote = |core: &mut Core, read: Read| {
         let mut bytes = Vec::new();
         read.encode(&mut bytes);
         let body = ForwardedRequest::Read(bytes.into());
         let mut frame = FrameBuilder::default();
-        frame.request(&Forwarded { asker, group: GROUP, wait_ms: 0, what: body });
+        frame.request(&Forwarded { forwarded_id, group: GROUP, wait_ms: 0, what: body });
         core.receive(NodeId(2), frame.take(LogTime(0)).unwrap()).unwrap();
         run_until_idle(core)
     };
@@ -260,12 +261,12 @@ fn block_on_key(core: &mut Core) {
 }
 
 /// Returns the recipient and the id of the request that the node has just forwarded.
-fn take_forwarded(core: &mut Core) -> (NodeId, Asker) {
+fn take_forwarded(core: &mut Core) -> (NodeId, ForwardedId) {
     for (to, frame) in frames(core) {
         let (_, mut frame) = Frame::open(frame).unwrap();
         while let Some(message) = frame.next_message().unwrap() {
-            if let PeerMessage::Ask(request) = message {
-                return (to, request.asker);
+            if let PeerMessage::Request(request) = message {
+                return (to, request.forwarded_id);
             }
         }
     }
@@ -279,7 +280,7 @@ fn disk_space_change_across_restart_is_seen() {
     let membership = Arc::new(Membership::new(vec![replica(1), other], Vec::new()));
     let base = Base { id: LogId::ZERO, membership, membership_id: LogId::ZERO };
     let recovered = Recovered { base: Some(base), ..Recovered::default() };
-    core.open(Opened { recovered, ..opened(replica(1)) }).unwrap();
+    core.open(RecoveredReplica { recovered, ..opened(replica(1)) }).unwrap();
     for (boot, space) in [
         (1, StorageSpace::Enough),
         (1, StorageSpace::Reserved),
@@ -292,18 +293,18 @@ fn disk_space_change_across_restart_is_seen() {
         core.on_gossip(
             NodeId(2),
             Gossip {
-                life: boot_id,
+                boot_id,
                 epoch: None,
                 led: 0,
                 log_time: LogTime(0),
-                your_life: BootId::default(),
+                your_boot_id: BootId::default(),
                 your_led: 0,
                 space,
-                mail: 0,
+                publish_count: 0,
                 events: EventSetting::default(),
                 limit: LimitSetting::default(),
                 keys: None,
-                mail_before_restart: None,
+                publish_count_before_restart: None,
             },
         );
         assert_eq!(core.context.replicas.get_mut(GROUP).unwrap().raft().storage_space(), space);

@@ -21,7 +21,7 @@ impl Core {
         });
     }
 
-    /// Completes an [`Effect::Rehearse`](crate::Effect::Rehearse) with the result of
+    /// Completes an [`Effect::Speculate`](crate::Effect::Rehearse) with the result of
     /// [`kontiki_commands::execute_batch`]. If the batch takes effect, `trace` is emitted as
     /// [`Effect::Traced`](crate::Effect::Traced).
     pub fn batch_executed(
@@ -78,8 +78,10 @@ impl Core {
                 self.answer_after_resolve(&groups, caller, answer);
             }
             TxnOutput::Queued(caller) => {
-                if let Some(&InternalCaller::Peer(node, asker)) = self.internal.get(caller.ticket) {
-                    self.context.frames.to(node).answer(asker, &ForwardedAnswer::Queued);
+                if let Some(&InternalCaller::Peer(node, forwarded_id)) =
+                    self.internal.get(caller.ticket)
+                {
+                    self.context.frames.to(node).answer(forwarded_id, &ForwardedAnswer::Queued);
                 }
             }
         }

@@ -19,7 +19,7 @@ use kontiki_values::Reply;
 
 use super::Core;
 use super::internal::InternalCaller;
-use crate::effect::{Effect, Pace, ScriptTrace};
+use crate::effect::{Effect, ScriptTrace, TimeClass};
 use crate::group::SCRIPT_TIMEOUT;
 use crate::peer::Notice;
 use crate::routed_request::Routed;
@@ -82,13 +82,13 @@ impl Core {
             (Some((term, log_time, true)), Some(proposal)) => {
                 let batch = FIRST_BATCH + self.internal.next_number();
                 self.write_probes.insert(batch, PendingProbe { caller, validation: None });
-                let (pace, left, writes) = (Pace::Quick, SCRIPT_TIMEOUT, vec![proposal]);
-                self.context.effects.push(Effect::Rehearse {
+                let (time_class, left, writes) = (TimeClass::Quick, SCRIPT_TIMEOUT, vec![proposal]);
+                self.context.effects.push(Effect::Speculate {
                     group,
                     batch,
                     term,
                     log_time,
-                    pace,
+                    time_class,
                     left,
                     writes,
                 });
@@ -177,13 +177,13 @@ impl Core {
             };
             if !caller.is_internal() {
                 self.hint_no_effect(caller, id.0);
-            } else if let Some(&InternalCaller::Peer(node, asker)) =
+            } else if let Some(&InternalCaller::Peer(node, forwarded_id)) =
                 self.internal.get(caller.ticket)
             {
                 self.context
                     .frames
                     .to(node)
-                    .notice(group, &Notice::NoEffect { number: asker.number });
+                    .notice(group, &Notice::NoEffect { number: forwarded_id.number });
             }
         }
     }

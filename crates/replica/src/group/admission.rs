@@ -11,12 +11,12 @@ use kontiki_raft::Reason;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, NodeId, Slot};
 
-use super::{Group, Node};
+use super::{Group, GroupContext};
 use crate::ownership::{is_chunk, is_freeze};
 use crate::peer::Refusal;
 use crate::txn::locks::{QueuedWrite, Requester};
 use crate::txn::messages::{LockMessage, LockMessageKind, TxnOutput};
-use crate::txn::queue::Request;
+use crate::txn::queue::QueuedRequest;
 
 /// The leader's decision about a write.
 pub(super) enum Admission {
@@ -32,7 +32,7 @@ pub(super) enum Admission {
 
 impl Group {
     /// Decides what to do with a write.
-    pub(super) fn admit(&mut self, queued: QueuedWrite, node: &mut Node<'_>) -> Admission {
+    pub(super) fn admit(&mut self, queued: QueuedWrite, node: &mut GroupContext<'_>) -> Admission {
         let is_script = needs_speculation(&queued.proposal, node);
         let is_large = node.is_large(&queued.proposal);
         let is_plain = !is_script
@@ -71,7 +71,7 @@ impl Group {
     }
 
     /// Admits a write that was held for a hand-off.
-    pub(super) fn readmit(&mut self, queued: QueuedWrite, node: &mut Node<'_>) {
+    pub(super) fn readmit(&mut self, queued: QueuedWrite, node: &mut GroupContext<'_>) {
         let Some((request, write)) = decode(&queued.proposal) else { return };
         let admission = self.admit_write(queued.clone(), &request, write, node);
         self.finish_admission(&queued, admission, node);
@@ -82,7 +82,7 @@ impl Group {
         &mut self,
         queued: &QueuedWrite,
         admission: Admission,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         match admission {
             Admission::Propose(..) => self.propose_queued(queued, node),
@@ -97,7 +97,7 @@ impl Group {
         queued: QueuedWrite,
         request: &WriteRequest,
         write: Write,
-        node: &Node<'_>,
+        node: &GroupContext<'_>,
     ) -> Admission {
         let is_script = needs_speculation(&queued.proposal, node);
         let is_coordinated = is_script || self.spans_groups(&write, request.slot, node);
@@ -112,7 +112,7 @@ impl Group {
         }
         if is_coordinated {
             let footprint = self.declared_footprint(&write, node);
-            let mut request = Request::new(queued, footprint, node.now);
+            let mut request = QueuedRequest::new(queued, footprint, node.now);
             request.run_weight = write.data().map(WriteRun::weight);
             request.is_import = is_import(&write);
             self.leading.coordinator.push(request);
@@ -128,7 +128,7 @@ impl Group {
         step: Step,
         request: WriteRequest,
         proposal: Bytes,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) -> Admission {
         match step {
             Step::Prepare { txn, timestamp, locks, part, .. }
@@ -156,7 +156,7 @@ impl Group {
 
     /// Returns whether a write has keys in other groups. If its own slot `coordinator_slot` has moved too, the
     /// log returns it to the gateway.
-    fn spans_groups(&self, write: &Write, coordinator_slot: Slot, node: &Node<'_>) -> bool {
+    fn spans_groups(&self, write: &Write, coordinator_slot: Slot, node: &GroupContext<'_>) -> bool {
         let Some(configuration) = node.configuration else { return false };
         let is_foreign =
             |slot| slot != coordinator_slot && configuration.owner(slot) != Some(self.id);
@@ -170,7 +170,7 @@ impl Group {
     }
 
     /// Returns the keys that a write declares, by group.
-    fn declared_footprint(&self, write: &Write, node: &Node<'_>) -> Footprint {
+    fn declared_footprint(&self, write: &Write, node: &GroupContext<'_>) -> Footprint {
         let configuration = node.configuration;
         let mut footprint = Footprint::default();
         footprint.in_group(self.id);
@@ -192,7 +192,7 @@ impl Group {
         &mut self,
         from: NodeId,
         message: LockMessage,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         let LockMessage { coordinator, id, kind, .. } = message;
         match kind {
@@ -209,7 +209,7 @@ impl Group {
     }
 
     /// Proposes the writes whose locks are free, and grants locks.
-    pub(super) fn wake_waiters(&mut self, node: &mut Node<'_>) {
+    pub(super) fn wake_waiters(&mut self, node: &mut GroupContext<'_>) {
         if self.leading.locks.is_idle() {
             return;
         }
@@ -233,7 +233,7 @@ impl Group {
         }
     }
 
-    fn propose_queued(&mut self, write: &QueuedWrite, node: &mut Node<'_>) {
+    fn propose_queued(&mut self, write: &QueuedWrite, node: &mut GroupContext<'_>) {
         match self.propose(&write.proposal, node) {
             Ok(id) => {
                 write.from.into_iter().for_each(|to| self.raft.commit_is_awaited(to, id.index))
@@ -244,7 +244,12 @@ impl Group {
     }
 
     /// Tells a write's gateway why the write is not in the log.
-    pub(super) fn refuse(&mut self, write: &QueuedWrite, reason: Refusal, node: &mut Node<'_>) {
+    pub(super) fn refuse(
+        &mut self,
+        write: &QueuedWrite,
+        reason: Refusal,
+        node: &mut GroupContext<'_>,
+    ) {
         match write.from {
             Some(from) => node.frames.to(from).refused(self.id, write.id.0, write.id.1, reason),
             None => self.on_refusal(node.id, write.id, reason, node),
@@ -254,7 +259,7 @@ impl Group {
 
 /// Returns whether the leader must execute a write. In a full store, that gives each command of a run
 /// its own `maxmemory` check.
-fn needs_speculation(proposal: &[u8], node: &Node<'_>) -> bool {
+fn needs_speculation(proposal: &[u8], node: &GroupContext<'_>) -> bool {
     Proposal::needs_speculation(proposal) || node.is_store_full && Proposal::is_run(proposal)
 }
 

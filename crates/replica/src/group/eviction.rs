@@ -6,7 +6,7 @@ use kontiki_commands::Proposal;
 use kontiki_types::{Index, LogTime};
 
 use super::admission::decode;
-use super::{Group, Node};
+use super::{Group, GroupContext};
 use crate::effect::Effect;
 use crate::txn::locks::QueuedWrite;
 
@@ -27,7 +27,7 @@ pub(super) struct Eviction {
 impl Group {
     /// Starts to evict keys until the group takes at most `quota` bytes, unless an eviction is in
     /// progress.
-    pub(crate) fn evict_to(&mut self, quota: u64, node: &mut Node<'_>) {
+    pub(crate) fn evict_to(&mut self, quota: u64, node: &mut GroupContext<'_>) {
         if self.is_leader()
             && self.is_served()
             && self.eviction.pending_quota.is_none()
@@ -44,7 +44,7 @@ impl Group {
     pub(crate) fn propose_eviction(
         &mut self,
         victims: Vec<(Bytes, u64)>,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) -> Option<u64> {
         if !victims.is_empty() && self.is_leader() {
             let proposal = Proposal::evict(LogTime(0), victims).to_bytes();
@@ -56,7 +56,7 @@ impl Group {
     }
 
     /// Returns whether a write is refused because the store is full.
-    pub(super) fn is_out_of_memory(&self, proposal: &Bytes, node: &Node<'_>) -> bool {
+    pub(super) fn is_out_of_memory(&self, proposal: &Bytes, node: &GroupContext<'_>) -> bool {
         node.is_store_full && self.is_leader() && Proposal::needs_memory(proposal)
     }
 
@@ -77,14 +77,14 @@ impl Group {
 
     /// Holds a forwarded write until the awaited flush is applied. Beyond the limit on waiting
     /// requests it is dropped, and its gateway resends it.
-    pub(super) fn hold_for_flush(&mut self, write: QueuedWrite, node: &Node<'_>) {
+    pub(super) fn hold_for_flush(&mut self, write: QueuedWrite, node: &GroupContext<'_>) {
         if self.eviction.held.len() < node.config.waiting_max {
             self.eviction.held.push(write);
         }
     }
 
     /// Returns the forwarded writes that were held, if the wait for a flush is over.
-    pub(super) fn end_flush_wait(&mut self, node: &Node<'_>) -> Option<Vec<QueuedWrite>> {
+    pub(super) fn end_flush_wait(&mut self, node: &GroupContext<'_>) -> Option<Vec<QueuedWrite>> {
         let is_moot = !node.is_store_full || !self.is_leader();
         self.eviction.flush_index.take_if(|index| is_moot || self.state.applied.index >= *index)?;
         Some(std::mem::take(&mut self.eviction.held))

@@ -16,7 +16,7 @@ use kontiki_commands::Proposal;
 use kontiki_raft::{Entries, Entry, EntryData, Role};
 use kontiki_types::Index;
 
-use super::{Group, Node};
+use super::{Group, GroupContext};
 use crate::effect::Effect;
 
 /// Maximum time that an entry is buffered.
@@ -79,7 +79,7 @@ fn is_deferrable(entry: &Entry<Bytes>) -> bool {
 
 impl Group {
     /// Applies or buffers newly committed entries.
-    pub(super) fn committed(&mut self, entries: Entries<Bytes>, node: &mut Node<'_>) {
+    pub(super) fn committed(&mut self, entries: Entries<Bytes>, node: &mut GroupContext<'_>) {
         let is_first = self.lag.ranges.is_empty();
         self.lag.push(entries);
         if !self.may_lag(node) {
@@ -90,13 +90,13 @@ impl Group {
     }
 
     /// Flushes the buffer if it may no longer be deferred.
-    pub(super) fn flush_lag_if_due(&mut self, node: &mut Node<'_>) {
+    pub(super) fn flush_lag_if_due(&mut self, node: &mut GroupContext<'_>) {
         if !self.lag.ranges.is_empty() && !self.may_lag(node) {
             self.flush_lag(node);
         }
     }
 
-    fn may_lag(&self, node: &Node<'_>) -> bool {
+    fn may_lag(&self, node: &GroupContext<'_>) -> bool {
         self.role == Role::Follower
             && !node.has_tracking_clients
             && !self.lag.is_urgent
@@ -106,7 +106,7 @@ impl Group {
     }
 
     /// Sends all buffered entries to the apply stage.
-    pub(crate) fn flush_lag(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn flush_lag(&mut self, node: &mut GroupContext<'_>) {
         let Some(last) = self.lag.ranges.last().and_then(|entries| entries.last()) else { return };
         let (index, commit) = (last.id.index, self.raft.commit());
         assert!(index <= commit, "group {} applies entry {index}, beyond {commit}", self.id);

@@ -16,7 +16,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Incarnation, Index, Instant, LogId, Member, NodeId, ReplicaId, Term};
 use kontiki_values::Reply;
 
-use super::{Group, Node};
+use super::{Group, GroupContext};
 use crate::effect::Effect;
 use crate::placement::{generation_of, later_replica};
 
@@ -51,7 +51,12 @@ pub(super) struct Change {
 
 impl Group {
     /// Starts a change. The caller is answered when it completes.
-    pub(crate) fn begin_change(&mut self, caller: Caller, kind: ChangeKind, node: &mut Node<'_>) {
+    pub(crate) fn begin_change(
+        &mut self,
+        caller: Caller,
+        kind: ChangeKind,
+        node: &mut GroupContext<'_>,
+    ) {
         if let Err(failure) = self.check_change(kind) {
             return notify_callers(node, [caller], &Err(failure));
         }
@@ -184,7 +189,7 @@ impl Group {
     }
 
     /// Ends the change in progress before it has completed.
-    pub(crate) fn abandon_change(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn abandon_change(&mut self, node: &mut GroupContext<'_>) {
         if let Some(change) = self.changes.current.take() {
             // A leader that was removing itself has succeeded.
             let has_succeeded = change.kind == ChangeKind::Remove(node.id);
@@ -194,7 +199,7 @@ impl Group {
     }
 
     /// Advances the change in progress.
-    pub(super) fn drive_change(&mut self, node: &mut Node<'_>) {
+    pub(super) fn drive_change(&mut self, node: &mut GroupContext<'_>) {
         let Some(change) = self.changes.current.take() else { return };
         let result = match change.kind {
             ChangeKind::Transfer(to) => match self.leader {
@@ -225,7 +230,7 @@ impl Group {
         &mut self,
         to: NodeId,
         incarnation: Incarnation,
-        node: &Node<'_>,
+        node: &GroupContext<'_>,
     ) -> Result<bool, ChangeFailure> {
         let status = self.raft.status();
         let membership = &status.membership;
@@ -271,7 +276,11 @@ impl Group {
         self.reconfigure(node, voters, learners, status.membership_id)
     }
 
-    fn drive_remove(&mut self, from: NodeId, node: &Node<'_>) -> Result<bool, ChangeFailure> {
+    fn drive_remove(
+        &mut self,
+        from: NodeId,
+        node: &GroupContext<'_>,
+    ) -> Result<bool, ChangeFailure> {
         let status = self.raft.status();
         let membership = &status.membership;
         if membership.is_joint() || status.membership_id.index > status.commit {
@@ -289,7 +298,7 @@ impl Group {
 
     fn reconfigure(
         &mut self,
-        node: &Node<'_>,
+        node: &GroupContext<'_>,
         voters: Vec<Member>,
         learners: Vec<Member>,
         replaces: LogId,
@@ -365,7 +374,7 @@ fn new_replica(term: Term, index: Index) -> ReplicaId {
 }
 
 fn notify_callers(
-    node: &mut Node<'_>,
+    node: &mut GroupContext<'_>,
     callers: impl IntoIterator<Item = Caller>,
     result: &Result<(), ChangeFailure>,
 ) {

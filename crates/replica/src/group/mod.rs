@@ -58,7 +58,7 @@ use publications::Publications;
 use reads::Reads;
 use retention::Retention;
 use throttle::Throttle;
-use writes::{Pending, Writes};
+use writes::{PendingWrite, Writes};
 
 pub(crate) use coordinator::{QUEUED_MAX, SCRIPT_TIMEOUT};
 pub(crate) use retention::{LOG_PARTS, LogRetention};
@@ -130,7 +130,7 @@ pub struct GroupStatus {
 }
 
 /// The node-level state that a group's methods borrow.
-pub(crate) struct Node<'a> {
+pub(crate) struct GroupContext<'a> {
     pub(crate) config: &'a GroupConfig,
     pub(crate) now: Instant,
     /// This node's wall clock.
@@ -163,7 +163,7 @@ pub(crate) struct Node<'a> {
     pub(crate) internal_answers: &'a mut VecDeque<(Caller, Response)>,
 }
 
-impl Node<'_> {
+impl GroupContext<'_> {
     /// Answers an internal or external caller.
     pub(crate) fn answer(&mut self, caller: Caller, answer: Response) {
         if caller.is_internal() {
@@ -366,14 +366,14 @@ impl Group {
     }
 
     /// Accepts a read or a write.
-    pub(crate) fn submit(&mut self, routed: Routed, node: &mut Node<'_>) {
+    pub(crate) fn submit(&mut self, routed: Routed, node: &mut GroupContext<'_>) {
         let Routed { caller, to, request: body, deadline, attempts } = routed;
         match body {
             RequestBody::Read(read) => {
                 self.read_after_handoffs(PendingRead { caller, read, to, deadline }, node);
             }
             RequestBody::Write(write) => {
-                let pending = Pending::new(caller, to, write.proposal, deadline, attempts);
+                let pending = PendingWrite::new(caller, to, write.proposal, deadline, attempts);
                 self.write((write.client, write.seq), pending, node);
             }
         }
@@ -388,7 +388,7 @@ impl Group {
     pub(crate) fn return_moved_requests(
         &mut self,
         mut owns: impl FnMut(Slot) -> bool,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         self.release_held_reads(Instant::MAX, node);
         let mut has_moved = |to| matches!(to, Target::Slot(slot) if !owns(slot));
@@ -435,7 +435,7 @@ impl Group {
 
     /// Estimates the leader's current timestamp from the locally sampled clocks. The applied log
     /// time is no guide on a replica that has been offline.
-    pub(crate) fn estimate_timestamp(&self, node: &Node<'_>) -> LogTime {
+    pub(crate) fn estimate_timestamp(&self, node: &GroupContext<'_>) -> LogTime {
         let voters = self.voters.iter().copied();
         self.clock.clone().next_timestamp(node.now, node.clocks, node.id, node.wall, voters)
     }
@@ -525,7 +525,7 @@ impl Group {
     }
 
     /// Fires the expired timers.
-    pub(crate) fn tick(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn tick(&mut self, node: &mut GroupContext<'_>) {
         if self.raft.next_deadline() <= node.now {
             self.raft.tick(node.now);
         }
@@ -542,7 +542,7 @@ impl Group {
 
     /// Proposes a tick on the leader when a key has expired, so that log time advances without
     /// writes (rule "log time").
-    fn tick_log_time(&mut self, node: &mut Node<'_>) {
+    fn tick_log_time(&mut self, node: &mut GroupContext<'_>) {
         let due =
             |group: &Self| group.state.next_due.is_some_and(|due| group.log_time(node.now) >= due);
         let may_propose =
@@ -581,7 +581,7 @@ impl Group {
     }
 
     /// Starts the waiting work, and passes the Raft core's outputs to the node.
-    pub(crate) fn flush(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn flush(&mut self, node: &mut GroupContext<'_>) {
         if self.has_requests() && self.is_behind() {
             self.return_all_requests(node);
         }
@@ -661,20 +661,20 @@ impl Group {
     }
 
     /// Notifies the Raft core that the leader's node has timed out.
-    pub(crate) fn on_leader_down(&mut self, node: &Node<'_>) {
+    pub(crate) fn on_leader_down(&mut self, node: &GroupContext<'_>) {
         if let Some(leader) = self.raft.leader() {
             self.raft.peer_down(node.now, leader);
         }
     }
 
     /// Sends a notice to the other replicas.
-    fn notify_replicas(&self, notice: &Notice, node: &mut Node<'_>) {
+    fn notify_replicas(&self, notice: &Notice, node: &mut GroupContext<'_>) {
         for member in self.raft.membership().members().filter(|it| it.node != self.me.node) {
             node.frames.to(member.node).notice(self.id, notice);
         }
     }
 
-    pub(crate) fn on_notice(&mut self, from: NodeId, notice: Notice, node: &mut Node<'_>) {
+    pub(crate) fn on_notice(&mut self, from: NodeId, notice: Notice, node: &mut GroupContext<'_>) {
         match notice {
             // It concerns the router.
             Notice::NoEffect { .. } => {}
@@ -697,7 +697,7 @@ impl Group {
         &mut self.traffic[index].1
     }
 
-    fn handle_output(&mut self, output: Output<Bytes>, node: &mut Node<'_>) {
+    fn handle_output(&mut self, output: Output<Bytes>, node: &mut GroupContext<'_>) {
         let group = self.id;
         match output {
             Output::Send(message) => {
@@ -750,7 +750,7 @@ impl Group {
         role: Role,
         term: Term,
         leader: Option<Member>,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         assert!(
             term >= self.term,
@@ -791,7 +791,7 @@ impl Group {
     /// Records an installed snapshot, which moves the applied index to `applied`.
     pub(crate) fn installed(
         &mut self,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
         applied: LogId,
         log_time: LogTime,
         next_due: Option<LogTime>,
@@ -809,13 +809,13 @@ impl Group {
 
     /// Returns all waiting requests to the router, and ends any membership change, before the
     /// replica is closed.
-    pub(crate) fn abandon(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn abandon(&mut self, node: &mut GroupContext<'_>) {
         self.return_all_requests(node);
         self.abandon_change(node);
         self.poll_publications(Instant::MAX, node);
     }
 
-    fn return_all_requests(&mut self, node: &mut Node<'_>) {
+    fn return_all_requests(&mut self, node: &mut GroupContext<'_>) {
         self.release_held_reads(Instant::MAX, node);
         self.return_writes(ReturnReason::ReplicaUnavailable, &mut |_| true, node);
         self.return_reads(ReturnReason::ReplicaUnavailable, &mut |_| true, node);

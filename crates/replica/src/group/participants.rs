@@ -6,12 +6,16 @@ use kontiki_raft::{Entries, EntryData};
 use kontiki_routing::{Caller, Response};
 use kontiki_types::Index;
 
-use super::{Group, Node};
+use super::{Group, GroupContext};
 use crate::txn::messages::TxnOutput;
 
 impl Group {
     /// Records the participants of the committed entries that may answer local writes.
-    pub(super) fn record_participants(&mut self, entries: &Entries<Bytes>, node: &Node<'_>) {
+    pub(super) fn record_participants(
+        &mut self,
+        entries: &Entries<Bytes>,
+        node: &GroupContext<'_>,
+    ) {
         if node.configuration.is_none() || self.writes.len() == 0 {
             return;
         }
@@ -37,7 +41,7 @@ impl Group {
         index: Index,
         caller: Caller,
         answer: Response,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         match self.participants.get(&index).cloned() {
             Some(groups) => {

@@ -18,7 +18,7 @@ use kontiki_routing::{Caller, Response};
 use kontiki_types::{ClientId, Index, Instant, Member, NodeId, Term};
 
 use super::coordinator::STEP_CONNECTION;
-use super::{Group, Node};
+use super::{Group, GroupContext};
 use crate::peer::Notice;
 
 const DELIVERY_TIMEOUT: Duration = Duration::from_millis(250);
@@ -118,7 +118,7 @@ impl Group {
 
     /// Reports the last entry with messages to a member whose snapshot may skip it. One that has
     /// joined since then has received the messages from their proposers.
-    pub(super) fn announce_messages(&self, to: Member, node: &mut Node<'_>) {
+    pub(super) fn announce_messages(&self, to: Member, node: &mut GroupContext<'_>) {
         if self.publications.delivered_by.as_ref().is_some_and(|it| it.contains(to)) {
             let index = self.publications.delivered;
             node.frames.to(to.node).notice(self.id, &Notice::Delivered { index });
@@ -126,7 +126,7 @@ impl Group {
     }
 
     /// Starts the barrier of entries whose messages this replica has delivered.
-    pub(crate) fn messages_delivered(&mut self, entries: &[Index], node: &mut Node<'_>) {
+    pub(crate) fn messages_delivered(&mut self, entries: &[Index], node: &mut GroupContext<'_>) {
         let Some(&index) = entries.last() else { return };
         self.publications.delivered = index;
         self.publications.delivered_by =
@@ -145,7 +145,7 @@ impl Group {
         &mut self,
         (client, index): (ClientId, Index),
         (caller, answer): (Caller, Response),
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         let publications = &mut self.publications;
         if !publications.is_delivered(index)
@@ -158,7 +158,7 @@ impl Group {
     }
 
     /// Ends the barriers that are complete, or that time out by `now`.
-    pub(super) fn poll_publications(&mut self, now: Instant, node: &mut Node<'_>) {
+    pub(super) fn poll_publications(&mut self, now: Instant, node: &mut GroupContext<'_>) {
         let Publications { pending, peers, delivered, .. } = &mut self.publications;
         let before = pending.len();
         'entries: while let Some(entry) = pending.first_entry() {

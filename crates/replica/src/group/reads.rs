@@ -13,7 +13,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Index, Instant, LogTime};
 
 use super::handoff::HeldReads;
-use super::{Group, Node};
+use super::{Group, GroupContext};
 use crate::effect::Effect;
 use crate::routed_request::{ReturnReason, Returned, is_ordered};
 
@@ -78,7 +78,7 @@ impl Reads {
 
 impl Group {
     /// Queues a read for the next round.
-    pub(super) fn read(&mut self, question: PendingRead, node: &mut Node<'_>) {
+    pub(super) fn read(&mut self, question: PendingRead, node: &mut GroupContext<'_>) {
         if self.reads.count >= node.config.waiting_max {
             return node.fail(question.caller, Failure::Overloaded);
         }
@@ -103,7 +103,7 @@ impl Group {
 
     /// Requeues reads of a key that has expired by the clock but not yet in log time, so that they
     /// wait for the tick.
-    pub(crate) fn requeue_reads(&mut self, reads: Vec<PendingRead>, node: &mut Node<'_>) {
+    pub(crate) fn requeue_reads(&mut self, reads: Vec<PendingRead>, node: &mut GroupContext<'_>) {
         let (clock, pinned) = (self.clock.estimate(node.now), &mut self.reads.pinned_clocks);
         for read in &reads {
             pinned.entry((read.deadline, read.caller)).or_insert(clock);
@@ -124,7 +124,7 @@ impl Group {
 
     /// Executes reads once all committed entries are applied, without confirming leadership. A leader
     /// with a slow disk applies an entry after its followers have acknowledged it to their clients.
-    pub(crate) fn read_committed(&mut self, reads: Vec<PendingRead>, node: &mut Node<'_>) {
+    pub(crate) fn read_committed(&mut self, reads: Vec<PendingRead>, node: &mut GroupContext<'_>) {
         self.reads.count += reads.len();
         self.reads.confirmed.entry(self.raft.commit()).or_default().extend(reads);
         self.release_reads(node);
@@ -137,7 +137,7 @@ impl Group {
     }
 
     /// Executes the held reads again. Their read index is still valid.
-    pub(crate) fn retry_locked_reads(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn retry_locked_reads(&mut self, node: &mut GroupContext<'_>) {
         if !self.reads.locked.is_empty() {
             let locked = std::mem::take(&mut self.reads.locked);
             self.reads.confirmed.entry(Index(0)).or_default().extend(locked);
@@ -146,7 +146,7 @@ impl Group {
     }
 
     /// Requests a read index for all accumulated reads, and emits those that need none.
-    pub(super) fn begin_reads(&mut self, node: &mut Node<'_>) {
+    pub(super) fn begin_reads(&mut self, node: &mut GroupContext<'_>) {
         if !self.is_served() {
             return;
         }
@@ -162,13 +162,13 @@ impl Group {
             let queued = std::mem::take(&mut self.reads.queued);
             if node.reads_are_slow {
                 let reads = queued.iter().map(|question| question.read.clone()).collect();
-                node.effects.push(Effect::Expect { group: self.id, reads });
+                node.effects.push(Effect::Prefetch { group: self.id, reads });
             }
             self.reads.in_flight.insert(token, queued);
         }
     }
 
-    pub(super) fn read_ready(&mut self, token: u64, index: Index, node: &mut Node<'_>) {
+    pub(super) fn read_ready(&mut self, token: u64, index: Index, node: &mut GroupContext<'_>) {
         let Some(reads) = self.reads.in_flight.remove(&token) else { return };
         self.reads.confirmed.entry(index).or_default().extend(reads);
         self.release_reads(node);
@@ -186,7 +186,7 @@ impl Group {
 
     /// Emits the reads whose index has been sent to the apply stage. The stage works in order, so
     /// it will have applied that index before it executes them.
-    pub(super) fn release_reads(&mut self, node: &mut Node<'_>) {
+    pub(super) fn release_reads(&mut self, node: &mut GroupContext<'_>) {
         let mut last_emitted = self.lag.last_emitted;
         if injected(InjectedBug::ReadBeforeApply) {
             last_emitted = Index(u64::MAX - 1);
@@ -215,7 +215,7 @@ impl Group {
     }
 
     /// Removes the pending [ordered](is_ordered) reads.
-    pub(crate) fn take_ordered_reads(&mut self, node: &Node<'_>) -> Vec<PendingRead> {
+    pub(crate) fn take_ordered_reads(&mut self, node: &GroupContext<'_>) -> Vec<PendingRead> {
         let mut taken = Vec::new();
         for list in self.reads.lists() {
             taken.extend(list.extract_if(.., |read| is_ordered_at(read, node)));
@@ -229,7 +229,7 @@ impl Group {
         &mut self,
         reason: ReturnReason,
         predicate: &mut dyn FnMut(Target) -> bool,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         let (group, before) = (self.id, node.returned.len());
         for list in self.reads.lists() {
@@ -241,7 +241,7 @@ impl Group {
     }
 
     /// Fails the reads that have timed out.
-    pub(super) fn expire_reads(&mut self, node: &mut Node<'_>) {
+    pub(super) fn expire_reads(&mut self, node: &mut GroupContext<'_>) {
         let (now, mut expired) = (node.now, 0);
         for list in self.reads.lists() {
             for question in list.extract_if(.., |question| question.deadline <= now) {
@@ -256,6 +256,6 @@ impl Group {
     }
 }
 
-fn is_ordered_at(read: &PendingRead, node: &Node<'_>) -> bool {
+fn is_ordered_at(read: &PendingRead, node: &GroupContext<'_>) -> bool {
     is_ordered(read.caller, read.to, &read.read, node.configuration.is_some())
 }

@@ -18,7 +18,7 @@ use kontiki_types::{Index, Instant, LogTime};
 
 use super::admission::{Admission, may_use_reserve};
 use super::write_table::Id;
-use super::{Group, Node, QUEUED_MAX};
+use super::{Group, GroupContext, QUEUED_MAX};
 use crate::peer::Refusal;
 use crate::txn::locks::QueuedWrite;
 
@@ -61,7 +61,7 @@ impl Staging {
     }
 }
 
-impl Node<'_> {
+impl GroupContext<'_> {
     /// Returns whether a proposal is a write that takes several entries.
     #[inline]
     pub(super) fn is_large(&self, proposal: &[u8]) -> bool {
@@ -75,7 +75,7 @@ impl Group {
         &mut self,
         write: &QueuedWrite,
         request: &WriteRequest,
-        node: &Node<'_>,
+        node: &GroupContext<'_>,
     ) -> Option<Admission> {
         if let Some(upload) = self.leading.staging.0.get(&write.id) {
             // A native client may reuse an id for another command.
@@ -99,7 +99,7 @@ impl Group {
     }
 
     /// Proposes the next chunk of each write whose previous one is applied.
-    pub(super) fn advance_staging(&mut self, node: &mut Node<'_>) {
+    pub(super) fn advance_staging(&mut self, node: &mut GroupContext<'_>) {
         if self.leading.staging.is_empty() {
             return;
         }
@@ -114,7 +114,7 @@ impl Group {
         }
     }
 
-    fn propose_chunk(&mut self, id: Id, node: &mut Node<'_>) {
+    fn propose_chunk(&mut self, id: Id, node: &mut GroupContext<'_>) {
         // The last chunk and the write's own entry share a round.
         let room = 2 * large_bytes(node.chunk_bytes);
         let Some(upload) = self.leading.staging.0.get(&id).filter(|_| self.raft.has_room_for(room))
@@ -173,14 +173,14 @@ impl Group {
         self.leading.staging.0.remove(&id);
     }
 
-    fn abandon_staging(&mut self, id: Id, node: &mut Node<'_>) {
+    fn abandon_staging(&mut self, id: Id, node: &mut GroupContext<'_>) {
         if let Some(upload) = self.leading.staging.0.remove(&id).filter(|it| it.rest.staged > 0) {
             self.resolve(upload.txn.id, &[self.id].into(), false, node);
         }
     }
 
     /// Abandons all writes, at the end of a leadership.
-    pub(super) fn end_staging(&mut self, node: &mut Node<'_>) {
+    pub(super) fn end_staging(&mut self, node: &mut GroupContext<'_>) {
         while let Some(&id) = self.leading.staging.0.keys().next() {
             self.abandon_staging(id, node);
         }

@@ -16,7 +16,7 @@ use kontiki_types::{ClusterVersion, Index, Instant, LogId, LogTime, NodeId, Term
 
 use super::admission::Admission;
 use super::write_table::{Id, WriteTable};
-use super::{Group, Node, QUEUED_MAX};
+use super::{Group, GroupContext, QUEUED_MAX};
 use crate::ownership::required_version_of_call;
 use crate::peer::Refusal;
 use crate::routed_request::{ReturnReason, Returned, Routed, renew_deadline, timeout_failure};
@@ -39,7 +39,7 @@ const STAGING_TIME_PER_MIB: Duration = Duration::from_millis(500);
 
 /// A write that has not been applied locally yet.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingWrite {
     caller: Caller,
     to: Target,
     /// The encoded proposal. The leader fills in the timestamp.
@@ -65,7 +65,7 @@ pub(super) struct Pending {
 
 #[derive(Debug, Default)]
 pub(super) struct Writes {
-    pending: WriteTable<Pending>,
+    pending: WriteTable<PendingWrite>,
     /// Whether some writes may not have been dispatched to a leader.
     has_undispatched: bool,
     /// Index of each connection's last applied write.
@@ -92,7 +92,7 @@ impl Writes {
     }
 }
 
-impl Pending {
+impl PendingWrite {
     pub(super) fn new(
         caller: Caller,
         to: Target,
@@ -124,7 +124,7 @@ impl Pending {
 
     /// Restarts the timeout of a write that the leader has queued. It is waiting for other clients,
     /// not for a majority.
-    fn extend_deadline(&mut self, timeout: Duration, node: &mut Node<'_>) {
+    fn extend_deadline(&mut self, timeout: Duration, node: &mut GroupContext<'_>) {
         let limit = *self.queued_until.get_or_insert(node.now + QUEUED_MAX);
         self.deadline = self.deadline.max(node.now.min(limit) + timeout);
         if self.caller.is_internal() {
@@ -175,7 +175,7 @@ impl Group {
     }
 
     /// Accepts a write and dispatches it to the leader.
-    pub(super) fn write(&mut self, id: Id, mut pending: Pending, node: &mut Node<'_>) {
+    pub(super) fn write(&mut self, id: Id, mut pending: PendingWrite, node: &mut GroupContext<'_>) {
         if self.writes.len() >= node.config.waiting_max {
             let is_definite = pending.attempts == 0;
             let failure = if is_definite { Failure::Overloaded } else { Failure::Unknown };
@@ -201,7 +201,12 @@ impl Group {
     }
 
     /// Proposes a write if this node is the leader, and otherwise forwards it to the leader.
-    fn dispatch(&mut self, id: Id, pending: &mut Pending, node: &mut Node<'_>) -> Dispatch {
+    fn dispatch(
+        &mut self,
+        id: Id,
+        pending: &mut PendingWrite,
+        node: &mut GroupContext<'_>,
+    ) -> Dispatch {
         let Some(leader) = self.leader else { return Dispatch::Later };
         if pending.backoff_until.is_some_and(|until| until > node.now) {
             return Dispatch::Later;
@@ -277,7 +282,7 @@ impl Group {
     pub(super) fn propose(
         &mut self,
         proposal: &Bytes,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) -> Result<LogId, Reason> {
         self.propose_at(proposal, None, node)
     }
@@ -287,7 +292,7 @@ impl Group {
         &mut self,
         proposal: &Bytes,
         timestamp: Option<LogTime>,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) -> Result<LogId, Reason> {
         let timestamp = match timestamp.or_else(|| self.leading.locks.frozen_time()) {
             Some(timestamp) => timestamp,
@@ -342,7 +347,7 @@ impl Group {
     }
 
     /// Admits the writes that have waited for a flush, once it is applied.
-    pub(crate) fn resume_after_flush(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn resume_after_flush(&mut self, node: &mut GroupContext<'_>) {
         let Some(held) = self.end_flush_wait(node) else { return };
         for QueuedWrite { id, from, proposal } in held {
             if let Some(from) = from {
@@ -366,7 +371,7 @@ impl Group {
     }
 
     /// Proposes an upgrade to cluster version `version`, if the group's is lower.
-    pub(crate) fn propose_upgrade(&mut self, version: ClusterVersion, node: &mut Node<'_>) {
+    pub(crate) fn propose_upgrade(&mut self, version: ClusterVersion, node: &mut GroupContext<'_>) {
         if version <= self.state.cluster_version
             || !self.is_leader()
             || self.state.applied.index < self.leading.upgrade_index
@@ -380,7 +385,7 @@ impl Group {
     }
 
     /// Proposes a tick, an entry that only advances log time.
-    pub(super) fn propose_tick(&mut self, node: &mut Node<'_>) {
+    pub(super) fn propose_tick(&mut self, node: &mut GroupContext<'_>) {
         let tick = Proposal::tick(kontiki_types::LogTime(0)).to_bytes();
         match self.propose(&tick, node) {
             Ok(id) => self.leading.ticks.proposed(node.now, id.index),
@@ -399,7 +404,7 @@ impl Group {
     }
 
     /// Proposes a consistency check.
-    pub(crate) fn propose_check(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn propose_check(&mut self, node: &mut GroupContext<'_>) {
         let from = self.state.checked.map_or(0, |checked| checked.next);
         let previous = self.state.checked.map(|checked| (checked.at, checked.sum));
         let check = Check { from, before: previous };
@@ -420,7 +425,7 @@ impl Group {
         from: NodeId,
         id: Id,
         proposal: &Bytes,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         // Every replica must be able to apply every entry, so reject a corrupt command, or one from
         // a newer release, before it reaches the log.
@@ -462,7 +467,7 @@ impl Group {
         from: NodeId,
         id: Id,
         reason: Refusal,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         let Some(pending) = self.writes.pending.get_mut(&id) else { return };
         if !matches!(pending.last_dispatch, Some((_, to, _)) if to == from) {
@@ -497,7 +502,7 @@ impl Group {
         &mut self,
         outcomes: Vec<Outcome>,
         log_time: LogTime,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) -> bool {
         let (mut needs_dispatch, mut was_returned) = (false, false);
         let mut answered = BTreeSet::new();
@@ -568,7 +573,7 @@ impl Group {
     }
 
     /// Returns to the router a write whose entry had no effect.
-    fn return_write(&mut self, id: Id, reason: ReturnReason, node: &mut Node<'_>) {
+    fn return_write(&mut self, id: Id, reason: ReturnReason, node: &mut GroupContext<'_>) {
         if let Some(pending) = self.writes.pending.remove(&id) {
             let routed = pending.into_routed(id);
             node.returned.push_back(Returned { group: self.id, routed, reason });
@@ -580,7 +585,7 @@ impl Group {
         &mut self,
         reason: ReturnReason,
         predicate: &mut dyn FnMut(Target) -> bool,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         for id in self.writes.pending.select(|_| true) {
             if self.writes.pending.get_mut(&id).is_some_and(|pending| predicate(pending.to)) {
@@ -604,12 +609,12 @@ impl Group {
     }
 
     /// Dispatches all pending writes to a new leader.
-    pub(super) fn redispatch_writes(&mut self, node: &mut Node<'_>) {
+    pub(super) fn redispatch_writes(&mut self, node: &mut GroupContext<'_>) {
         self.writes.pending.update_all(|pending| pending.last_dispatch = None);
         self.dispatch_pending(node);
     }
 
-    pub(crate) fn dispatch_pending(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn dispatch_pending(&mut self, node: &mut GroupContext<'_>) {
         let mut writes = std::mem::take(&mut self.writes.pending);
         self.writes.has_undispatched = false;
         for id in writes.select(|pending| pending.last_dispatch.is_none()) {
@@ -628,7 +633,7 @@ impl Group {
 
     /// Fails the writes that have timed out, and resends those that a leader has left unanswered
     /// for too long.
-    pub(super) fn retry_writes(&mut self, node: &mut Node<'_>) {
+    pub(super) fn retry_writes(&mut self, node: &mut GroupContext<'_>) {
         let bytes = self.writes.pending.sum(|write| retry_weight(&write.proposal));
         let factor = u32::try_from(bytes / BYTES_PER_RETRY_EXTENSION).unwrap_or(u32::MAX);
         let retry_after = node.config.retry_after.saturating_mul(factor.saturating_add(1));

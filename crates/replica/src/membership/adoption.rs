@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use kontiki_types::{CollectBTree, NodeId};
 
 use super::automation::{AutoGroups, Automation, AutomationSettings};
-use super::planner::{Planner, SHARDED_REPLICAS};
+use super::planner::{PlacementPlanner, SHARDED_REPLICAS};
 use super::roster::RosterChange;
 
-impl Planner {
+impl PlacementPlanner {
     /// Returns the replication factor under `auto`. It holds from the first node with that setting
     /// on, or a store that grows meanwhile would get a replica on every node, and keep it.
     pub(super) fn auto_replicas(&self) -> Option<usize> {

@@ -3,7 +3,7 @@
 //! - The [`Roster`] is the source of truth. It is stored in the *metadata group*, which is the
 //!   controller or the only group of an unsharded store. That group's leader writes it, and every
 //!   node caches it.
-//! - The [`Planner`] derives the next roster and the desired placements from a node's view.
+//! - The [`PlacementPlanner`] derives the next roster and the desired placements from a node's view.
 //!   The planner also replaces lost nodes and chooses the groups, by its [`AutomationSettings`].
 //! - Each leader then changes its group's voters, one [step](crate::placement) at a time.
 //! - A starting node is fenced until its peers' evidence shows that its directory is no stale copy.
@@ -32,7 +32,7 @@ use kontiki_types::{GroupId, Member, NodeId};
 
 pub use automation::{AutoGroups, AutomationSettings, auto_group_count};
 pub use evidence::BootTokens;
-pub use planner::{ClusterSettings, NodeSettings, Planner, SHARDED_REPLICAS};
+pub use planner::{ClusterSettings, NodeSettings, PlacementPlanner, SHARDED_REPLICAS};
 pub(crate) use planner::{Observations, Stall};
 pub use progress::BlockedMoves;
 pub(crate) use progress::describe_changes;

@@ -8,7 +8,7 @@ use kontiki_shard::{Observed, Op};
 use kontiki_types::{CollectBTree, Epoch, GroupId, Instant, NodeId};
 
 use super::automation::Cause;
-use super::planner::{Planner, are_same_nodes};
+use super::planner::{PlacementPlanner, are_same_nodes};
 use super::reshape::{Need, ReshapeStep};
 
 /// The time for which a number of groups must be due, so that nodes which start together count once.
@@ -65,7 +65,7 @@ impl Pacing {
     /// Returns the next step under `auto`. Requires that the roster has no other change pending.
     pub(crate) fn next(
         &mut self,
-        planner: &Planner,
+        planner: &PlacementPlanner,
         controller: Option<ControllerState<'_>>,
         loads: impl FnOnce() -> Loads,
         now: Instant,
@@ -119,7 +119,7 @@ impl Pacing {
 
     fn sample_skew(
         &mut self,
-        planner: &Planner,
+        planner: &PlacementPlanner,
         loads: impl FnOnce() -> Loads,
         now: Instant,
     ) -> Paced {

@@ -55,7 +55,7 @@ impl ClusterSettings {
 
 /// A snapshot of a node's view of the cluster, and the plans that follow from it.
 #[derive(Clone, Debug, Default)]
-pub struct Planner {
+pub struct PlacementPlanner {
     pub(crate) roster: Arc<Roster>,
     pub(crate) configuration: Option<Arc<Configuration>>,
     /// The known nodes, each with whether it is alive.
@@ -103,7 +103,7 @@ impl Stall {
     }
 }
 
-impl Planner {
+impl PlacementPlanner {
     /// Derives the policy. `is_long_down` tells a node that was stopped from one that restarts.
     pub(crate) fn with_policy(
         mut self,
@@ -190,7 +190,7 @@ impl Planner {
         self.check_removal(&[node])
     }
 
-    /// Like [`Planner::check_decommission`], for the removal of all of `nodes`.
+    /// Like [`PlacementPlanner::check_decommission`], for the removal of all of `nodes`.
     ///
     /// # Errors
     /// Returns the reason for an operator.

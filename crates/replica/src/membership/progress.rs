@@ -5,7 +5,7 @@ use std::time::Duration;
 use kontiki_types::{GroupId, NodeId};
 
 use super::automation::{Automation, Cause};
-use super::planner::{Draft, Planner, are_same_nodes};
+use super::planner::{Draft, PlacementPlanner, are_same_nodes};
 use super::repair::Obstacle;
 use super::reshape::{Blocker, Need};
 use super::roster::NodeState;
@@ -23,7 +23,7 @@ pub struct BlockedMoves {
     pub has_reshard: bool,
 }
 
-impl Planner {
+impl PlacementPlanner {
     /// Returns a sentence for each automatic move that is due, in progress or waiting.
     pub fn progress(&self) -> Vec<String> {
         let (automation, draft) = (&self.roster.automation, self.draft());

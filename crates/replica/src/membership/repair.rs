@@ -9,7 +9,7 @@ use std::time::Duration;
 use kontiki_types::{CollectBTree, GroupId, NodeId};
 
 use super::automation::Automation;
-use super::planner::{Draft, Planner};
+use super::planner::{Draft, PlacementPlanner};
 use crate::silence;
 
 /// The reason why a replica stays where it is.
@@ -21,7 +21,7 @@ pub(super) enum Obstacle {
     DiskSpace,
 }
 
-impl Planner {
+impl PlacementPlanner {
     pub(super) fn replace_after(&self) -> Option<Duration> {
         Some(Duration::from_millis(self.roster.automation.replace_after_ms))
             .filter(|it| !it.is_zero())

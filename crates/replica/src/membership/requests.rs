@@ -6,9 +6,9 @@ use kontiki_shard::Configuration;
 use kontiki_shard::balance::{self, PlacementPolicy, Placements};
 use kontiki_types::{CollectBTree, NodeId};
 
-use super::planner::{Planner, SHARDED_REPLICAS};
+use super::planner::{PlacementPlanner, SHARDED_REPLICAS};
 
-impl Planner {
+impl PlacementPlanner {
     /// Returns the placement of a new group.
     pub fn place_group(&self, configuration: &Configuration) -> Vec<NodeId> {
         balance::choose(

@@ -10,7 +10,7 @@ use kontiki_shard::{Configuration, Op, SlotSet};
 use kontiki_types::{CollectBTree, GroupId, Incarnation, NodeId, Slot};
 
 use super::automation::{Automation, Cause, SlotPlan, auto_group_count};
-use super::planner::{Draft, Planner, SHARDED_REPLICAS, are_same_nodes};
+use super::planner::{Draft, PlacementPlanner, SHARDED_REPLICAS, are_same_nodes};
 use super::roster::NodeState;
 use super::space::copy_cost;
 
@@ -70,7 +70,7 @@ impl SlotPlan {
     }
 }
 
-impl Planner {
+impl PlacementPlanner {
     /// Returns the members that stay, whether they run or not.
     pub(super) fn members(&self) -> impl Iterator<Item = NodeId> {
         let active = self.roster.nodes.iter().filter(|(_, it)| it.state == NodeState::Active);

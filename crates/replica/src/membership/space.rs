@@ -6,7 +6,7 @@
 use kontiki_shard::balance::Suitability;
 use kontiki_types::{GroupId, NodeId};
 
-use super::planner::{Draft, Planner};
+use super::planner::{Draft, PlacementPlanner};
 
 /// Returns the peak space that a copy of `bytes` of data takes at its receiver.
 pub(crate) fn copy_cost(bytes: u64) -> u64 {
@@ -22,7 +22,7 @@ pub(crate) fn replica_cost(data_bytes: u64, log_bytes: u64) -> u64 {
     copy_cost(data_bytes.max(log_bytes)).saturating_add(log_bytes)
 }
 
-impl Planner {
+impl PlacementPlanner {
     /// Returns the space that a node offers. It is unlimited if the node does not report it.
     pub(crate) fn offered_space(&self, node: NodeId) -> u64 {
         self.seen.reports.get(&node).and_then(|it| it.free_bytes).unwrap_or(u64::MAX)

@@ -30,7 +30,7 @@ impl View {
         view
     }
 
-    fn planner(&self) -> Planner {
+    fn planner(&self) -> PlacementPlanner {
         let info = |id| NodeInfo {
             id: NodeId(id),
             cluster_version: ClusterVersion::NEWEST,
@@ -40,12 +40,12 @@ impl View {
         let own = NodeSettings { cluster_size: self.cluster_size, ..NodeSettings::default() };
         let nodes = known.clone().map(|id| (NodeId(id), own.clone())).collect();
         let controller = Controller::bootstrap(&[(FIRST_GROUP, ids(&[1, 2, 3]))]);
-        let planner = Planner {
+        let planner = PlacementPlanner {
             roster: Arc::new(self.roster.clone()),
             configuration: self.is_sharded.then(|| Arc::new(controller.configuration().clone())),
             nodes: known.map(|id| (info(id), !self.down.contains(&id))).collect(),
             voters: ids(&[1, 2, 3]),
-            ..Planner::default()
+            ..PlacementPlanner::default()
         };
         let settings = ClusterSettings { nodes, replicas: self.replicas };
         planner.with_policy(&settings, &info(1), |id| self.down.contains(&id.0))

@@ -99,8 +99,8 @@ impl Messaging {
         let Some(replica) = context.replicas.get(group).filter(|_| group != CONTROLLER) else {
             return;
         };
-        context.effects.push(Effect::Skipped);
-        context.effects.extend(replica.has_undelivered_messages().then_some(Effect::Missed));
+        context.effects.push(Effect::EntriesSkipped);
+        context.effects.extend(replica.has_undelivered_messages().then_some(Effect::MessagesLost));
         for peer in self.dependent_peers(group, replica, context) {
             self.pubsub.signal_gap(peer);
         }

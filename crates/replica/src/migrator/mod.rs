@@ -32,9 +32,9 @@ use kontiki_commands::command::txn::staged_write::large_bytes;
 use kontiki_kv::{Machine, MachineError, SizeEstimate, SizeEstimator};
 use kontiki_routing::{RequestBody, Response, SessionWrite};
 use kontiki_shard::{
-    Answer as ShardAnswer, Call, GroupOp, ImportStatus, Limits, Move, MoveId, Op, Phase, Query,
-    Side, SlotSet, Source, Stage, Step, Tag, Then, Told, Verdict, Why, source_stage, source_step,
-    target_stage, target_step,
+    AfterAbort, Answer as ShardAnswer, Call, CallReply, CancelReason, GroupOp, ImportStatus,
+    Limits, Move, MoveId, Op, Phase, Query, Side, SlotSet, Source, Stage, Step, Tag, Verdict,
+    source_stage, source_step, target_stage, target_step,
 };
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot, Term};
@@ -111,7 +111,7 @@ impl Default for MigratorLimits {
 #[derive(Debug)]
 pub enum MigratorOutput {
     /// Send a request to a group, and pass the answer to [`Migrator::answer`].
-    Ask {
+    Request {
         /// The request's ticket.
         ticket: u64,
         /// The group.
@@ -120,7 +120,7 @@ pub enum MigratorOutput {
         body: RequestBody,
     },
     /// Inspect a group in the apply stage, and pass the result to [`Migrator::inspected`].
-    Look {
+    Inspect {
         /// The inspection's ticket.
         ticket: u64,
         /// The group.
@@ -129,7 +129,7 @@ pub enum MigratorOutput {
         look: Box<Inspection>,
     },
     /// Throttle writes to these slots for one second ([`Core::throttle`](crate::Core::throttle)).
-    Slow {
+    Throttle {
         /// The source group, which is led here.
         group: GroupId,
         /// The migrating slots.
@@ -138,7 +138,7 @@ pub enum MigratorOutput {
     /// Ask all nodes to pause background I/O
     /// ([`Core::pause_background_io`](crate::Core::pause_background_io)), because a cutover is
     /// imminent or has started.
-    Hush,
+    PauseIo,
     /// A progress report.
     Report(Report),
 }
@@ -205,7 +205,7 @@ pub enum Report {
         /// The migration.
         id: MoveId,
         /// The reason.
-        why: kontiki_shard::Why,
+        why: kontiki_shard::CancelReason,
     },
 }
 
@@ -311,7 +311,11 @@ impl Inspection {
         let migration = &self.migration;
         match &self.side {
             _ if self.is_cancelled => {
-                let abort = Op::Abort { tag: migration.tag, then: Then::Cancel, why: Why::Asked };
+                let abort = Op::Abort {
+                    tag: migration.tag,
+                    then: AfterAbort::Cancel,
+                    why: CancelReason::Asked,
+                };
                 let steps = vec![Step::Tell(abort)];
                 Ok(Some(InspectionResult::new(steps, None, None)))
             }
@@ -546,7 +550,7 @@ impl Migrator {
         };
         let reply = reply.as_ref();
         let step_result = || match decode_command_reply(reply?).ok()? {
-            Told::Carried { verdict, status } => Some((verdict, status)),
+            CallReply::Carried { verdict, status } => Some((verdict, status)),
             _ => None,
         };
         match purpose {
@@ -557,7 +561,7 @@ impl Migrator {
             Purpose::Chunk(id) => self.on_chunk_answer(id, step_result()),
             Purpose::Activate(id) => self.on_activation_answer(id, step_result()),
             Purpose::Controller(id) => match reply.map(decode_command_reply) {
-                Some(Ok(Told::Decided { found: Some(migration), .. })) => {
+                Some(Ok(CallReply::Decided { found: Some(migration), .. })) => {
                     self.on_status_answer(id, Some(migration));
                 }
                 _ if injected(InjectedBug::DeposedControllerBelieved)
@@ -609,14 +613,14 @@ impl Migrator {
         let ticket = self.ticket(purpose, Some(seq));
         let (seq, low, slot) = (Seq(seq), Seq(low), Slot::default());
         let write = SessionWrite::from_encoded(command, self.client, seq, low, slot, self.log_time);
-        self.outputs.push(MigratorOutput::Ask { ticket, to, body: RequestBody::Write(write) });
+        self.outputs.push(MigratorOutput::Request { ticket, to, body: RequestBody::Write(write) });
     }
 
     /// Sends an ownership query to a group.
     fn send_query(&mut self, to: GroupId, query: &Query, purpose: Purpose) {
         let read: Read = encode_query(query);
         let ticket = self.ticket(purpose, None);
-        self.outputs.push(MigratorOutput::Ask { ticket, to, body: RequestBody::Read(read) });
+        self.outputs.push(MigratorOutput::Request { ticket, to, body: RequestBody::Read(read) });
     }
 }
 

@@ -255,7 +255,7 @@ impl Migrator {
         let inspection =
             Box::new(Inspection { migration, term, side, is_urgent, is_cancelled: false });
         let ticket = self.ticket(Purpose::Inspection(id), None);
-        self.outputs.push(MigratorOutput::Look { ticket, group: id.group, look: inspection });
+        self.outputs.push(MigratorOutput::Inspect { ticket, group: id.group, look: inspection });
     }
 
     /// Executes the steps that an inspection has produced.
@@ -308,7 +308,7 @@ impl Migrator {
         if since + THROTTLE_AFTER_INTERVALS * interval <= now && task.throttle_at <= now {
             task.throttle_at = now + THROTTLE_INTERVAL;
             let slots = task.migration.slots.clone();
-            self.outputs.push(MigratorOutput::Slow { group: id.group, slots });
+            self.outputs.push(MigratorOutput::Throttle { group: id.group, slots });
         }
     }
 
@@ -364,11 +364,11 @@ impl Migrator {
             {
                 task.io_paused_at = Some(now);
                 task.not_before = now + self.limits.silence;
-                self.outputs.push(MigratorOutput::Hush);
+                self.outputs.push(MigratorOutput::PauseIo);
                 return;
             }
             GroupOp::Freeze => {
-                self.outputs.push(MigratorOutput::Hush);
+                self.outputs.push(MigratorOutput::PauseIo);
                 task.frozen_at.get_or_insert(now);
                 task.requested_freeze = true;
                 self.outputs.push(MigratorOutput::Report(Report::Freezing { id: id.id }));

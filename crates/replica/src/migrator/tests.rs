@@ -8,7 +8,9 @@ use kontiki_commands::command::strings::{Append, Get};
 use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_kv::{Outcome, QueryAnswer, Verdict as WriteVerdict};
 use kontiki_routing::Failure;
-use kontiki_shard::{GroupOp, Op, Phase, Place, Reply as Decision, SlotSet, Tag, Why};
+use kontiki_shard::{
+    CancelReason, ChunkPosition, GroupOp, Op, Phase, Reply as Decision, SlotSet, Tag,
+};
 use kontiki_types::{Incarnation, Index, LogId, NodeId};
 use kontiki_values::{MemStore, Reply};
 
@@ -36,7 +38,7 @@ struct World {
     /// Delayed writes that their senders consider lost.
     late: Vec<(GroupId, bytes::Bytes)>,
     /// The position of every chunk sent.
-    chunk_positions: BTreeSet<(Tag, Place)>,
+    chunk_positions: BTreeSet<(Tag, ChunkPosition)>,
     seq: u64,
 }
 
@@ -158,7 +160,7 @@ impl World {
         };
         self.migrators.iter_mut().for_each(Migrator::controller_changed);
         match decode_command_reply(&reply) {
-            Ok(Told::Decided { reply, .. }) => reply,
+            Ok(CallReply::Decided { reply, .. }) => reply,
             other => panic!("{other:?}"),
         }
     }
@@ -198,8 +200,10 @@ impl World {
         let (index, output) = self.outstanding.remove(position);
         let is_lost = self.loss_interval > 0 && self.random_below(self.loss_interval) == 0;
         match output {
-            MigratorOutput::Report(_) | MigratorOutput::Slow { .. } | MigratorOutput::Hush => {}
-            MigratorOutput::Look { ticket, group, look: mut inspection } => {
+            MigratorOutput::Report(_)
+            | MigratorOutput::Throttle { .. }
+            | MigratorOutput::PauseIo => {}
+            MigratorOutput::Inspect { ticket, group, look: mut inspection } => {
                 let has = |wanted: fn(&Report) -> bool| self.reports.iter().any(wanted);
                 let is_frozen = has(|report| matches!(report, Report::Freezing { .. }))
                     && !has(|report| matches!(report, Report::Committed { .. }));
@@ -209,7 +213,7 @@ impl World {
                 let step = inspection.run(machine).expect("valid state");
                 self.migrators[index].inspected(ticket, step);
             }
-            MigratorOutput::Ask { ticket, to, body } => {
+            MigratorOutput::Request { ticket, to, body } => {
                 if let RequestBody::Write(write) = &body
                     && let Some(position) = chunk_position(&write.proposal)
                 {
@@ -250,7 +254,7 @@ impl World {
     }
 }
 
-fn chunk_position(proposal: &bytes::Bytes) -> Option<(Tag, Place)> {
+fn chunk_position(proposal: &bytes::Bytes) -> Option<(Tag, ChunkPosition)> {
     let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(proposal) else {
         return None;
     };
@@ -322,7 +326,7 @@ fn run_in(mut world: World, leaders_change: bool) -> World {
         Report::GivenUp { why, .. } => Some(*why),
         _ => None,
     };
-    let is_benign = |why| !matches!(why, Why::SumsDiffer | Why::Unreadable);
+    let is_benign = |why| !matches!(why, CancelReason::SumsDiffer | CancelReason::Unreadable);
     assert!(world.reports.iter().filter_map(why).all(is_benign), "{:?}", world.reports);
     world
 }
@@ -433,7 +437,7 @@ fn cancelled_migration_rolls_back() {
         panic!("the migration is not active")
     };
     assert_eq!(migration.phase, Phase::Planned);
-    let (then, why) = (kontiki_shard::Then::Cancel, kontiki_shard::Why::Asked);
+    let (then, why) = (kontiki_shard::AfterAbort::Cancel, kontiki_shard::CancelReason::Asked);
     world.decide(Op::Abort { tag: migration.tag, then, why });
     let mut turns = 0;
     while world.moves() > 0 {

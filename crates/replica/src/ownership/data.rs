@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kontiki_kv::{Machine, MachineError, SlotPiece, SlotRows};
 use kontiki_shard::{
-    BadPayload, Changes, Cursor, Garbage, Piece, SlotData, SlotIncarnation, SlotSet, SourceData,
-    Sums,
+    BadPayload, Changes, Checksums, Cursor, Garbage, Piece, SlotData, SlotIncarnation, SlotSet,
+    SourceData,
 };
 use kontiki_types::{Index, LogTime, Slot};
 use kontiki_values::Store;
@@ -59,9 +59,9 @@ impl SlotData for Rows<'_> {
             .map_err(|_| BadPayload)
     }
 
-    fn sums(&self, slots: &SlotSet, incarnation: SlotIncarnation) -> Sums {
+    fn sums(&self, slots: &SlotSet, incarnation: SlotIncarnation) -> Checksums {
         let checksums = self.0.staged_sums(&to_vec(slots), narrow_incarnation(incarnation));
-        Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records }
+        Checksums { keys: checksums.keys, rows: checksums.rows, records: checksums.records }
     }
 
     fn activate(&mut self, slots: &SlotSet, incarnation: SlotIncarnation, time: LogTime) {
@@ -119,8 +119,8 @@ impl<S: Store> SourceData for SourceRows<'_, S> {
         self.0.export_closing(&to_vec(slots), from, bytes_max).map(piece)
     }
 
-    fn live_sums(&self, slots: &SlotSet) -> Result<Sums, MachineError> {
+    fn live_sums(&self, slots: &SlotSet) -> Result<Checksums, MachineError> {
         let checksums = self.0.live_checksums(&to_vec(slots))?;
-        Ok(Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records })
+        Ok(Checksums { keys: checksums.keys, rows: checksums.rows, records: checksums.records })
     }
 }

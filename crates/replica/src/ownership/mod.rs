@@ -13,7 +13,7 @@
 //!   command is [`encode_command`]`(&call)`. Like a client's write, it is applied exactly once by
 //!   its client id and sequence number. The answer is `Answer::Reply(reply)`, and
 //!   [`decode_command_reply`]`(&reply)` decodes it. An operator's request is a
-//!   `Call::Decide { op }` to [`CONTROLLER`], answered with `Told::Decided { reply, .. }`. The
+//!   `Call::Decide { op }` to [`CONTROLLER`], answered with `CallReply::Decided { reply, .. }`. The
 //!   request id and deadline make [`kontiki_shard::Session`] unnecessary.
 //! - **Queries** are a linearizable `Ask::Read` of [`encode_query`]`(&query)`, decoded with
 //!   [`decode_query_reply`]`(&reply)`.
@@ -35,8 +35,8 @@ use bytes::Bytes;
 use kontiki_commands::command::{Read, Write};
 use kontiki_kv::{OwnershipFactory, Register, SlotOwnership, SlotRows, SlotState};
 use kontiki_shard::{
-    Answer, Call, Controller, Entry, GroupCommand, GroupOp, GroupRef, ImportStatus, Op, OwnedSlots,
-    Query, Refusal, Told, What, balance, initial_slots,
+    Answer, Call, CallReply, Controller, Entry, GroupCommand, GroupOp, GroupRef, ImportStatus, Op,
+    OwnedSlots, Query, Refusal, Resource, balance, initial_slots,
 };
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId, LogTime, NodeId, Slot, Term};
 use kontiki_values::{BadBytes, Reply};
@@ -73,8 +73,8 @@ pub fn encode_command(call: &Call) -> Write {
 ///
 /// # Errors
 /// Returns [`OwnershipError`] if the command was rejected or the reply cannot be decoded.
-pub fn decode_command_reply(reply: &Reply) -> Result<Told, OwnershipError> {
-    Ok(Told::from_bytes(reply_payload(reply)?)?)
+pub fn decode_command_reply(reply: &Reply) -> Result<CallReply, OwnershipError> {
+    Ok(CallReply::from_bytes(reply_payload(reply)?)?)
 }
 
 /// Encodes an ownership query as a read.
@@ -236,7 +236,7 @@ impl ControllerOwnership {
         let opens = matches!(op, Op::Plan { .. } | Op::Abort { .. } | Op::Split { .. });
         if opens && u32::try_from(index.0).is_err() {
             let max = u64::from(u32::MAX);
-            let reason = Refusal::TooMany { what: What::Attempts, most: max };
+            let reason = Refusal::TooMany { what: Resource::Attempts, most: max };
             return kontiki_shard::Reply::Refused { why: reason };
         }
         self.0.decide(index, time, op)
@@ -261,9 +261,9 @@ impl SlotOwnership for ControllerOwnership {
                     | Op::Closed { tag, .. } => Some(self.0.move_status(tag.id)),
                     _ => None,
                 };
-                Told::Decided { reply, found }
+                CallReply::Decided { reply, found }
             }
-            Call::Carry { .. } | Call::Share { .. } => Told::Elsewhere,
+            Call::Carry { .. } | Call::Share { .. } => CallReply::Elsewhere,
         };
         Ok(response.to_bytes().into())
     }
@@ -353,12 +353,12 @@ impl SlotOwnership for GroupOwnership {
             Call::Carry { command } => {
                 let mut rows = Rows(rows);
                 let verdict = self.0.apply(Entry { index, time }, &command, &mut rows);
-                Told::Carried { verdict, status: self.status(&command, time) }
+                CallReply::Carried { verdict, status: self.status(&command, time) }
             }
             Call::Share { .. } => {
-                Told::Shares { group: self.0.group(), controller: self.0.controller() }
+                CallReply::Shares { group: self.0.group(), controller: self.0.controller() }
             }
-            Call::Decide { .. } => Told::Elsewhere,
+            Call::Decide { .. } => CallReply::Elsewhere,
         };
         Ok(response.to_bytes().into())
     }

@@ -15,9 +15,9 @@ const REPLY_BYTES_MAX: usize = 512 << 20;
 
 /// The id of a forwarded request, unique across nodes and restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Asker {
+pub struct ForwardedId {
     /// The gateway's boot id.
-    pub life: BootId,
+    pub boot_id: BootId,
     /// The request's number at the gateway.
     pub number: u64,
 }
@@ -26,7 +26,7 @@ pub struct Asker {
 #[derive(Debug)]
 pub struct Forwarded {
     /// The request's id.
-    pub asker: Asker,
+    pub forwarded_id: ForwardedId,
     /// The group.
     pub group: GroupId,
     /// The sender's remaining timeout, in milliseconds.
@@ -105,8 +105,8 @@ const AWAY: u8 = 2;
 impl FrameBuilder {
     pub(crate) fn request(&mut self, request: &Forwarded) {
         self.message_with_tail(REQUEST, |out| {
-            put_boot_id(request.asker.life, out);
-            out.extend_from_slice(&request.asker.number.to_be_bytes());
+            put_boot_id(request.forwarded_id.boot_id, out);
+            out.extend_from_slice(&request.forwarded_id.number.to_be_bytes());
             out.extend_from_slice(&request.group.0.to_be_bytes());
             out.extend_from_slice(&request.wait_ms.to_be_bytes());
             match &request.what {
@@ -123,10 +123,10 @@ impl FrameBuilder {
     }
 
     /// Adds an answer. A reply that no frame can hold is replaced by `Failure::ReplyTooLarge`.
-    pub(crate) fn answer(&mut self, asker: Asker, answer: &ForwardedAnswer) {
+    pub(crate) fn answer(&mut self, forwarded_id: ForwardedId, answer: &ForwardedAnswer) {
         self.message_with_tail(ANSWER, |out| {
-            put_boot_id(asker.life, out);
-            out.extend_from_slice(&asker.number.to_be_bytes());
+            put_boot_id(forwarded_id.boot_id, out);
+            out.extend_from_slice(&forwarded_id.number.to_be_bytes());
             match answer {
                 ForwardedAnswer::Reply(reply) | ForwardedAnswer::Numbered(_, reply)
                     if encoded_size_max(reply) > REPLY_BYTES_MAX =>
@@ -195,7 +195,7 @@ fn put_failure(failure: Failure, out: &mut Vec<u8>) {
 
 impl Frame {
     pub(super) fn request(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
-        let asker = self.asker(end)?;
+        let forwarded_id = self.forwarded_id(end)?;
         let group = GroupId(self.u32(end)?);
         let wait_ms = self.u32(end)?;
         let kind = self.u8(end)?;
@@ -205,11 +205,11 @@ impl Frame {
             WRITE => ForwardedRequest::Write(bytes),
             _ => return self.malformed("unknown kind of request"),
         };
-        Ok(PeerMessage::Ask(Forwarded { asker, group, wait_ms, what: body }))
+        Ok(PeerMessage::Request(Forwarded { forwarded_id, group, wait_ms, what: body }))
     }
 
     pub(super) fn answer(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
-        let asker = self.asker(end)?;
+        let forwarded_id = self.forwarded_id(end)?;
         let answer = match self.u8(end)? {
             kind @ (REPLY | NUMBERED) => {
                 let number = (kind == NUMBERED).then(|| self.u64(end)).transpose()?;
@@ -239,10 +239,10 @@ impl Frame {
             NOT_HERE => ForwardedAnswer::NotHere(self.u64(end)?.checked_sub(1).map(Epoch)),
             _ => return self.malformed("unknown kind of answer"),
         };
-        Ok(PeerMessage::Answer(asker, answer))
+        Ok(PeerMessage::Response(forwarded_id, answer))
     }
 
-    fn asker(&mut self, end: usize) -> Result<Asker, FrameError> {
-        Ok(Asker { life: self.boot_id(end)?, number: self.u64(end)? })
+    fn forwarded_id(&mut self, end: usize) -> Result<ForwardedId, FrameError> {
+        Ok(ForwardedId { boot_id: self.boot_id(end)?, number: self.u64(end)? })
     }
 }

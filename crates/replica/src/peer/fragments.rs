@@ -16,7 +16,7 @@ use kontiki_commands::command::txn::staged_write::large_bytes;
 use kontiki_types::codec::{self, tagged};
 use kontiki_types::{ClientId, Instant, LogTime, NodeId, Seq};
 
-use super::{Asker, FRAGMENT, Frame, FrameBuilder, FrameError, PeerMessage};
+use super::{FRAGMENT, ForwardedId, Frame, FrameBuilder, FrameError, PeerMessage};
 
 const FORMAT: u8 = 1;
 
@@ -54,7 +54,7 @@ tagged!(Fragment, "fragment", {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     Write((ClientId, Seq)),
-    Answer(Asker),
+    Answer(ForwardedId),
     Message,
 }
 

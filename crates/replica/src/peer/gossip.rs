@@ -44,7 +44,7 @@ pub struct BootId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gossip {
     /// The sender's boot id.
-    pub life: BootId,
+    pub boot_id: BootId,
     /// The epoch of the sender's newest configuration, if it has one.
     pub epoch: Option<Epoch>,
     /// The number of changes to the sender's leaderships.
@@ -53,15 +53,15 @@ pub struct Gossip {
     /// none.
     pub log_time: LogTime,
     /// The recipient's boot id, as known to the sender.
-    pub your_life: BootId,
+    pub your_boot_id: BootId,
     /// The recipient's last leadership change in that boot that the sender has received.
     pub your_led: u64,
     /// The free space on the sender's disk.
     pub space: StorageSpace,
     /// The number of pub/sub messages sent to the recipient.
-    pub mail: u64,
-    /// The final value of `mail` in the sender's previous boot, if known.
-    pub mail_before_restart: Option<u64>,
+    pub publish_count: u64,
+    /// The final value of `publish_count` in the sender's previous boot, if known.
+    pub publish_count_before_restart: Option<u64>,
     /// The `notify-keyspace-events` setting.
     pub events: EventSetting,
     /// The `maxmemory` settings.
@@ -84,9 +84,9 @@ pub struct LedGroup {
 
 /// A range of changes to the sender's leaderships.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Led {
+pub struct Leaderships {
     /// The sender's boot id.
-    pub life: BootId,
+    pub boot_id: BootId,
     /// The start of the range, exclusive.
     pub from: u64,
     /// The end of the range, inclusive.
@@ -98,20 +98,20 @@ pub struct Led {
 impl FrameBuilder {
     pub(crate) fn gossip(&mut self, gossip: &Gossip) {
         self.message(GOSSIP, |out| {
-            put_boot_id(gossip.life, out);
+            put_boot_id(gossip.boot_id, out);
             // Offset by one, so that zero encodes `None`.
             let epoch = gossip.epoch.map_or(0, |epoch| epoch.0.saturating_add(1));
             out.extend_from_slice(&epoch.to_be_bytes());
             out.extend_from_slice(&gossip.led.to_be_bytes());
             out.extend_from_slice(&gossip.log_time.0.to_be_bytes());
-            put_boot_id(gossip.your_life, out);
+            put_boot_id(gossip.your_boot_id, out);
             out.extend_from_slice(&gossip.your_led.to_be_bytes());
             out.push(match gossip.space {
                 StorageSpace::Enough => 0,
                 StorageSpace::Reserved => 1,
                 StorageSpace::Spent => 2,
             });
-            out.extend_from_slice(&gossip.mail.to_be_bytes());
+            out.extend_from_slice(&gossip.publish_count.to_be_bytes());
             out.extend_from_slice(&gossip.events.version.to_be_bytes());
             out.extend_from_slice(&gossip.events.flags.bits().to_be_bytes());
             out.extend_from_slice(&gossip.limit.version.to_be_bytes());
@@ -119,14 +119,16 @@ impl FrameBuilder {
             out.push(gossip.limit.limit.policy.number());
             out.push(u8::from(gossip.keys.is_some()));
             gossip.keys.iter().for_each(|keys| put_key_counts(keys, out));
-            out.push(u8::from(gossip.mail_before_restart.is_some()));
-            out.extend(gossip.mail_before_restart.iter().flat_map(|sent| sent.to_be_bytes()));
+            out.push(u8::from(gossip.publish_count_before_restart.is_some()));
+            out.extend(
+                gossip.publish_count_before_restart.iter().flat_map(|sent| sent.to_be_bytes()),
+            );
         });
     }
 
-    pub(crate) fn leaderships(&mut self, led: &Led) {
+    pub(crate) fn leaderships(&mut self, led: &Leaderships) {
         self.message(LEADERSHIPS, |out| {
-            put_boot_id(led.life, out);
+            put_boot_id(led.boot_id, out);
             out.extend_from_slice(&led.from.to_be_bytes());
             out.extend_from_slice(&led.to.to_be_bytes());
             for LedGroup { group, term, voters } in &led.groups {
@@ -148,15 +150,15 @@ impl FrameBuilder {
 
 impl Frame {
     pub(super) fn gossip(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
-        Ok(PeerMessage::News(Gossip {
-            life: self.boot_id(end)?,
+        Ok(PeerMessage::Gossip(Gossip {
+            boot_id: self.boot_id(end)?,
             epoch: self.u64(end)?.checked_sub(1).map(Epoch),
             led: self.u64(end)?,
             log_time: LogTime(self.u64(end)?),
-            your_life: self.boot_id(end)?,
+            your_boot_id: self.boot_id(end)?,
             your_led: self.u64(end)?,
             space: self.space(end)?,
-            mail: self.u64(end)?,
+            publish_count: self.u64(end)?,
             events: EventSetting {
                 version: self.u64(end)?,
                 flags: EventFlags::from_bits(self.u16(end)?),
@@ -169,7 +171,7 @@ impl Frame {
                 false => None,
                 true => Some(self.key_counts(end)?),
             },
-            mail_before_restart: match self.u8(end)? != 0 {
+            publish_count_before_restart: match self.u8(end)? != 0 {
                 false => None,
                 true => Some(self.u64(end)?),
             },
@@ -208,7 +210,7 @@ impl Frame {
             let voters = (0..self.u8(end)?).map(|_| self.u64(end).map(NodeId));
             groups.push(LedGroup { group, term, voters: voters.collect::<Result<_, _>>()? });
         }
-        Ok(PeerMessage::Led(Led { life: boot_id, from, to, groups }))
+        Ok(PeerMessage::Leaderships(Leaderships { boot_id, from, to, groups }))
     }
 
     pub(super) fn configuration(&mut self, end: usize) -> Result<PeerMessage, FrameError> {

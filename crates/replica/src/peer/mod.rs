@@ -36,10 +36,10 @@ use crate::membership::message::MembershipMessage;
 use crate::txn::messages::LockMessage;
 
 pub(crate) use feed::{ChangeReport, FeedMessage};
-pub use forwarded::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
+pub use forwarded::{Forwarded, ForwardedAnswer, ForwardedId, ForwardedRequest};
 pub(crate) use fragments::{Fragment, Subject};
 pub(crate) use frames::Frames;
-pub use gossip::{BootId, EventSetting, Gossip, Led, LedGroup, LimitSetting};
+pub use gossip::{BootId, EventSetting, Gossip, Leaderships, LedGroup, LimitSetting};
 pub(crate) use notice::Notice;
 pub use published::Published;
 pub use usage::GroupUsage;
@@ -76,19 +76,19 @@ pub enum PeerMessage {
     /// The addresses and status of the sender, or of a node that it knows.
     Info(NodeInfo),
     /// The sender's gossip summary.
-    News(Gossip),
+    Gossip(Gossip),
     /// Changes to the sender's leaderships.
-    Led(Led),
+    Leaderships(Leaderships),
     /// The newest configuration that the sender knows.
     Configuration(Arc<Configuration>),
     /// A forwarded request for a group that the receiver replicates.
-    Ask(Forwarded),
+    Request(Forwarded),
     /// The answer to a forwarded request.
-    Answer(Asker, ForwardedAnswer),
+    Response(ForwardedId, ForwardedAnswer),
     /// A request to pause background I/O briefly for a migration's cutover.
-    Hush,
+    PauseIo,
     /// Recent request counts per slot at the sender.
-    Work(Vec<(Slot, u32)>),
+    SlotLoad(Vec<(Slot, u32)>),
     /// A pub/sub message.
     Published(Published),
     /// The memory usage of groups that the sender leads.
@@ -448,8 +448,8 @@ impl Frame {
             CONFIGURATION => self.configuration(end)?,
             REQUEST => self.request(end)?,
             ANSWER => self.answer(end)?,
-            IO_PAUSE => PeerMessage::Hush,
-            LOAD => PeerMessage::Work(self.load(end)?),
+            IO_PAUSE => PeerMessage::PauseIo,
+            LOAD => PeerMessage::SlotLoad(self.load(end)?),
             PUBLISHED => self.published(end)?,
             USAGE => self.usage(end)?,
             LOCK => self.lock(end)?,
@@ -592,25 +592,25 @@ mod tests {
         });
         let boot_id = BootId { incarnation: Incarnation(5), boot: 1 };
         builder.gossip(&Gossip {
-            life: boot_id,
+            boot_id,
             epoch: Some(Epoch(0)),
             led: 3,
             log_time: LogTime(9),
-            your_life: BootId::default(),
+            your_boot_id: BootId::default(),
             your_led: 7,
             space: StorageSpace::Reserved,
-            mail: 12,
-            mail_before_restart: Some(3),
+            publish_count: 12,
+            publish_count_before_restart: Some(3),
             events: EventSetting::default(),
             limit: LimitSetting::default(),
             keys: Some(key_counts()),
         });
         builder.leaderships(&led());
-        let asker = Asker { life: boot_id, number: 4 };
+        let forwarded_id = ForwardedId { boot_id, number: 4 };
         let body = ForwardedRequest::Write(Bytes::from_static(b"proposal"));
-        builder.request(&Forwarded { asker, group: GroupId(2), wait_ms: 500, what: body });
+        builder.request(&Forwarded { forwarded_id, group: GroupId(2), wait_ms: 500, what: body });
         for answer in answers() {
-            builder.answer(asker, &answer);
+            builder.answer(forwarded_id, &answer);
         }
         builder.load(&[(Slot::of(b"k"), 70_000), (Slot::of(b"l"), 1)]);
         builder.io_pause();
@@ -624,14 +624,14 @@ mod tests {
         counts
     }
 
-    fn led() -> Led {
+    fn led() -> Leaderships {
         let voters = vec![NodeId(1), NodeId(2)];
         let groups = [1, 2].map(|id| LedGroup {
             group: GroupId(id),
             term: Term(u64::from(id)),
             voters: voters.clone(),
         });
-        Led { life: BootId::default(), from: 1, to: 3, groups: groups.into() }
+        Leaderships { boot_id: BootId::default(), from: 1, to: 3, groups: groups.into() }
     }
 
     fn answers() -> Vec<ForwardedAnswer> {
@@ -670,22 +670,22 @@ mod tests {
             if info.resp == "127.0.0.1:7003" && info.resp_tls == "127.0.0.1:7403"
                 && info.resp_cluster == "127.0.0.1:7163" && info.readiness == Readiness::Stopping
                 && (info.cluster_version, info.version_max) == (ClusterVersion::FIRST, ClusterVersion::NEWEST)));
-        assert!(matches!(&messages[3], PeerMessage::News(gossip)
-            if gossip.epoch == Some(Epoch(0)) && gossip.life.boot == 1 && gossip.your_led == 7
-                && gossip.keys == Some(key_counts()) && gossip.mail_before_restart == Some(3)));
-        assert!(matches!(&messages[4], PeerMessage::Led(decoded) if *decoded == led()));
-        assert!(matches!(&messages[5], PeerMessage::Ask(Forwarded { wait_ms: 500, what, .. })
+        assert!(matches!(&messages[3], PeerMessage::Gossip(gossip)
+            if gossip.epoch == Some(Epoch(0)) && gossip.boot_id.boot == 1 && gossip.your_led == 7
+                && gossip.keys == Some(key_counts()) && gossip.publish_count_before_restart == Some(3)));
+        assert!(matches!(&messages[4], PeerMessage::Leaderships(decoded) if *decoded == led()));
+        assert!(matches!(&messages[5], PeerMessage::Request(Forwarded { wait_ms: 500, what, .. })
             if matches!(what, ForwardedRequest::Write(bytes) if bytes == "proposal")));
         let debug = |answer: &ForwardedAnswer| format!("{answer:?}");
-        let Some((PeerMessage::Hush, messages)) = messages[6..].split_last() else {
+        let Some((PeerMessage::PauseIo, messages)) = messages[6..].split_last() else {
             panic!("{messages:?}")
         };
-        let Some((PeerMessage::Work(load), messages)) = messages.split_last() else {
+        let Some((PeerMessage::SlotLoad(load), messages)) = messages.split_last() else {
             panic!("{messages:?}")
         };
         assert_eq!(load[..], [(Slot::of(b"k"), 70_000), (Slot::of(b"l"), 1)]);
         let received = messages.iter().map(|message| match message {
-            PeerMessage::Answer(Asker { number: 4, .. }, answer) => debug(answer),
+            PeerMessage::Response(ForwardedId { number: 4, .. }, answer) => debug(answer),
             other => panic!("{other:?}"),
         });
         assert_eq!(received.collect::<Vec<_>>(), answers().iter().map(debug).collect::<Vec<_>>());
@@ -695,12 +695,15 @@ mod tests {
     fn oversized_reply_becomes_failure() {
         let mut builder = FrameBuilder::default();
         let value = Bytes::from(vec![b'x'; 1 << 20]);
-        let asker = Asker { life: BootId::default(), number: 1 };
-        builder.answer(asker, &ForwardedAnswer::Reply(Reply::Array(vec![Reply::Bulk(value); 513])));
+        let forwarded_id = ForwardedId { boot_id: BootId::default(), number: 1 };
+        builder.answer(
+            forwarded_id,
+            &ForwardedAnswer::Reply(Reply::Array(vec![Reply::Bulk(value); 513])),
+        );
         let frame = builder.take(LogTime(1)).expect("a message was added");
         assert!(frame.len() < 100);
         let messages = read_all(frame).expect("well-formed");
-        let [PeerMessage::Answer(_, ForwardedAnswer::Failed(failure))] = &messages[..] else {
+        let [PeerMessage::Response(_, ForwardedAnswer::Failed(failure))] = &messages[..] else {
             panic!("{messages:?}");
         };
         assert_eq!(*failure, Failure::ReplyTooLarge);

@@ -10,7 +10,7 @@ use super::{BootId, Frame, FrameBuilder, FrameError, PUBLISHED, PeerMessage};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Published {
     /// The sender's boot id.
-    pub life: BootId,
+    pub boot_id: BootId,
     /// The per-recipient sequence number, starting at 1 in each boot.
     pub number: u64,
     /// The message.
@@ -50,6 +50,6 @@ impl Frame {
         let payload = if is_shared { payload } else { Bytes::copy_from_slice(&payload) };
         self.offset = end;
         let message = Message { topic, channel, payload };
-        Ok(PeerMessage::Published(Published { life: boot_id, number, message }))
+        Ok(PeerMessage::Published(Published { boot_id, number, message }))
     }
 }

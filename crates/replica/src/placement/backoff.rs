@@ -17,9 +17,9 @@ const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
 
 /// The per-group backoff of a node's recent leadership transfers.
 #[derive(Clone, Debug, Default)]
-pub struct Pace(BTreeMap<GroupId, (Instant, Duration)>);
+pub struct TransferPacing(BTreeMap<GroupId, (Instant, Duration)>);
 
-impl Pace {
+impl TransferPacing {
     /// Returns whether a group led here since `since` may be transferred merely to its preferred
     /// leader.
     pub fn allows(&self, group: GroupId, since: Instant, now: Instant) -> bool {
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn repeated_transfers_back_off() {
-        let (group, mut pace) = (GroupId(7), Pace::default());
+        let (group, mut pace) = (GroupId(7), TransferPacing::default());
         let (mut now, mut waits) = (Instant(0), Vec::new());
         for _ in 0..7 {
             let since = now;

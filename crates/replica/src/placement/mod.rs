@@ -6,7 +6,7 @@
 //! transfers leadership.
 //!
 //! Finally, leadership goes to the preferred leader from [`leaders`], which balances leaderships
-//! over the nodes. Each leader decides from its local view, and [`Pace`] keeps two that disagree
+//! over the nodes. Each leader decides from its local view, and [`TransferPacing`] keeps two that disagree
 //! from passing a group back and forth.
 
 mod backoff;
@@ -21,7 +21,7 @@ use kontiki_types::{CollectBTree, GroupId, NodeId, ReplicaId};
 
 use crate::ownership::CONTROLLER;
 
-pub use backoff::Pace;
+pub use backoff::TransferPacing;
 
 /// Maximum number of controller replicas.
 pub const CONTROLLER_REPLICAS_MAX: usize = 5;

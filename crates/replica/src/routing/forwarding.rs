@@ -32,7 +32,7 @@ use kontiki_types::{GroupId, Instant, NodeId};
 
 use crate::cluster::{GossipState, Nodes};
 use crate::group::{BYTES_PER_RETRY_EXTENSION, GroupConfig, QUEUED_MAX, retry_weight};
-use crate::peer::{Asker, Forwarded, ForwardedRequest, Frames};
+use crate::peer::{Forwarded, ForwardedId, ForwardedRequest, Frames};
 use crate::routed_request::{ReturnReason, Returned, Routed, remove_matching};
 
 /// How long a node serves reads locally after a large reply.
@@ -141,7 +141,7 @@ impl Forwarder {
     /// Sends the request with this `id` to a node. Without a node, only schedules another try.
     pub(crate) fn send(
         &mut self,
-        id: Asker,
+        id: ForwardedId,
         to: Option<NodeId>,
         now: Instant,
         config: &GroupConfig,
@@ -164,7 +164,7 @@ impl Forwarder {
         };
         let wait_ms = request.routed.deadline.since(now).as_millis();
         let wait_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX);
-        let message = Forwarded { asker: id, group: request.group, wait_ms, what: body };
+        let message = Forwarded { forwarded_id: id, group: request.group, wait_ms, what: body };
         match &request.routed.request {
             RequestBody::Read(_) => frames.to(to).request(&message),
             RequestBody::Write(write) => {

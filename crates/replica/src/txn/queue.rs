@@ -35,7 +35,7 @@ const BACKOFF: Duration = Duration::from_millis(20);
 
 /// A write that the leader has accepted for speculative execution.
 #[derive(Debug)]
-pub(crate) struct Request {
+pub(crate) struct QueuedRequest {
     pub(crate) write: QueuedWrite,
     /// The keys that it declares, and those that earlier attempts have used.
     pub(crate) footprint: Footprint,
@@ -57,7 +57,7 @@ pub(crate) struct Request {
     stalled_since: Option<Instant>,
 }
 
-impl Request {
+impl QueuedRequest {
     pub(crate) fn new(write: QueuedWrite, footprint: Footprint, now: Instant) -> Self {
         Self {
             write,
@@ -128,7 +128,7 @@ pub(crate) struct Schedule<'a> {
 }
 
 impl Schedule<'_> {
-    fn lane_of(&self, request: &Request) -> Lane {
+    fn lane_of(&self, request: &QueuedRequest) -> Lane {
         let own_locks = request.footprint.0.get(&self.own);
         match () {
             () if request.is_slow => Lane::Slow,
@@ -151,7 +151,7 @@ pub(crate) enum Expiry {
 /// The requests that wait for a batch.
 #[derive(Debug, Default)]
 pub(crate) struct RequestQueue {
-    waiting: VecDeque<Request>,
+    waiting: VecDeque<QueuedRequest>,
     /// The ids of all waiting and batched requests.
     unfinished: BTreeSet<Id>,
     /// The groups that have failed to answer, each with whether a probe is in flight. Their requests
@@ -169,7 +169,7 @@ impl RequestQueue {
         !self.waiting.is_empty()
     }
 
-    pub(crate) fn waiting_mut(&mut self) -> impl Iterator<Item = &mut Request> {
+    pub(crate) fn waiting_mut(&mut self) -> impl Iterator<Item = &mut QueuedRequest> {
         self.waiting.iter_mut()
     }
 
@@ -177,13 +177,13 @@ impl RequestQueue {
         self.unfinished.contains(&id)
     }
 
-    pub(crate) fn push(&mut self, request: Request) {
+    pub(crate) fn push(&mut self, request: QueuedRequest) {
         self.unfinished.insert(request.write.id);
         self.waiting.push_back(request);
     }
 
     /// Returns requests to the front of the queue, in their order.
-    pub(crate) fn requeue(&mut self, requests: Vec<Request>) {
+    pub(crate) fn requeue(&mut self, requests: Vec<QueuedRequest>) {
         requests.into_iter().rev().for_each(|request| self.waiting.push_front(request));
     }
 
@@ -224,8 +224,8 @@ impl RequestQueue {
     }
 
     /// Removes the runs that are better sent in pieces.
-    pub(crate) fn take_declined(&mut self, now: Instant) -> Vec<Request> {
-        let is_due = |it: &Request| it.not_before <= now && is_declined(&self.suspects, it);
+    pub(crate) fn take_declined(&mut self, now: Instant) -> Vec<QueuedRequest> {
+        let is_due = |it: &QueuedRequest| it.not_before <= now && is_declined(&self.suspects, it);
         if !self.waiting.iter().any(is_due) {
             return Vec::new();
         }
@@ -239,8 +239,8 @@ impl RequestQueue {
         &mut self,
         now: Instant,
         (stalled_max, age_max): (Duration, Duration),
-        should_fail: impl Fn(&Request, Expiry) -> bool,
-    ) -> Vec<(Request, Expiry)> {
+        should_fail: impl Fn(&QueuedRequest, Expiry) -> bool,
+    ) -> Vec<(QueuedRequest, Expiry)> {
         let mut expired = Vec::new();
         for mut request in std::mem::take(&mut self.waiting) {
             if is_suspected(&self.suspects, &request) {
@@ -262,7 +262,10 @@ impl RequestQueue {
     }
 
     /// Removes the requests of the next batch, if one can start.
-    pub(crate) fn next_batch(&mut self, schedule: &Schedule<'_>) -> Option<(Lane, Vec<Request>)> {
+    pub(crate) fn next_batch(
+        &mut self,
+        schedule: &Schedule<'_>,
+    ) -> Option<(Lane, Vec<QueuedRequest>)> {
         // Under load, most calls find the lanes busy. Comparing footprints would be wasted.
         if !self.waiting.iter().any(|request| (schedule.has_room)(schedule.lane_of(request))) {
             return None;
@@ -293,12 +296,12 @@ impl RequestQueue {
     }
 }
 
-fn is_suspected(suspects: &BTreeMap<GroupId, bool>, request: &Request) -> bool {
+fn is_suspected(suspects: &BTreeMap<GroupId, bool>, request: &QueuedRequest) -> bool {
     suspects.keys().any(|group| request.footprint.0.contains_key(group))
 }
 
 /// Returns whether a request is a run that would need more than key locks, or would have to wait.
-fn is_declined(suspects: &BTreeMap<GroupId, bool>, request: &Request) -> bool {
+fn is_declined(suspects: &BTreeMap<GroupId, bool>, request: &QueuedRequest) -> bool {
     request.run_weight.is_some()
         && (request.conflicts >= ESCALATE_AFTER
             || request.is_slow
@@ -310,7 +313,7 @@ fn is_declined(suspects: &BTreeMap<GroupId, bool>, request: &Request) -> bool {
 #[derive(Default)]
 struct Forming {
     lane: Option<Lane>,
-    requests: Vec<Request>,
+    requests: Vec<QueuedRequest>,
     /// The footprint of the first `merged` requests.
     footprint: Footprint,
     merged: usize,
@@ -331,7 +334,7 @@ impl Forming {
     }
 
     /// Adds a request if it belongs in this batch, and otherwise returns it.
-    fn offer(&mut self, request: Request, schedule: &Schedule<'_>) -> Option<Request> {
+    fn offer(&mut self, request: QueuedRequest, schedule: &Schedule<'_>) -> Option<QueuedRequest> {
         let lane = schedule.lane_of(&request);
         let is_alone = request.is_slow || request.is_isolated || request.is_import;
         let weight = self.weight + request.run_weight.unwrap_or_else(|| request.footprint.weight());
@@ -379,7 +382,7 @@ mod tests {
         for (seq, keys) in (1..).zip(requests) {
             let id = (ClientId::default(), Seq(seq));
             let write = QueuedWrite { id, from: None, proposal: Bytes::new() };
-            queue.push(Request::new(write, footprint(keys), Instant(0)));
+            queue.push(QueuedRequest::new(write, footprint(keys), Instant(0)));
         }
         queue
     }

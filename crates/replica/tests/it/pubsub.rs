@@ -68,7 +68,7 @@ impl Pair {
                         self.sender.receive(RECEIVER, frame).expect("well-formed")
                     }
                     Effect::Publish(_) => self.delivered += 1,
-                    Effect::Missed => self.gaps += 1,
+                    Effect::MessagesLost => self.gaps += 1,
                     _ => {}
                 }
             }

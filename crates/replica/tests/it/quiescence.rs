@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kontiki_raft::{
     Config, Membership, Receipt, Recovered, Role, StableStorage, WriteBatch, persist,
 };
-use kontiki_replica::{Core, CoreSettings, Effect, Opened};
+use kontiki_replica::{Core, CoreSettings, Effect, RecoveredReplica};
 use kontiki_routing::NodeInfo;
 use kontiki_types::{
     ClusterVersion, GroupId, Incarnation, Instant, LogId, LogTime, Member, NodeId, ReplicaId,
@@ -75,12 +75,12 @@ impl World {
                     ..Config::new(member(node))
                 };
                 let recovered = Recovered::initial(Membership::new(members.clone(), Vec::new()));
-                core.open(Opened {
+                core.open(RecoveredReplica {
                     group: GroupId(group),
                     raft,
                     recovered,
                     applied: LogId::ZERO,
-                    level: ClusterVersion::NEWEST,
+                    cluster_version: ClusterVersion::NEWEST,
                     log_time: LogTime(0),
                     next_due: None,
                     seed: u64::from(group) << 8 | node,

@@ -10,7 +10,7 @@ use kontiki_commands::command::strings::{Append, Get, MGet};
 use kontiki_commands::command::{Deadline, Read};
 use kontiki_replica::ownership::{CONTROLLER, decode_command_reply, encode_command};
 use kontiki_routing::{Failure, RequestBody, Response, Target};
-use kontiki_shard::{Call, Op, Reply as Decision, SlotSet, Told};
+use kontiki_shard::{Call, CallReply, Op, Reply as Decision, SlotSet};
 use kontiki_types::{GroupId, NodeId, ReplicaId, Slot};
 use kontiki_values::Reply;
 
@@ -383,8 +383,8 @@ fn plan(world: &mut World, seq: &mut u64, slots: SlotSet, to: GroupId) {
         let write = session(client(999), *seq, None, "", &call, world);
         let ticket = world.request(6, Target::Group(CONTROLLER), RequestBody::Write(write));
         match decode_command_reply(&reply(world.answer(6, ticket))).expect("a controller reply") {
-            Told::Decided { reply: Decision::Planned { .. }, .. } => return,
-            Told::Decided { reply: Decision::Refused { .. }, .. } => world.run(20),
+            CallReply::Decided { reply: Decision::Planned { .. }, .. } => return,
+            CallReply::Decided { reply: Decision::Refused { .. }, .. } => world.run(20),
             other => panic!("{other:?}"),
         }
     }

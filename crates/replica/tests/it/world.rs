@@ -18,7 +18,7 @@ use kontiki_replica::ownership::{
     self, BEGINS_AFTER, CONTROLLER, InitialOwnership, OwnershipBuilder,
 };
 use kontiki_replica::{
-    Core, CoreSettings, Effect, Migrator, MigratorLimits, MigratorOutput, Opened,
+    Core, CoreSettings, Effect, Migrator, MigratorLimits, MigratorOutput, RecoveredReplica,
 };
 use kontiki_routing::{Caller, NodeInfo, Readiness, RequestBody, Response, SessionWrite, Target};
 use kontiki_shard::{Answer as ShardAnswer, Limits, Query};
@@ -168,7 +168,7 @@ impl World {
                     .with_ownership_factory(Box::new(OwnershipBuilder))
                     .expect("valid state");
                 let base = Base { id: base_id, membership, membership_id: base_id };
-                core.open(Opened {
+                core.open(RecoveredReplica {
                     group,
                     raft: Config::new(member(id)),
                     recovered: Recovered {
@@ -177,7 +177,7 @@ impl World {
                         ..Recovered::default()
                     },
                     applied: base_id,
-                    level: ClusterVersion::FIRST,
+                    cluster_version: ClusterVersion::FIRST,
                     log_time: LogTime(0),
                     next_due: None,
                     seed: id.0 << 8 | u64::from(group.0),
@@ -227,12 +227,12 @@ impl World {
 
     fn open(&mut self, node: u64, group: u32, base: Option<Base>) {
         let (id, group) = (NodeId(node), GroupId(group));
-        let opened = Opened {
+        let opened = RecoveredReplica {
             group,
             raft: Config::new(member(id)),
             recovered: Recovered { base, ..Recovered::default() },
             applied: LogId::ZERO,
-            level: ClusterVersion::FIRST,
+            cluster_version: ClusterVersion::FIRST,
             log_time: LogTime(0),
             next_due: None,
             seed: node,
@@ -328,19 +328,19 @@ impl World {
         let has_output = !outputs.is_empty();
         for output in outputs {
             match output {
-                MigratorOutput::Ask { ticket, to, body: request } => {
+                MigratorOutput::Request { ticket, to, body: request } => {
                     let caller = Caller { connection: MIGRATOR, ticket };
                     node.core.request(Target::Group(to), caller, request);
                 }
-                MigratorOutput::Look { ticket, group, look: mut inspection } => {
+                MigratorOutput::Inspect { ticket, group, look: mut inspection } => {
                     inspection.set_clock(node.core.next_timestamp(group));
                     let machine = node.machines.get_mut(&group);
                     let step =
                         machine.and_then(|machine| inspection.run(machine).expect("valid state"));
                     node.migrator.inspected(ticket, step);
                 }
-                MigratorOutput::Slow { group, slots } => node.core.throttle(group, slots),
-                MigratorOutput::Hush => node.core.pause_background_io(),
+                MigratorOutput::Throttle { group, slots } => node.core.throttle(group, slots),
+                MigratorOutput::PauseIo => node.core.pause_background_io(),
                 MigratorOutput::Report(_) => {}
             }
         }
@@ -465,7 +465,7 @@ impl World {
                 }
                 self.report_ownership(id, group);
             }
-            Effect::Expect { reads, .. } => node.prefetched.extend(reads),
+            Effect::Prefetch { reads, .. } => node.prefetched.extend(reads),
             Effect::Query { group, log_time, reads } => {
                 for question in reads {
                     let node = self.nodes.get_mut(&id).expect("a node");
@@ -481,7 +481,7 @@ impl World {
                     }
                 }
             }
-            Effect::Rehearse { group, batch, term, log_time, writes, .. } => {
+            Effect::Speculate { group, batch, term, log_time, writes, .. } => {
                 let routing = node.core.routing_table();
                 let execution = execute(&mut node.machines, routing, group, log_time, &writes);
                 node.core.batch_executed(group, (term, batch), execution, Default::default());
@@ -500,7 +500,7 @@ impl World {
                 node.delivered
                     .push(parts.map(|part| String::from_utf8_lossy(&part).into_owned()).join(" "));
             }
-            Effect::Missed => node.missed += 1,
+            Effect::MessagesLost => node.missed += 1,
             _ => {}
         }
     }

@@ -56,7 +56,7 @@ impl PlacementPolicy {
         rate: &dyn Fn(GroupId, NodeId) -> Suitability,
     ) -> Placements {
         let mut planner =
-            Planner { policy: self, has_zones: self.has_zones(), load: BTreeMap::new() };
+            Balancer { policy: self, has_zones: self.has_zones(), load: BTreeMap::new() };
         for node in groups.iter().flat_map(|(_, nodes)| nodes) {
             *planner.load.entry(*node).or_default() += 1;
         }
@@ -72,14 +72,14 @@ impl PlacementPolicy {
     }
 }
 
-struct Planner<'a> {
+struct Balancer<'a> {
     policy: &'a PlacementPolicy,
     has_zones: bool,
     /// The number of replicas on each node.
     load: BTreeMap<NodeId, usize>,
 }
 
-impl Planner<'_> {
+impl Balancer<'_> {
     fn place(&mut self, current: &[NodeId], rate: &dyn Fn(NodeId) -> Suitability) -> Vec<NodeId> {
         let policy = self.policy;
         let target = policy.replicas.unwrap_or(current.len()).clamp(1, NODES_PER_GROUP_MAX);

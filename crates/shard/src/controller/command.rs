@@ -3,7 +3,7 @@
 use kontiki_types::codec::{DecodeError, fields, from_bytes, tagged, to_bytes};
 use kontiki_types::{ClientId, Epoch, GroupId, Incarnation, LogId, LogTime, NodeId, Seq, Slot};
 
-use super::moves::{Side, Why};
+use super::moves::{CancelReason, Side};
 use crate::{GroupRef, MoveId, SlotSet, Tag};
 
 /// Command encoding version.
@@ -85,9 +85,9 @@ pub enum Op {
         /// The attempt.
         tag: Tag,
         /// Whether to retry the migration.
-        then: Then,
+        then: AfterAbort,
         /// The abort reason.
-        why: Why,
+        why: CancelReason,
     },
     /// Splits a migration that the source finds too large for one cutover. Some slots continue as a
     /// new attempt, and the rest are queued as a separate migration.
@@ -116,7 +116,7 @@ pub enum Op {
 
 /// The action after an [`Op::Abort`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Then {
+pub enum AfterAbort {
     /// Start another attempt.
     Retry,
     /// Cancel the migration.
@@ -216,7 +216,7 @@ pub enum Refusal {
     #[error("more than {most} {what}")]
     TooMany {
         /// The limited resource.
-        what: What,
+        what: Resource,
         /// The limit.
         most: u64,
     },
@@ -244,7 +244,7 @@ pub enum Refusal {
 
 /// A limited resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum What {
+pub enum Resource {
     /// Groups.
     Groups,
     /// Nodes per group.
@@ -255,7 +255,7 @@ pub enum What {
     Attempts,
 }
 
-impl core::fmt::Display for What {
+impl core::fmt::Display for Resource {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str(match self {
             Self::Groups => "groups",
@@ -280,7 +280,7 @@ tagged!(Op, "op", {
     9 => Forget { node, incarnation }
     10 => Split { tag, keep }
 });
-tagged!(Then, "then", { 1 => Retry {} 2 => Cancel {} });
+tagged!(AfterAbort, "then", { 1 => Retry {} 2 => Cancel {} });
 tagged!(Reply, "reply", {
     1 => Done { epoch }
     2 => Planned { first, epoch }
@@ -305,7 +305,7 @@ tagged!(Refusal, "refusal", {
     14 => NotCurrent { id }
     15 => NodeInUse { node, group }
 });
-tagged!(What, "what", { 1 => Groups {} 2 => Nodes {} 3 => Moves {} 4 => Attempts {} });
+tagged!(Resource, "what", { 1 => Groups {} 2 => Nodes {} 3 => Moves {} 4 => Attempts {} });
 
 impl Op {
     /// Returns whether this is an operator request, which needs a [`Session`] for deduplication.

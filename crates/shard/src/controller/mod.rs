@@ -26,10 +26,10 @@ use kontiki_types::{
     CollectBTree, Epoch, GroupId, Incarnation, Index, LogTime, NodeId, SLOTS, Slot,
 };
 
-pub use command::{Command, Op, Refusal, Reply, Session, Then, What};
+pub use command::{AfterAbort, Command, Op, Refusal, Reply, Resource, Session};
 pub use configuration::{Configuration, GroupEntry, Observed, REMOVED_NODES_MAX};
 pub use history::HISTORY_MAX;
-pub use moves::{Aborted, Committed, Finished, Move, Phase, Side, Why};
+pub use moves::{Aborted, CancelReason, Committed, Finished, Move, Phase, Side};
 pub use sessions::{DEADLINE_MAX_MS, SESSIONS_MAX};
 
 use crate::checksummed::{from_checked_bytes, to_checked_bytes};
@@ -302,7 +302,7 @@ impl Controller {
         }
         let new = groups.iter().filter(|(id, _)| self.configuration().group(*id).is_none());
         if self.configuration().groups.len() + new.count() > GROUPS_MAX {
-            return Err(Refusal::TooMany { what: What::Groups, most: GROUPS_MAX as u64 });
+            return Err(Refusal::TooMany { what: Resource::Groups, most: GROUPS_MAX as u64 });
         }
         self.history.advance(Change { groups: changed, ..Change::default() });
         Ok(())
@@ -361,7 +361,7 @@ impl Controller {
             return Err(Refusal::Malformed);
         }
         if self.moves.len() + parts.len() > MOVES_MAX {
-            return Err(Refusal::TooMany { what: What::Moves, most: MOVES_MAX as u64 });
+            return Err(Refusal::TooMany { what: Resource::Moves, most: MOVES_MAX as u64 });
         }
         // Validate every part before changing any state, so that the plan is atomic.
         let mut opened: Vec<Move> = Vec::new();
@@ -433,15 +433,21 @@ impl Controller {
         Ok(())
     }
 
-    fn abort(&mut self, index: Index, tag: Tag, then: Then, reason: Why) -> Result<(), Refusal> {
+    fn abort(
+        &mut self,
+        index: Index,
+        tag: Tag,
+        then: AfterAbort,
+        reason: CancelReason,
+    ) -> Result<(), Refusal> {
         let (epoch, now) = (self.configuration().epoch, self.log_time);
         let migration = self.current_attempt(tag)?;
         match then {
-            Then::Cancel => migration.phase = Phase::Cancelled { why: reason },
-            Then::Retry if migration.tag.attempt.0 >= ATTEMPTS_MAX => {
+            AfterAbort::Cancel => migration.phase = Phase::Cancelled { why: reason },
+            AfterAbort::Retry if migration.tag.attempt.0 >= ATTEMPTS_MAX => {
                 migration.phase = Phase::Cancelled { why: reason };
             }
-            Then::Retry => {
+            AfterAbort::Retry => {
                 migration.tag =
                     Tag { epoch, attempt: migration.tag.attempt.next(), ..migration.tag };
                 migration.incarnation = SlotIncarnation(index.0);
@@ -456,12 +462,12 @@ impl Controller {
     fn split(&mut self, index: Index, tag: Tag, keep: &SlotSet) -> Result<(), Refusal> {
         let (epoch, now) = (self.configuration().epoch, self.log_time);
         if self.moves.len() >= MOVES_MAX {
-            return Err(Refusal::TooMany { what: What::Moves, most: MOVES_MAX as u64 });
+            return Err(Refusal::TooMany { what: Resource::Moves, most: MOVES_MAX as u64 });
         }
         let last = self.last_move;
         let migration = self.current_attempt(tag)?;
         if migration.tag.attempt.0 >= ATTEMPTS_MAX {
-            return Err(Refusal::TooMany { what: What::Attempts, most: ATTEMPTS_MAX.into() });
+            return Err(Refusal::TooMany { what: Resource::Attempts, most: ATTEMPTS_MAX.into() });
         }
         let rest = migration.slots.without(keep);
         if keep.is_empty() || rest.is_empty() || rest.len() + keep.len() != migration.slots.len() {
@@ -552,7 +558,7 @@ pub fn initial_slots(index: usize, count: usize) -> SlotSet {
 
 fn check_nodes(nodes: &[NodeId]) -> Result<(), Refusal> {
     if nodes.len() > NODES_PER_GROUP_MAX {
-        return Err(Refusal::TooMany { what: What::Nodes, most: NODES_PER_GROUP_MAX as u64 });
+        return Err(Refusal::TooMany { what: Resource::Nodes, most: NODES_PER_GROUP_MAX as u64 });
     }
     Ok(())
 }

@@ -16,13 +16,13 @@ pub enum Phase {
     /// The source keeps the slots, and both sides must roll back.
     Cancelled {
         /// The reason.
-        why: Why,
+        why: CancelReason,
     },
 }
 
 /// The reason for aborting an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Why {
+pub enum CancelReason {
     /// Cancellation was requested.
     Asked,
     /// The attempt timed out.
@@ -104,7 +104,7 @@ pub struct Finished {
 }
 
 tagged!(Phase, "phase", { 1 => Planned {} 2 => Committed {} 3 => Cancelled { why } });
-tagged!(Why, "why", {
+tagged!(CancelReason, "why", {
     1 => Asked {}
     2 => Late {}
     3 => SumsDiffer {}

@@ -124,7 +124,7 @@ fn ownership_changes_only_at_commit() {
     assert_eq!((log.owner(7), log.owner(10)), (Some(GroupId(2)), Some(GroupId(1))));
     // A duplicate commit has no effect.
     assert_eq!(log.refusal(Op::Commit { tag }), Refusal::NotCurrent { id });
-    let abort = Op::Abort { tag, then: Then::Cancel, why: Why::Asked };
+    let abort = Op::Abort { tag, then: AfterAbort::Cancel, why: CancelReason::Asked };
     assert_eq!(log.refusal(abort), Refusal::NotCurrent { id });
     log.close(id);
     assert_eq!(log.refusal(Op::Commit { tag }), Refusal::NoMove { id });
@@ -139,12 +139,12 @@ fn rejects_commit_of_aborted_attempt() {
     let id = log.plan("5", 2);
     let first = log.tag(id);
     assert_eq!(log.migration(id).aborted(), None);
-    log.run(Op::Abort { tag: first, then: Then::Retry, why: Why::Late });
+    log.run(Op::Abort { tag: first, then: AfterAbort::Retry, why: CancelReason::Late });
     assert_eq!(log.refusal(Op::Commit { tag: first }), Refusal::NotCurrent { id });
     let second = log.migration(id);
     assert!(second.tag > first && second.aborted().is_some_and(|proof| proof.covers(first)));
     assert!(second.aborted().is_some_and(|proof| !proof.covers(second.tag)));
-    log.run(Op::Abort { tag: second.tag, then: Then::Cancel, why: Why::Asked });
+    log.run(Op::Abort { tag: second.tag, then: AfterAbort::Cancel, why: CancelReason::Asked });
     assert_eq!(log.refusal(Op::Commit { tag: second.tag }), Refusal::NotCurrent { id });
     assert!(log.migration(id).aborted().is_some_and(|proof| proof.covers(second.tag)));
     assert_eq!(log.owner(5), Some(GroupId(1)));
@@ -190,7 +190,7 @@ fn slot_is_in_one_migration_at_a_time() {
     assert!(matches!(refusal, Refusal::InMove { .. }), "{refusal}");
     // A cancelled migration unlocks its slots once the source closes it, regardless of the target.
     let tag = log.tag(id);
-    log.run(Op::Abort { tag, then: Then::Cancel, why: Why::Asked });
+    log.run(Op::Abort { tag, then: AfterAbort::Cancel, why: CancelReason::Asked });
     assert!(matches!(log.refusal(plan("9", 2)), Refusal::InMove { .. }));
     log.run(Op::Closed { tag, side: Side::Source });
     let next = log.plan("9", 2);
@@ -350,8 +350,11 @@ fn any_op() -> impl Strategy<Value = Op> {
         slots.prop_map(|slots| slots.into_iter().filter_map(Slot::new).collect::<SlotSet>())
     };
     let side = prop_oneof![Just(Side::Source), Just(Side::Target)];
-    let then = prop_oneof![Just(Then::Retry), Just(Then::Cancel)];
-    let why = prop_oneof![Just(Why::Late), (0..9u64).prop_map(|millis| Why::Skew { millis })];
+    let then = prop_oneof![Just(AfterAbort::Retry), Just(AfterAbort::Cancel)];
+    let why = prop_oneof![
+        Just(CancelReason::Late),
+        (0..9u64).prop_map(|millis| CancelReason::Skew { millis })
+    ];
     prop_oneof![
         prop::collection::vec((group(), nodes()), 1..3).prop_map(|groups| Op::Join { groups }),
         prop::collection::vec(group(), 1..3).prop_map(|groups| Op::Leave { groups }),

@@ -4,11 +4,11 @@ use kontiki_types::{LogTime, Term};
 
 use super::{Limits, Step, forged};
 use crate::Tag;
-use crate::controller::{Move, Op, Phase, Side, Then, Why};
+use crate::controller::{AfterAbort, CancelReason, Move, Op, Phase, Side};
 use crate::injection::{InjectedBug, injected};
 use crate::owned_slots::{
-    Cursor, Export, GroupCommand, GroupOp, ImportProgress, ImportStage, ImportStatus, OwnedSlots,
-    Place, Reached, SKEW_MAX_MS, SourceData,
+    ChunkPosition, Cursor, Export, GroupCommand, GroupOp, ImportProgress, ImportStage,
+    ImportStatus, OwnedSlots, Reached, SKEW_MAX_MS, SourceData,
 };
 
 /// The source leader's inputs for one step.
@@ -107,7 +107,7 @@ impl<D: SourceData> Source<'_, D> {
         Step::Send(GroupCommand { group: self.found.to, tag: self.found.tag, op })
     }
 
-    fn abort(&self, then: Then, why: Why) -> Step {
+    fn abort(&self, then: AfterAbort, why: CancelReason) -> Step {
         Step::Tell(Op::Abort { tag: self.found.tag, then, why })
     }
 
@@ -120,7 +120,7 @@ impl<D: SourceData> Source<'_, D> {
                 let slots = export.slots.clone();
                 return Ok(self.propose(tag, GroupOp::Unfreeze { cites: proof, slots }));
             }
-            return Ok(self.abort(Then::Retry, Why::Late));
+            return Ok(self.abort(AfterAbort::Retry, CancelReason::Late));
         }
         let Some(status) = self.target.filter(|status| status.tag == tag) else {
             return Ok(Step::AskTarget(tag));
@@ -141,8 +141,10 @@ impl<D: SourceData> Source<'_, D> {
                 Some(step) => step,
                 None => Step::AskController(tag.id),
             },
-            ImportStage::Failed { why: why @ Why::Skew { .. } } => self.abort(Then::Cancel, why),
-            ImportStage::Failed { why } => self.abort(Then::Retry, why),
+            ImportStage::Failed { why: why @ CancelReason::Skew { .. } } => {
+                self.abort(AfterAbort::Cancel, why)
+            }
+            ImportStage::Failed { why } => self.abort(AfterAbort::Retry, why),
         })
     }
 
@@ -167,7 +169,7 @@ impl<D: SourceData> Source<'_, D> {
         // Catch-up: send dirty keys until the backlog is small enough to freeze.
         let changes = self.data.changes(slots, progress.changes, self.limits.chunk_bytes)?;
         if changes.has_overflown {
-            return Ok(self.abort(Then::Retry, Why::TooManyChanges));
+            return Ok(self.abort(AfterAbort::Retry, CancelReason::TooManyChanges));
         }
         let backlog = changes.left_bytes.saturating_add(changes.payload.len() as u64);
         let Some(frozen) = export.frozen else {
@@ -177,7 +179,7 @@ impl<D: SourceData> Source<'_, D> {
             }
             let millis = status.log_time.0.saturating_sub(self.now().0);
             if millis > SKEW_MAX_MS {
-                return Ok(self.abort(Then::Cancel, Why::Skew { millis }));
+                return Ok(self.abort(AfterAbort::Cancel, CancelReason::Skew { millis }));
             }
             return Ok(self.propose(tag, GroupOp::Freeze));
         };
@@ -213,7 +215,7 @@ impl<D: SourceData> Source<'_, D> {
     /// chunk. After a leader change, the bulk copy continues from the same row, but all keys
     /// modified since `ExportOpen` are resent, so the previous leader's catch-up progress is not
     /// needed (rule "resent changes").
-    fn resume(&self, export: &Export, import: &ImportProgress) -> (Place, Reached) {
+    fn resume(&self, export: &Export, import: &ImportProgress) -> (ChunkPosition, Reached) {
         if import.next.term == self.term {
             return (import.next, import.reached.clone());
         }
@@ -227,7 +229,7 @@ impl<D: SourceData> Source<'_, D> {
         (import.next.first_in(self.term), progress)
     }
 
-    fn chunk(&self, position: Place, progress: Reached, payload: bytes::Bytes) -> Step {
+    fn chunk(&self, position: ChunkPosition, progress: Reached, payload: bytes::Bytes) -> Step {
         let checksum = crc32c::crc32c(&payload);
         self.send(GroupOp::Chunk { place: position, reached: progress, payload, checksum })
     }

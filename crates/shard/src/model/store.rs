@@ -8,8 +8,8 @@ use kontiki_types::codec::{from_bytes, tagged, to_bytes};
 use kontiki_types::{Index, LogTime};
 
 use crate::{
-    BadPayload, Changes, Cursor, Garbage, Piece, SlotData, SlotIncarnation, SlotSet, SourceData,
-    Sums,
+    BadPayload, Changes, Checksums, Cursor, Garbage, Piece, SlotData, SlotIncarnation, SlotSet,
+    SourceData,
 };
 
 /// The data of one slot incarnation.
@@ -82,13 +82,13 @@ impl ModelStore {
         }
     }
 
-    fn checksums(&self, content: &Content) -> Sums {
+    fn checksums(&self, content: &Content) -> Checksums {
         if !self.has_checksums {
-            return Sums::default();
+            return Checksums::default();
         }
         let (seq, reply) = content.record.unwrap_or_default();
         let records = u128::from(seq) << 80 | u128::from(reply) << 40 | u128::from(content.low);
-        Sums { keys: 1, rows: u128::from(content.value), records }
+        Checksums { keys: 1, rows: u128::from(content.value), records }
     }
 }
 
@@ -127,7 +127,7 @@ impl SlotData for ModelStore {
         Ok(())
     }
 
-    fn sums(&self, _: &SlotSet, incarnation: SlotIncarnation) -> Sums {
+    fn sums(&self, _: &SlotSet, incarnation: SlotIncarnation) -> Checksums {
         self.checksums(&self.contents.get(&incarnation).cloned().unwrap_or_default())
     }
 
@@ -174,7 +174,7 @@ impl SourceData for ModelStore {
         Ok(Piece { payload, next: Cursor::Done })
     }
 
-    fn live_sums(&self, _: &SlotSet) -> Result<Sums, Infallible> {
+    fn live_sums(&self, _: &SlotSet) -> Result<Checksums, Infallible> {
         Ok(self.checksums(&self.content()))
     }
 }

@@ -9,9 +9,9 @@ use kontiki_types::{ClientId, GroupId, Index, LogTime, Seq, Slot, Term};
 use super::explore::System;
 use super::store::ModelStore;
 use crate::{
-    Command, Controller, Entry, Gate, GroupCommand, GroupRef, ImportStage, ImportStatus, Limits,
-    Move, MoveId, Op, OwnedSlots, Phase, Session, SlotSet, Source, Step, Tag, Then, Why,
-    source_step, target_step,
+    AfterAbort, CancelReason, Command, Controller, Entry, Gate, GroupCommand, GroupRef,
+    ImportStage, ImportStatus, Limits, Move, MoveId, Op, OwnedSlots, Phase, Session, SlotSet,
+    Source, Step, Tag, source_step, target_step,
 };
 
 /// Bounds on the explored state space.
@@ -232,7 +232,11 @@ impl World {
             for migration in
                 self.controller.moves().filter(|migration| migration.phase == Phase::Planned)
             {
-                let abort = Op::Abort { tag: migration.tag, then: Then::Cancel, why: Why::Asked };
+                let abort = Op::Abort {
+                    tag: migration.tag,
+                    then: AfterAbort::Cancel,
+                    why: CancelReason::Asked,
+                };
                 if let Some(mut next) = self.sent(Message::Controller(abort)) {
                     next.remaining.aborts -= 1;
                     out.push((Label::Cancelling, next));
@@ -564,7 +568,7 @@ impl System for World {
             }
         }
         let mut imports = self.groups.iter().flat_map(|group| group.owned_slots.imports());
-        let differ = |stage| stage == ImportStage::Failed { why: Why::SumsDiffer };
+        let differ = |stage| stage == ImportStage::Failed { why: CancelReason::SumsDiffer };
         imports.any(|import| differ(import.stage)).then(|| "checksum mismatch".to_string())
     }
 

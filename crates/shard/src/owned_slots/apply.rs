@@ -2,12 +2,14 @@
 
 use kontiki_types::{Index, LogTime};
 
-use super::command::{Cursor, GroupCommand, GroupOp, ImportStage, Place, Reached, Verdict, Void};
+use super::command::{
+    ChunkPosition, Cursor, GroupCommand, GroupOp, ImportStage, Reached, Verdict, Void,
+};
 use super::data::{Garbage, SlotData};
 use super::{Export, Fence, Frozen, Import, OwnedSlots, SKEW_MAX_MS, Stage};
-use crate::controller::{Aborted, Committed, Why};
+use crate::controller::{Aborted, CancelReason, Committed};
 use crate::injection::{InjectedBug, injected};
-use crate::{SlotIncarnation, SlotSet, Sums, Tag};
+use crate::{Checksums, SlotIncarnation, SlotSet, Tag};
 
 /// The result of applying a command. `Err` gives the reason why it had no effect.
 type Applied = Result<(), Void>;
@@ -171,7 +173,7 @@ impl OwnedSlots {
             tag,
             slots: slots.clone(),
             incarnation,
-            next: Place::default(),
+            next: ChunkPosition::default(),
             reached: Reached { rows: Cursor::START, changes: Index(0), closing: Cursor::START },
             stage: ImportStage::Open,
             frozen_at: LogTime(0),
@@ -183,7 +185,7 @@ impl OwnedSlots {
     fn chunk<D: SlotData>(
         &mut self,
         tag: Tag,
-        position: Place,
+        position: ChunkPosition,
         progress: &Reached,
         payload: &[u8],
         data: &mut D,
@@ -191,7 +193,7 @@ impl OwnedSlots {
         let import = self.advance_position(tag, position)?;
         import.reached = progress.clone();
         if data.stage(&import.slots, import.incarnation, payload).is_err() {
-            import.stage = ImportStage::Failed { why: Why::Unreadable };
+            import.stage = ImportStage::Failed { why: CancelReason::Unreadable };
         }
         Ok(())
     }
@@ -199,8 +201,8 @@ impl OwnedSlots {
     fn complete<D: SlotData>(
         &mut self,
         tag: Tag,
-        position: Place,
-        sent: Sums,
+        position: ChunkPosition,
+        sent: Checksums,
         frozen_at: LogTime,
         skew: u64,
         data: &D,
@@ -212,9 +214,9 @@ impl OwnedSlots {
         }
         import.frozen_at = frozen_at;
         import.stage = if staged != sent {
-            ImportStage::Failed { why: Why::SumsDiffer }
+            ImportStage::Failed { why: CancelReason::SumsDiffer }
         } else if skew > SKEW_MAX_MS {
-            ImportStage::Failed { why: Why::Skew { millis: skew } }
+            ImportStage::Failed { why: CancelReason::Skew { millis: skew } }
         } else {
             ImportStage::Complete
         };
@@ -223,7 +225,7 @@ impl OwnedSlots {
 
     /// Advances the attempt's open import past `position`, which must be the next chunk in its
     /// sequence or start a later sequence.
-    fn advance_position(&mut self, tag: Tag, position: Place) -> Result<&mut Import, Void> {
+    fn advance_position(&mut self, tag: Tag, position: ChunkPosition) -> Result<&mut Import, Void> {
         let import = self.imports.get_mut(&tag.id).filter(|import| import.tag == tag);
         let import = import.ok_or(Void::Old)?;
         if import.stage != ImportStage::Open {
@@ -233,7 +235,7 @@ impl OwnedSlots {
         if !starts_sequence && position != import.next && !injected(InjectedBug::ChunksOutOfOrder) {
             return Err(Void::OutOfSequence);
         }
-        import.next = Place { number: position.number + 1, ..position };
+        import.next = ChunkPosition { number: position.number + 1, ..position };
         Ok(import)
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_types::codec::{DecodeError, Field, Reader, fields, from_bytes, tagged, to_bytes};
 use kontiki_types::{Index, LogTime, Term};
 
-use crate::controller::{Aborted, Committed, Why};
+use crate::controller::{Aborted, CancelReason, Committed};
 use crate::{GroupRef, SlotIncarnation, SlotSet, Tag};
 
 /// Command encoding version.
@@ -56,7 +56,7 @@ pub enum GroupOp {
     /// Writes a chunk of data to the staging area.
     Chunk {
         /// The position in the chunk sequence.
-        place: Place,
+        place: ChunkPosition,
         /// The transfer progress after this chunk.
         reached: Reached,
         /// The data, as produced by [`crate::SourceData`].
@@ -67,9 +67,9 @@ pub enum GroupOp {
     /// Ends the transfer and validates the staged data.
     ImportComplete {
         /// The position in the chunk sequence.
-        place: Place,
+        place: ChunkPosition,
         /// The source's slot checksums.
-        sums: Sums,
+        sums: Checksums,
         /// The source's log time at the freeze.
         frozen_at: LogTime,
         /// The log time that a new source entry would have had when this was sent.
@@ -99,14 +99,14 @@ pub enum GroupOp {
 /// and starts another after each progress query. This fences unacknowledged chunks of earlier
 /// sequences, which may still arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Place {
+pub struct ChunkPosition {
     /// The term of the sending leader.
     pub term: Term,
     /// The sequence number (high 32 bits) and the zero-based chunk number within it (low 32 bits).
     pub number: u64,
 }
 
-impl Place {
+impl ChunkPosition {
     /// Returns the first position of a leader's sequence. Later sequences must have higher numbers.
     pub fn first(term: Term, sequence: u32) -> Self {
         Self { term, number: u64::from(sequence) << 32 }
@@ -148,7 +148,7 @@ pub struct Reached {
 
 /// Checksums of a set of slots (rule "slot sums").
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Sums {
+pub struct Checksums {
     /// Number of live keys.
     pub keys: u64,
     /// Checksum of key names, types, values, expiry times and versions, and of the slots' version
@@ -197,7 +197,7 @@ pub enum ImportStage {
     /// The import failed, and the attempt must be aborted.
     Failed {
         /// The reason.
-        why: Why,
+        why: CancelReason,
     },
 }
 
@@ -222,10 +222,10 @@ tagged!(Void, "void", {
     6 => Damaged {}
     7 => NotCited {}
 });
-fields!(Place { term, number });
+fields!(ChunkPosition { term, number });
 tagged!(Cursor, "cursor", { 1 => At { place } 2 => Done {} });
 fields!(Reached { rows, changes, closing });
-fields!(Sums { keys, rows, records });
+fields!(Checksums { keys, rows, records });
 tagged!(ImportStage, "import stage", { 1 => Open {} 2 => Complete {} 3 => Failed { why } });
 
 impl Cursor {

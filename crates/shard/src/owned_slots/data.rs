@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use kontiki_types::{Index, LogTime};
 
-use super::command::{Cursor, Sums};
+use super::command::{Checksums, Cursor};
 use crate::injection::{InjectedBug, injected};
 use crate::{SlotIncarnation, SlotSet};
 
@@ -53,7 +53,7 @@ pub trait SlotData {
     ) -> Result<(), BadPayload>;
 
     /// Returns the checksums of `slots` under `incarnation`, whether staged or live.
-    fn sums(&self, slots: &SlotSet, incarnation: SlotIncarnation) -> Sums;
+    fn sums(&self, slots: &SlotSet, incarnation: SlotIncarnation) -> Checksums;
 
     /// Makes `incarnation` live for `slots`, and advances log time to at least `time`.
     fn activate(&mut self, slots: &SlotSet, incarnation: SlotIncarnation, time: LogTime);
@@ -142,7 +142,7 @@ pub trait SourceData {
     ///
     /// # Errors
     /// Fails if the rows cannot be read.
-    fn live_sums(&self, slots: &SlotSet) -> Result<Sums, Self::Error>;
+    fn live_sums(&self, slots: &SlotSet) -> Result<Checksums, Self::Error>;
 }
 
 /// One page of a scan.

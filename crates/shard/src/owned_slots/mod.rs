@@ -22,8 +22,8 @@ use kontiki_types::{Index, LogTime, NodeId, Slot};
 
 pub use apply::Entry;
 pub use command::{
-    CHUNK_BYTES_MAX, Cursor, GroupCommand, GroupOp, ImportStage, Place, Reached, Sums, Verdict,
-    Void,
+    CHUNK_BYTES_MAX, Checksums, ChunkPosition, Cursor, GroupCommand, GroupOp, ImportStage, Reached,
+    Verdict, Void,
 };
 pub use data::{BadPayload, Changes, Garbage, Piece, SlotData, SourceData};
 
@@ -103,7 +103,7 @@ pub struct Import {
     /// The incarnation under which the rows are staged.
     pub incarnation: SlotIncarnation,
     /// The next expected chunk.
-    pub next: Place,
+    pub next: ChunkPosition,
     /// The transfer progress.
     pub reached: Reached,
     /// The import's stage.
@@ -129,7 +129,7 @@ impl ImportStatus {
     /// Starts a new chunk sequence, numbered `sequence`, for the steps derived from this status.
     pub fn begin(&mut self, sequence: u32) {
         if let Some(import) = &mut self.import {
-            import.next = Place::first(import.next.term, sequence);
+            import.next = ChunkPosition::first(import.next.term, sequence);
         }
     }
 
@@ -138,7 +138,7 @@ impl ImportStatus {
     pub fn expect(&mut self, sent: &GroupCommand) -> bool {
         let GroupOp::Chunk { place: position, reached, .. } = &sent.op else { return false };
         if let Some(import) = &mut self.import {
-            import.next = Place { number: position.number + 1, ..*position };
+            import.next = ChunkPosition { number: position.number + 1, ..*position };
             import.reached = reached.clone();
         }
         true
@@ -151,7 +151,7 @@ pub struct ImportProgress {
     /// The attempt.
     pub tag: Tag,
     /// The next expected chunk.
-    pub next: Place,
+    pub next: ChunkPosition,
     /// The transfer progress.
     pub reached: Reached,
     /// The import's stage.

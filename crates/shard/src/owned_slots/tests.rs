@@ -2,14 +2,14 @@ use kontiki_types::{Epoch, GroupId, Term};
 use proptest::prelude::*;
 
 use super::*;
-use crate::controller::{Controller, Move, MoveAnswer, Op, Side, Then, Why};
+use crate::controller::{AfterAbort, CancelReason, Controller, Move, MoveAnswer, Op, Side};
 use crate::{Attempt, Command, Session};
 
 /// A mock `SlotData` that records calls.
 #[derive(Default)]
 struct MockData {
     staged: usize,
-    sums: Sums,
+    sums: Checksums,
     dead: Vec<Garbage>,
     activated: Option<LogTime>,
 }
@@ -28,7 +28,7 @@ impl SlotData for MockData {
         if payload == b"not readable" { Err(BadPayload) } else { Ok(()) }
     }
 
-    fn sums(&self, _: &SlotSet, _: SlotIncarnation) -> Sums {
+    fn sums(&self, _: &SlotSet, _: SlotIncarnation) -> Checksums {
         self.sums
     }
 
@@ -118,13 +118,18 @@ fn chunk(term: u64, number: u64) -> GroupOp {
     let reached = Reached { rows: Cursor::Done, changes: Index(number), closing: Cursor::START };
     let payload = bytes::Bytes::from_static(b"rows");
     let checksum = crc32c::crc32c(&payload);
-    GroupOp::Chunk { place: Place { term: Term(term), number }, reached, payload, checksum }
+    GroupOp::Chunk { place: ChunkPosition { term: Term(term), number }, reached, payload, checksum }
 }
 
 fn complete(term: u64, number: u64, sent_at: u64) -> GroupOp {
-    let place = Place { term: Term(term), number };
+    let place = ChunkPosition { term: Term(term), number };
     let frozen_at = LogTime(400);
-    GroupOp::ImportComplete { place, sums: Sums::default(), frozen_at, sent_at: LogTime(sent_at) }
+    GroupOp::ImportComplete {
+        place,
+        sums: Checksums::default(),
+        frozen_at,
+        sent_at: LogTime(sent_at),
+    }
 }
 
 const VOID: fn(Void) -> Verdict = Verdict::Void;
@@ -176,7 +181,7 @@ fn later_attempt_fences_earlier() {
     let mut fixture = Fixture::new();
     let first = fixture.migration();
     fixture.open();
-    fixture.decide(Op::Abort { tag: first.tag, then: Then::Retry, why: Why::Late });
+    fixture.decide(Op::Abort { tag: first.tag, then: AfterAbort::Retry, why: CancelReason::Late });
     let second = fixture.migration();
     let proof = second.aborted().unwrap();
     // The second attempt waits until the first is closed.
@@ -214,7 +219,7 @@ fn chunks_apply_in_sequence() {
     assert_eq!(fixture.target_data.staged, 3);
     let tag = fixture.migration().tag;
     let status = fixture.target.status(tag, &fixture.migration().slots, LogTime(9));
-    assert_eq!(status.import.unwrap().next, Place { term: Term(5), number: 1 });
+    assert_eq!(status.import.unwrap().next, ChunkPosition { term: Term(5), number: 1 });
 }
 
 /// After a timeout, the leader queries the target's progress and resends from there. If the earlier
@@ -250,7 +255,7 @@ fn corrupt_chunk_is_ignored_and_undecodable_fails() {
     let checksum = crc32c::crc32c(&payload);
     let undecodable = GroupOp::Chunk { place, reached, payload, checksum };
     assert_eq!(fixture.at_target(undecodable), Verdict::Done);
-    let why = Why::Unreadable;
+    let why = CancelReason::Unreadable;
     assert_eq!(fixture.target.import(MoveId(1)).unwrap().stage, ImportStage::Failed { why });
     assert_eq!(fixture.at_target(chunk(1, 1)), VOID(Void::Already));
 }
@@ -258,10 +263,10 @@ fn corrupt_chunk_is_ignored_and_undecodable_fails() {
 #[test]
 fn checksum_mismatch_or_skew_fails_import() {
     for (sums, sent_at, why) in [
-        (Sums { keys: 1, ..Sums::default() }, 500, Why::SumsDiffer),
-        (Sums { rows: 1, ..Sums::default() }, 500, Why::SumsDiffer),
-        (Sums { records: 1, ..Sums::default() }, 500, Why::SumsDiffer),
-        (Sums::default(), 0, Why::Skew { millis: 1500 }),
+        (Checksums { keys: 1, ..Checksums::default() }, 500, CancelReason::SumsDiffer),
+        (Checksums { rows: 1, ..Checksums::default() }, 500, CancelReason::SumsDiffer),
+        (Checksums { records: 1, ..Checksums::default() }, 500, CancelReason::SumsDiffer),
+        (Checksums::default(), 0, CancelReason::Skew { millis: 1500 }),
     ] {
         let mut fixture = Fixture::new();
         fixture.open();
@@ -280,7 +285,7 @@ fn checksum_mismatch_or_skew_fails_import() {
 fn cancel_closes_unopened_attempt() {
     let mut fixture = Fixture::new();
     let tag = fixture.migration().tag;
-    fixture.decide(Op::Abort { tag, then: Then::Cancel, why: Why::Asked });
+    fixture.decide(Op::Abort { tag, then: AfterAbort::Cancel, why: CancelReason::Asked });
     let Move { slots, incarnation, .. } = fixture.migration();
     let proof = fixture.migration().aborted().unwrap();
     let unfreeze = GroupOp::Unfreeze { cites: proof, slots: slots.clone() };
@@ -345,7 +350,7 @@ fn any_op() -> impl Strategy<Value = GroupOp> {
             incarnation: SlotIncarnation(index)
         }),
         (any::<u64>(), payload, any::<u32>()).prop_map(|(number, payload, checksum)| {
-            let place = Place { term: Term(number), number };
+            let place = ChunkPosition { term: Term(number), number };
             let rows = Cursor::At { place: payload.clone() };
             let reached = Reached { rows, changes: Index(number), closing: Cursor::Done };
             GroupOp::Chunk { place, reached, payload, checksum }

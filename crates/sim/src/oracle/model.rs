@@ -1,6 +1,6 @@
 //! The reference model: one unsharded state machine that executes one command at a time.
 //!
-//! A search must return to earlier states, so a [`State`] holds each key's `DUMP` payload, and the
+//! A search must return to earlier states, so a [`ModelState`] holds each key's `DUMP` payload, and the
 //! machine is brought to a state by restoring the keys that differ.
 //!
 //! The machine's clock stands still just before the episode's deadline. An operation runs either
@@ -87,7 +87,7 @@ impl RowValue {
 
 /// A state of the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct State {
+pub(super) struct ModelState {
     values: [Option<Value>; ROWS],
     /// The keys that an operation has seen after the deadline.
     past_deadline: KeySet,
@@ -95,7 +95,7 @@ pub(super) struct State {
     watches: BTreeMap<usize, (usize, Watch)>,
 }
 
-impl State {
+impl ModelState {
     /// Returns whether the states differ in their watches at most.
     pub(super) fn has_same_data(&self, other: &Self) -> bool {
         self.values == other.values && self.past_deadline == other.past_deadline
@@ -141,10 +141,10 @@ impl<'a> Model<'a> {
     /// the next state, or `None` if the deadline has already passed for one of its keys.
     pub(super) fn step(
         &mut self,
-        state: &State,
+        state: &ModelState,
         id: usize,
         is_late: bool,
-    ) -> Option<(Outcome, State)> {
+    ) -> Option<(Outcome, ModelState)> {
         let operation = &self.history.operations[id];
         let mut state = state.clone();
         if is_late {
@@ -163,7 +163,7 @@ impl<'a> Model<'a> {
         Some((outcome, state))
     }
 
-    fn expire(&self, state: &mut State, keys: KeySet) {
+    fn expire(&self, state: &mut ModelState, keys: KeySet) {
         let deadline = self.history.deadline.map(|deadline| deadline.0.cast_signed());
         state.past_deadline |= keys;
         for row in (0..ROWS).filter(|row| keys & 1 << (row % KEYS) != 0) {
@@ -180,12 +180,12 @@ impl<'a> Model<'a> {
     }
 
     /// Ends the operation's watches, and returns whether it aborts.
-    fn aborts(&self, state: &mut State, operation: &Operation) -> bool {
+    fn aborts(&self, state: &mut ModelState, operation: &Operation) -> bool {
         let watches = operation.predecessors.iter().filter_map(|id| state.watches.remove(id));
         watches.filter(|(_, watch)| *watch == Watch::Modified).count() > 0
     }
 
-    fn run(&mut self, state: &mut State, unit: &Unit, database: u8, is_late: bool) -> Outcome {
+    fn run(&mut self, state: &mut ModelState, unit: &Unit, database: u8, is_late: bool) -> Outcome {
         self.load(state);
         let before = unit.commands.iter().any(Command::may_write).then(|| {
             // With markers, the versions reveal exactly the keys that are created and deleted again.
@@ -222,7 +222,7 @@ impl<'a> Model<'a> {
         Outcome::Replies(results)
     }
 
-    fn load(&mut self, state: &State) {
+    fn load(&mut self, state: &ModelState) {
         for (row, value) in state.values.iter().enumerate() {
             if self.loaded[row] == *value {
                 continue;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 use super::history::{Action, History, Operation, Outcome};
-use super::model::{Model, RowValue, State};
+use super::model::{Model, ModelState, RowValue};
 use super::program::{Command, Container};
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
@@ -96,7 +96,7 @@ impl<'a> Search<'a> {
             }
             self.expires_eagerly = attempt % 2 == 1 && self.history.deadline.is_some();
             self.prefix.budget = STATES_PER_ATTEMPT;
-            if self.extend(&State::default()) {
+            if self.extend(&ModelState::default()) {
                 return true;
             }
             if self.prefix.budget > 0 {
@@ -123,7 +123,7 @@ impl<'a> Search<'a> {
     }
 
     /// Returns whether `state` fits the pending reads that can see no write after `last`.
-    fn fits_later_reads(&mut self, last: usize, state: &State) -> bool {
+    fn fits_later_reads(&mut self, last: usize, state: &ModelState) -> bool {
         let Self { history, model, lookahead, prefix: Prefix { is_placed, .. }, .. } = self;
         let mut due = lookahead.iter().filter(|(read, writes)| {
             !is_placed[*read] && writes.contains(&last) && writes.iter().all(|&id| is_placed[id])
@@ -182,7 +182,7 @@ impl<'a> Search<'a> {
 
     /// Tries a write after the deadline first, if that gives the same reply but other data than
     /// `unexpired`. Only a much later read may tell which is right.
-    fn try_after_expiry(&mut self, state: &State, id: usize, unexpired: &State) -> bool {
+    fn try_after_expiry(&mut self, state: &ModelState, id: usize, unexpired: &ModelState) -> bool {
         let operation = &self.history.operations[id];
         let is_due = operation.returned >= self.history.expected_expiry;
         if !self.expires_eagerly || !is_due || operation.is_optional() || is_observer(operation) {
@@ -196,7 +196,7 @@ impl<'a> Search<'a> {
     }
 
     /// Places an operation, at the cost of some unlikely choices.
-    fn choose(&mut self, id: usize, next: &State, discrepancies: usize) -> bool {
+    fn choose(&mut self, id: usize, next: &ModelState, discrepancies: usize) -> bool {
         self.discrepancies_left -= discrepancies;
         let is_complete = self.place(id, next);
         self.discrepancies_left += discrepancies;
@@ -205,18 +205,18 @@ impl<'a> Search<'a> {
 }
 
 impl serial_order::Search for Search<'_> {
-    type State = State;
+    type State = ModelState;
 
     fn prefix(&mut self) -> &mut Prefix {
         &mut self.prefix
     }
 
-    fn is_promising(&mut self, last: usize, state: &State) -> bool {
+    fn is_promising(&mut self, last: usize, state: &ModelState) -> bool {
         self.fits_later_reads(last, state)
             && (self.tabu.is_empty() || !state.row_values().any(|value| self.tabu.contains(&value)))
     }
 
-    fn try_choices(&mut self, state: &State, mut candidates: Vec<usize>) -> bool {
+    fn try_choices(&mut self, state: &ModelState, mut candidates: Vec<usize>) -> bool {
         self.prefix.budget -= 1;
         let operations = &self.history.operations;
         candidates.retain(|&id| {
@@ -229,7 +229,7 @@ impl serial_order::Search for Search<'_> {
         let times: &[bool] =
             if self.history.deadline.is_some() { &[false, true] } else { &[false] };
 
-        let (mut mismatches, mut tried) = (Vec::new(), Vec::<(usize, State)>::new());
+        let (mut mismatches, mut tried) = (Vec::new(), Vec::<(usize, ModelState)>::new());
         // Unknown outcomes fit anywhere, in any order, so they come after all other choices.
         let choices = [false, true]
             .into_iter()

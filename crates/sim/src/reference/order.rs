@@ -11,7 +11,7 @@ use crate::serial_order::{self, Interval, NEVER, Prefix, Search as _};
 
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum SearchResult {
     /// A linearization exists.
     Order,
     /// No linearization exists.
@@ -30,11 +30,11 @@ struct Search<'a> {
 }
 
 /// Searches for a linearization, starting from an empty store.
-pub fn search(operations: &[Operation], steps_max: u64) -> Found {
+pub fn search(operations: &[Operation], steps_max: u64) -> SearchResult {
     search_until(operations, u64::MAX, steps_max)
 }
 
-fn search_until(operations: &[Operation], until: u64, steps_max: u64) -> Found {
+fn search_until(operations: &[Operation], until: u64, steps_max: u64) -> SearchResult {
     let is_relevant = |operation: &&Operation| match operation.outcome {
         Outcome::Refused { .. } => false,
         Outcome::Known { at, .. } if at <= until => true,
@@ -48,9 +48,9 @@ fn search_until(operations: &[Operation], until: u64, steps_max: u64) -> Found {
     let prefix = Prefix::new(operations.iter().map(interval).collect(), steps_max + 1);
     let mut search = Search { operations, until, prefix };
     match search.extend(&Store::default()) {
-        true => Found::Order,
-        false if search.prefix.budget == 0 => Found::Open,
-        false => Found::None,
+        true => SearchResult::Order,
+        false if search.prefix.budget == 0 => SearchResult::Open,
+        false => SearchResult::None,
     }
 }
 
@@ -58,8 +58,8 @@ fn search_until(operations: &[Operation], until: u64, steps_max: u64) -> Found {
 pub fn explain(operations: &[Operation], steps_max: u64) -> String {
     let mut returns: Vec<u64> = operations.iter().filter_map(Operation::returned).collect();
     returns.sort_unstable();
-    let at =
-        returns.partition_point(|until| search_until(operations, *until, steps_max) != Found::None);
+    let at = returns
+        .partition_point(|until| search_until(operations, *until, steps_max) != SearchResult::None);
     let until = returns.get(at).copied().unwrap_or(u64::MAX);
     let mut called: Vec<_> = operations.iter().filter(|item| item.call <= until).collect();
     called.sort_by_key(|item| item.call);

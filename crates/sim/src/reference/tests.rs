@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use super::order::{Found, explain, search};
+use super::order::{SearchResult, explain, search};
 use super::*;
 use crate::history::{Operation, Outcome, Request};
 
@@ -26,24 +26,29 @@ fn element_is_popped_once() {
     let push = call(1, 2, &["RPUSH", "l", "a"], number(1));
     let pop = |from, reply| call(from, from + 5, &["BLPOP", "l", "0"], reply);
     let popped = || Some(bulk_array(["l".into(), "a".into()]));
-    assert_eq!(search(&[push.clone(), pop(3, popped())], STEPS_MAX), Found::Order);
-    assert_eq!(search(&[push.clone(), pop(3, popped()), pop(4, None)], STEPS_MAX), Found::Order);
+    assert_eq!(search(&[push.clone(), pop(3, popped())], STEPS_MAX), SearchResult::Order);
+    assert_eq!(
+        search(&[push.clone(), pop(3, popped()), pop(4, None)], STEPS_MAX),
+        SearchResult::Order
+    );
     let twice = [push.clone(), pop(3, popped()), pop(4, popped())];
-    assert_eq!(search(&twice, STEPS_MAX), Found::None);
+    assert_eq!(search(&twice, STEPS_MAX), SearchResult::None);
     assert!(explain(&twice, STEPS_MAX).contains("does not fit"));
-    assert_eq!(search(&[push, pop(3, Some(Reply::Null))], STEPS_MAX), Found::None);
+    assert_eq!(search(&[push, pop(3, Some(Reply::Null))], STEPS_MAX), SearchResult::None);
 }
 
 #[test]
 fn spop_may_return_any_member() {
     let add = call(1, 2, &["SADD", "s", "a", "b"], number(2));
     let pop = |reply| call(3, 4, &["SPOP", "s"], reply);
-    for (reply, expected) in [("a", Found::Order), ("b", Found::Order), ("c", Found::None)] {
+    for (reply, expected) in
+        [("a", SearchResult::Order), ("b", SearchResult::Order), ("c", SearchResult::None)]
+    {
         assert_eq!(search(&[add.clone(), pop(bulk(reply))], STEPS_MAX), expected, "{reply}");
     }
     // The outcome of the pop is unknown, so either element may be gone.
     let left = call(5, 6, &["SMEMBERS", "s"], Some(bulk_array(["b".into()])));
-    assert_eq!(search(&[add, pop(None), left], STEPS_MAX), Found::Order);
+    assert_eq!(search(&[add, pop(None), left], STEPS_MAX), SearchResult::Order);
 }
 
 #[test]
@@ -57,8 +62,8 @@ fn script_is_atomic() {
             call(6, 7, &["HGET", "h", "a"], owner),
         ]
     };
-    assert_eq!(search(&history(bulk("w")), STEPS_MAX), Found::Order);
-    assert_eq!(search(&history(Some(Reply::Null)), STEPS_MAX), Found::None);
+    assert_eq!(search(&history(bulk("w")), STEPS_MAX), SearchResult::Order);
+    assert_eq!(search(&history(Some(Reply::Null)), STEPS_MAX), SearchResult::None);
 }
 
 #[test]
@@ -74,8 +79,8 @@ fn entry_is_pending_until_acknowledged() {
             call(7, 8, &["XACK", "q", "g", "1-0"], number(pending)),
         ]
     };
-    assert_eq!(search(&history(1), STEPS_MAX), Found::Order);
-    assert_eq!(search(&history(0), STEPS_MAX), Found::None);
+    assert_eq!(search(&history(1), STEPS_MAX), SearchResult::Order);
+    assert_eq!(search(&history(0), STEPS_MAX), SearchResult::None);
 }
 
 #[test]
@@ -83,6 +88,6 @@ fn search_stops_at_budget() {
     let start = Instant::now();
     let adds = (0..60).map(|at| call(1, 9, &["RPUSH", "l", &at.to_string()], number(1)));
     let adds: Vec<Operation> = adds.collect();
-    assert_ne!(search(&adds, 2000), Found::Order);
+    assert_ne!(search(&adds, 2000), SearchResult::Order);
     assert!(start.elapsed() < Duration::from_secs(20));
 }

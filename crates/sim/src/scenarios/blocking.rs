@@ -10,7 +10,7 @@ use std::time::Duration;
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_resp::Reply;
 use kontiki_routing::{RequestBody, Target};
-use kontiki_shard::{Call as Told, Op};
+use kontiki_shard::{Call as CallReply, Op};
 use kontiki_types::{ClientId as Session, GroupId, LogTime, NodeId, Seq, Slot};
 use kontiki_wal::disk::Crash;
 
@@ -136,7 +136,7 @@ fn move_slot(cluster: &mut StoreCluster, slot: Slot, round: u64) -> Checked {
     let Some(to) = to else { return fails("Liveness", "there is one group".to_owned()) };
     let parts = vec![([slot].into_iter().collect(), to)];
     let op = Op::Plan { at: Some(configuration.epoch()), parts };
-    let write = ownership::encode_command(&Told::Decide { op });
+    let write = ownership::encode_command(&CallReply::Decide { op });
     let leader = cluster.leader_of(CONTROLLER).unwrap_or(NodeId(1));
     let now = cluster.log_time_in(CONTROLLER, leader).unwrap_or(LogTime(0));
     let write = session_write(&write, Session::default(), Seq(round + 1), now);

@@ -27,15 +27,15 @@ fn peer_message(from: NodeId, to: NodeId, message: &PeerMessage) -> Option<Strin
         PeerMessage::Refused(group, _, seq, reason) => {
             (group, format!("ForwardReply seq={} rejected reason={reason:?}", seq.0))
         }
-        PeerMessage::Ask(request) => {
+        PeerMessage::Request(request) => {
             let kind = match request.what {
                 ForwardedRequest::Read(_) => "read",
                 ForwardedRequest::Write(_) => "write",
             };
-            (&request.group, format!("Request id={} {kind}", request.asker.number))
+            (&request.group, format!("Request id={} {kind}", request.forwarded_id.number))
         }
-        PeerMessage::Answer(asker, _) => {
-            return Some(format!("n{from}->n{to} Response id={}", asker.number));
+        PeerMessage::Response(forwarded_id, _) => {
+            return Some(format!("n{from}->n{to} Response id={}", forwarded_id.number));
         }
         PeerMessage::Lock(lock) => {
             let name = match lock.kind {

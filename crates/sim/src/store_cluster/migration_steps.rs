@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::{Body, Proposal};
-use kontiki_shard::{Call, GroupOp, Op, Tag, Then};
+use kontiki_shard::{AfterAbort, Call, GroupOp, Op, Tag};
 use kontiki_types::{GroupId, NodeId};
 
 /// A step of the migration protocol.
@@ -91,8 +91,8 @@ impl MoveStep {
             Call::Decide { op } => match op {
                 Op::Plan { .. } => Self::Plan,
                 Op::Commit { .. } => Self::Commit,
-                Op::Abort { then: Then::Retry, .. } => Self::Retry,
-                Op::Abort { then: Then::Cancel, .. } => Self::Cancel,
+                Op::Abort { then: AfterAbort::Retry, .. } => Self::Retry,
+                Op::Abort { then: AfterAbort::Cancel, .. } => Self::Cancel,
                 Op::Closed { .. } => Self::Closed,
                 _ => Self::Groups,
             },

@@ -7,7 +7,7 @@ use kontiki_raft::Role;
 use kontiki_replica::Report;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::placement::generation_of;
-use kontiki_shard::Why;
+use kontiki_shard::CancelReason;
 use kontiki_types::{GroupId, Instant, Member, NodeId};
 
 use super::checks::Checks;
@@ -244,7 +244,10 @@ impl StoreCluster {
 /// intact here, so that indicates a bug.
 fn check_migration_report(node: NodeId, report: &Report) -> Checked {
     match report {
-        Report::GivenUp { id, why: why @ (Why::SumsDiffer | Why::Unreadable) } => {
+        Report::GivenUp {
+            id,
+            why: why @ (CancelReason::SumsDiffer | CancelReason::Unreadable),
+        } => {
             let message = format!("{node} aborts an attempt of {id}: {why:?}");
             Err(Violation::new("Migration checksums match", message))
         }

@@ -8,8 +8,8 @@ use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_routing::{FIRST_GROUP, RequestBody, Response, SessionWrite, Target};
 use kontiki_shard::balance::{self, BatchLimits, Loads};
 use kontiki_shard::{
-    Answer as Said, Call, Configuration, GroupRef, Move, Op, Phase, Query, Reply, SlotSet, Then,
-    Told, Why,
+    AfterAbort, Answer as Said, Call, CallReply, CancelReason, Configuration, GroupRef, Move, Op,
+    Phase, Query, Reply, SlotSet,
 };
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, Seq, Slot};
 
@@ -194,8 +194,8 @@ impl SlotOperator {
                     moves.iter().filter(|migration| matches!(migration.phase, Phase::Planned));
                 let tags: Vec<_> = planned.map(|migration| migration.tag).collect();
                 let tag = *random.pick(&tags)?;
-                let then = if random.chance(700) { Then::Cancel } else { Then::Retry };
-                Some(Op::Abort { tag, then, why: Why::Asked })
+                let then = if random.chance(700) { AfterAbort::Cancel } else { AfterAbort::Retry };
+                Some(Op::Abort { tag, then, why: CancelReason::Asked })
             }
             OperatorTask::Leave => {
                 let groups = staying(configuration, None);
@@ -210,8 +210,8 @@ impl SlotOperator {
     }
 
     /// Handles the controller's reply to a task.
-    fn on_reply(&mut self, index: usize, decision: &Told, now: Instant) {
-        let Told::Decided { reply, .. } = decision else { return };
+    fn on_reply(&mut self, index: usize, decision: &CallReply, now: Instant) {
+        let CallReply::Decided { reply, .. } = decision else { return };
         if index >= self.tasks.len() {
             return;
         }
@@ -421,7 +421,7 @@ impl Swarm {
         };
         match sent.body {
             RequestKind::EnableSharding(_) => {
-                if let Told::Shares { controller: Some(node), .. } =
+                if let CallReply::Shares { controller: Some(node), .. } =
                     ownership::decode_command_reply(reply).map_err(unreadable)?
                 {
                     self.bootstrap.is_shared(node);

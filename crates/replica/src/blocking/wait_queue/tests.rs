@@ -179,8 +179,8 @@ fn repeated_key_is_queried_once() {
 #[test]
 fn drops_remote_clients_that_are_not_refreshed() {
     let mut test = Test::default();
-    let asker = Asker { life: Default::default(), number: 1 };
-    let [crashed, alive] = [2, 3].map(|node| WakeTarget::Remote(NodeId(node), asker));
+    let forwarded_id = ForwardedId { boot_id: Default::default(), number: 1 };
+    let [crashed, alive] = [2, 3].map(|node| WakeTarget::Remote(NodeId(node), forwarded_id));
     test.wait(1, 0, &["LPOP local"]);
     test.queue.add(crashed, waiter(2, 0, &["LPOP crashed"]));
     test.queue.add(alive, waiter(3, 0, &["LPOP alive"]));

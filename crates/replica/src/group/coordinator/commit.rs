@@ -14,10 +14,10 @@ use kontiki_values::Reply;
 use super::{Batch, CAUTIOUS_FOR, Decision, PESSIMISTIC_FOR, Phase, Planned, Setback};
 use crate::effect::Effect;
 use crate::group::handoff::HOLD_MAX;
-use crate::group::{Group, Node};
+use crate::group::{Group, GroupContext};
 use crate::peer::Refusal;
 use crate::txn::messages::{LockMessageKind, Purpose, StepResult};
-use crate::txn::queue::{Lane, Request};
+use crate::txn::queue::{Lane, QueuedRequest};
 
 /// The size up to which the own payload is never staged, however small the chunks. Staging needs the
 /// request's slot, and a failure must be logged even if that has migrated.
@@ -42,7 +42,7 @@ impl Group {
         mut batch: Batch,
         plan: Plan,
         side_effects: Vec<Effect>,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         // If the store was already full when the execution began, it rejected individual commands.
         if plan.needs_memory && batch.was_full {
@@ -72,7 +72,7 @@ impl Group {
 
     /// Delays the requests that would overtake a blocked client. Returns whether there are any, in
     /// which case the others must be executed again without them.
-    fn defer_overtaking(&self, batch: &mut Batch, plan: &Plan, node: &Node<'_>) -> bool {
+    fn defer_overtaking(&self, batch: &mut Batch, plan: &Plan, node: &GroupContext<'_>) -> bool {
         let (overtaking, mut has_deferred) = (self.overtaking_requests(plan, node), false);
         for request in &mut batch.requests {
             if overtaking.contains(&request.write.id) && node.now < request.received_at + HOLD_MAX {
@@ -85,7 +85,12 @@ impl Group {
 
     /// Sends a group the next chunk of its payload, unless the rest fits into one entry. Returns
     /// whether it has sent one.
-    fn stage_next(&mut self, planned: &mut Planned, group: GroupId, node: &mut Node<'_>) -> bool {
+    fn stage_next(
+        &mut self,
+        planned: &mut Planned,
+        group: GroupId,
+        node: &mut GroupContext<'_>,
+    ) -> bool {
         let Payload { staged: number, tail } = planned.payload(group, node.chunk_bytes);
         let is_answer = group == self.id && number == 0 && tail.len() <= ANSWER_BYTES_MAX;
         if is_answer || tail.len() <= node.chunk_bytes {
@@ -100,7 +105,12 @@ impl Group {
         true
     }
 
-    fn prepare(&mut self, mut batch: Batch, mut planned: Box<Planned>, node: &mut Node<'_>) {
+    fn prepare(
+        &mut self,
+        mut batch: Batch,
+        mut planned: Box<Planned>,
+        node: &mut GroupContext<'_>,
+    ) {
         let Planned { txn, plan: Plan { timestamp, .. }, .. } = *planned;
         planned.involved.extend(planned.plan.participants.keys());
         for (&group, PlannedPart { locks, slot, frees, .. }) in &planned.plan.participants {
@@ -120,7 +130,7 @@ impl Group {
         number: u64,
         from: GroupId,
         result: StepResult,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         let batch = self.leading.coordinator.batches.remove(&number);
         let mut batch = batch.expect("a leader keeps a batch until its steps have their results");
@@ -150,7 +160,7 @@ impl Group {
 
     /// Moves a batch to its next phase once all groups have answered. Aborting earlier could
     /// overtake a prepare, whose locks would then stay until they are recovered.
-    fn advance(&mut self, mut batch: Batch, node: &mut Node<'_>) {
+    fn advance(&mut self, mut batch: Batch, node: &mut GroupContext<'_>) {
         if !batch.awaited.is_empty() {
             return self.keep(batch);
         }
@@ -167,7 +177,12 @@ impl Group {
         }
     }
 
-    fn propose_commit(&mut self, mut batch: Batch, mut planned: Box<Planned>, node: &mut Node<'_>) {
+    fn propose_commit(
+        &mut self,
+        mut batch: Batch,
+        mut planned: Box<Planned>,
+        node: &mut GroupContext<'_>,
+    ) {
         let Plan { own, keyspace, participants, .. } = &planned.plan;
         // The atomic commit rule: every participant has voted to commit.
         assert!(
@@ -224,7 +239,7 @@ impl Group {
         self.keep(batch);
     }
 
-    fn commit_record(&self, planned: &Planned, node: &Node<'_>) -> CommitRecord {
+    fn commit_record(&self, planned: &Planned, node: &GroupContext<'_>) -> CommitRecord {
         CommitRecord {
             txn: planned.txn,
             participants: planned.plan.participants.keys().copied().collect(),
@@ -233,7 +248,7 @@ impl Group {
     }
 
     /// Releases the side effects of commits that have taken effect, if this node proposed them.
-    pub(crate) fn scripts_took_effect(&mut self, entries: &[Index], node: &mut Node<'_>) {
+    pub(crate) fn scripts_took_effect(&mut self, entries: &[Index], node: &mut GroupContext<'_>) {
         node.effects.extend(entries.iter().flat_map(|index| self.outbox.take(*index)));
         entries.iter().for_each(|entry| self.record_decision(*entry, Decision::Committed));
     }
@@ -263,7 +278,7 @@ impl Group {
     pub(in crate::group) fn finish_applied_batches(
         &mut self,
         answered: &BTreeSet<(ClientId, Seq)>,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         let applied = self.state.applied.index;
         let is_applied = |(_, batch): &(u64, Batch)| match &batch.phase {
@@ -304,7 +319,12 @@ impl Group {
     }
 
     /// Releases a batch that is not known to have committed, and retries its requests.
-    pub(super) fn abort(&mut self, mut batch: Batch, setback: Setback, node: &mut Node<'_>) {
+    pub(super) fn abort(
+        &mut self,
+        mut batch: Batch,
+        setback: Setback,
+        node: &mut GroupContext<'_>,
+    ) {
         assert!(
             !matches!(batch.phase, Phase::Committing { decision: Decision::Committed, .. }),
             "batch {} is aborted after its commit",
@@ -325,7 +345,7 @@ impl Group {
                     .iter_mut()
                     .chain(others)
                     .chain(self.leading.coordinator.queue.waiting_mut());
-                requests.for_each(Request::decline_if_splittable);
+                requests.for_each(QueuedRequest::decline_if_splittable);
             }
         }
         for request in &mut batch.requests {
@@ -350,7 +370,7 @@ impl Group {
     }
 
     /// Aborts a batch that the own log does not accept, and returns its requests to their gateways.
-    fn refuse_batch(&mut self, batch: Batch, reason: Refusal, node: &mut Node<'_>) {
+    fn refuse_batch(&mut self, batch: Batch, reason: Refusal, node: &mut GroupContext<'_>) {
         self.release(&batch, node);
         self.leading.coordinator.reschedule();
         for request in batch.requests {
@@ -361,7 +381,7 @@ impl Group {
 
     /// Releases everything that a batch holds in any group. This is the only place that aborts
     /// participants without asking the log.
-    pub(super) fn release(&mut self, batch: &Batch, node: &mut Node<'_>) {
+    pub(super) fn release(&mut self, batch: &Batch, node: &mut GroupContext<'_>) {
         self.leading.locks.release(batch.id);
         match &batch.phase {
             Phase::Locking { .. } | Phase::Syncing | Phase::Executing => {}

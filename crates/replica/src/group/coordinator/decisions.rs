@@ -22,7 +22,7 @@ use kontiki_types::{CollectBTree, GroupId, Index, Instant, Slot};
 use kontiki_values::Reply;
 
 use crate::effect::Effect;
-use crate::group::{Group, Node};
+use crate::group::{Group, GroupContext};
 use crate::txn::messages::{Purpose, StepResult};
 
 /// The age at which a prepared transaction is in doubt. A normal one takes a few milliseconds.
@@ -85,19 +85,19 @@ impl Decisions {
 
 impl Group {
     /// Looks for the transactions that the previous leader has left unfinished.
-    pub(in crate::group) fn begin_recovery(&mut self, node: &Node<'_>) {
+    pub(in crate::group) fn begin_recovery(&mut self, node: &GroupContext<'_>) {
         self.leading.coordinator.decisions.eager_until = node.now + SCAN_INTERVAL;
         self.schedule_recovery(node);
     }
 
     /// Schedules a scan for unfinished transactions, if this replica leads.
-    pub(crate) fn schedule_recovery(&mut self, node: &Node<'_>) {
+    pub(crate) fn schedule_recovery(&mut self, node: &GroupContext<'_>) {
         if self.is_leader() {
             self.leading.coordinator.decisions.schedule_scan(node.now);
         }
     }
 
-    pub(in crate::group) fn scan_if_due(&mut self, node: &mut Node<'_>) {
+    pub(in crate::group) fn scan_if_due(&mut self, node: &mut GroupContext<'_>) {
         if self.leading.coordinator.decisions.scan_at.take_if(|at| *at <= node.now).is_some() {
             self.send_read(self.id, Read::Unresolved {}, Purpose::BarrierScan, node);
             self.send_read(self.id, Read::InDoubt {}, Purpose::Scan, node);
@@ -109,7 +109,7 @@ impl Group {
         &mut self,
         record: CommitRecord,
         footprint: Footprint,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         let told = if injected(InjectedBug::DecisionHalfTold) { 1 } else { usize::MAX };
         let pending =
@@ -120,7 +120,7 @@ impl Group {
     }
 
     /// Sends the steps of all deliveries that are not in flight.
-    pub(super) fn retry_decisions(&mut self, node: &mut Node<'_>) {
+    pub(super) fn retry_decisions(&mut self, node: &mut GroupContext<'_>) {
         let mut steps = Vec::new();
         for (&id, Delivery { record, pending, .. }) in
             &mut self.leading.coordinator.decisions.deliveries
@@ -153,7 +153,7 @@ impl Group {
 
     /// Deletes the acknowledged commit records if another entry has been proposed, a request such as
     /// a migration's freeze may be waiting for them, or they are overdue.
-    pub(in crate::group) fn forget_if_due(&mut self, node: &mut Node<'_>) {
+    pub(in crate::group) fn forget_if_due(&mut self, node: &mut GroupContext<'_>) {
         let Decisions { acknowledged, acknowledged_since: (index, since), .. } =
             &self.leading.coordinator.decisions;
         let is_due = || {
@@ -176,7 +176,7 @@ impl Group {
         purpose: Purpose,
         from: GroupId,
         result: StepResult,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         let decisions = &mut self.leading.coordinator.decisions;
         match (purpose, result) {
@@ -227,7 +227,7 @@ impl Group {
     }
 
     /// Takes over the group's commit records, and queries the transactions that are in doubt.
-    fn recover(&mut self, in_doubt: InDoubt, node: &mut Node<'_>) {
+    fn recover(&mut self, in_doubt: InDoubt, node: &mut GroupContext<'_>) {
         if in_doubt != InDoubt::default() {
             self.leading.coordinator.decisions.rescan(node.now);
         }
@@ -256,7 +256,7 @@ impl Group {
     }
 
     /// Releases the barriers whose lease has lapsed. That needs no query, because a barrier never commits.
-    fn expire_barriers(&mut self, status: BarrierStatus, node: &mut Node<'_>) {
+    fn expire_barriers(&mut self, status: BarrierStatus, node: &mut GroupContext<'_>) {
         for barrier in status.barriers {
             self.leading.coordinator.decisions.rescan(node.now);
             let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
@@ -278,7 +278,7 @@ impl Group {
         &mut self,
         txn: Txn,
         groups: BTreeSet<GroupId>,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         if injected(InjectedBug::ReleasedByTimer) {
             return self.resolve(txn.id, &groups, false, node);
@@ -301,7 +301,7 @@ impl Group {
         id: TxnId,
         groups: &BTreeSet<GroupId>,
         is_committed: bool,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         for &group in groups {
             let step = Step::Resolve { id, is_committed };

@@ -36,12 +36,12 @@ use kontiki_types::{
 use kontiki_values::Reply;
 
 use super::admission::decode;
-use super::{Group, Node};
-use crate::effect::{Effect, Pace, ScriptTrace};
+use super::{Group, GroupContext};
+use crate::effect::{Effect, ScriptTrace, TimeClass};
 use crate::txn::messages::{
     LockMessage, LockMessageKind, Purpose, StepResult, StepTicket, TxnOutput,
 };
-use crate::txn::queue::{Expiry, Lane, Request, RequestQueue, Schedule};
+use crate::txn::queue::{Expiry, Lane, QueuedRequest, RequestQueue, Schedule};
 use decisions::Decisions;
 
 /// The time limit of one execution of a script.
@@ -83,7 +83,7 @@ pub(super) const STEP_CONNECTION: u64 = u64::MAX - 3;
 struct Batch {
     id: TxnId,
     lane: Lane,
-    requests: Vec<Request>,
+    requests: Vec<QueuedRequest>,
     /// The keys that the requests are known to use.
     footprint: Footprint,
     /// The locks to take before executing. Empty for an optimistic attempt.
@@ -199,7 +199,7 @@ impl Coordinator {
         self.queue.len() == 0 && self.decisions.is_idle()
     }
 
-    pub(super) fn push(&mut self, request: Request) {
+    pub(super) fn push(&mut self, request: QueuedRequest) {
         self.queue.push(request);
         self.reschedule();
     }
@@ -241,7 +241,7 @@ impl Coordinator {
 // Starting batches.
 impl Group {
     /// Starts the batches that are ready to run.
-    pub(super) fn begin_batches(&mut self, node: &mut Node<'_>) {
+    pub(super) fn begin_batches(&mut self, node: &mut GroupContext<'_>) {
         // Replicas validate an execution's reads, but not the cluster version and the log time that it
         // has assumed. A restarted node can be elected before it has replayed an upgrade or a clock
         // jump, and a follower can apply an upgrade before its leader.
@@ -282,7 +282,12 @@ impl Group {
         }
     }
 
-    fn new_batch(&mut self, lane: Lane, requests: Vec<Request>, node: &Node<'_>) -> Batch {
+    fn new_batch(
+        &mut self,
+        lane: Lane,
+        requests: Vec<QueuedRequest>,
+        node: &GroupContext<'_>,
+    ) -> Batch {
         let (mut footprint, mut locks) = (Footprint::default(), Footprint::default());
         requests.iter().for_each(|request| footprint.extend(&request.footprint));
         let is_pessimistic = lane == Lane::Blocked
@@ -313,7 +318,7 @@ impl Group {
     }
 
     /// Returns a transaction that holds only chunks, and never commits.
-    pub(super) fn new_txn(&mut self, coordinator_slot: Slot, node: &Node<'_>) -> Txn {
+    pub(super) fn new_txn(&mut self, coordinator_slot: Slot, node: &GroupContext<'_>) -> Txn {
         Txn { id: self.next_txn_id(), coordinator_slot, deadline: self.retry_deadline(node) }
     }
 
@@ -323,7 +328,12 @@ impl Group {
     }
 
     /// Requests the locks of the group after `granted`, or moves on once all are held.
-    fn lock_next(&mut self, mut batch: Batch, granted: Option<GroupId>, node: &mut Node<'_>) {
+    fn lock_next(
+        &mut self,
+        mut batch: Batch,
+        granted: Option<GroupId>,
+        node: &mut GroupContext<'_>,
+    ) {
         if let Some(&group) = batch.locks.0.keys().find(|group| Some(**group) > granted) {
             batch.phase = Phase::Locking { group, heard_at: node.now };
             batch.leased.insert(group);
@@ -344,7 +354,7 @@ impl Group {
         self.keep(batch);
     }
 
-    fn request_locks(&self, batch: &Batch, group: GroupId, node: &mut Node<'_>) {
+    fn request_locks(&self, batch: &Batch, group: GroupId, node: &mut GroupContext<'_>) {
         let locks = batch.locks.0.get(&group).cloned().unwrap_or_default();
         self.send_lock_message(batch.id, group, LockMessageKind::Acquire(locks), node);
     }
@@ -354,14 +364,14 @@ impl Group {
         id: TxnId,
         group: GroupId,
         kind: LockMessageKind,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         let message = LockMessage { coordinator: self.id, group, id, kind };
         node.txn_outputs.push_back(TxnOutput::ToLeader(message));
     }
 
     /// Handles a leader's reply to a request for locks.
-    pub(crate) fn on_lock_reply(&mut self, message: LockMessage, node: &mut Node<'_>) {
+    pub(crate) fn on_lock_reply(&mut self, message: LockMessage, node: &mut GroupContext<'_>) {
         let LockMessage { group, id, kind, .. } = message;
         let Some(batch) = self.leading.coordinator.batches.get_mut(&id.seq.0) else { return };
         if batch.id != id
@@ -378,20 +388,20 @@ impl Group {
         }
     }
 
-    fn execute(&mut self, mut batch: Batch, node: &mut Node<'_>) {
+    fn execute(&mut self, mut batch: Batch, node: &mut GroupContext<'_>) {
         (batch.phase, batch.was_full) = (Phase::Executing, node.is_store_full);
-        let pace = match batch.lane {
-            Lane::Slow => Pace::Slow,
-            _ if batch.locks.0.is_empty() => Pace::Quick,
-            _ => Pace::Urgent,
+        let time_class = match batch.lane {
+            Lane::Slow => TimeClass::Slow,
+            _ if batch.locks.0.is_empty() => TimeClass::Quick,
+            _ => TimeClass::Urgent,
         };
         let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
-        node.effects.push(Effect::Rehearse {
+        node.effects.push(Effect::Speculate {
             group: self.id,
             batch: batch.id.seq.0,
             term: self.term,
             log_time: if batch.is_import() { IMPORT_TIME } else { now },
-            pace,
+            time_class,
             left: SCRIPT_TIMEOUT,
             writes: batch.inputs(self.id),
         });
@@ -411,7 +421,7 @@ impl Group {
         (term, number): (Term, u64),
         Execution { plan, outcomes, footprints }: Execution,
         trace: ScriptTrace,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         if term != self.term {
             return;
@@ -435,7 +445,7 @@ impl Group {
                 batch.footprint.extend(footprint);
             }
         }
-        let mut retried: Vec<Request> = Vec::new();
+        let mut retried: Vec<QueuedRequest> = Vec::new();
         for (mut request, fate) in std::mem::take(&mut batch.requests).into_iter().zip(outcomes) {
             match fate {
                 Ok(_) => {
@@ -465,11 +475,11 @@ impl Group {
 // Requests to other groups, and timers.
 impl Group {
     /// Sends a linearizable read without keys.
-    fn ping(&self, to: GroupId, purpose: Purpose, node: &mut Node<'_>) {
+    fn ping(&self, to: GroupId, purpose: Purpose, node: &mut GroupContext<'_>) {
         self.send_read(to, Read::Versions { keys: Vec::new() }, purpose, node);
     }
 
-    fn send_read(&self, to: GroupId, read: Read, purpose: Purpose, node: &mut Node<'_>) {
+    fn send_read(&self, to: GroupId, read: Read, purpose: Purpose, node: &mut GroupContext<'_>) {
         let ticket = StepTicket { term: self.term, to, seq: None, purpose };
         let (from, body) = (self.id, RequestBody::Read(read));
         node.txn_outputs.push_back(TxnOutput::Request {
@@ -486,7 +496,7 @@ impl Group {
         (to, slot): (GroupId, Slot),
         write: &Write,
         purpose: Purpose,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         let (client, coordinator) = (self.client(STEP_CONNECTION), &mut self.leading.coordinator);
         coordinator.last_step += 1;
@@ -505,7 +515,7 @@ impl Group {
         node.txn_outputs.push_back(TxnOutput::Request { from, ticket, body, timeout });
     }
 
-    fn retry_deadline(&mut self, node: &Node<'_>) -> LogTime {
+    fn retry_deadline(&mut self, node: &GroupContext<'_>) -> LogTime {
         let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
         LogTime(now.0.saturating_add(RETENTION_MILLIS))
     }
@@ -515,7 +525,7 @@ impl Group {
         &mut self,
         StepTicket { term, to, seq, purpose }: StepTicket,
         result: StepResult,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         if term != self.term || !self.is_leader() {
             return;
@@ -541,7 +551,7 @@ impl Group {
         }
     }
 
-    fn probe_suspects(&mut self, node: &mut Node<'_>) {
+    fn probe_suspects(&mut self, node: &mut GroupContext<'_>) {
         for group in self.leading.coordinator.queue.begin_probes() {
             if node.configuration.is_some_and(|known| known.group(group).is_none()) {
                 self.leading.coordinator.queue.remove_group(group);
@@ -552,7 +562,7 @@ impl Group {
     }
 
     /// Renews leases, and gives up on unavailable groups.
-    pub(super) fn tick_transactions(&mut self, node: &mut Node<'_>) {
+    pub(super) fn tick_transactions(&mut self, node: &mut GroupContext<'_>) {
         if !self.leading.has_transactions() {
             return;
         }
@@ -576,10 +586,10 @@ impl Group {
         self.leading.coordinator.reschedule();
     }
 
-    fn fail_expired_requests(&mut self, node: &mut Node<'_>) {
+    fn fail_expired_requests(&mut self, node: &mut GroupContext<'_>) {
         let limits = (node.config.request_timeout.saturating_sub(STEP_TIMEOUT), QUEUED_MAX);
         // A native client retries under the same request id, and would get a logged error for good.
-        let should_fail = |request: &Request, expiry| {
+        let should_fail = |request: &QueuedRequest, expiry| {
             let write = decode(&request.write.proposal).map(|(_, write)| write);
             let is_native = request.is_import || matches!(write, Some(Write::Transaction { .. }));
             expiry == Expiry::TooOld || !is_native
@@ -597,7 +607,12 @@ impl Group {
 
     /// Logs an error as a request's reply, or an empty prefix as a run's. Only that guarantees that no
     /// other copy of the request takes effect.
-    fn fail_request(&mut self, request: Request, failure: Failure, node: &mut Node<'_>) {
+    fn fail_request(
+        &mut self,
+        request: QueuedRequest,
+        failure: Failure,
+        node: &mut GroupContext<'_>,
+    ) {
         let Some((write, _)) = decode(&request.write.proposal) else {
             return self.leading.coordinator.queue.finish(request.write.id);
         };
@@ -614,7 +629,7 @@ impl Group {
 
     /// Aborts the batches that cannot commit anymore. Must be called before
     /// the term changes, since the steps that it sends are numbered within the term.
-    pub(super) fn end_transactions(&mut self, node: &mut Node<'_>) {
+    pub(super) fn end_transactions(&mut self, node: &mut GroupContext<'_>) {
         for (_, batch) in std::mem::take(&mut self.leading.coordinator.batches) {
             if !matches!(batch.phase, Phase::Committing { .. }) {
                 self.release(&batch, node);

@@ -24,7 +24,7 @@ use kontiki_commands::command::{QueueUse, Write};
 use kontiki_commands::{Plan, Run, ScriptEffects};
 use kontiki_types::{ClientId, CollectBTree, Index, Instant, Seq};
 
-use super::{Group, Node};
+use super::{Group, GroupContext};
 use crate::blocking::{WaitQueue, WakeTarget};
 use crate::peer::Notice;
 use crate::txn::locks::QueuedWrite;
@@ -141,7 +141,7 @@ impl Handoffs {
 
 impl Group {
     /// Returns whether this replica leads, and any client may be blocked on a pop.
-    pub(super) fn has_blocked_clients(&self, node: &Node<'_>) -> bool {
+    pub(super) fn has_blocked_clients(&self, node: &GroupContext<'_>) -> bool {
         (self.has_handoffs() || node.wait_queues.get(self.id).is_some_and(|it| it.len() > 0))
             && self.is_leader()
     }
@@ -152,16 +152,20 @@ impl Group {
 
     /// Returns whether a client is blocked on a pop from `key`, or is being served from it. Only the
     /// leader knows.
-    pub(super) fn is_awaited(&self, key: &Bytes, node: &Node<'_>) -> bool {
+    pub(super) fn is_awaited(&self, key: &Bytes, node: &GroupContext<'_>) -> bool {
         self.leading.handoffs.is_active(key)
             || node.wait_queues.get(self.id).is_some_and(|queue| queue.has_consumers(key))
     }
 
-    fn is_woken(&self, client: ClientId, node: &Node<'_>) -> bool {
+    fn is_woken(&self, client: ClientId, node: &GroupContext<'_>) -> bool {
         node.wait_queues.get(self.id).is_some_and(|queue| queue.is_woken(client))
     }
 
-    fn uses<'a>(&self, writes: impl IntoIterator<Item = &'a Write>, node: &Node<'_>) -> Uses {
+    fn uses<'a>(
+        &self,
+        writes: impl IntoIterator<Item = &'a Write>,
+        node: &GroupContext<'_>,
+    ) -> Uses {
         let mut uses = Uses::default();
         for write in writes {
             if write.covers_keyspace() {
@@ -187,7 +191,7 @@ impl Group {
         &mut self,
         queued: &QueuedWrite,
         write: &Write,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) -> bool {
         let (uses, client) = (self.uses([write], node), queued.id.0);
         let must_wait = self.leading.handoffs.conflicts(&uses) && !self.is_woken(client, node);
@@ -201,7 +205,7 @@ impl Group {
     }
 
     /// Starts the hand-offs of the elements that the next entry adds.
-    fn begin_handoffs(&mut self, uses: Uses, node: &mut Node<'_>) {
+    fn begin_handoffs(&mut self, uses: Uses, node: &mut GroupContext<'_>) {
         let last = self.last_proposed();
         for key in uses.adds {
             // Copied, since a slice would keep the whole request alive.
@@ -223,14 +227,19 @@ impl Group {
         self.leading.handoffs.proposed.max(self.raft.last().index)
     }
 
-    fn announce_handoff(&mut self, key: Bytes, progress: (Index, Index), node: &mut Node<'_>) {
+    fn announce_handoff(
+        &mut self,
+        key: Bytes,
+        progress: (Index, Index),
+        node: &mut GroupContext<'_>,
+    ) {
         let (pushed, served) = progress;
         self.notify_replicas(&Notice::Handoff { key: key.clone(), pushed, served }, node);
         self.on_handoff_progress(key, progress, node);
     }
 
     /// Advances the hand-offs, and releases the requests that no longer have to wait.
-    pub(super) fn poll_handoffs(&mut self, node: &mut Node<'_>) {
+    pub(super) fn poll_handoffs(&mut self, node: &mut GroupContext<'_>) {
         if self.has_handoffs() {
             for (key, handoff) in std::mem::take(&mut self.leading.handoffs.keys) {
                 let handoff = self.advance_handoff(&key, handoff, node);
@@ -248,7 +257,7 @@ impl Group {
         &mut self,
         key: &Bytes,
         mut handoff: Handoff,
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) -> Option<Handoff> {
         let is_applied = !matches!(handoff.phase, Phase::Applying);
         if is_applied && node.wait_queues.get(self.id).is_none_or(|queue| handoff.poll(key, queue))
@@ -268,7 +277,7 @@ impl Group {
         Some(handoff)
     }
 
-    fn release_held_writes(&mut self, is_eligible: fn(&Uses) -> bool, node: &mut Node<'_>) {
+    fn release_held_writes(&mut self, is_eligible: fn(&Uses) -> bool, node: &mut GroupContext<'_>) {
         self.leading.handoffs.contended.clear();
         for held in std::mem::take(&mut self.leading.handoffs.held) {
             let is_free = held.until <= node.now || !self.leading.handoffs.conflicts(&held.uses);
@@ -288,7 +297,7 @@ impl Group {
 impl Group {
     /// Returns the requests of an executed batch that take an element which a blocked client is
     /// about to get, possibly from an earlier request of the batch.
-    pub(super) fn overtaking_requests(&self, plan: &Plan, node: &Node<'_>) -> BTreeSet<Id> {
+    pub(super) fn overtaking_requests(&self, plan: &Plan, node: &GroupContext<'_>) -> BTreeSet<Id> {
         let (mut overtaking, mut added) = (BTreeSet::new(), BTreeSet::new());
         for run in self.runs_of(plan, node) {
             let Uses { adds, takes } = self.uses(&run.commands, node);
@@ -303,13 +312,13 @@ impl Group {
     }
 
     /// Starts the hand-offs of a commit that is about to be proposed.
-    pub(super) fn hand_off_commit(&mut self, plan: &Plan, node: &mut Node<'_>) {
+    pub(super) fn hand_off_commit(&mut self, plan: &Plan, node: &mut GroupContext<'_>) {
         let runs = self.runs_of(plan, node);
         self.begin_handoffs(self.uses(runs.iter().flat_map(|run| &run.commands), node), node);
     }
 
     /// Decodes a plan's effects on this group, if they can concern a blocked client.
-    fn runs_of(&self, plan: &Plan, node: &Node<'_>) -> Vec<Run> {
+    fn runs_of(&self, plan: &Plan, node: &GroupContext<'_>) -> Vec<Run> {
         if !self.has_blocked_clients(node) {
             return Vec::new();
         }
@@ -318,7 +327,7 @@ impl Group {
 
     /// Starts the hand-offs of a prepare. Returns `false` instead if it would overtake a blocked
     /// client. It must not wait, since that client may need its locks in other groups.
-    pub(super) fn hand_off_prepare(&mut self, part: &Payload, node: &mut Node<'_>) -> bool {
+    pub(super) fn hand_off_prepare(&mut self, part: &Payload, node: &mut GroupContext<'_>) -> bool {
         if part.staged > 0 || !self.has_blocked_clients(node) {
             return true;
         }

@@ -9,7 +9,7 @@ use kontiki_types::{Index, Instant};
 use kontiki_values::Reply;
 
 use super::{HOLD_MAX, ROUND_MAX};
-use crate::group::{Group, Node};
+use crate::group::{Group, GroupContext};
 
 /// The leader's last [notice](crate::peer::Notice::Handoff) about a key.
 #[derive(Debug)]
@@ -41,7 +41,11 @@ impl HeldReads {
 
 impl Group {
     /// Queues a read for a read index, once the hand-offs of its keys have ended.
-    pub(in crate::group) fn read_after_handoffs(&mut self, read: PendingRead, node: &mut Node<'_>) {
+    pub(in crate::group) fn read_after_handoffs(
+        &mut self,
+        read: PendingRead,
+        node: &mut GroupContext<'_>,
+    ) {
         if let Some(AwaitedKeys { keys }) = read.read.data() {
             let awaited =
                 keys.iter().map(|key| Reply::Boolean(self.is_awaited(key, node))).collect();
@@ -63,7 +67,7 @@ impl Group {
         &mut self,
         key: Bytes,
         (pushed, served): (Index, Index),
-        node: &mut Node<'_>,
+        node: &mut GroupContext<'_>,
     ) {
         let keys = &mut self.reads.held.keys;
         if served >= pushed {
@@ -76,7 +80,7 @@ impl Group {
     }
 
     /// Forgets the hand-offs whose final notice was lost, and releases the reads that are due.
-    pub(super) fn poll_held_reads(&mut self, node: &mut Node<'_>) {
+    pub(super) fn poll_held_reads(&mut self, node: &mut GroupContext<'_>) {
         if !self.reads.held.keys.is_empty() {
             self.reads.held.keys.retain(|_, progress| progress.expires > node.now);
             self.release_held_reads(node.now, node);
@@ -84,7 +88,11 @@ impl Group {
     }
 
     /// Releases the reads whose hand-offs have ended, or whose hold ends by `now`.
-    pub(in crate::group) fn release_held_reads(&mut self, now: Instant, node: &mut Node<'_>) {
+    pub(in crate::group) fn release_held_reads(
+        &mut self,
+        now: Instant,
+        node: &mut GroupContext<'_>,
+    ) {
         let HeldReads { keys, reads } = &mut self.reads.held;
         let is_due = |held: &mut HeldRead| {
             let mut is_served = true;

@@ -56,7 +56,7 @@ impl Store {
         (1..=nodes).for_each(|id| _ = self.nodes.entry(id).or_insert(report));
     }
 
-    fn planner(&self) -> Planner {
+    fn planner(&self) -> PlacementPlanner {
         let level = ClusterVersion::NEWEST;
         let info = |id| NodeInfo {
             id: NodeId(id),
@@ -74,7 +74,7 @@ impl Store {
                 nodes: nodes.clone(),
             }
         };
-        let planner = Planner {
+        let planner = PlacementPlanner {
             roster: Arc::new(self.roster.clone()),
             configuration: self.controller.as_ref().map(|it| Arc::new(it.configuration().clone())),
             nodes: self.nodes.keys().map(|id| (info(*id), !self.down.contains(id))).collect(),
@@ -88,7 +88,7 @@ impl Store {
                 overdue: self.down.iter().copied().map(NodeId).collect(),
                 ..Observations::default()
             },
-            ..Planner::default()
+            ..PlacementPlanner::default()
         };
         let nodes = up().map(|(id, _)| {
             (NodeId(*id), NodeSettings { zone: zone(*id), ..NodeSettings::default() })

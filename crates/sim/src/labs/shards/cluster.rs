@@ -7,7 +7,7 @@ use kontiki_replica::GroupConfig;
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_routing::Target;
 use kontiki_shard::balance::{self, BatchLimits, Loads};
-use kontiki_shard::{Answer, Call, Configuration, Op, Query, Reply, SlotSet, Told};
+use kontiki_shard::{Answer, Call, CallReply, Configuration, Op, Query, Reply, SlotSet};
 use kontiki_types::{Epoch, GroupId, NodeId, Slot};
 
 use crate::invariants::{Checked, Violation};
@@ -91,7 +91,7 @@ impl ShardedStore {
         self.begin(operator, op);
         let done = self.service.wait_for_reply(operator)?;
         match ownership::decode_command_reply(&done.reply) {
-            Ok(Told::Decided { reply, .. }) => Ok(reply),
+            Ok(CallReply::Decided { reply, .. }) => Ok(reply),
             other => fails(format!("the controller answers {other:?}")),
         }
     }

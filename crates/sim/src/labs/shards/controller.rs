@@ -144,7 +144,7 @@ fn concurrent(seed: u64) -> Checked {
             == decision.map(|decision| {
                 matches!(
                     decision,
-                    kontiki_shard::Told::Decided { reply: Reply::Planned { .. }, .. }
+                    kontiki_shard::CallReply::Decided { reply: Reply::Planned { .. }, .. }
                 )
             });
         accepted.extend(at.filter(|_| planned).map(|at| requested[at]));

@@ -196,7 +196,7 @@ impl Running {
             self.outputs.push(NodeOutput::Applied { group, before, entry });
         }
         self.outputs.extend(output.results.iter().filter_map(|result| match result {
-            Input::Event(Event::Stewarded { group, .. }) => {
+            Input::Event(Event::OwnershipChanged { group, .. }) => {
                 Some(NodeOutput::OwnershipChanged(*group))
             }
             _ => None,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_routing::{ChangeKind, RequestBody, Target};
-use kontiki_shard::{Call, Op, Tag, Then, Why};
+use kontiki_shard::{AfterAbort, Call, CancelReason, Op, Tag};
 use kontiki_types::{ClientId, GroupId, Incarnation, NodeId, Seq};
 
 use super::planned::{Fault, FaultTarget};
@@ -53,7 +53,7 @@ pub(crate) struct MigrationNemesis {
     session: ClientId,
     seq: u64,
     /// The attempts to abort when their timers fire.
-    aborts: Vec<(Tag, Then)>,
+    aborts: Vec<(Tag, AfterAbort)>,
 }
 
 impl MigrationNemesis {
@@ -113,8 +113,11 @@ impl Swarm {
             Some(Trigger::TransferSourceLeadership) => self.transfer_source_leadership(tag),
             Some(Trigger::DelayActivation) => self.slow_activation(tag),
             Some(Trigger::AbortAtCommit) => {
-                let then =
-                    if migration_nemesis.random.chance(800) { Then::Retry } else { Then::Cancel };
+                let then = if migration_nemesis.random.chance(800) {
+                    AfterAbort::Retry
+                } else {
+                    AfterAbort::Cancel
+                };
                 let wait = migration_nemesis.draw_delay();
                 let index = migration_nemesis.aborts.len();
                 migration_nemesis.aborts.push((tag, then));
@@ -196,7 +199,7 @@ impl Swarm {
         let Some(migration_nemesis) = &mut self.migration_nemesis else { return };
         let Some(&(tag, then)) = migration_nemesis.aborts.get(index) else { return };
         let write = ownership::encode_command(&Call::Decide {
-            op: Op::Abort { tag, then, why: Why::Asked },
+            op: Op::Abort { tag, then, why: CancelReason::Asked },
         });
         migration_nemesis.seq += 1;
         let write =
