@@ -130,7 +130,8 @@ impl<D: Disk> Transfers<D> {
     pub fn read_state(
         &mut self,
         group: GroupId,
-        (id, index_min): (Option<LogId>, Index),
+        id: Option<LogId>,
+        index_min: Index,
         offset: u64,
         max: usize,
     ) -> Result<Option<(SnapshotMeta, Vec<u8>)>, BoxError> {

@@ -93,7 +93,7 @@ pub(crate) async fn keys(
             return Ok(());
         }
         if database == SYSTEM_DATABASE {
-            return Ok(system.add(row.key, (kind, row.value), None)?);
+            return Ok(system.add(row.key, kind, row.value, None)?);
         }
         let (value, before) = match KeyRow::unpacked(&row.key, kind, &row.value, 0) {
             Some(Write::PutEncoded { kind, encoding, before, .. }) => {

@@ -40,11 +40,11 @@ impl Migrations {
         let slots = u64::from(SLOTS);
         let first = random.below(slots);
         let last = (first + random.below(slots / 8)).min(slots - 1);
-        self.start((first as u32, last as u32), random);
+        self.start(first as u32, last as u32, random);
     }
 
     /// Requests the migration of a range of slots to a random group, unless one is in progress.
-    pub(super) fn start(&self, (first, last): (u32, u32), random: &mut Random) {
+    pub(super) fn start(&self, first: u32, last: u32, random: &mut Random) {
         let operator = Arc::clone(&self.operator).try_lock_owned().ok();
         let Some(operator) = operator.filter(|_| self.groups > 1) else { return };
         let (ranges, accepted) =

@@ -105,7 +105,7 @@ impl Backend for RealStore<'_, '_> {
 
     fn migrate(&mut self, slot: Slot) {
         let slot = u32::from(slot.get());
-        self.testbed.migrations.start((slot, slot), &mut self.testbed.random);
+        self.testbed.migrations.start(slot, slot, &mut self.testbed.random);
     }
 
     fn inject_faults(&mut self) -> Checked {

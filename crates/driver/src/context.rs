@@ -61,7 +61,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(core: Core, (now, wall): (Instant, LogTime)) -> Self {
+    pub(crate) fn new(core: Core, now: Instant, wall: LogTime) -> Self {
         let (routing, metadata, output) = Default::default();
         Self { core, now, wall, routing, metadata, output, last_number: 0 }
     }

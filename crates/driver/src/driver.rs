@@ -163,7 +163,7 @@ impl Driver {
             clients.add_replica(group);
         }
         let mut driver = Self {
-            context: Context::new(core, (now, wall)),
+            context: Context::new(core, now, wall),
             clients,
             topology: TopologyProbe::default(),
             migrations,
@@ -347,7 +347,7 @@ impl Driver {
         }
     }
 
-    fn on_task_answer(&mut self, (task, ticket): (Requester, u64), answer: Response) {
+    fn on_task_answer(&mut self, task: Requester, ticket: u64, answer: Response) {
         let context = &mut self.context;
         match task {
             Requester::Migration => self.migrations.migrator(context).answer(ticket, answer),

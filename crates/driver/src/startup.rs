@@ -48,7 +48,9 @@ pub struct RecoveredReplicas {
 /// # Errors
 /// The storage is unreadable or inconsistent.
 pub fn recover<E: Engine, D: Disk, Error: From<OpeningError> + From<SnapshotError>>(
-    (disk, mut directory, mut engine): (D, Directory<D>, E),
+    disk: D,
+    mut directory: Directory<D>,
+    mut engine: E,
     log_config: LogConfig,
     raft: impl FnOnce(usize) -> Config,
     seed: u64,

@@ -206,26 +206,16 @@ impl<S: Store> Batch<'_, S> {
         let old = self.borrowed_header.take().or_else(|| self.header(position, key));
         let expires = expires.map(|at| at.max(LogTime(1)));
         let old_location = old.and_then(|old| old.location);
-        self.write(
-            position,
-            key,
-            (expires, value.field_expiry()),
-            old,
-            |batch, row_key, version| {
-                let (value, location) = match (value, old_location) {
-                    (value @ (Value::String(_) | Value::Encoded(..)), None) => (value, None),
-                    (value, _) => {
-                        batch.put_pages((position.slot(), row_key), value, old_location, version)
-                    }
-                };
-                let version = stored_version.unwrap_or(version);
-                KeyedRow::of(
-                    row_key,
-                    Header { kind: value.kind(), expires, version, location },
-                    &value,
-                )
-            },
-        );
+        self.write(position, key, expires, value.field_expiry(), old, |batch, row_key, version| {
+            let (value, location) = match (value, old_location) {
+                (value @ (Value::String(_) | Value::Encoded(..)), None) => (value, None),
+                (value, _) => {
+                    batch.put_pages(position.slot(), row_key, value, old_location, version)
+                }
+            };
+            let version = stored_version.unwrap_or(version);
+            KeyedRow::of(row_key, Header { kind: value.kind(), expires, version, location }, &value)
+        });
     }
 
     /// Writes a new version of a key over `old`, and updates the slot table, expiry index and
@@ -236,7 +226,8 @@ impl<S: Store> Batch<'_, S> {
         &mut self,
         position: ScanPosition,
         key: &[u8],
-        (expires, fields): (Option<LogTime>, FieldExpiry),
+        expires: Option<LogTime>,
+        fields: FieldExpiry,
         old: Option<KeyMeta>,
         row: impl FnOnce(&mut Self, &[u8], u64) -> KeyedRow,
     ) {
@@ -280,7 +271,7 @@ impl<S: Store> Batch<'_, S> {
         );
         let incarnation = self.tables.slots.get(slot).incarnation;
         if old.is_none() {
-            self.update_key_counts((slot, incarnation), key, 1, 0);
+            self.update_key_counts(slot, incarnation, key, 1, 0);
         }
         // Keep the expiry index in step with the row.
         let before = old.map_or((None, FieldExpiry::NONE), |old| (old.expires, old.fields));
@@ -361,12 +352,12 @@ impl<S: Store> Batch<'_, S> {
         let row_key = layout::data(position, incarnation, key);
         let size = self.size(position, key);
         self.update_size_totals(&row_key, (slot, incarnation), size, Ok(0));
-        self.tombstone_pages((slot, &row_key), location, None);
+        self.tombstone_pages(slot, &row_key, location, None);
         dirty_keys::mark_dirty(self, slot, key);
         self.tables.slots.record_reclaim(slot);
         self.overlay.key_lists.get_mut().record_deletion(position, key);
         self.remove_expiry(expiry, slot, incarnation, key);
-        self.update_key_counts((slot, incarnation), key, -1, 0);
+        self.update_key_counts(slot, incarnation, key, -1, 0);
         self.overlay.delete(&*row_key);
         self.index_deleted(slot, key);
     }
@@ -380,7 +371,7 @@ impl<S: Store> Batch<'_, S> {
     /// Inserts a new row into the expiry index, and counts the key as expiring.
     pub(crate) fn put_expiry(&mut self, expiry: LogTime, slot: Slot, incarnation: u64, key: &[u8]) {
         self.put_expiry_row(expiry, slot, incarnation, key);
-        self.update_key_counts((slot, incarnation), key, 0, 1);
+        self.update_key_counts(slot, incarnation, key, 0, 1);
     }
 
     /// Inserts a row into the expiry index for a key that is already counted as expiring.
@@ -424,7 +415,7 @@ impl<S: Store> Batch<'_, S> {
             );
         }
         self.overlay.delete(row);
-        self.update_key_counts((slot, incarnation), key, 0, -1);
+        self.update_key_counts(slot, incarnation, key, 0, -1);
     }
 }
 
@@ -487,7 +478,7 @@ impl<S: Store> Access for Batch<'_, S> {
     fn version(&self, key: &[u8]) -> u64 {
         let position = ScanPosition::of(key);
         let header = self.header(position, key).map(|meta| self.observe(key, meta, self.now));
-        version(self.tables, self.rules, (position.slot(), key), header, self.now)
+        version(self.tables, self.rules, position.slot(), key, header, self.now)
     }
 
     fn choose(&self, database: Option<u8>) -> Option<u8> {
@@ -592,7 +583,8 @@ impl<S: Store> AccessMut for Batch<'_, S> {
             self.write(
                 position,
                 key,
-                (expires, header.fields),
+                expires,
+                header.fields,
                 Some(header),
                 |_, row_key, version| {
                     KeyedRow::of(row_key, Header { expires, version, ..header.header() }, &value)
@@ -752,7 +744,8 @@ impl Extent {
 pub(crate) fn version(
     tables: &Tables,
     rules: Rules,
-    (slot, key): (Slot, &[u8]),
+    slot: Slot,
+    key: &[u8],
     header: Option<KeyMeta>,
     now: LogTime,
 ) -> u64 {

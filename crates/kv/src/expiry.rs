@@ -169,7 +169,7 @@ pub(crate) fn next_due_after<S: Store>(
 ) -> Result<u64, MachineError> {
     let Some(from) = now.checked_add(1) else { return Ok(u64::MAX) };
     let (from, to) = layout::expiry_range(generation, from, u64::MAX);
-    let mut read = rows.bounded_range((&from, &to), 1, LOOKAHEAD_TOMBSTONES)?;
+    let mut read = rows.bounded_range(&from, &to, 1, LOOKAHEAD_TOMBSTONES)?;
     let first = read.rows.pop().map(|(row, _)| row).or(read.stopped_at);
     first.map_or(Ok(u64::MAX), |row| Ok(read_expiry_key(&row)?.expires_at))
 }

@@ -265,7 +265,7 @@ impl<S: Store> Access for QueryView<'_, S> {
             }
             Some(header)
         });
-        version(self.tables, self.rules, (Slot::of(key), key), header, self.expired_by)
+        version(self.tables, self.rules, Slot::of(key), key, header, self.expired_by)
     }
 
     /// Replaces the count of expired fields in the version by that of the live ones among `fields`.

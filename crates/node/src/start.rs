@@ -236,7 +236,7 @@ impl Node {
             Config { log_cache_bytes: Some(log_cache(&settings, &budgets, groups)), ..raft }
         };
         let RecoveredStorage { log, snapshots, directory, stage, replicas } =
-            recover::<_, _, StartError>((RealDisk, directory, engine), log_config, raft, seed)?;
+            recover::<_, _, StartError>(RealDisk, directory, engine, log_config, raft, seed)?;
         clock.end_stage("replicas");
         let mut replay = PendingReplay::default();
         for opened in &replicas.opened {

@@ -23,7 +23,7 @@ impl StateRead {
         let ReadStateRequest { group, index_min, term, index, offset, bytes_max } = self.request;
         let id = (index > 0).then(|| LogId::new(Term(term), Index(index)));
         let max = bytes_max.min(CHUNK_BYTES) as usize;
-        let read = transfers.read_state(GroupId(group), (id, Index(index_min)), offset, max);
+        let read = transfers.read_state(GroupId(group), id, Index(index_min), offset, max);
         let response = read.map(|it| it.map(|(meta, data)| to_response(&meta, data)));
         // The requester may be gone.
         drop(self.reply.send(response.map_err(|error| error.to_string())));

@@ -161,7 +161,7 @@ impl<D: Disk> Snapshots<D> {
         let unique = self.unique.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{}-{unique}.part", file_name(group, head.id)));
         let file = self.disk.create(&path).map_err(io_error("create", &path))?;
-        Ok(self.writer(group, head, (path, file), OnDrop::Remove))
+        Ok(self.writer(group, head, path, file, OnDrop::Remove))
     }
 
     /// Creates a writer positioned at the start of `file`.
@@ -169,7 +169,8 @@ impl<D: Disk> Snapshots<D> {
         &self,
         group: GroupId,
         head: SnapshotHead,
-        (path, file): (PathBuf, D::File),
+        path: PathBuf,
+        file: D::File,
         on_drop: OnDrop,
     ) -> SnapshotWriter<D> {
         SnapshotWriter {
@@ -224,7 +225,7 @@ impl<D: Disk> Snapshots<D> {
         };
         let SnapshotMeta { id, membership, membership_id, .. } = meta.clone();
         let head = SnapshotHead { id, membership, membership_id };
-        let mut writer = self.writer(group, head, (path, file), OnDrop::Keep);
+        let mut writer = self.writer(group, head, path, file, OnDrop::Keep);
         let mut page = vec![0; HEADER];
         if exists && writer.read(&mut page, 0)? && page == header {
             writer.resume_blocks(meta.bytes)?;

@@ -43,7 +43,7 @@ impl Client {
             while let Some(operation) = self.recorder.next(&mut self.workload) {
                 let value = self.value(operation);
                 let sent = self.recorder.begin_batch().await;
-                call(&mut self.kv, (operation, sent), value, &self.recorder).await;
+                call(&mut self.kv, operation, sent, value, &self.recorder).await;
             }
             return;
         }
@@ -55,7 +55,7 @@ impl Client {
                 let (mut kv, recorder) = (self.kv.clone(), self.recorder.clone());
                 let value = self.value(operation);
                 calls.spawn_local(async move {
-                    call(&mut kv, (operation, sent), value, &recorder).await;
+                    call(&mut kv, operation, sent, value, &recorder).await;
                 });
             }
             if calls.is_empty() {
@@ -75,7 +75,8 @@ impl Client {
 
 async fn call(
     kv: &mut KvClient<Channel>,
-    (operation, sent): (Operation, Instant),
+    operation: Operation,
+    sent: Instant,
     value: Bytes,
     recorder: &Recorder,
 ) {

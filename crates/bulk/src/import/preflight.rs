@@ -66,7 +66,7 @@ pub(super) async fn check(
         ensure!(!refuses, "no cutover: {problem}");
         warn([problem]);
     }
-    let compared = compare_configuration(client, &mut redis, (&info, stats.as_ref()), step).await;
+    let compared = compare_configuration(client, &mut redis, &info, stats.as_ref(), step).await;
     or_warn("users and settings", compared);
     Ok(())
 }
@@ -96,7 +96,8 @@ fn check_server(source: &Source, info: &Info) -> Result<()> {
 async fn compare_configuration(
     client: &Client,
     redis: &mut Connection,
-    (info, stats): (&Info, Option<&Info>),
+    info: &Info,
+    stats: Option<&Info>,
     step: ImportStep,
 ) -> Result<()> {
     let settings = [EVENTS, "maxmemory", "maxmemory-policy", "redis-mode"];

@@ -31,7 +31,8 @@ impl RdbExport {
     pub fn add(
         &mut self,
         key: Bytes,
-        (kind, packed): (u8, Bytes),
+        kind: u8,
+        packed: Bytes,
         expires_at: Option<u64>,
     ) -> Result<(), BadBytes> {
         let (value, before) = match KeyRow::unpacked(&key, kind, &packed, 0) {

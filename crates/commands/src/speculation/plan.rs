@@ -110,7 +110,7 @@ impl Batch {
         let own_writes = self.runs.iter().flat_map(|run| &run.commands);
         let own_capacity = payload_capacity(own_writes.clone());
         let mut own =
-            PlannedPart { slot, ..planned_part(&own_reads, own_writes, (now, valid_until)) };
+            PlannedPart { slot, ..planned_part(&own_reads, own_writes, now, valid_until) };
         let keyspace = own_reads.keyspace;
         own.payload = encode_payload(script_effects(own_reads, self.runs, now), own_capacity);
         if injected(InjectedBug::ReadersUnprepared) {
@@ -122,7 +122,7 @@ impl Batch {
         let participants = reads.into_iter().map(|(group, reads)| {
             let writes = self.remote.remove(&group).unwrap_or_default();
             let mut planned =
-                planned_part(&reads, writes.iter().map(|(_, write)| write), (now, valid_until));
+                planned_part(&reads, writes.iter().map(|(_, write)| write), now, valid_until);
             planned.slot = if let LockSet::Keys(keys) = &planned.locks
                 && let Some(key) = keys.first()
             {
@@ -187,7 +187,8 @@ fn reads_by_group(reads: ReadSet) -> BTreeMap<GroupId, Reads> {
 fn planned_part<'a>(
     reads: &Reads,
     writes: impl Iterator<Item = &'a Write>,
-    (now, valid_until): (LogTime, Option<LogTime>),
+    now: LogTime,
+    valid_until: Option<LogTime>,
 ) -> PlannedPart {
     let mut locks = if reads.keyspace.is_some() { LockSet::Group } else { LockSet::default() };
     if !injected(InjectedBug::ReadsUnlocked) {

@@ -59,7 +59,7 @@ impl Driver {
                     debug_assert!(!caller.is_internal(), "the core has emitted its own answer");
                     answers.push((caller, answer));
                 }
-                Some(task) => self.on_task_answer((task, caller.ticket), answer),
+                Some(task) => self.on_task_answer(task, caller.ticket, answer),
             },
             Effect::ResolveLeftovers { group, leftovers } => {
                 self.leftovers.resolve(&mut self.context, group, leftovers);

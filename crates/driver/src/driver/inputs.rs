@@ -163,7 +163,7 @@ impl Driver {
             Event::Answered(answers) => {
                 for (caller, answer) in answers.extract_if(.., |it| it.0.driver_task().is_some()) {
                     if let Some(task) = Requester::of(caller) {
-                        self.on_task_answer((task, caller.ticket), answer);
+                        self.on_task_answer(task, caller.ticket, answer);
                     }
                 }
             }

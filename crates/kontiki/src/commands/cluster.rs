@@ -217,7 +217,7 @@ fn readmit(node: u64, json: bool, address: &Connector) -> Result<()> {
     }
     for (group, addr) in &groups {
         let connector = address.at(addr).with_min_timeout(CHANGE_TIME_MIN);
-        let voters = admit(*group, (node, incarnation), &connector)?;
+        let voters = admit(*group, node, incarnation, &connector)?;
         if !json {
             println!("group {group}: node {node} is a voter again; voters {voters:?}");
         }
@@ -236,7 +236,7 @@ fn readmit(node: u64, json: bool, address: &Connector) -> Result<()> {
 
 /// Adds a replica for this incarnation of the node, and returns the new voters. Retries, because
 /// the lost incarnation may have been the leader, in which case an election must happen first.
-fn admit(group: u32, (node, incarnation): (u64, u64), connector: &Connector) -> Result<Vec<u64>> {
+fn admit(group: u32, node: u64, incarnation: u64, connector: &Connector) -> Result<Vec<u64>> {
     let deadline = Instant::now() + INCARNATION_TIMEOUT;
     loop {
         let added = connector

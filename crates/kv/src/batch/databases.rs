@@ -22,7 +22,8 @@ impl<S: Store> Batch<'_, S> {
     /// counters.
     pub(crate) fn update_key_counts(
         &mut self,
-        (slot, incarnation): (Slot, u64),
+        slot: Slot,
+        incarnation: u64,
         key: &[u8],
         keys: i64,
         expiring: i64,

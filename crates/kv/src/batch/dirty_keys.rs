@@ -66,7 +66,7 @@ pub(super) fn reindex_staged_expiries<S: Store>(
         if let Some(expiry) = expires {
             batch.put_expiry_row(expiry, slot, incarnation, &key);
         }
-        batch.put_field_rows(FieldRow::all(expires, fields), (slot, incarnation), &key);
+        batch.put_field_rows(FieldRow::all(expires, fields), slot, incarnation, &key);
     }
     Ok(())
 }

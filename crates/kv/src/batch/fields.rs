@@ -33,7 +33,8 @@ impl<S: Store> Batch<'_, S> {
     pub(crate) fn put_field_rows(
         &mut self,
         rows: impl Iterator<Item = FieldRow>,
-        (slot, incarnation): (Slot, u64),
+        slot: Slot,
+        incarnation: u64,
         key: &[u8],
     ) {
         for row in rows {
@@ -49,7 +50,8 @@ impl<S: Store> Batch<'_, S> {
     pub(crate) fn delete_field_rows(
         &mut self,
         rows: impl Iterator<Item = FieldRow>,
-        (slot, incarnation): (Slot, u64),
+        slot: Slot,
+        incarnation: u64,
         key: &[u8],
     ) {
         let generation = self.tables.generation;
@@ -70,7 +72,7 @@ impl<S: Store> Batch<'_, S> {
         let old = || FieldRow::all(old_expiry, old_fields);
         let new = || FieldRow::all(expires, fields);
         let removed = old().filter(|row| new().all(|other| other != *row));
-        self.delete_field_rows(removed, (slot, incarnation), key);
+        self.delete_field_rows(removed, slot, incarnation, key);
         if old_expiry != expires {
             self.remove_expiry(old_expiry, slot, incarnation, key);
             if let Some(expires) = expires {
@@ -79,7 +81,7 @@ impl<S: Store> Batch<'_, S> {
             }
         }
         let added = new().filter(|row| old().all(|other| other != *row));
-        self.put_field_rows(added, (slot, incarnation), key);
+        self.put_field_rows(added, slot, incarnation, key);
     }
 
     /// Deletes an existing key with its field rows.
@@ -94,7 +96,8 @@ impl<S: Store> Batch<'_, S> {
             let incarnation = self.tables.slots.get(slot).incarnation;
             self.delete_field_rows(
                 FieldRow::all(meta.expires, meta.fields),
-                (slot, incarnation),
+                slot,
+                incarnation,
                 key,
             );
         }

@@ -189,7 +189,7 @@ impl<S: Store> Batch<'_, S> {
                 let key = layout::value(&entry.to_bytes());
                 let stored = self.stored_row(ScanPosition::of(&key), &key);
                 if let Some(row) = stored.and_then(|(_, row)| row.to_row()) {
-                    self.examine((&key, &row), database, marker, rows_left)?;
+                    self.examine(&key, &row, database, marker, rows_left)?;
                 }
                 if marker.keys == 0 {
                     return Ok(());
@@ -218,7 +218,7 @@ impl<S: Store> Batch<'_, S> {
                 if std::mem::replace(&mut marker.cursor, position) != position && *rows_left == 0 {
                     return Ok(());
                 }
-                self.examine((&key, &row), database, marker, rows_left)?;
+                self.examine(&key, &row, database, marker, rows_left)?;
                 if marker.keys == 0 {
                     return Ok(());
                 }
@@ -230,7 +230,8 @@ impl<S: Store> Batch<'_, S> {
     /// Charges a row to `rows_left`, and reclaims it if the marker of `database` hides it.
     fn examine(
         &mut self,
-        (key, row): (&[u8], &Row),
+        key: &[u8],
+        row: &Row,
         database: u8,
         marker: &mut FlushMarker,
         rows_left: &mut usize,

@@ -36,7 +36,8 @@ impl<S: Store> Batch<'_, S> {
     /// `old_location`. Returns the value to store, and the location of its pages.
     pub(super) fn put_pages(
         &mut self,
-        (slot, row_key): (Slot, &[u8]),
+        slot: Slot,
+        row_key: &[u8],
         value: Value,
         old_location: Option<PageLocation>,
         version: u64,
@@ -56,7 +57,7 @@ impl<S: Store> Batch<'_, S> {
                 change.is_new,
             );
         }
-        self.tombstone_pages((slot, row_key), old_location, paged.location);
+        self.tombstone_pages(slot, row_key, old_location, paged.location);
         if paged.is_deferred {
             self.overlay.defer_pages(row_key);
         }
@@ -95,7 +96,7 @@ impl<S: Store> Batch<'_, S> {
         self.delete_field_rows_of(from, &meta);
         let dead_pages = meta.location.filter(|_| injected(InjectedBug::DeathForRename));
         self.remove_row(from, meta.expires, dead_pages);
-        self.put_root_row((target, to), (meta, &root_row), |_, _| meta.location);
+        self.put_root_row(target, to, meta, &root_row, |_, _| meta.location);
         Some(())
     }
 
@@ -108,9 +109,8 @@ impl<S: Store> Batch<'_, S> {
         let root_row = layout::value(&row.to_row()?.into_bytes());
         let written = self.overlay.write_pages(row.key());
         self.check(written)?;
-        self.put_root_row((target, to), (meta, &root_row), |batch, version| {
-            let copied =
-                batch.copy_generation((source.slot(), generation), (target.slot(), version));
+        self.put_root_row(target, to, meta, &root_row, |batch, version| {
+            let copied = batch.copy_generation(source.slot(), generation, (target.slot(), version));
             batch.check(copied);
             Some(PageLocation::first(version))
         });
@@ -120,7 +120,8 @@ impl<S: Store> Batch<'_, S> {
     /// Copies the pages of one slot and generation to another.
     fn copy_generation(
         &mut self,
-        (slot, generation): (Slot, u64),
+        slot: Slot,
+        generation: u64,
         target: (Slot, u64),
     ) -> Result<(), MachineError> {
         let incarnation = self.tables.slots.get(slot).incarnation;
@@ -148,17 +149,19 @@ impl<S: Store> Batch<'_, S> {
     /// Gives a key the root row of another. `locate` returns its pages, given its new version.
     fn put_root_row(
         &mut self,
-        (position, key): (ScanPosition, &[u8]),
-        (meta, root_row): (KeyMeta, &[u8]),
+        position: ScanPosition,
+        key: &[u8],
+        meta: KeyMeta,
+        root_row: &[u8],
         locate: impl FnOnce(&mut Self, u64) -> Option<PageLocation>,
     ) {
         let old = self.header(position, key);
         if old.is_some_and(|old| !old.is_expired(self.now)) {
             self.notify(EventClass::New, "new", key);
         }
-        self.write(position, key, (meta.expires, meta.fields), old, |batch, row_key, version| {
+        self.write(position, key, meta.expires, meta.fields, old, |batch, row_key, version| {
             let old_location = old.and_then(|old| old.location);
-            batch.tombstone_pages((position.slot(), row_key), old_location, None);
+            batch.tombstone_pages(position.slot(), row_key, old_location, None);
             let header = Header { version, location: locate(batch, version), ..meta.header() };
             KeyedRow::new(row_key, Some(layout::data_row(header, root_row).into()))
         });
@@ -168,7 +171,8 @@ impl<S: Store> Batch<'_, S> {
     /// still uses it in `new`.
     pub(super) fn tombstone_pages(
         &mut self,
-        (slot, row_key): (Slot, &[u8]),
+        slot: Slot,
+        row_key: &[u8],
         old: Option<PageLocation>,
         new: Option<PageLocation>,
     ) {

@@ -64,7 +64,7 @@ impl<S: Store> Machine<S> {
             Some((_, recorded)) => {
                 return Ok(Reply::Array(vec![
                     has_commit_record,
-                    self.load_reply(&recorded, (client, seq, slot))?,
+                    self.load_reply(&recorded, client, seq, slot)?,
                 ]));
             }
             None if is_committed => return Ok(Reply::Array(vec![has_commit_record])),

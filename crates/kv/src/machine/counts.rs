@@ -61,7 +61,7 @@ impl<S: Store> Machine<S> {
         let Some(cursor) = self.state.tables.slots.expiry_totals.cursor() else { return Ok(false) };
         let (start, end) = layout::expiry_range(self.state.tables.generation, 0, u64::MAX);
         let from = if cursor.is_empty() { start } else { layout::successor(cursor) };
-        let read = self.merged().bounded_range((&from, &end), limit, LOOKAHEAD_TOMBSTONES)?;
+        let read = self.merged().bounded_range(&from, &end, limit, LOOKAHEAD_TOMBSTONES)?;
         let slots = &mut self.state.tables.slots;
         for (row, value) in &read.rows {
             let due = read_expiry_key(row)?;

@@ -54,7 +54,8 @@ impl<S: Store> Machine<S> {
             layout::expiry_range(self.state.tables.generation, self.sweep.next_due, now);
         // A store error is reported when the entry is applied.
         let due = self.merged().bounded_range(
-            (&self.sweep.cursor.resume(from), &to),
+            &self.sweep.cursor.resume(from),
+            &to,
             MASS_EXPIRY_KEYS,
             LOOKAHEAD_TOMBSTONES,
         );

@@ -138,7 +138,7 @@ impl<S: Store> Machine<S> {
                 Some(Verdict::DigestMismatch)
             } else {
                 let recorded = record.reply.clone();
-                Some(Verdict::Done(self.load_reply(&recorded, (id, seq, slot))?))
+                Some(Verdict::Done(self.load_reply(&recorded, id, seq, slot)?))
             }
         } else if seq < low
             || now > deadline
@@ -246,7 +246,9 @@ impl<S: Store> Machine<S> {
     pub(crate) fn load_reply(
         &self,
         recorded: &RecordedReply,
-        (client, seq, slot): (ClientId, Seq, Slot),
+        client: ClientId,
+        seq: Seq,
+        slot: Slot,
     ) -> Result<Reply, MachineError> {
         let bytes = match recorded {
             RecordedReply::Ok => return Ok(Reply::Ok),

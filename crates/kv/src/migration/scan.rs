@@ -29,7 +29,7 @@ impl<S: Store> Machine<S> {
         let (mut last, mut rows, mut bytes) = (None, 0, 0_usize);
         for run in slots.chunk_by(|slot, next| slot.get() + 1 == next.get()) {
             let (Some(&first), Some(&end)) = (run.first(), run.last()) else { continue };
-            let mut live = LiveRows::in_slots((first, end), cursor, slot_table);
+            let mut live = LiveRows::in_slots(first, end, cursor, slot_table);
             loop {
                 // Estimate how many more rows fit, from the average size so far.
                 let remaining = bytes_max.saturating_sub(bytes).saturating_mul(rows);

@@ -122,7 +122,7 @@ impl<S: Store> Batch<'_, S> {
         let Some(old) = old.map(Row::into_bytes) else { return Ok(()) };
         let KeyMeta { expires, fields, .. } = KeyMeta::read(&old)?;
         let field_rows = FieldRow::all(expires, fields);
-        self.delete_field_rows(field_rows, (position.slot(), state.incarnation), key);
+        self.delete_field_rows(field_rows, position.slot(), state.incarnation, key);
         if let Some(expiry) = expires {
             self.delete_expiry(expiry, position.slot(), state.incarnation, key);
         }
@@ -131,7 +131,7 @@ impl<S: Store> Batch<'_, S> {
             self.update_size_totals(&row_key, (position.slot(), state.incarnation), size, Ok(0));
         }
         self.overlay.delete(Bytes::copy_from_slice(&row_key));
-        self.update_key_counts((position.slot(), state.incarnation), key, -1, 0);
+        self.update_key_counts(position.slot(), state.incarnation, key, -1, 0);
         state.flushed &= !FlushMarker::database_bit(key);
         *state.counter_for(key) = state.counter_for(key).saturating_sub(1);
         *checksum = checksum.wrapping_sub(row_checksum(key, &old));
@@ -161,12 +161,12 @@ impl<S: Store> Batch<'_, S> {
         match item {
             Item::Row { key, row } => {
                 self.unstage(&mut staged, key)?;
-                self.update_key_counts((slot, incarnation), key, 1, 0);
+                self.update_key_counts(slot, incarnation, key, 1, 0);
                 *staged.state.counter_for(key) += 1;
                 staged.state.flushed |= FlushMarker::database_bit(key);
                 staged.checksum = staged.checksum.wrapping_add(row_checksum(key, row));
                 let KeyMeta { expires, fields, .. } = KeyMeta::read(row)?;
-                self.put_field_rows(FieldRow::all(expires, fields), (slot, incarnation), key);
+                self.put_field_rows(FieldRow::all(expires, fields), slot, incarnation, key);
                 if let Some(expiry) = expires {
                     self.put_expiry(expiry, slot, incarnation, key);
                 }

@@ -259,7 +259,7 @@ impl<S: Store> Machine<S> {
                 return Ok(Some(Reply::Error(Bytes::from_static(NUMBER_REUSED))));
             }
             let recorded = record.reply.clone();
-            return self.load_reply(&recorded, (client, seq, slot)).map(Some);
+            return self.load_reply(&recorded, client, seq, slot).map(Some);
         }
         let is_expired = seq < session.low(now) || now > deadline || session.is_full(now);
         Ok(is_expired.then(|| Reply::Error(Bytes::from_static(REQUEST_EXPIRED))))

@@ -176,7 +176,7 @@ impl<S: Store> Import<S> {
                 if *layout::data(ScanPosition::of(&name), incarnation, &name) != *key {
                     return Err(BadBytes::new("staged row key does not match its key").into());
                 }
-                self.index_key((slot, incarnation), &name, row)?;
+                self.index_key(slot, incarnation, &name, row)?;
                 self.put(key, Bytes::copy_from_slice(row))?;
             }
             (SLOT, Some(_)) => {
@@ -248,7 +248,7 @@ impl<S: Store> Import<S> {
         let slot = position.slot();
         let incarnation = self.tables.slots.get(slot).incarnation;
         let header = read_header(row)?;
-        self.index_key((slot, incarnation), key, row)?;
+        self.index_key(slot, incarnation, key, row)?;
         let row_key = Bytes::copy_from_slice(&layout::data(position, incarnation, key));
         *if PageKey::is_page_key(key) { &mut self.pages } else { &mut self.rows } += 1;
         let mut row = Bytes::copy_from_slice(row);
@@ -262,12 +262,13 @@ impl<S: Store> Import<S> {
     /// Adds a data row to the per-database counters and the expiry index, which snapshots omit.
     fn index_key(
         &mut self,
-        (slot, incarnation): (Slot, u64),
+        slot: Slot,
+        incarnation: u64,
         key: &[u8],
         row: &[u8],
     ) -> Result<(), SnapshotError> {
         let KeyMeta { expires, fields, .. } = KeyMeta::read(row)?;
-        self.count_key((slot, incarnation), key, expires.is_some());
+        self.count_key(slot, incarnation, key, expires.is_some());
         let field_rows = FieldRow::all(expires, fields).map(|row| (row.due, row.value()));
         for (due, value) in field_rows.chain(expires.map(|due| (due, Bytes::new()))) {
             self.put(layout::expiry_key(0, due.0, slot, incarnation, key), value)?;
@@ -275,7 +276,7 @@ impl<S: Store> Import<S> {
         Ok(())
     }
 
-    fn count_key(&mut self, (slot, incarnation): (Slot, u64), key: &[u8], expires: bool) {
+    fn count_key(&mut self, slot: Slot, incarnation: u64, key: &[u8], expires: bool) {
         let (database, _) = split_key(key);
         if database > 0 {
             let counts = self.databases.entry((slot, incarnation, database)).or_default();

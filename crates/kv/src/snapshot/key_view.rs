@@ -170,7 +170,7 @@ impl<V: StoreView> KeyView<V> {
         after: Option<&[u8]>,
         bytes_max: u64,
     ) -> Result<KeyPage, MachineError> {
-        self.read(prefix, (from, to), after, bytes_max, true)
+        self.read(prefix, from, to, after, bytes_max, true)
     }
 
     /// Returns a page like [`KeyView::page`], but only of string keys.
@@ -185,13 +185,14 @@ impl<V: StoreView> KeyView<V> {
         after: Option<&[u8]>,
         bytes_max: u64,
     ) -> Result<KeyPage, MachineError> {
-        self.read(prefix, (from, to), after, bytes_max, false)
+        self.read(prefix, from, to, after, bytes_max, false)
     }
 
     fn read(
         &self,
         prefix: &[u8],
-        (from, to): (u64, u64),
+        from: u64,
+        to: u64,
         after: Option<&[u8]>,
         bytes_max: u64,
         any_kind: bool,

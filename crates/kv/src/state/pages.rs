@@ -66,7 +66,7 @@ pub(crate) fn materialize(
     row.decode(|location| {
         let source = match loader {
             Some(loader) => Source::Lazy(loader),
-            None => Source::Preloaded(read_pages(rows, (slot, incarnation), location)?),
+            None => Source::Preloaded(read_pages(rows, slot, incarnation, location)?),
         };
         Ok(Pages::new(slot, location, source))
     })
@@ -74,7 +74,8 @@ pub(crate) fn materialize(
 
 fn read_pages(
     rows: &impl Rows,
-    (slot, incarnation): (Slot, u64),
+    slot: Slot,
+    incarnation: u64,
     location: PageLocation,
 ) -> Result<BTreeMap<u64, Bytes>, MachineError> {
     let mut pages = BTreeMap::new();

@@ -84,11 +84,7 @@ impl LiveRows {
     }
 
     /// Starts a scan of the slots `first..=last`, after the row key `cursor` if given.
-    pub(crate) fn in_slots(
-        (first, last): (Slot, Slot),
-        cursor: Option<&[u8]>,
-        slots: &Slots,
-    ) -> Self {
+    pub(crate) fn in_slots(first: Slot, last: Slot, cursor: Option<&[u8]>, slots: &Slots) -> Self {
         let (start, _) = layout::data_of(first, slots.get(first).incarnation);
         Self {
             last,

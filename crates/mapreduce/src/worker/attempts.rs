@@ -204,7 +204,7 @@ async fn map_to_output(
     let dir = staging_directory(shared, job, &id);
     let (output, counters) = run_map(shared, job, assignment, monitor, dir).await?;
     let name = job.program.output_name(id.task.number, &output);
-    commit_output(shared, job, id, (&output.file, name), counters, monitor).await
+    commit_output(shared, job, id, &output.file, name, counters, monitor).await
 }
 
 /// Runs the map function with its files in `dir`. Returns its output, and its user and built-in
@@ -288,7 +288,7 @@ async fn run_reduce(
     });
     let output = output.await?;
     let counters = merge_counters(&output.counters, &reduce_counters(&output.figures, calls), None);
-    commit_output(shared, job, id, (&output.file, None), counters, monitor).await
+    commit_output(shared, job, id, &output.file, None, counters, monitor).await
 }
 
 /// Commits an output file under the given name or its default one, or removes it if the commit
@@ -297,12 +297,13 @@ async fn commit_output(
     shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
     id: AttemptRef,
-    (file, name): (&Path, Option<String>),
+    file: &Path,
+    name: Option<String>,
     counters: Counters,
     monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
     let name = name.unwrap_or_else(|| job.description.names().file_name(id.task.number));
-    let result = commit_with_grant(shared, job, id, (file, name), counters, monitor).await;
+    let result = commit_with_grant(shared, job, id, file, name, counters, monitor).await;
     if result.is_err() {
         let file = file.to_path_buf();
         // Best effort: a file with a temporary name is never mistaken for output.
@@ -317,7 +318,8 @@ async fn commit_with_grant(
     shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
     id: AttemptRef,
-    (output, name): (&Path, String),
+    output: &Path,
+    name: String,
     counters: Counters,
     monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
@@ -390,7 +392,7 @@ async fn report_commit(
             }
         }
         let Some(lease_until) = request_grant(shared, id, monitor).await else { return };
-        match job_commit::run(shared, job, (id, lease_until), monitor).await {
+        match job_commit::run(shared, job, id, lease_until, monitor).await {
             Some(()) => has_committed_job = true,
             None if monitor.is_cancelled() || shared.is_stopping() => return,
             None => sleep(RETRY_DELAY).await,

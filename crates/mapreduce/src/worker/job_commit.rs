@@ -21,7 +21,8 @@ use crate::task::Monitor;
 pub(super) async fn run(
     shared: &Arc<WorkerContext>,
     job: &Arc<WorkerJob>,
-    (id, lease_until): (AttemptRef, Instant),
+    id: AttemptRef,
+    lease_until: Instant,
     monitor: &Arc<AttemptMonitor>,
 ) -> Option<()> {
     let (job, monitor) = (Arc::clone(job), Arc::clone(monitor));

@@ -60,7 +60,7 @@ async fn encode(
             })?;
             for AnyRow { row, kind } in rows {
                 export
-                    .add(row.key, (kind, row.value), row.expires_at_ms)
+                    .add(row.key, kind, row.value, row.expires_at_ms)
                     .map_err(io::Error::other)?;
             }
             write(export.take_output()).await?;

@@ -72,8 +72,10 @@ impl Publisher {
     pub(crate) fn publish(
         &mut self,
         group: GroupRef,
-        (mut after, upto): (Index, Index),
-        (txn, changed): (Option<TxnId>, ChangedKeys),
+        mut after: Index,
+        upto: Index,
+        txn: Option<TxnId>,
+        changed: ChangedKeys,
         frames: &mut Frames,
     ) {
         let range = self.unchanged.entry(group).or_default();

@@ -129,7 +129,8 @@ impl ControlPlane {
     /// Returns whether the reconciler may add a replica on `node`, and records if it must wait.
     pub(super) fn admit_copy(
         &mut self,
-        (id, status): (GroupId, &Status),
+        id: GroupId,
+        status: &Status,
         node: Option<NodeId>,
         planner: &PlacementPlanner,
     ) -> bool {
@@ -164,7 +165,7 @@ impl ControlPlane {
     pub(crate) fn check_snapshot_size(&mut self, id: GroupId, context: &mut CoreContext) {
         let status = context.replica(id).map(Raft::status);
         if let Some(status) = status.filter(|_| self.reconciler_deadline(context) < Instant::MAX) {
-            self.cancel_overflowing_copy((id, &status), &self.planner(context), context);
+            self.cancel_overflowing_copy(id, &status, &self.planner(context), context);
         }
     }
 
@@ -172,7 +173,8 @@ impl ControlPlane {
     /// group's cost, so that the copy is not simply repeated.
     pub(super) fn cancel_overflowing_copy(
         &mut self,
-        (id, status): (GroupId, &Status),
+        id: GroupId,
+        status: &Status,
         planner: &PlacementPlanner,
         context: &mut CoreContext,
     ) -> bool {
@@ -194,7 +196,7 @@ impl ControlPlane {
             (measured, context.now + MEASUREMENT_LIFETIME);
         // The planners know only the reported costs, this node's too.
         self.report_groups(context);
-        self.start_change((id, status), ChangeKind::Remove(node), context);
+        self.start_change(id, status, ChangeKind::Remove(node), context);
         true
     }
 }

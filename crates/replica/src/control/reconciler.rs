@@ -140,8 +140,8 @@ impl ControlPlane {
                 self.reconciler.observed.remove(&group);
             }
             let leader = preferred.get(&group).copied();
-            pass.is_waiting |= !self.reconcile_group((group, &status), leader, &planner, context);
-            self.report_voters((group, &status), &planner, &mut pass);
+            pass.is_waiting |= !self.reconcile_group(group, &status, leader, &planner, context);
+            self.report_voters(group, &status, &planner, &mut pass);
         }
         let reconciler = &mut self.reconciler;
         reconciler.backoff = (2 * reconciler.backoff).clamp(RETRY_MIN, RETRY_MAX);
@@ -255,16 +255,17 @@ impl ControlPlane {
     /// Starts a led group's next change. Returns whether the group has converged.
     fn reconcile_group(
         &mut self,
-        (id, status): (GroupId, &Status),
+        id: GroupId,
+        status: &Status,
         leader: Option<NodeId>,
         planner: &PlacementPlanner,
         context: &mut CoreContext,
     ) -> bool {
-        if self.cancel_overflowing_copy((id, status), planner, context) {
+        if self.cancel_overflowing_copy(id, status, planner, context) {
             return false;
         }
         let Some(desired) = planner.desired(id) else {
-            self.admit_copy((id, status), None, planner);
+            self.admit_copy(id, status, None, planner);
             return status.membership.learners.is_empty();
         };
         // Both sides must have opted in to readmission without an operator.
@@ -280,7 +281,7 @@ impl ControlPlane {
         });
         let readmission = readmission(status, &readmissible.cloned().collect::<Vec<_>>())
             .or_else(|| self.tombstone_readmission(id, &desired, context));
-        if readmission.is_none() && !self.knows_placement((id, status), planner) {
+        if readmission.is_none() && !self.knows_placement(id, status, planner) {
             return false;
         }
         let next = readmission
@@ -295,7 +296,7 @@ impl ControlPlane {
             Placing::Change(ChangeKind::Add(node, _)) => Some(node),
             _ => None,
         };
-        let has_space = self.admit_copy((id, status), target, planner);
+        let has_space = self.admit_copy(id, status, target, planner);
 
         let is_obsolete = |running: ChangeKind| match (running, next) {
             (ChangeKind::Transfer(_), _) => false,
@@ -329,13 +330,14 @@ impl ControlPlane {
             }
             ChangeKind::Remove(_) => {}
         }
-        self.start_change((id, status), kind, context);
+        self.start_change(id, status, kind, context);
         false
     }
 
     pub(super) fn start_change(
         &mut self,
-        (id, status): (GroupId, &Status),
+        id: GroupId,
+        status: &Status,
         kind: ChangeKind,
         context: &mut CoreContext,
     ) {
@@ -362,11 +364,7 @@ impl ControlPlane {
 
     /// Returns whether this leader has confirmed its group's desired placement. After a restart, the
     /// known one may be as old as the cluster.
-    fn knows_placement(
-        &self,
-        (id, status): (GroupId, &Status),
-        planner: &PlacementPlanner,
-    ) -> bool {
+    fn knows_placement(&self, id: GroupId, status: &Status, planner: &PlacementPlanner) -> bool {
         if id != planner.metadata_group() {
             // The read of the observed voters also returns the configuration.
             self.reconciler.observed.contains_key(&id)
@@ -385,7 +383,8 @@ impl ControlPlane {
     /// Reports a data group's committed voters, unless the controller has them on record.
     fn report_voters(
         &self,
-        (id, status): (GroupId, &Status),
+        id: GroupId,
+        status: &Status,
         planner: &PlacementPlanner,
         pass: &mut Pass,
     ) {

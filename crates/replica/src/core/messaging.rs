@@ -63,7 +63,7 @@ impl Core {
         txn: Option<TxnId>,
         changed: ChangedKeys,
     ) {
-        self.messaging.keys_changed(group, (after, upto), txn, changed, &mut self.context);
+        self.messaging.keys_changed(group, after, upto, txn, changed, &mut self.context);
     }
 
     /// Changes `notify-keyspace-events` for the whole cluster.

@@ -32,10 +32,10 @@ impl Core {
         trace: ScriptTrace,
     ) {
         if Self::is_probe(batch) {
-            return self.on_probe_executed((group, batch), execution, trace);
+            return self.on_probe_executed(group, batch, execution, trace);
         }
         self.with_group(group, |group, node| {
-            group.on_execution((term, batch), execution, trace, node)
+            group.on_execution(term, batch, execution, trace, node)
         });
     }
 

@@ -105,7 +105,8 @@ impl Core {
     /// Starts to validate an executed probe, unless it has effects.
     pub(super) fn on_probe_executed(
         &mut self,
-        (group, batch): (GroupId, u64),
+        group: GroupId,
+        batch: u64,
         execution: Execution,
         trace: ScriptTrace,
     ) {

@@ -143,8 +143,10 @@ impl Group {
     /// Answers a client's write in the entry `index`, after the barrier if it has to wait for one.
     pub(super) fn answer_after_delivery(
         &mut self,
-        (client, index): (ClientId, Index),
-        (caller, answer): (Caller, Response),
+        client: ClientId,
+        index: Index,
+        caller: Caller,
+        answer: Response,
         node: &mut GroupContext<'_>,
     ) {
         let publications = &mut self.publications;

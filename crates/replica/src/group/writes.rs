@@ -557,7 +557,7 @@ impl Group {
                     Response::Failed(Failure::Unknown)
                 }
             };
-            self.answer_after_delivery((id.0, outcome.index), (pending.caller, answer), node);
+            self.answer_after_delivery(id.0, outcome.index, pending.caller, answer, node);
         }
         if needs_dispatch {
             self.dispatch_pending(node);

@@ -124,7 +124,7 @@ impl PlacementPlanner {
         {
             for &id in groups {
                 if let Some(old) = self.stand_in(draft, id, node) {
-                    swap(draft, id, (old, node));
+                    swap(draft, id, old, node);
                 }
             }
         }
@@ -155,7 +155,7 @@ impl PlacementPlanner {
         if draft.get(&group).is_some_and(|nodes| nodes.contains(&old))
             && let Ok(new) = self.replacement(draft, group, old)
         {
-            swap(draft, group, (old, new));
+            swap(draft, group, old, new);
         }
     }
 
@@ -170,7 +170,7 @@ impl PlacementPlanner {
         if let Some(&old) =
             self.seen.groups.get(&group).and_then(|it| it.nodes.iter().find(can_stay))
         {
-            swap(draft, group, (new, old));
+            swap(draft, group, new, old);
         }
     }
 
@@ -258,7 +258,7 @@ impl PlacementPlanner {
     }
 }
 
-fn swap(draft: &mut Draft, group: GroupId, (old, new): (NodeId, NodeId)) {
+fn swap(draft: &mut Draft, group: GroupId, old: NodeId, new: NodeId) {
     let nodes = draft.get_mut(&group).into_iter().flatten();
     nodes.filter(|node| **node == old).for_each(|node| *node = new);
 }

@@ -86,14 +86,15 @@ impl Messaging {
     pub(crate) fn keys_changed(
         &mut self,
         group: GroupId,
-        (after, upto): (Index, Index),
+        after: Index,
+        upto: Index,
         txn: Option<TxnId>,
         changed: ChangedKeys,
         context: &mut CoreContext,
     ) {
         let Some(replica) = context.replicas.get(group) else { return };
         let group = GroupRef { id: group, joined: generation_of(replica.member().replica) };
-        self.feed_publisher.publish(group, (after, upto), (txn, changed), &mut context.frames);
+        self.feed_publisher.publish(group, after, upto, txn, changed, &mut context.frames);
     }
 
     fn on_subscribe(&mut self, from: NodeId, groups: &[GroupId], context: &mut CoreContext) {

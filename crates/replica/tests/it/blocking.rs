@@ -38,7 +38,7 @@ fn only_watches_of_departed_clients_are_dropped() {
     assert_eq!(world.ready_keys, [Bytes::from("live")]);
 }
 
-fn send(world: &mut World, node: u64, (from, seq): (u64, u64), line: &'static str) -> u64 {
+fn send(world: &mut World, node: u64, from: u64, seq: u64, line: &'static str) -> u64 {
     let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
     let body = match parse(&args, 0).expect("a command") {
         Parsed::Read(read) => RequestBody::Read(read),
@@ -73,13 +73,13 @@ fn later_commands_do_not_overtake_a_blocked_client() {
     for (line, expected) in cases {
         for node in 1..=3 {
             let mut world = world_with_waiter();
-            let push = send(&mut world, 2, (2, 1), "RPUSH k a");
+            let push = send(&mut world, 2, 2, 1, "RPUSH k a");
             world.answer(2, push);
-            let later = send(&mut world, node, (3, 1), line);
-            let unrelated = send(&mut world, node, (4, 1), "SET other 1");
+            let later = send(&mut world, node, 3, 1, line);
+            let unrelated = send(&mut world, node, 4, 1, "SET other 1");
             world.run(30);
             assert_eq!(reply(&mut world, node, unrelated), Some(Reply::Ok));
-            let pop = send(&mut world, 1, (1, 1), "LPOP k");
+            let pop = send(&mut world, 1, 1, 1, "LPOP k");
             world.run(15);
             assert_eq!(reply(&mut world, 1, pop), Some(Reply::Bulk("a".into())), "{line}");
             assert_eq!(reply(&mut world, node, later), Some(expected.clone()), "{line} at {node}");
@@ -93,11 +93,11 @@ fn pipeline_waits_for_a_blocked_client_from_its_first_pop() {
     let mut world = world_with_waiter();
     let lines =
         [(1, "RPUSH k a"), (2, "RPUSH k b"), (3, "LPOP k"), (4, "RPUSH k c"), (5, "LPOP k")];
-    let tickets = lines.map(|(seq, line)| send(&mut world, 2, (2, seq), line));
+    let tickets = lines.map(|(seq, line)| send(&mut world, 2, 2, seq, line));
     world.run(30);
     let answered = tickets.map(|ticket| reply(&mut world, 2, ticket).is_some());
     assert_eq!(answered, [true, true, false, false, false]);
-    send(&mut world, 1, (1, 1), "LPOP k");
+    send(&mut world, 1, 1, 1, "LPOP k");
     world.run(20);
     assert_eq!(reply(&mut world, 2, tickets[2]), Some(Reply::Bulk("b".into())));
     // The writes behind the held one were sent back.
@@ -111,10 +111,9 @@ fn unresponsive_clients_hold_a_key_for_a_bounded_time() {
     for _ in 0..20 {
         block(&mut world, "k");
     }
-    let push = send(&mut world, 2, (2, 1), "RPUSH k a");
+    let push = send(&mut world, 2, 2, 1, "RPUSH k a");
     world.answer(2, push);
-    let (pop, read) =
-        (send(&mut world, 2, (2, 2), "LPOP k"), send(&mut world, 3, (3, 1), "LLEN k"));
+    let (pop, read) = (send(&mut world, 2, 2, 2, "LPOP k"), send(&mut world, 3, 3, 1, "LLEN k"));
     world.run(300);
     assert_eq!(reply(&mut world, 2, pop), Some(Reply::Bulk("a".into())));
     assert!(reply(&mut world, 3, read).is_some());
@@ -124,13 +123,13 @@ fn unresponsive_clients_hold_a_key_for_a_bounded_time() {
 fn slow_push_and_overdue_wakeup_do_not_shorten_the_hold() {
     let mut world = world_with_waiter();
     (1..=3).for_each(|node| world.stall_apply(node));
-    let push = send(&mut world, 2, (2, 1), "RPUSH k a");
+    let push = send(&mut world, 2, 2, 1, "RPUSH k a");
     world.run(300);
     world.resume_apply();
     world.answer(2, push);
-    let later = send(&mut world, 2, (2, 2), "LPOP k");
+    let later = send(&mut world, 2, 2, 2, "LPOP k");
     world.run(200);
-    send(&mut world, 1, (1, 1), "LPOP k");
+    send(&mut world, 1, 1, 1, "LPOP k");
     world.run(15);
     assert_eq!(reply(&mut world, 2, later), Some(Reply::Nil));
 }

@@ -17,12 +17,7 @@ fn world() -> World {
     world
 }
 
-fn exec(
-    world: &mut World,
-    (node, number): (u64, u64),
-    keys: &[&'static str],
-    message: Publish,
-) -> u64 {
+fn exec(world: &mut World, node: u64, number: u64, keys: &[&'static str], message: Publish) -> u64 {
     let increments = keys.iter().map(|key| IncrBy { key: Bytes::from(*key), by: 1 }.into());
     let commands = increments.chain([message.into()]).collect();
     let write = session(
@@ -38,7 +33,7 @@ fn exec(
 
 fn publish(world: &mut World, node: u64, number: u64, keys: &[&'static str]) -> u64 {
     let payload = number.to_string().into();
-    exec(world, (node, number), keys, Publish { is_for_shard: false, channel: "c".into(), payload })
+    exec(world, node, number, keys, Publish { is_for_shard: false, channel: "c".into(), payload })
 }
 
 /// Returns a node with replicas that leads no data group.
@@ -100,7 +95,8 @@ fn transaction_cannot_publish_a_control_message() {
     let channel = Bytes::from_static(Message::CONTROL_CHANNEL);
     let ticket = exec(
         &mut world,
-        (1, 1),
+        1,
+        1,
         &["b"],
         Publish { is_for_shard: true, channel, payload: "x".into() },
     );

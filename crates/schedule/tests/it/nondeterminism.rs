@@ -16,7 +16,7 @@ fn limits(is_store: bool) -> JobLimits {
 }
 
 /// Runs the only map on a new worker, which then leaves.
-fn run_map(harness: &mut Harness, (pairs, keys): (u64, u64)) -> Option<Verdict> {
+fn run_map(harness: &mut Harness, pairs: u64, keys: u64) -> Option<Verdict> {
     harness.restart_worker(1, &[]);
     let map = harness.take(1);
     assert_eq!(map.task, TaskId::map(0));
@@ -35,7 +35,7 @@ fn interrupted_shuffle(is_store: bool) -> (Harness, JobId, Vec<AttemptRef>) {
     let job = harness.submit(1, 3);
     harness.scheduler.set_limits(job, limits(is_store));
     harness.register(2);
-    run_map(&mut harness, (10, 10));
+    run_map(&mut harness, 10, 10);
     let reducers: Vec<_> = (0..3).map(|_| harness.take(2)).collect();
     harness.commit(2, reducers[0]);
     assert_eq!(harness.report(2, reducers[1], Report::Ready), Some(Verdict::Granted));
@@ -61,7 +61,7 @@ fn reduces_done(harness: &Harness, job: JobId) -> u32 {
 #[test]
 fn equal_output_repeats_nothing() {
     let (mut harness, job, reducers) = interrupted_shuffle(false);
-    assert_eq!(run_map(&mut harness, (10, 10)), Some(Verdict::Accepted));
+    assert_eq!(run_map(&mut harness, 10, 10), Some(Verdict::Accepted));
     reducers[1..].iter().for_each(|id| harness.commit(2, *id));
     assert_eq!(harness.ended, [(job, Outcome::Done)]);
     let counters = harness.scheduler.job(job, harness.now).expect("the job").counters;
@@ -77,10 +77,10 @@ fn changed_output_repeats_all_reducers_across_coordinator_restarts() {
         if restarts_before {
             restart(&mut harness, job, is_compacted, &stale[1..]);
         }
-        assert_eq!(run_map(&mut harness, (20, 10)), Some(Verdict::Accepted));
+        assert_eq!(run_map(&mut harness, 20, 10), Some(Verdict::Accepted));
         if restarts_after {
             restart(&mut harness, job, is_compacted, &stale[1..2]);
-            assert_eq!(run_map(&mut harness, (20, 10)), Some(Verdict::Accepted));
+            assert_eq!(run_map(&mut harness, 20, 10), Some(Verdict::Accepted));
         }
         assert_eq!(reduces_done(&harness, job), 0);
         assert_eq!(harness.heartbeat(2, &stale[1..]).expect("registered").cancel, [stale[2]]);
@@ -105,9 +105,9 @@ fn changed_output_repeats_all_reducers_across_coordinator_restarts() {
 #[test]
 fn store_tolerates_other_values_but_not_other_keys() {
     let (mut harness, job, _) = interrupted_shuffle(true);
-    assert_eq!(run_map(&mut harness, (20, 10)), Some(Verdict::Accepted));
+    assert_eq!(run_map(&mut harness, 20, 10), Some(Verdict::Accepted));
     assert_eq!(reduces_done(&harness, job), 1);
-    assert_eq!(run_map(&mut harness, (30, 30)), Some(Verdict::Superseded));
+    assert_eq!(run_map(&mut harness, 30, 30), Some(Verdict::Superseded));
     let [(_, Outcome::Failed(error))] = &harness.ended[..] else { panic!("{:?}", harness.ended) };
     assert!(error.starts_with("map 0 emitted other keys") && error.contains("store"), "{error}");
 }
@@ -119,7 +119,7 @@ fn restarts_are_limited() {
     harness.scheduler.set_limits(job, limits(false));
     harness.register(2);
     let runs = (1..).find(|run| {
-        run_map(&mut harness, (run * 2, *run));
+        run_map(&mut harness, run * 2, *run);
         !harness.ended.is_empty() || harness.pull(2, 1, &[]).is_empty()
     });
     assert_eq!(runs, Some(12));

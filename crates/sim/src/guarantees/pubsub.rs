@@ -217,7 +217,7 @@ impl Subscriber {
                     // The payload of a message, or the channel of a pattern's.
                     [_, _, text, ..] => {
                         let number = number_in(text).unwrap_or(usize::MAX);
-                        self.on_message(turn.cluster, (node, number), messages)?;
+                        self.on_message(turn.cluster, node, number, messages)?;
                     }
                     _ => {}
                 },
@@ -233,7 +233,8 @@ impl Subscriber {
     fn on_message(
         &mut self,
         cluster: &StoreCluster,
-        (node, number): (NodeId, usize),
+        node: NodeId,
+        number: usize,
         messages: &[SentMessage],
     ) -> Checked {
         let fail = |property, text: String| {

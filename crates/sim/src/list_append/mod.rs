@@ -181,7 +181,7 @@ impl ListAppend {
             // A list that is much too long is not worth placing.
             (true, &Reply::Integer(length @ 1..=0xffff)) => {
                 access.seen = Some(length as u32 - 1);
-                self.place(at, (list, length as usize - 1), at.transaction)
+                self.place(at, list, length as usize - 1, at.transaction)
             }
             (false, Reply::Array(items)) => {
                 access.seen = Some(items.len() as u32);
@@ -189,7 +189,7 @@ impl ListAppend {
                     let element =
                         Element::parse(item, list).filter(|it| self.is_appended(*it, list));
                     let element = element.ok_or_else(|| self.unexpected(at.transaction, item))?;
-                    self.place(element, (list, position), at.transaction)
+                    self.place(element, list, position, at.transaction)
                 })
             }
             _ => Err(self.unexpected(at.transaction, reply)),
@@ -203,7 +203,7 @@ impl ListAppend {
     }
 
     /// Records that transaction `witness` has found `element` at a position of a list.
-    fn place(&mut self, element: Element, (list, position): (u32, usize), witness: u32) -> Checked {
+    fn place(&mut self, element: Element, list: u32, position: usize, witness: u32) -> Checked {
         let elements = &mut self.lists[list as usize];
         elements.resize(elements.len().max(position + 1), None);
         let known = *elements[position].get_or_insert(element);

@@ -50,7 +50,8 @@ fn readmit(seed: u64) -> Checked {
 /// Runs an incident on a converged store with `groups = "auto"`.
 fn each_incident(
     name: &str,
-    (nodes, replace_after): (u64, u64),
+    nodes: u64,
+    replace_after: u64,
     incident: impl Fn(&mut Operator<SimulatedFleet>, &mut SimulatedFleet, AutomaticMoves) -> Checked,
 ) {
     each_seed(name, scaled(20, 1), |seed| {
@@ -68,7 +69,7 @@ fn each_incident(
 
 #[test]
 fn repair_fills_no_disk() {
-    each_incident("repair_fills_no_disk", (4, 3), |operator, fleet, moves| {
+    each_incident("repair_fills_no_disk", 4, 3, |operator, fleet, moves| {
         operator.lose_node_on_tight_disks(fleet, NodeId(4), moves)
     });
 }
@@ -105,7 +106,7 @@ fn underestimated_copy_is_cancelled_before_it_is_sent() -> Checked {
 
 #[test]
 fn new_nodes_rescue_a_full_store() {
-    each_incident("new_nodes_rescue_a_full_store", (3, 600), |_, fleet, _| {
+    each_incident("new_nodes_rescue_a_full_store", 3, 600, |_, fleet, _| {
         fleet.write_bulk()?;
         fleet.is_suspended = true;
         fleet.run(Duration::from_millis(100))?;
@@ -131,7 +132,7 @@ fn new_nodes_rescue_a_full_store() {
 
 #[test]
 fn reboot_after_shrinking_drops_no_node() {
-    each_incident("reboot_after_shrinking_drops_no_node", (5, 600), |operator, fleet, _| {
+    each_incident("reboot_after_shrinking_drops_no_node", 5, 600, |operator, fleet, _| {
         operator.remove(fleet, NodeId(2))?;
         operator.reboot_beyond_size(fleet)
     });
@@ -139,7 +140,7 @@ fn reboot_after_shrinking_drops_no_node() {
 
 #[test]
 fn hung_disk_and_crash_loop_are_replaced() {
-    each_incident("hung_disk_and_crash_loop_are_replaced", (4, 3), |operator, fleet, moves| {
+    each_incident("hung_disk_and_crash_loop_are_replaced", 4, 3, |operator, fleet, moves| {
         operator.disable_node(fleet, NodeId(2), moves, true)?;
         operator.disable_node(fleet, NodeId(3), moves, false)?;
         assert_eq!(operator.log().len(), 2);
@@ -149,7 +150,7 @@ fn hung_disk_and_crash_loop_are_replaced() {
 
 #[test]
 fn replacement_of_a_dead_node_does_not_shard() {
-    each_incident("replacement_of_a_dead_node_does_not_shard", (3, 600), |_, fleet, _| {
+    each_incident("replacement_of_a_dead_node_does_not_shard", 3, 600, |_, fleet, _| {
         fleet.kill(NodeId(3));
         fleet.run(Duration::from_secs(4))?;
         let advice = fleet.verdict(NodeId(1))?.unwrap().advice.concat();

@@ -103,7 +103,7 @@ impl World {
         let unpolled: Vec<NodeId> = unpolled.copied().collect();
         if self.node(id).cluster.is_none() {
             if let Some(&peer) = self.random.pick(&unpolled) {
-                round.insert(peer, self.answer(peer, (id, incarnation)));
+                round.insert(peer, self.answer(peer, id, incarnation));
             } else {
                 let round = std::mem::take(&mut round);
                 self.node(id).cluster = match discovery.step(round.clone()) {
@@ -120,7 +120,7 @@ impl World {
         Ok(())
     }
 
-    fn answer(&self, peer: NodeId, (id, incarnation): (NodeId, Incarnation)) -> PeerStatus {
+    fn answer(&self, peer: NodeId, id: NodeId, incarnation: Incarnation) -> PeerStatus {
         match &self.nodes[&peer] {
             Node { process: None, .. } => PeerStatus::Unreachable(String::new()),
             Node { cluster: None, incarnation, .. } => {

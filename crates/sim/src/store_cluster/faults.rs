@@ -383,7 +383,7 @@ impl StoreCluster {
     pub fn format(&mut self, id: NodeId) -> Result<(), String> {
         let incarnation = Incarnation(self.random.number());
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        startup::format(&node.disk, id, (incarnation, node.max_version), &[])?;
+        startup::format(&node.disk, id, incarnation, node.max_version, &[])?;
         (node.incarnation, node.cluster_version) = (incarnation, node.max_version);
         node.is_excused = false;
         Ok(())

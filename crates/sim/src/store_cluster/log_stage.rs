@@ -94,7 +94,8 @@ impl LogDriver for LogStage {
 
 impl LogStage {
     pub(super) fn new(
-        (log, disk): (Log<SimDisk>, SimDisk),
+        log: Log<SimDisk>,
+        disk: SimDisk,
         snapshots: Snapshots<SimDisk>,
         speed: DiskSpeed,
         random: Random,

@@ -340,7 +340,7 @@ impl StoreCluster {
         for (id, incarnation) in all() {
             let disk = SimDisk::new();
             let max_version = config.newest;
-            startup::format(&disk, id, (incarnation, max_version), &initial_members)
+            startup::format(&disk, id, incarnation, max_version, &initial_members)
                 .expect("an empty disk");
             nodes.insert(id, Node::new((incarnation, max_version), disk));
         }

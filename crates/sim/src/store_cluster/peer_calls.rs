@@ -101,7 +101,7 @@ impl StoreCluster {
         let peer = self.nodes.get_mut(&from).and_then(|node| node.running.as_mut());
         let transfers = peer.ok_or("unreachable")?.stage.stage.transfers_mut();
         let mut read =
-            |id, offset| transfers.read_state(lost.group, (id, lost.base()), offset, CHUNK_BYTES);
+            |id, offset| transfers.read_state(lost.group, id, lost.base(), offset, CHUNK_BYTES);
         let Some((meta, _)) = read(None, 0)?.filter(|(meta, _)| lost.accepts(meta)) else {
             return Ok(None);
         };

@@ -62,7 +62,8 @@ pub(super) fn with_address(info: NodeInfo) -> NodeInfo {
 pub(super) fn format(
     disk: &SimDisk,
     node: NodeId,
-    (incarnation, cluster_version): (Incarnation, ClusterVersion),
+    incarnation: Incarnation,
+    cluster_version: ClusterVersion,
     initial_members: &[(GroupId, Vec<Member>)],
 ) -> Result<(), StartFailure> {
     let path = Path::new(DIRECTORY);
@@ -119,10 +120,17 @@ impl StoreCluster {
         let me = NodeInfo { boot: directory.boots(), version_max: node.max_version, ..me };
         // Clone the engine, so that a failed start does not lose the state.
         let engine = node.engine.as_ref().map_or_else(MemoryEngine::new, MemoryEngine::deep_clone);
-        let (storage, raft) = ((node.disk.clone(), directory, engine), |_| config.raft.clone());
+        let (disk, raft) = (node.disk.clone(), |_| config.raft.clone());
         let log_config = log_config(config, me.incarnation, random.number());
         let RecoveredStorage { log, snapshots, stage, replicas, .. } =
-            recover::<_, _, Box<dyn Error>>(storage, log_config, raft, random.number())?;
+            recover::<_, _, Box<dyn Error>>(
+                disk,
+                directory,
+                engine,
+                log_config,
+                raft,
+                random.number(),
+            )?;
         if let Some(lost) = replicas.lost.iter().find(|it| !node.lost_states.contains(&it.group)) {
             return Err(format!("the state of {} is lost", lost.group).into());
         }
@@ -174,7 +182,7 @@ impl StoreCluster {
             driver.enable_membership((&node.disk, &mut stage.directory()), random.number())?;
         }
         let log =
-            LogStage::new((log, node.disk.clone()), snapshots, config.disk.clone(), random.fork());
+            LogStage::new(log, node.disk.clone(), snapshots, config.disk.clone(), random.fork());
         let stage = ApplyStage::new(stage, clients, node.max_version, random.fork());
         let mut running = Running::new(driver, host, log, stage);
         (running.checks_health, running.reads_are_slow) =

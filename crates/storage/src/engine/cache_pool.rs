@@ -23,7 +23,7 @@ impl CachePool {
     }
 
     /// Records a change in the usage of one of `groups` groups, and returns that group's limit.
-    pub(super) fn update_usage(&self, (before, after): (usize, usize), groups: usize) -> usize {
+    pub(super) fn update_usage(&self, before: usize, after: usize, groups: usize) -> usize {
         let others = self.used.fetch_add(after.wrapping_sub(before), Ordering::Relaxed) - before;
         let limit = self.limit.load(Ordering::Relaxed);
         limit.saturating_sub(others).max(limit / groups)
@@ -37,9 +37,9 @@ mod tests {
     #[test]
     fn group_returns_what_it_has_borrowed() {
         let pool = CachePool::new(900);
-        assert_eq!(pool.update_usage((0, 900), 3), 900);
-        assert_eq!(pool.update_usage((0, 200), 3), 300);
-        assert_eq!(pool.update_usage((900, 800), 3), 700);
+        assert_eq!(pool.update_usage(0, 900, 3), 900);
+        assert_eq!(pool.update_usage(0, 200, 3), 300);
+        assert_eq!(pool.update_usage(900, 800, 3), 700);
         assert_eq!(pool.used(), 1000);
     }
 }

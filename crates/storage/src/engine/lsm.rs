@@ -481,7 +481,7 @@ impl GroupShared {
 impl Drop for GroupShared {
     fn drop(&mut self) {
         self.budget.update_usage(*self.charged_bytes.get_mut() + *self.dirty_bytes.get_mut(), 0);
-        self.cache_pool.update_usage((*self.cached_bytes.get_mut(), 0), 1);
+        self.cache_pool.update_usage(*self.cached_bytes.get_mut(), 0, 1);
     }
 }
 
@@ -606,13 +606,17 @@ impl Store for LsmStore {
         let GroupShared { budget, cache_pool, .. } = shared;
         shared.counters.hits.fetch_add(hits, Ordering::Relaxed);
         budget.update_usage(shared.dirty_bytes.swap(dirty_bytes, Ordering::Relaxed), dirty_bytes);
-        let cached = (shared.cached_bytes.swap(cached_bytes, Ordering::Relaxed), cached_bytes);
+        let cached_before = shared.cached_bytes.swap(cached_bytes, Ordering::Relaxed);
         // While most of the group's bytes are committed, a flush frees enough without the others.
         let is_needed =
             shared.is_due() && dirty_bytes >= shared.charged_bytes.load(Ordering::Relaxed);
         TableLimits {
             may_defer: !is_needed && !budget.is_exceeded(),
-            cached_bytes_max: cache_pool.update_usage(cached, budget.group_count()),
+            cached_bytes_max: cache_pool.update_usage(
+                cached_before,
+                cached_bytes,
+                budget.group_count(),
+            ),
         }
     }
 

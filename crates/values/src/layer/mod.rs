@@ -203,7 +203,7 @@ impl Layer {
     /// `rows_max` unsorted rows.
     pub fn sort(&mut self, from: &[u8], to: &[u8], rows_max: usize) {
         let key_at = |at: usize| self.chunks[at / CHUNK_ROWS][at % CHUNK_ROWS].row.to_key();
-        self.order.sort((from, to), rows_max, key_at);
+        self.order.sort(from, to, rows_max, key_at);
     }
 
     /// Returns the rows and tombstones with `from <= key < to`, in key order. Without

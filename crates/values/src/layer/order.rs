@@ -59,7 +59,8 @@ impl Order {
     /// Sorts the sections that overlap `from..to`, and have at most `rows_max` unsorted rows.
     pub(super) fn sort(
         &mut self,
-        (from, to): (&[u8], &[u8]),
+        from: &[u8],
+        to: &[u8],
         rows_max: usize,
         key_at: impl Fn(usize) -> Bytes,
     ) {

@@ -63,8 +63,7 @@ impl<D: Disk> SegmentFactory<'_, D> {
         let (Spare { path: spare, bytes: capacity }, recycled) =
             self.take_file(needed).map_err(open_error("allocate", self.directory))?;
         let file = self.disk.open(&spare).map_err(open_error("allocate", self.directory))?;
-        let current =
-            self.initialize(segment::Header { capacity, ..header }, frames, (&spare, file));
+        let current = self.initialize(segment::Header { capacity, ..header }, frames, &spare, file);
         if matches!(&current, Err(OpenError::Io { source, .. }) if is_full(source)) {
             // The file has left the pool, so remove it rather than leak it.
             self.disk.remove(&spare).map_err(open_error("remove", &spare))?;
@@ -110,7 +109,8 @@ impl<D: Disk> SegmentFactory<'_, D> {
         &self,
         header: segment::Header,
         frames: &[u8],
-        (spare, file): (&Path, D::File),
+        spare: &Path,
+        file: D::File,
     ) -> Result<CurrentSegment<D::File>, OpenError> {
         let mark = SyncMark { generation: header.generation, durable: header.durable };
         let mut start = vec![0; segment::PAGE];

@@ -64,7 +64,7 @@ impl Write {
                 reply
             }
             Self::PutEncoded { key, kind, encoding, expires, before } => {
-                put_form(state, key, (*kind, encoding), *expires, *before)
+                put_form(state, key, *kind, encoding, *expires, *before)
             }
             // The state machine intercepts ownership commands and 2PC steps before dispatch.
             Self::Ownership { .. } | Self::TxnV2 { .. } | Self::Txn { .. } => not_sharded_error(),
@@ -243,7 +243,8 @@ fn put_if_version(state: &mut dyn AccessMut, key: &[u8], value: &Bytes, version:
 fn put_form(
     state: &mut dyn AccessMut,
     key: &[u8],
-    (kind, encoding): (Kind, &Bytes),
+    kind: Kind,
+    encoding: &Bytes,
     expires: u64,
     before: u64,
 ) -> Reply {

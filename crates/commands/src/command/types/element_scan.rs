@@ -81,7 +81,8 @@ fn parse_options(args: &Args<'_>, kind: Kind) -> Result<(Option<Bytes>, u64, boo
 /// an element's value, if it has one, after its name.
 pub(crate) fn scan_reply<N: AsRef<[u8]> + Into<Bytes>, V>(
     state: &dyn Access,
-    (key, walk): (&[u8], &Walk),
+    key: &[u8],
+    walk: &Walk,
     step: impl Fn(u64, usize) -> (Vec<(N, V)>, u64),
     push_value: impl Fn(V, &mut Vec<Reply>),
 ) -> Result<Reply, Reply> {

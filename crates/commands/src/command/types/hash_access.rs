@@ -48,7 +48,8 @@ pub(super) fn update_hash<T>(
 pub(super) fn write_back_hash(
     state: &mut dyn AccessMut,
     key: &[u8],
-    (hash, expires): (&ExpiringHash, Option<LogTime>),
+    hash: &ExpiringHash,
+    expires: Option<LogTime>,
     event: &'static str,
 ) {
     let now = state.now();

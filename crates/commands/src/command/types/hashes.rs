@@ -60,7 +60,7 @@ impl WriteCommand for HDel {
         let now = state.now();
         let removed = self.fields.iter().filter(|field| hash.remove(field, now).is_some()).count();
         if removed > 0 {
-            write_back_hash(state, &self.key, (&hash, expires), "hdel");
+            write_back_hash(state, &self.key, &hash, expires, "hdel");
         }
         Ok(length(removed))
     }
@@ -437,7 +437,7 @@ impl ReadCommand for HScan {
         let hash = look_up::<ExpiringHash>(state, &self.key)?.unwrap_or_default();
         charge_expired(state, &self.key, &hash, self.walk.count)?;
         let step = |cursor, count| hash.scan(cursor, count, state.now());
-        scan_reply(state, (&self.key, &self.walk), step, |value, replies| replies.push(bulk(value)))
+        scan_reply(state, &self.key, &self.walk, step, |value, replies| replies.push(bulk(value)))
     }
 }
 
@@ -451,7 +451,7 @@ impl ReadCommand for HScanFields {
         let hash = look_up::<ExpiringHash>(state, &self.key)?.unwrap_or_default();
         charge_expired(state, &self.key, &hash, self.walk.count)?;
         let step = |cursor, count| hash.scan(cursor, count, state.now());
-        scan_reply(state, (&self.key, &self.walk), step, |_, _| {})
+        scan_reply(state, &self.key, &self.walk, step, |_, _| {})
     }
 }
 

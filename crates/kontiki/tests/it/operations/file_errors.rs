@@ -194,11 +194,7 @@ impl Harness {
 
     /// Runs the node once with injected errors. Returns the number of failed calls, and whether the
     /// node survived.
-    fn run_with_errors(
-        &mut self,
-        (call, error, errno): (i32, &str, i32),
-        phase: Phase,
-    ) -> (i32, bool) {
+    fn run_with_errors(&mut self, call: i32, error: &str, errno: i32, phase: Phase) -> (i32, bool) {
         // Some errors are transient, and others persistent.
         let count = if errno % 2 == 0 { 2 } else { 1 << 20 };
         let mut tracer = None;
@@ -312,7 +308,7 @@ fn io_errors_lose_no_data() {
                 if !is_full() && !SMALL.contains(&(call, error, phase)) {
                     continue;
                 }
-                let (failed, survived) = harness.run_with_errors((code, error, errno), phase);
+                let (failed, survived) = harness.run_with_errors(code, error, errno, phase);
                 println!("{call} {error} {phase:?}: {failed} times, survived: {survived}");
                 (hits, exits) = (hits + failed, exits + usize::from(!survived));
                 let (_node, mut client) = harness.start_serving();

@@ -283,7 +283,8 @@ impl<S: Store> Merged<'_, S> {
     /// Like [`Rows::range`], but gives up after `tombstones_max` tombstones.
     pub(crate) fn bounded_range(
         &self,
-        (from, to): (&[u8], &[u8]),
+        from: &[u8],
+        to: &[u8],
         limit: usize,
         tombstones_max: usize,
     ) -> Result<RangeRead, StoreError> {
@@ -294,7 +295,8 @@ impl<S: Store> Merged<'_, S> {
                 self.store,
                 &rows.dirty,
                 &mut rows.empty,
-                (from, to),
+                from,
+                to,
             )?;
             let mut is_outdated = false;
             for (key, _) in &read.rows {
@@ -311,7 +313,7 @@ impl<S: Store> Rows for Merged<'_, S> {
     /// Reads a range as if the overlay were committed. Fewer than `limit` rows means that no more
     /// follow.
     fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
-        Ok(self.bounded_range((from, to), limit, usize::MAX)?.rows)
+        Ok(self.bounded_range(from, to, limit, usize::MAX)?.rows)
     }
 }
 
@@ -426,9 +428,8 @@ mod tests {
                 _ => {
                     let (from, to, limit) = (key(1), key(4), draw(7, 8).into());
                     let merged = Merged { store: &store, overlay: &overlay };
-                    let read = merged
-                        .bounded_range((&from, &to), limit, 1 + draw(8, 20) as usize)
-                        .unwrap();
+                    let read =
+                        merged.bounded_range(&from, &to, limit, 1 + draw(8, 20) as usize).unwrap();
                     let end = read.stopped_at.map_or(to, Vec::from);
                     let expected = model.range(from..).filter(|key| **key < end).take(limit);
                     assert!(read.rows.iter().map(|(key, _)| key).eq(expected), "step {step}");

@@ -47,7 +47,8 @@ impl RangeRead {
         store: &impl Store,
         dirty: &Layer,
         empty: &mut EmptyRanges,
-        (from, to): (&[u8], &[u8]),
+        from: &[u8],
+        to: &[u8],
     ) -> Result<Self, StoreError> {
         let (mut cursor, mut requested) = (from.to_vec(), self.rows_max.min(self.tombstones_left));
         while !self.is_done() && cursor[..] < *to {

@@ -101,7 +101,7 @@ impl Group {
         let step = Step::Stage { txn: planned.txn, number, chunk, frees };
         planned.staged.insert(group, number + 1);
         planned.involved.insert(group);
-        self.send_write((group, slot), &step.into(), Purpose::Batch(planned.txn.id.seq.0), node);
+        self.send_write(group, slot, &step.into(), Purpose::Batch(planned.txn.id.seq.0), node);
         true
     }
 
@@ -118,7 +118,7 @@ impl Group {
             let step = Step::Prepare { txn, timestamp, locks, frees: *frees, part };
             batch.awaited.insert(group);
             batch.leased.remove(&group);
-            self.send_write((group, *slot), &step.into(), Purpose::Batch(txn.id.seq.0), node);
+            self.send_write(group, *slot, &step.into(), Purpose::Batch(txn.id.seq.0), node);
         }
         batch.phase = Phase::Preparing(planned);
         self.advance(batch, node);

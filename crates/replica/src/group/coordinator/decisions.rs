@@ -146,7 +146,7 @@ impl Group {
                 decisions.acknowledged.push((id, coordinator_slot));
             } else {
                 let step = Step::Resolve { id, is_committed: true };
-                self.send_write((group, Slot::default()), &step.into(), Purpose::Deliver(id), node);
+                self.send_write(group, Slot::default(), &step.into(), Purpose::Deliver(id), node);
             }
         }
     }
@@ -166,7 +166,7 @@ impl Group {
                 std::mem::take(&mut self.leading.coordinator.decisions.acknowledged)
             {
                 let write = Write::from(Control::Forget { id, coordinator_slot });
-                self.send_write((self.id, coordinator_slot), &write, Purpose::Forget(id), node);
+                self.send_write(self.id, coordinator_slot, &write, Purpose::Forget(id), node);
             }
         }
     }
@@ -263,7 +263,8 @@ impl Group {
             if Duration::from_millis(now.0.saturating_sub(barrier.since.0)) >= DOUBT_AFTER {
                 let write = Write::from(Control::ReleaseBarrier(barrier.txn.id, barrier.key));
                 self.send_write(
-                    (self.id, barrier.txn.coordinator_slot),
+                    self.id,
+                    barrier.txn.coordinator_slot,
                     &write,
                     Purpose::BestEffort,
                     node,
@@ -291,7 +292,7 @@ impl Group {
         waiting.extend(groups);
         if !is_in_flight {
             let write = Write::from(Control::Query(txn));
-            self.send_write((coordinator, coordinator_slot), &write, Purpose::Query(txn), node);
+            self.send_write(coordinator, coordinator_slot, &write, Purpose::Query(txn), node);
         }
     }
 
@@ -305,7 +306,7 @@ impl Group {
     ) {
         for &group in groups {
             let step = Step::Resolve { id, is_committed };
-            self.send_write((group, Slot::default()), &step.into(), Purpose::BestEffort, node);
+            self.send_write(group, Slot::default(), &step.into(), Purpose::BestEffort, node);
         }
     }
 }

@@ -418,7 +418,8 @@ impl Group {
     /// to commit the others.
     pub(crate) fn on_execution(
         &mut self,
-        (term, number): (Term, u64),
+        term: Term,
+        number: u64,
         Execution { plan, outcomes, footprints }: Execution,
         trace: ScriptTrace,
         node: &mut GroupContext<'_>,
@@ -493,7 +494,8 @@ impl Group {
     /// Submits a write to a group's log, with its completion record in `slot`.
     fn send_write(
         &mut self,
-        (to, slot): (GroupId, Slot),
+        to: GroupId,
+        slot: Slot,
         write: &Write,
         purpose: Purpose,
         node: &mut GroupContext<'_>,

@@ -140,9 +140,7 @@ impl GroupShared {
         let tables = self.tree.ensure_created().map_err(FlushError::Tables)?;
         let bytes = batch.layers.iter().map(|layer| layer.bytes() as u64).sum();
         self.tree.with_writer(|| {
-            with_writeback((&tables.tree, &self.tree.path), bytes, || {
-                self.write_rows(batch, tables)
-            })
+            with_writeback(&tables.tree, &self.tree.path, bytes, || self.write_rows(batch, tables))
         })
     }
 

@@ -99,7 +99,7 @@ impl Tree {
         // references here, so that this does not happen under the tree's lock and block readers.
         let before: Vec<Table> = tree.current_version().iter_tables().cloned().collect();
         let bytes = before.iter().map(|table| table.metadata.file_size).sum();
-        let outcome = with_writeback((tree, &self.path), bytes, || step(tables));
+        let outcome = with_writeback(tree, &self.path, bytes, || step(tables));
         // Publish even on error, since an earlier compaction in the step may have succeeded.
         if !matches!(outcome, Ok(Compacted::Nothing)) {
             tables.publish();
@@ -109,7 +109,7 @@ impl Tree {
         tree.get_version_history_lock().maintenance(&self.path, self.oldest_view())?;
         let outcome = outcome?;
         tables.published.reader().build_row_indexes();
-        let obsolete = ObsoleteFiles::open(&before, (tree, &self.path));
+        let obsolete = ObsoleteFiles::open(&before, tree, &self.path);
         drop(before);
         obsolete.truncate(&self.trees.pause);
         let is_pinned = tree.version_free_list_len() > 0;

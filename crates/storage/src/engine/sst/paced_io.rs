@@ -40,7 +40,8 @@ const TRUNCATE_PAUSE: Duration = Duration::from_millis(4);
 /// Runs `work`, which writes about `bytes` of tables to `tree`, with incremental writeback if that
 /// is large.
 pub(crate) fn with_writeback<T>(
-    (tree, path): (&AnyTree, &Path),
+    tree: &AnyTree,
+    path: &Path,
     bytes: u64,
     work: impl FnOnce() -> T,
 ) -> T {
@@ -96,7 +97,7 @@ fn start_writeback(path: &Path, offset: u64) -> io::Result<u64> {
 pub(crate) struct ObsoleteFiles(Vec<fs::File>);
 
 impl ObsoleteFiles {
-    pub(crate) fn open(tables: &[Table], (tree, path): (&AnyTree, &Path)) -> Self {
+    pub(crate) fn open(tables: &[Table], tree: &AnyTree, path: &Path) -> Self {
         let live: BTreeSet<_> = tree.current_version().iter_tables().map(Table::id).collect_btree();
         let is_obsolete = |table: &&Table| {
             table.metadata.file_size >= PACED_BYTES_MIN && !live.contains(&table.id())

@@ -99,12 +99,7 @@ impl Node {
     }
 
     /// Writes `tables` tables of new rows to each group. The sizes are those of a key and a value.
-    pub(super) fn fill(
-        &mut self,
-        shape: Shape,
-        tables: u64,
-        (key_bytes, value_bytes): (usize, usize),
-    ) {
+    pub(super) fn fill(&mut self, shape: Shape, tables: u64, key_bytes: usize, value_bytes: usize) {
         let rows_per_table = TABLE_BYTES as usize / (key_bytes + value_bytes);
         for table in 1..=tables {
             for group in 0..self.stores.len() {

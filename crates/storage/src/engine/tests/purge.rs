@@ -17,7 +17,7 @@ fn check_reclaims(seed: u64, shape: Shape, pattern: Pattern) {
     let is_scarce = random.below(4) > 0;
     println!("seed {seed}: {shape:?}, {}, {groups} groups, {value_bytes}, {is_scarce}", pattern.0);
     let mut node = Node::new(&disk.state(), groups, seed);
-    node.fill(shape, 24, (16, value_bytes));
+    node.fill(shape, 24, 16, value_bytes);
     disk.leave_free(RESERVE_BYTES);
     node.engine.meter().set_space_scarce(is_scarce);
     let before = node.live_bytes();
@@ -55,7 +55,7 @@ fn deletions_free_a_full_disk() {
 fn tombstones_do_not_exhaust_the_reserve() {
     let Some(disk) = BoundedDisk::new(40) else { return };
     let mut node = Node::new(&disk.state(), 2, 1);
-    node.fill(Shape::Merged, 32, (1000, 3000));
+    node.fill(Shape::Merged, 32, 1000, 3000);
     disk.leave_free(3 * RESERVE_BYTES);
     node.engine.meter().set_space_scarce(true);
     // The tombstones are larger than the free space.
@@ -68,7 +68,7 @@ fn tombstones_do_not_exhaust_the_reserve() {
 fn thinly_spread_deletions_are_reclaimed_before_their_tombstones_fill_the_disk() {
     let Some(disk) = BoundedDisk::new(96) else { return };
     let mut node = Node::new(&disk.state(), 1, 1);
-    node.fill(Shape::Merged, 80, (1000, 8));
+    node.fill(Shape::Merged, 80, 1000, 8);
     disk.leave_free(7 * RESERVE_BYTES);
     node.engine.meter().set_space_scarce(true);
     node.delete(0, ("few", |at, _| at % 18 == 0), usize::MAX);
@@ -83,7 +83,7 @@ fn thinly_spread_deletions_are_reclaimed_before_their_tombstones_fill_the_disk()
 fn purge_without_room_fails_as_full_and_leaves_no_file() {
     let Some(disk) = BoundedDisk::new(10) else { return };
     let mut node = Node::new(&disk.state(), 1, 1);
-    node.fill(Shape::Merged, 16, (16, 3000));
+    node.fill(Shape::Merged, 16, 16, 3000);
     node.delete(0, PATTERNS[4], usize::MAX);
     node.engine.meter().set_space_scarce(true);
     // Each further page lets the step fail at a later write, until it succeeds.
@@ -107,7 +107,7 @@ fn purges_match_model() {
     for seed in 0..2 {
         let dir = tempfile::tempdir().unwrap();
         let mut node = Node::new(dir.path(), 1, seed);
-        node.fill(Shape::Aged, 8, (16, 8000));
+        node.fill(Shape::Aged, 8, 16, 8000);
         let keys: Vec<Bytes> = node.models[0].keys().cloned().collect();
         let (mut view, mut purges) = (None, 0);
         for _ in 0..24 {

@@ -39,7 +39,7 @@ fn random_changes(node: &mut Node) -> Vec<(Bytes, Option<Bytes>)> {
 fn flushes_on_a_full_disk_keep_the_runs_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Node::new(dir.path(), 1, 1);
-    node.fill(Shape::Aged, 8, (16, 8000));
+    node.fill(Shape::Aged, 8, 16, 8000);
     node.engine.meter().set_space_scarce(true);
     let mut view = None;
     for flush in 1..=scaled(1000, 300) {
@@ -143,7 +143,7 @@ fn overflow(node: &mut Node, runs: usize) {
 fn startup_repairs_a_manifest_with_too_many_runs() {
     let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut node = Node::new(dir.path(), 1, 1);
-    node.fill(Shape::Aged, 8, (16, 8000));
+    node.fill(Shape::Aged, 8, 16, 8000);
     for count in [RUNS_MAX, RUNS_MAX + 1, 270, 530] {
         overflow(&mut node, count);
         let before = files(dir.path());
@@ -172,7 +172,7 @@ fn startup_repairs_a_manifest_with_too_many_runs() {
 fn repair_resumes_after_running_out_of_space() {
     let Some(disk) = BoundedDisk::new(32) else { return };
     let mut node = Node::new(&disk.state(), 1, 1);
-    node.fill(Shape::Merged, 2, (16, 8000));
+    node.fill(Shape::Merged, 2, 16, 8000);
     overflow(&mut node, 600);
     let Node { path, models, index, random, stores, engine } = node;
     drop((stores, engine));

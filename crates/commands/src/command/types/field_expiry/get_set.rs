@@ -42,7 +42,7 @@ command! {
 
 impl WriteCommand for HGetDel {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        update_fields(state, (&self.key, &self.fields), &Reply::Nil, |value, _| {
+        update_fields(state, &self.key, &self.fields, &Reply::Nil, |value, _| {
             (FieldChange::Delete, bulk(value))
         })
     }
@@ -80,9 +80,7 @@ fn parse_get(args: &Args<'_>) -> Result<HGetEx, Reply> {
 impl WriteCommand for HGetEx {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let change = FieldChange::resolve(state, self.expiry, "hgetex")?;
-        update_fields(state, (&self.key, &self.fields), &Reply::Nil, |value, _| {
-            (change, bulk(value))
-        })
+        update_fields(state, &self.key, &self.fields, &Reply::Nil, |value, _| (change, bulk(value)))
     }
 
     fn only_frees(&self, now: LogTime) -> bool {

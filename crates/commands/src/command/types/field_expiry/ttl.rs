@@ -136,7 +136,7 @@ impl WriteCommand for HExpire {
         let name = expire_name(self.unit, matches!(self.deadline, Deadline::At(_)));
         let change = FieldChange::resolve(state, Expiry::Until(self.deadline), name)?;
         let at = self.deadline.millis(state);
-        update_fields(state, (&self.key, &self.fields), &NO_FIELD, |_, current| match change {
+        update_fields(state, &self.key, &self.fields, &NO_FIELD, |_, current| match change {
             _ if self.condition.rejects(current, at) => (FieldChange::Keep, CONDITION_FAILED),
             FieldChange::Delete => (change, DELETED),
             _ => (change, UPDATED),
@@ -168,7 +168,7 @@ command! {
 
 impl WriteCommand for HPersist {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        update_fields(state, (&self.key, &self.fields), &NO_FIELD, |_, deadline| {
+        update_fields(state, &self.key, &self.fields, &NO_FIELD, |_, deadline| {
             (FieldChange::Persist, if deadline.is_some() { UPDATED } else { NO_DEADLINE })
         })
     }

@@ -65,7 +65,8 @@ impl FieldChange {
 /// The hash is not updated in place, because a long reply may exceed the budget and need a rollback.
 pub(super) fn update_fields(
     state: &mut dyn AccessMut,
-    (key, fields): (&[u8], &[Bytes]),
+    key: &[u8],
+    fields: &[Bytes],
     absent: &Reply,
     decide: impl Fn(&Blob, Option<LogTime>) -> (FieldChange, Reply),
 ) -> Result<Reply, Reply> {
@@ -83,7 +84,7 @@ pub(super) fn update_fields(
         check_growth(state, &hash)?;
     }
     if let Some(event) = event {
-        write_back_hash(state, key, (&hash, expires), event);
+        write_back_hash(state, key, &hash, expires, event);
     }
     Ok(Reply::Array(replies))
 }

@@ -341,7 +341,8 @@ impl ReadCommand for SScan {
         let set = look_up::<Set>(state, &self.key)?.unwrap_or_default();
         scan_reply(
             state,
-            (&self.key, &self.walk),
+            &self.key,
+            &self.walk,
             |cursor, count| set.scan(cursor, count),
             |(), _| {},
         )

@@ -267,7 +267,7 @@ impl ReadCommand for ZScan {
             }
         };
         let step = |cursor, count| set.scan(cursor, count);
-        scan_reply(state, (&self.key, &self.walk), step, |score, replies| {
+        scan_reply(state, &self.key, &self.walk, step, |score, replies| {
             replies.push(Reply::Bulk(text(*score)))
         })
     }

@@ -97,7 +97,8 @@ impl Trial {
     /// Runs a command, and calls `strike` with the distance of each request from the chosen one on.
     fn run(
         self,
-        (migration, interceptor): (&Migration, &Interceptor),
+        migration: &Migration,
+        interceptor: &Interceptor,
         line: &str,
         mut strike: impl FnMut(usize),
     ) -> Outcome {
@@ -197,7 +198,7 @@ fn import_from_a_server() {
     let before = dataset::read(&mut source);
     let mut run = |trial: Trial| {
         let (old, mut written) = (reset_target(&mut store, trial), Dataset::new());
-        let outcome = trial.run((&migration, &interceptor), &line, |distance| {
+        let outcome = trial.run(&migration, &interceptor, &line, |distance| {
             if distance == 0 {
                 written = write_to_both(&mut source, &mut store);
             }
@@ -245,8 +246,8 @@ fn nightly_import_from_a_cluster() {
             old = dataset::read(&mut store);
         }
         let (mut is_migrating, mut away) = (false, None);
-        let outcome = trial.run((&migration, &interceptor), &line, |distance| {
-            match (distance, trial.fault) {
+        let outcome =
+            trial.run(&migration, &interceptor, &line, |distance| match (distance, trial.fault) {
                 (0, Fault::SlotMove(from) | Fault::KeyMove(from) | Fault::RoundTrip(from)) => {
                     cluster.move_keys(from, from);
                     (is_migrating, away) = (trial.fault == Fault::KeyMove(from), Some(from));
@@ -256,8 +257,7 @@ fn nightly_import_from_a_cluster() {
                 }
                 (1, Fault::RoundTrip(_)) => move_back(&mut cluster, away.take()),
                 _ => {}
-            }
-        });
+            });
         if let Some(from) = away.filter(|_| is_migrating) {
             cluster.assign(from, 1 - from);
         }
@@ -351,7 +351,7 @@ fn check_exports(reference: Reference, is_exhaustive: bool) {
         run_all(&mut target, "HSET earlier:kontiki-export:0123456789abcdef a 1");
         run_all(&mut target, "EXPIRE earlier:kontiki-export:0123456789abcdef 600");
         let outcome =
-            trial.run((migration, &interceptor), &line, |distance| match (distance, trial.fault) {
+            trial.run(migration, &interceptor, &line, |distance| match (distance, trial.fault) {
                 (0, Fault::Writes) => written = write_to_both(&mut store, &mut target),
                 (0, Fault::Full) => run_all(&mut target, "CONFIG SET maxmemory 1"),
                 (0, Fault::Eviction) => {

@@ -15,7 +15,7 @@ use super::clients::think_time;
 use crate::history::{Operation, Outcome, Request};
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
-use crate::reference::order::{self, Found};
+use crate::reference::order::{self, SearchResult};
 use crate::store_cluster::{Call, ClientId, CompletedCall};
 use crate::swarm::{Alarm, Swarm};
 use requests::{BLOCK_MS_MAX, Keys};
@@ -199,9 +199,9 @@ impl Swarm {
             self.record_final_read(index, request, sent_at, reply);
             let operations = &self.collections.key_sets[index].operations;
             match order::search(operations, STEPS_MAX) {
-                Found::Order => self.linearizable += 1,
-                Found::Open => self.no_verdict += 1,
-                Found::None => {
+                SearchResult::Order => self.linearizable += 1,
+                SearchResult::Open => self.no_verdict += 1,
+                SearchResult::None => {
                     let explanation = order::explain(operations, STEPS_MAX);
                     return Err(Violation::new(
                         "Linearizability",
