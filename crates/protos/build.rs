@@ -19,13 +19,10 @@ const SOURCES: [(&str, &[&str]); 3] = [
     ("../bench/proto", &["etcd.proto"]),
 ];
 
-/// The RPCs that a service gained after its first release.
-const ADDED_RPCS: [(&str, &str); 14] = [
+/// The RPCs that the server of a bootstrapping node, and the tests' fake nodes, need not implement.
+const OPTIONAL_RPCS: [(&str, &str); 11] = [
     ("Kv", "key_usage"),
     ("Kv", "describe_store"),
-    ("Coordinator", "describe_task"),
-    ("Coordinator", "report_copy"),
-    ("Coordinator", "report_job_commit"),
     ("Admin", "pause_moves"),
     ("Admin", "cordon"),
     ("Admin", "check_removal"),
@@ -44,12 +41,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
     }
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    for (service, method) in ADDED_RPCS {
-        let path = out.join(if service == "Coordinator" {
-            "kontiki.mapreduce.v1.rs"
-        } else {
-            "kontiki.v1.rs"
-        });
+    for (service, method) in OPTIONAL_RPCS {
+        let path = out.join("kontiki.v1.rs");
         let mut code = fs::read_to_string(&path)?;
         provide_method(&mut code, service, method).ok_or(format!("no RPC {service}::{method}"))?;
         fs::write(path, code)?;
@@ -106,8 +99,8 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
     Some(text.split_once(before)?.1.split_once(after)?.0)
 }
 
-/// Gives a trait method a default body, so that older implementations still compile. tonic's
-/// `generate_default_stubs` does not fit, because it removes the associated types of streaming RPCs.
+/// Gives a trait method a default body. tonic's `generate_default_stubs` does not fit,
+/// because it removes the associated types of streaming RPCs.
 fn provide_method(code: &mut String, service: &str, method: &str) -> Option<()> {
     let mut end = code.find(&format!("pub trait {service}:"))?;
     end += code[end..].find(&format!("async fn {method}("))?;

@@ -708,23 +708,17 @@ pub mod coordinator_server {
         async fn describe_task(
             &self,
             request: tonic::Request<super::Attempt>,
-        ) -> std::result::Result<tonic::Response<super::TaskDescription>, tonic::Status> {
-            Err(tonic::Status::unimplemented("describe_task"))
-        }
+        ) -> std::result::Result<tonic::Response<super::TaskDescription>, tonic::Status>;
         /// Reports on a reducer's copy phase, and returns the map outputs that are new to it.
         async fn report_copy(
             &self,
             request: tonic::Request<super::CopyReport>,
-        ) -> std::result::Result<tonic::Response<super::CopyReportReply>, tonic::Status> {
-            Err(tonic::Status::unimplemented("report_copy"))
-        }
+        ) -> std::result::Result<tonic::Response<super::CopyReportReply>, tonic::Status>;
         /// Reports that the job's output is marked as complete, or why it is not.
         async fn report_job_commit(
             &self,
             request: tonic::Request<super::JobCommitReport>,
-        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
-            Err(tonic::Status::unimplemented("report_job_commit"))
-        }
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
     }
     /// The coordinator's service. Heartbeats and pulls from an unknown worker fail with
     /// FAILED_PRECONDITION, after which the worker must register.
