@@ -98,9 +98,6 @@ pub(crate) fn needs_leader(read: &Read) -> bool {
 
 /// Returns the proposal with a fresh deadline, if it is a write whose deadline has expired.
 pub(crate) fn renew_deadline(proposal: &Bytes, log_time: LogTime) -> Option<Bytes> {
-    if Proposal::is_decision(proposal) {
-        return None;
-    }
     let Ok(Proposal { timestamp, body: Body::Write(mut request) }) = Proposal::decode(proposal)
     else {
         return None;

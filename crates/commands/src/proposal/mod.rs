@@ -14,7 +14,6 @@ use crate::budget::Budget;
 use crate::command::generic::dump::LargeRestore;
 use crate::command::run::WriteRun;
 use crate::command::scripting::scripts;
-use crate::command::txn::legacy_v2::TxnStep;
 use crate::command::txn::protocol::Commit;
 use crate::command::txn::staged_write::StagedWrite;
 use crate::command::{LARGE, Write};
@@ -331,13 +330,6 @@ impl Proposal {
     /// Returns whether an encoded proposal is a [`WriteRun`].
     pub fn is_run(encoded: &[u8]) -> bool {
         encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).and_then(WriteRun::flags).is_some()
-    }
-
-    /// Returns whether an encoded write is the commit step of a cross-group transaction. The
-    /// participants' locks record its deadline too, so it must not be renewed.
-    pub fn is_decision(encoded: &[u8]) -> bool {
-        encoded.get(1) == Some(&WRITE)
-            && encoded.get(COMMAND..).is_some_and(TxnStep::is_encoded_decision)
     }
 
     /// Returns whether an encoded proposal is a client's write, unlike a transaction step or a
