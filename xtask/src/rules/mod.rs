@@ -1,7 +1,7 @@
 //! Project-specific lints, run as the gate's `rules` step.
 //!
 //! Each lint is a function from a [`Tree`] to its findings, in its own module with tests that
-//! inject violations. One more test runs all lints on the real tree.
+//! inject violations.
 
 mod architecture;
 mod citations;
