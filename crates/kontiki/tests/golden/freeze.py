@@ -110,7 +110,7 @@ def spawn(directory: Path, *command: str | Path, **env: str) -> Iterator[subproc
 @contextmanager
 def cluster(binary: Path, version: int, directory: Path) -> Iterator[list[dict[str, str]]]:
     """Runs three nodes, yields their rows of the table of `up`, and finally kills them."""
-    # The nodes store each other's addresses, so the tests reuse these ports. No other test does.
+    # The nodes store each other's addresses. No test listens on these ports.
     port = str(6400 + 4 * version)
     command = ["up", "--dir", "store", "--groups", "3", "--base-port", port, "--log-level", "error"]
     sizes = {"KONTIKI_SEGMENT_BYTES": "1MiB", "KONTIKI_ENTRY_BYTES_MAX": "512KiB"}

@@ -5,11 +5,12 @@
 //! nodes 1 and 2 have prepared transactions, both committed and undecided.
 
 use std::fs;
-use std::net::{TcpListener, UdpSocket};
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use kontiki_testkit::ports::free_base_port;
 use kontiki_testkit::process::{Process, tail};
 use kontiki_testkit::wait;
 use kontiki_types::ClusterVersion;
@@ -24,6 +25,8 @@ use crate::support::{
 /// The offsets of the gRPC and HTTP ports from the Redis port.
 const GRPC: u16 = 100;
 const HTTP: u16 = 200;
+
+const NODES: [u16; 3] = [1, 2, 3];
 
 /// The acknowledged writes.
 #[derive(Deserialize)]
@@ -79,25 +82,18 @@ struct Fixture {
     base_port: u16,
     dir: PathBuf,
     _root: TempDir,
-    /// Excludes the other tests of this fixture, which need the same ports.
-    _lock: UdpSocket,
 }
 
 impl Fixture {
     fn unpack(version: u8) -> Self {
-        // The nodes have stored each other's addresses, so they get their old ports.
-        let base_port = 6400 + 4 * u16::from(version);
-        let _lock = wait::until("the fixture's ports", 3 * TIMEOUT, || {
-            UdpSocket::bind(("127.0.0.1", base_port)).ok()
-        });
-        for id in 1..=3 {
-            TcpListener::bind(("127.0.0.1", base_port + GRPC + id)).expect("a free port");
-        }
+        let offsets = [0, GRPC, HTTP].map(|offset| NODES.map(|id| offset + id));
+        let base_port =
+            free_base_port(&[Ipv4Addr::LOCALHOST], offsets.as_flattened()).expect("free ports");
         let (_root, dir) = temp_dir();
         unpack(&format!("cluster-{version}"), &dir);
         let expected = fs::read(dir.join("expected.json")).expect("the expected state");
         let expected = serde_json::from_slice(&expected).expect("JSON");
-        Self { nodes: Vec::new(), expected, base_port, dir, _root, _lock }
+        Self { nodes: Vec::new(), expected, base_port, dir, _root }
     }
 
     fn address(&self, id: u16, offset: u16) -> String {
@@ -111,6 +107,10 @@ impl Fixture {
             let mut node = Command::new(kontiki());
             node.args(["node", "--id", &id.to_string(), "--listen", &self.address(id, 0)]);
             node.args(["--log-level", "info", "--dir"]).arg(self.data(id));
+            // The nodes have stored the addresses that they had when the fixture was made.
+            for peer in NODES.into_iter().filter(|peer| *peer != id) {
+                node.args(["--peer", &format!("{peer}={}", self.address(peer, GRPC))]);
+            }
             // A request may have to wait for elections, the upgrade and a stale lock.
             node.args(["--request-timeout", "20s"]);
             self.nodes.push(Process::start(node, &self.dir.join(format!("log-{id}"))));
@@ -212,7 +212,7 @@ macro_rules! fixture_tests {
             #[test]
             #[ignore = "slow"]
             fn opens() {
-                check_opens($version, &[1, 2, 3], ClusterVersion::NEWEST.get());
+                check_opens($version, &NODES, ClusterVersion::NEWEST.get());
             }
 
             /// The lost node may still run the previous release, so the store stays at its version.
