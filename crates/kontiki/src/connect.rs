@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use kontiki_client::{Secret, Tls, blocking};
-use kontiki_net::TlsMode;
+use kontiki_net::{ClientCertificates, TlsMode};
 use kontiki_terminal::Connector;
 
 use crate::config::{Config, ConfigArgs, OFF};
@@ -23,7 +23,7 @@ const DEFAULT_ADDRESS: &str = "127.0.0.1:7101";
 
 /// The node's environment variables that also determine how to connect to it. Clients ignore the
 /// others, so that an invalid node setting cannot break a client.
-pub(crate) const NODE_VARIABLES: [&str; 17] = [
+pub(crate) const NODE_VARIABLES: [&str; 18] = [
     "KONTIKI_ID",
     "KONTIKI_LISTEN",
     "KONTIKI_LISTEN_GRPC",
@@ -39,6 +39,7 @@ pub(crate) const NODE_VARIABLES: [&str; 17] = [
     "KONTIKI_TLS_KEY",
     "KONTIKI_TLS_SERVER_NAME",
     "KONTIKI_TLS_PEER_CERTIFICATES",
+    "KONTIKI_TLS_CLIENT_CERTIFICATES",
     "KONTIKI_TLS_LISTEN",
     "KONTIKI_TLS_MODE",
 ];
@@ -72,8 +73,8 @@ pub(crate) struct AddressArgs {
 /// Client credentials and TLS trust settings.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct CredentialArgs {
-    /// The client password or the cluster secret. A flag is visible in the process list, so prefer
-    /// a file or the environment [env: KONTIKI_PASSWORD].
+    /// The client password or the cluster secret. A flag is briefly visible in the process list, so
+    /// prefer a file or the environment [env: KONTIKI_PASSWORD].
     #[arg(long, help_heading = "Access")]
     pub(crate) password: Option<String>,
     /// File whose first line is the client password [env: KONTIKI_PASSWORD_FILE].
@@ -186,12 +187,16 @@ impl CredentialArgs {
             self.tls_authority.is_some() || variables.contains_key("KONTIKI_TLS_AUTHORITY");
         let config = Config::load(file, variables.clone(), &self.settings())?;
         let token = self.token(&variables, &config)?;
+        let with_identity = self.tls_certificate.is_some()
+            || variables.contains_key("KONTIKI_TLS_CERTIFICATE")
+            || config.tls_client_certificates == ClientCertificates::Required
+            || token.is_none();
         // A node serves TLS only if it has a certificate, so a CA in its file alone does not enable
         // TLS. A CA given by flag or environment does.
         let tls = match has_authority || config.tls_certificate.is_some() {
             // Other nodes may not have TLS yet.
             true if config.tls_mode == TlsMode::Allow && self.tls_authority.is_none() => None,
-            true => Some(tls(&config, self.tls_certificate.is_some() || token.is_none())?),
+            true => Some(tls(&config, with_identity)?),
             false => None,
         };
         Ok((config, token, tls))

@@ -13,10 +13,11 @@ use tower_service::Service;
 
 use crate::call_memory::CallMemory;
 use crate::caller_certificate::CallerCertificate;
+use crate::demand::{CertificateHolder, Role};
 use crate::failure::{Failure, FailureCode};
 use crate::live_security::LiveSecurity;
 use crate::node_addresses::NodeAddresses;
-use crate::security::{Secret, Security, Tls};
+use crate::security::{Security, Tls};
 use crate::tls_stream::Caller;
 
 /// The metadata key that carries the cluster secret or the password.
@@ -25,16 +26,7 @@ pub(crate) const TOKEN: &str = "kontiki-token-bin";
 /// The maximum number of tokens checked per call: the current secret and the previous one.
 pub(crate) const TOKENS_MAX: usize = 2;
 
-/// The role that a call requires, determined by its path.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Role {
-    Node,
-    /// A node that may still be unknown, because it is joining or has a new address.
-    Newcomer,
-    Operator,
-    Client,
-}
-
+/// Returns the role that a call requires.
 fn required_role(path: &str) -> Option<Role> {
     match path {
         "/kontiki.v1.Admin/Hello" | "/kontiki.v1.Metadata/Describe" => Some(Role::Newcomer),
@@ -58,16 +50,6 @@ fn required_mapreduce_role(call: &str) -> Option<Role> {
     }
 }
 
-/// The kind of holder of a CA-signed certificate, in ascending order of trust.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum CertificateHolder {
-    /// An application: no server can use the certificate.
-    Application,
-    /// A server, but no known node.
-    Server,
-    Node,
-}
-
 impl CertificateHolder {
     fn of(certificate: &CallerCertificate, tls: &Tls, nodes: Option<&NodeAddresses>) -> Self {
         if !certificate.is_for_server(tls) {
@@ -83,52 +65,22 @@ impl CertificateHolder {
     }
 }
 
-/// Returns whether the credentials suffice for `role`. There are two `tokens` while the caller's
-/// secret is being rotated. `holder` examines the caller's certificate, if it has one.
-fn is_authorized(
-    security: &Security,
+/// Checks a caller's credentials against the demand for `role`.
+pub(crate) fn authorize(
+    security: &LiveSecurity,
     role: Role,
+    nodes: Option<&NodeAddresses>,
     tokens: &[Vec<u8>],
-    holder: impl Fn(&Tls) -> Option<CertificateHolder>,
-) -> bool {
-    let matches = |secret: &Option<Secret>| {
-        secret.as_ref().is_some_and(|secret| {
-            // Don't short-circuit, so that timing does not reveal which token matched.
-            tokens.iter().fold(false, |matched, token| matched | secret.matches(token))
-        })
-    };
-    let Security { secret, password, .. } = security;
-    let has_token = || matches(secret) || matches(password);
-    let is_client = || password.is_none() || has_token();
-    let certifies = |least| security.mutual_tls().is_none_or(|tls| holder(tls) >= Some(least));
-    match role {
-        Role::Client => is_client(),
-        Role::Operator if secret.is_some() || password.is_some() => has_token(),
-        Role::Operator => certifies(CertificateHolder::Application),
-        Role::Node | Role::Newcomer if secret.is_some() => {
-            matches(secret) && certifies(CertificateHolder::Application)
-        }
-        // Nodes send no password on the peer transport, so the certificate must suffice.
-        Role::Node => certifies(CertificateHolder::Node),
-        // The password replaces a known name, since it also authorizes membership changes.
-        Role::Newcomer => {
-            certifies(if is_client() { CertificateHolder::Server } else { CertificateHolder::Node })
-        }
-    }
-}
-
-/// Checks that these credentials are those of a node.
-pub(crate) fn check_node(
-    security: &Security,
-    nodes: &NodeAddresses,
-    tokens: &[Vec<u8>],
-    caller: &Caller,
+    caller: Option<&Caller>,
 ) -> Result<(), String> {
-    let holder = |tls: &Tls| Some(CertificateHolder::of(caller.certificate()?, tls, Some(nodes)));
-    match is_authorized(security, Role::Node, tokens, holder) {
-        true => Ok(()),
-        false => Err(denial(security, Role::Node, tokens, caller.certificate())),
+    let (demand, certificate) = (security.demand(role), caller.and_then(Caller::certificate));
+    let holder = || Some(CertificateHolder::of(certificate?, demand.security.tls.as_ref()?, nodes));
+    if demand.is_met(tokens, holder) {
+        return Ok(());
     }
+    let is_anonymous = tokens.is_empty() && certificate.is_none();
+    let problem = if is_anonymous { "no credentials" } else { "wrong credentials" };
+    Err(format!("{problem}: this call needs {}", demand.describe()))
 }
 
 /// Makes the caller of `Hello` a known node, if its certificate is valid for the address that it
@@ -159,50 +111,20 @@ pub(crate) fn introduce(
 }
 
 fn check<B>(
-    security: &Security,
+    security: &LiveSecurity,
     nodes: Option<&NodeAddresses>,
     request: &Request<B>,
 ) -> Result<(), Status> {
     let role = required_role(request.uri().path());
     let tokens = extract_tokens(request.headers());
     let caller = request.extensions().get::<Caller>();
-    let certificate = caller.and_then(Caller::certificate);
-    let holder = |tls: &Tls| Some(CertificateHolder::of(certificate?, tls, nodes));
     // Anyone may call an unknown path, so that alone must not protect a connection from eviction.
-    if is_authorized(security, role.unwrap_or(Role::Client), &tokens, holder) {
-        if let Some(caller) = caller {
-            caller.record_authentication();
-        }
-        return Ok(());
+    match authorize(security, role.unwrap_or(Role::Client), nodes, &tokens, caller) {
+        Ok(()) => caller.into_iter().for_each(Caller::record_authentication),
+        Err(reason) if role.is_some() => return Err(rejection(reason)),
+        Err(_) => {}
     }
-    let Some(role) = role else { return Ok(()) };
-    Err(rejection(denial(security, role, &tokens, certificate)))
-}
-
-/// Returns the error message for credentials that do not suffice for `role`.
-fn denial(
-    security: &Security,
-    role: Role,
-    tokens: &[Vec<u8>],
-    certificate: Option<&CallerCertificate>,
-) -> String {
-    let has_secret = security.secret.is_some();
-    let required = match role {
-        Role::Node | Role::Newcomer if has_secret && security.mutual_tls().is_some() => {
-            "the cluster secret and a node's certificate"
-        }
-        Role::Node | Role::Newcomer if has_secret => "the cluster secret",
-        Role::Node => "a certificate that is valid for a node's name",
-        Role::Newcomer => "a node's certificate, and the client password if one is set",
-        Role::Operator if has_secret || security.password.is_some() => {
-            "the cluster secret or the client password"
-        }
-        Role::Operator => "a certificate",
-        Role::Client => "the client password",
-    };
-    let is_anonymous = tokens.is_empty() && certificate.is_none();
-    let problem = if is_anonymous { "no credentials" } else { "wrong credentials" };
-    format!("{problem}: this call needs {required}")
+    Ok(())
 }
 
 fn rejection(message: String) -> Status {
@@ -238,7 +160,7 @@ impl<S> Layer<S> for AuthLayer {
     }
 }
 
-/// A service that rejects calls without the credentials that [`Security`] requires.
+/// A service that rejects calls without the credentials that their role demands.
 #[derive(Clone, Debug)]
 pub(crate) struct AuthService<S> {
     inner: S,
@@ -260,7 +182,7 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        match check(&self.layer.security.now(), self.layer.nodes.as_ref(), &request) {
+        match check(&self.layer.security, self.layer.nodes.as_ref(), &request) {
             Ok(()) => AuthFuture::Admitted(Box::pin(self.inner.call(match &self.layer.memory {
                 Some(memory) => memory.meter(request),
                 None => request,
@@ -295,97 +217,6 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn admitted(security: &Security, role: Role, token: Option<&str>, cert: bool) -> bool {
-        let tokens = Vec::from_iter(token.map(Vec::from));
-        is_authorized(security, role, &tokens, |_| cert.then_some(CertificateHolder::Node))
-    }
-
-    #[test]
-    fn least_certificate_for_each_role_under_mutual_tls() {
-        use CertificateHolder::{Application, Node, Server};
-        let holders = [None, Some(Application), Some(Server), Some(Node)];
-        // The index in `holders` of the least certificate that is admitted.
-        let (none, any, server, node, never) = (0, 1, 2, 3, 4);
-        let (secret, password) = (Some("secret"), Some("password"));
-        // The settings, the caller's token, and the results for node, newcomer and operator.
-        let table = [
-            ((None, None), None, [node, server, any]),
-            ((None, password), None, [node, node, never]),
-            ((None, password), secret, [node, node, never]),
-            ((None, password), password, [node, server, none]),
-            ((secret, None), None, [never, never, never]),
-            ((secret, None), secret, [any, any, none]),
-            ((secret, password), None, [never, never, never]),
-            ((secret, password), password, [never, never, none]),
-            ((secret, password), secret, [any, any, none]),
-        ];
-        for ((secret, password), token, expected) in table {
-            let security = Security {
-                secret: secret.map(Secret::new),
-                password: password.map(Secret::new),
-                tls: Some(Tls { peer_certificates: true, ..Tls::default() }),
-            };
-            let tokens = Vec::from_iter(token.map(Vec::from));
-            let roles = [Role::Node, Role::Newcomer, Role::Operator];
-            for (role, least) in roles.into_iter().zip(expected) {
-                for (index, holder) in holders.into_iter().enumerate() {
-                    assert_eq!(
-                        is_authorized(&security, role, &tokens, |_| holder),
-                        index >= least,
-                        "{role:?} with {token:?} and {holder:?}, under {secret:?} and {password:?}"
-                    );
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn default_settings_admit_everyone() {
-        for role in [Role::Node, Role::Newcomer, Role::Operator, Role::Client] {
-            assert!(admitted(&Security::default(), role, None, false));
-        }
-    }
-
-    #[test]
-    fn password_does_not_authorize_peer_calls() {
-        let security = Security {
-            secret: Some(Secret::new("inner")),
-            password: Some(Secret::new("outer")),
-            tls: None,
-        };
-        for (role, accepts_password) in
-            [(Role::Node, false), (Role::Operator, true), (Role::Client, true)]
-        {
-            assert_eq!(
-                admitted(&security, role, Some("outer"), false),
-                accepts_password,
-                "{role:?}"
-            );
-            assert!(admitted(&security, role, Some("inner"), false), "{role:?}");
-            assert!(!admitted(&security, role, Some(""), false), "{role:?}");
-            assert!(!admitted(&security, role, None, false), "{role:?}");
-            assert!(!admitted(&security, role, None, true), "{role:?}");
-        }
-    }
-
-    #[test]
-    fn peer_needs_both_secret_and_certificate() {
-        let tls = Tls { peer_certificates: true, ..Tls::default() };
-        let security =
-            Security { secret: Some(Secret::new("inner")), password: None, tls: Some(tls) };
-        assert!(!admitted(&security, Role::Node, Some("inner"), false));
-        assert!(!admitted(&security, Role::Node, None, true));
-        assert!(admitted(&security, Role::Node, Some("inner"), true));
-    }
-
-    #[test]
-    fn empty_token_does_not_match_unset_secret() {
-        let security = Security { password: Some(Secret::new("outer")), ..Security::default() };
-        assert!(!admitted(&security, Role::Client, Some(""), false));
-        assert!(!admitted(&security, Role::Operator, Some(""), false));
-        assert!(admitted(&security, Role::Node, None, false));
-    }
 
     #[test]
     fn maps_paths_to_roles() {

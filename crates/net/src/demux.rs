@@ -46,7 +46,7 @@ impl Stream for Demux {
                 if connection.peek().await.ok()? != MAGIC[0] {
                     return Some(connection);
                 }
-                tokio::spawn(async move { peers.serve(connection, &security.now()).await });
+                tokio::spawn(async move { peers.serve(connection, &security).await });
                 None
             });
         }

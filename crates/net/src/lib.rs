@@ -17,6 +17,7 @@ mod caller_certificate;
 mod certificate;
 mod channel;
 mod connection_limit;
+mod demand;
 mod demux;
 mod error_chain;
 mod failure;
@@ -39,6 +40,7 @@ pub use channel::{
     Authenticated, ConnectError, Token, connect, connect_lazy, connect_lazy_watched,
     connect_lazy_with_window,
 };
+pub use demand::{Demand, Role};
 pub use failure::{Failure, FailureCode, Outcome, never_sent};
 pub use import_epoch::{import_epoch_of, with_import_epoch};
 pub use incoming::{Connection, HttpListener};

@@ -13,7 +13,12 @@ use crate::security::{ClientCertificates, HTTP2, Security, SecurityError};
 ///
 /// New settings apply to subsequent calls and connections. Existing connections stay open.
 #[derive(Clone)]
-pub struct LiveSecurity(Arc<watch::Sender<Arc<CurrentSecurity>>>, TlsMode);
+pub struct LiveSecurity {
+    current: Arc<watch::Sender<Arc<CurrentSecurity>>>,
+    admits_release_0_6: Arc<watch::Sender<bool>>,
+    tls_mode: TlsMode,
+    clients: ClientCertificates,
+}
 
 /// The use of TLS on the gRPC port. Nodes in adjacent modes can reach each other, and so can a node
 /// without TLS and one that allows it.
@@ -48,32 +53,58 @@ impl CurrentSecurity {
 impl LiveSecurity {
     /// Creates a handle with the initial settings.
     pub fn new(security: Security) -> Self {
-        Self(
-            Arc::new(watch::Sender::new(Arc::new(CurrentSecurity::new(security)))),
-            TlsMode::Require,
-        )
+        Self {
+            current: Arc::new(watch::Sender::new(Arc::new(CurrentSecurity::new(security)))),
+            admits_release_0_6: Arc::default(),
+            tls_mode: TlsMode::Require,
+            clients: ClientCertificates::Off,
+        }
     }
 
     /// Sets the mode of this handle and its later clones.
     #[must_use]
     pub fn with_tls_mode(self, mode: TlsMode) -> Self {
-        Self(self.0, mode)
+        Self { tls_mode: mode, ..self }
+    }
+
+    /// Sets the client certificate policy of this handle and its later clones.
+    #[must_use]
+    pub fn with_client_certificates(self, clients: ClientCertificates) -> Self {
+        Self { clients, ..self }
+    }
+
+    pub(crate) fn requires_client_certificates(&self) -> bool {
+        self.clients == ClientCertificates::Required
+    }
+
+    /// Sets whether peers may omit the password, as those of 0.6.0 do. By default, they may not.
+    pub fn admit_release_0_6(&self, admits: bool) {
+        self.admits_release_0_6.send_if_modified(|it| std::mem::replace(it, admits) != admits);
+    }
+
+    pub(crate) fn admits_release_0_6(&self) -> bool {
+        *self.admits_release_0_6.borrow()
+    }
+
+    /// Waits until peers may no longer omit the password.
+    pub(crate) async fn release_0_6_refused(&self) {
+        let _ = self.admits_release_0_6.subscribe().wait_for(|admits| !admits).await;
     }
 
     pub(crate) fn accepts_plaintext(&self) -> bool {
-        self.1 != TlsMode::Require
+        self.tls_mode != TlsMode::Require
     }
 
     /// Returns the current settings for connections to other nodes.
     pub fn outbound(&self) -> Arc<Security> {
-        match self.1 {
+        match self.tls_mode {
             TlsMode::Allow => Arc::new(Security { tls: None, ..Security::clone(&self.now()) }),
             _ => self.now(),
         }
     }
 
     fn current(&self) -> Arc<CurrentSecurity> {
-        Arc::clone(&self.0.borrow())
+        Arc::clone(&self.current.borrow())
     }
 
     /// Returns the current settings.
@@ -94,20 +125,25 @@ impl LiveSecurity {
             tls.server_config(&[HTTP2], tls.peer_certificate_policy())?;
             tls.client()?;
         }
-        self.0.send_replace(Arc::new(CurrentSecurity::new(security)));
+        self.current.send_replace(Arc::new(CurrentSecurity::new(security)));
         Ok(())
     }
 
     /// Subscribes to future changes of the settings.
     pub fn changes(&self) -> SecurityChanges {
-        SecurityChanges(self.0.subscribe())
+        SecurityChanges(self.current.subscribe())
     }
 
     /// Returns the gRPC port's TLS configuration, if TLS is enabled.
     pub(crate) fn grpc(&self) -> Result<Option<Arc<ServerConfig>>, SecurityError> {
         let current = self.current();
         let Some(tls) = &current.security.tls else { return Ok(None) };
-        let build = || tls.server_config(&[HTTP2], tls.peer_certificate_policy());
+        // A certificate is optional in the handshake, so that a call's rejection can name it.
+        let clients = match self.requires_client_certificates() {
+            true => ClientCertificates::Optional,
+            false => tls.peer_certificate_policy(),
+        };
+        let build = || tls.server_config(&[HTTP2], clients);
         get_or_build(&current.grpc, build).map(Some)
     }
 

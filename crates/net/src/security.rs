@@ -245,11 +245,7 @@ impl fmt::Debug for Tls {
 
 /// The credentials that a node requires from callers and presents in its own calls.
 ///
-/// | caller | must present |
-/// |---|---|
-/// | another node (`Peer`, `Metadata`, `Admin.Hello`) | the secret, if set, and a certificate, if `tls.peer_certificates` |
-/// | an operator (`Monitor`, the rest of `Admin`) | the secret or the password, if either is set; otherwise a certificate, if `tls.peer_certificates` |
-/// | a native client (`Kv`) | the password or the secret, if a password is set |
+/// [`LiveSecurity::demand`](crate::LiveSecurity::demand) says which caller must present which.
 ///
 /// Without a secret, a node's certificate must be valid for the name of a known node. A new node
 /// becomes known through [`PeerTransport::introduce`](crate::PeerTransport::introduce).
@@ -266,6 +262,11 @@ pub struct Security {
 }
 
 impl Security {
+    /// Returns the token that a node or a worker presents: the secret, or else the password.
+    pub fn token(&self) -> Option<&Secret> {
+        self.secret.as_ref().or(self.password.as_ref())
+    }
+
     /// Returns the TLS settings, if peers must present a certificate.
     pub(crate) fn mutual_tls(&self) -> Option<&Tls> {
         self.tls.as_ref().filter(|tls| tls.peer_certificates)

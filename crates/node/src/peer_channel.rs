@@ -11,6 +11,5 @@ pub(crate) fn channel(
     connect_timeout: Duration,
 ) -> Result<Authenticated, SecurityError> {
     let security = security.outbound();
-    let token = security.secret.as_ref().or(security.password.as_ref());
-    connect_lazy(address, token, security.tls.as_ref(), connect_timeout)
+    connect_lazy(address, security.token(), security.tls.as_ref(), connect_timeout)
 }

@@ -97,7 +97,13 @@ impl Connector {
     /// names the flag to fix it.
     fn explain(&self, error: &Error, text: &str) -> (&'static str, &'static str) {
         let mentions = |part: &str| text.contains(part);
+        let has_identity = self.tls.as_ref().is_some_and(|tls| tls.identity.is_some());
         match error {
+            _ if mentions("a client certificate") && !has_identity => (
+                "no client certificate was given",
+                "pass --tls-certificate FILE and --tls-key FILE; on a node's host, pass its \
+                 configuration with --config FILE",
+            ),
             Error::NotApplied { reason: Reason::Unauthenticated, .. } => (
                 match self.token {
                     Some(_) => "the password or cluster secret was rejected",

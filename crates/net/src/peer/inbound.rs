@@ -12,9 +12,10 @@ use tonic::transport::server::Connected;
 use super::framing::{FrameReader, Rejection, reject, send_heartbeats};
 use super::{PROTOCOL_VERSION, PeerEvent, TransportState, lock};
 use crate::auth;
+use crate::demand::Role;
 use crate::incoming::Connection;
+use crate::live_security::LiveSecurity;
 use crate::proto::PeerHello;
-use crate::security::Security;
 
 /// The timeout for a peer's handshake message.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,19 +30,20 @@ impl PeerService {
     }
 
     /// Serves a connection until it closes.
-    pub(crate) async fn serve(self, connection: Connection, security: &Security) {
+    pub(crate) async fn serve(self, connection: Connection, security: &LiveSecurity) {
         let caller = connection.connect_info();
         let (reader, mut writer) = tokio::io::split(connection);
         let mut reader = FrameReader::new(reader);
         let Ok(Ok((hello, tokens))) = timeout(HELLO_TIMEOUT, reader.handshake()).await else {
             return;
         };
-        let admitted = auth::check_node(security, &self.0.addresses, &tokens, &caller)
-            .map_err(Rejection::Refused)
-            .and_then(|()| {
-                caller.record_authentication();
-                self.validate(&hello)
-            });
+        let nodes = Some(&self.0.addresses);
+        let authorize = || auth::authorize(security, Role::Node, nodes, &tokens, Some(&caller));
+        let is_provisional = security.admits_release_0_6();
+        let admitted = authorize().map_err(Rejection::Refused).and_then(|()| {
+            caller.record_authentication();
+            self.validate(&hello)
+        });
         if let Err(rejection) = admitted {
             let _ = timeout(HELLO_TIMEOUT, reject(&mut writer, &rejection)).await;
             return;
@@ -52,8 +54,19 @@ impl PeerService {
                 && link.deliver(frame)
             {}
         };
+        // A peer that was admitted without the password is disconnected once the upgrade is final.
+        let revoked = async {
+            if is_provisional {
+                security.release_0_6_refused().await;
+                if authorize().is_err() {
+                    return;
+                }
+            }
+            std::future::pending().await
+        };
         tokio::select! {
             biased;
+            () = revoked => {}
             () = send_heartbeats(&mut writer) => {}
             () = receiving => {}
         }

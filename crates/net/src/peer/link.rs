@@ -163,7 +163,7 @@ impl Dialer {
         let connected = connect_stream(&self.address, resolved, security.tls.as_ref()).await;
         let mut stream = connected.map_err(|error| LinkDown::Broken(chain(&error)))?;
         let hello = self.hello(&self.shared.local);
-        match framing::offer(&mut stream, &hello, security.secret.as_ref()).await {
+        match framing::offer(&mut stream, &hello, security.token()).await {
             Ok(None) => Ok(stream),
             Ok(Some(rejection)) => Err(LinkDown::Rejected(rejection)),
             Err(error) => {

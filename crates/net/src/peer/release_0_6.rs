@@ -41,7 +41,7 @@ pub(super) async fn ask_rejection(
     security: &Security,
     config: &PeerConfig,
 ) -> Option<Rejection> {
-    let (secret, tls) = (security.secret.as_ref(), security.tls.as_ref());
+    let (secret, tls) = (security.token(), security.tls.as_ref());
     let mut client = Grpc::new(connect(address, secret, tls, config.connect_timeout).await.ok()?);
     client.ready().await.ok()?;
     let request = Request::new(Opening { hello: Some(hello) });

@@ -20,7 +20,7 @@ pub(crate) fn client_settings(node: &ControlPlane) -> (Vec<String>, Options) {
     let routing = node.local.routing_table();
     let alive = routing.nodes.values().filter(|(_, is_alive)| *is_alive);
     let options = Options {
-        token: security.secret.clone().or_else(|| security.password.clone()),
+        token: security.token().cloned(),
         tls: security.tls.clone(),
         attempt_timeout: ATTEMPT_TIMEOUT,
         ..Options::default()

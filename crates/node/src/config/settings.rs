@@ -262,7 +262,8 @@ impl Settings {
 
     /// Returns the security settings in effect at runtime.
     pub(crate) fn live(&self) -> LiveSecurity {
-        self.live.clone().unwrap_or_else(|| LiveSecurity::from(&self.security))
+        let live = self.live.clone().unwrap_or_else(|| LiveSecurity::from(&self.security));
+        live.with_client_certificates(self.client_certificates)
     }
 }
 

@@ -118,6 +118,7 @@ impl EventLoop {
         milestones: StartupMilestones,
     ) -> Self {
         // Clients may connect before the first iteration.
+        node.control.admit_peers(driver.routing_table());
         node.local.set_routing_table(Arc::clone(driver.routing_table()));
         Self {
             driver,

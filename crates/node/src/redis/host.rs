@@ -122,9 +122,8 @@ impl ServerConfig for Shared {
 
 impl AccessControl for Shared {
     fn authenticate(&self, user: &[u8], password: &[u8]) -> Option<bool> {
-        let security = self.control.security.now();
-        let expected = security.password.as_ref()?;
-        Some(expected.matches(password) && user == b"default")
+        let demand = self.control.security.demand(kontiki_net::Role::Redis);
+        demand.needs_token().then(|| demand.accepts(password) && user == b"default")
     }
 
     fn users(&self) -> Arc<Users> {

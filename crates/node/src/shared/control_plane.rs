@@ -10,6 +10,8 @@ use std::time::Duration;
 use kontiki_driver::ShutdownPhase;
 use kontiki_net::LiveSecurity;
 use kontiki_net::proto::NodeProfile;
+use kontiki_routing::RoutingTable;
+use kontiki_types::ClusterVersion;
 use kontiki_types::NodeId;
 use kontiki_wal::directory::Directory;
 use kontiki_wal::disk::RealDisk;
@@ -88,5 +90,15 @@ impl ControlPlane {
     /// Signals that the node was removed from the cluster and must exit.
     pub(crate) fn signal_removed(&self) {
         self.removed.notify_one();
+    }
+
+    /// Lets peers omit the password while the store is below cluster version 7.
+    pub(crate) fn admit_peers(&self, routing: &RoutingTable) {
+        let is_old = |version| version < ClusterVersion::SEVENTH;
+        // A node without replicas learns the groups, and thus the version, only from its peers.
+        let has_old_peer = || routing.nodes.values().any(|(info, _)| is_old(info.cluster_version));
+        let admits =
+            is_old(routing.cluster_version()) || routing.groups.is_empty() && has_old_peer();
+        self.security.admit_release_0_6(admits);
     }
 }

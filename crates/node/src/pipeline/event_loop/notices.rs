@@ -118,6 +118,7 @@ impl EventLoop {
         published.set_auto_groups(core.auto_groups());
         published.voters.store(voters.unwrap_or(0), Ordering::Relaxed);
         published.serving.store(u32::from(routing.unserved().is_none()), Ordering::Relaxed);
+        self.node.control.admit_peers(&routing);
         self.node.local.set_routing_table(routing);
     }
 
