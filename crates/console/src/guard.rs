@@ -44,18 +44,32 @@ pub fn guard<S: Clone + Send + Sync + 'static>(routes: Router<S>, hosts: Vec<Str
     }))
 }
 
-fn check(headers: &HeaderMap, path: &str, hosts: &[String]) -> Result<(), ApiError> {
-    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let authority = text(header::HOST.as_str()).and_then(|host| host.parse::<Authority>().ok());
+/// Returns the request's `Host`, if that is an IP address, `localhost` or one of `hosts`.
+///
+/// # Errors
+/// Refuses any other, with the advice to add it to `setting`.
+pub fn check_host(
+    headers: &HeaderMap,
+    hosts: &[String],
+    setting: &str,
+) -> Result<Authority, ApiError> {
+    let authority =
+        headers.get(header::HOST).and_then(|it| Authority::try_from(it.as_bytes()).ok());
     let authority = authority.ok_or_else(|| ApiError::invalid("The Host header is missing."))?;
     // DNS rebinding needs a name that the attacker controls, so any address is safe.
     let host = authority.host().trim_matches(['[', ']']);
     let mut names = hosts.iter().map(String::as_str).chain(["localhost"]);
     if host.parse::<IpAddr>().is_err() && !names.any(|name| name.eq_ignore_ascii_case(host)) {
         return Err(ApiError::forbidden(format!(
-            "The console is not served as {host}. Add that name to the setting console-hosts."
+            "The console is not served as {host}. Add that name to {setting}."
         )));
     }
+    Ok(authority)
+}
+
+fn check(headers: &HeaderMap, path: &str, hosts: &[String]) -> Result<(), ApiError> {
+    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let authority = check_host(headers, hosts, "the setting console-hosts")?;
     // The scheme is not compared, since a reverse proxy may terminate TLS.
     let is_own = |origin: &str| {
         origin.split_once("://").is_some_and(|(_, it)| it.eq_ignore_ascii_case(authority.as_str()))

@@ -10,4 +10,4 @@ pub mod raft;
 
 pub use api::{ApiError, Credentials, respond, wants_stream};
 pub use assets::{STYLESHEET, pages, replay_page};
-pub use guard::guard;
+pub use guard::{check_host, guard};

@@ -63,7 +63,14 @@ async function send(path, options) {
  */
 export async function request(path, body) {
   const post = { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };
-  return (await send(path, { ...(body && post), signal: AbortSignal.timeout(SILENCE_MS) })).json();
+  try {
+    return (await send(path, { ...(body && post), signal: AbortSignal.timeout(SILENCE_MS) })).json();
+  } catch (error) {
+    // The login form itself reports a refused `session`.
+    const isLoggedOut = error instanceof ApiError && error.status === 401 && path !== "session";
+    if (isLoggedOut) dispatchEvent(new Event("unauthorized"));
+    throw error;
+  }
 }
 
 /** Reads one connection's events. @type {(path: string, signal: AbortSignal, receive: (json: string) => void) => Promise<void>} */

@@ -26,7 +26,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, get};
 use kontiki_console::{ApiError, Credentials, guard, pages, respond, wants_stream};
-use kontiki_net::ClientCertificates;
+use kontiki_net::{LiveSecurity, Role};
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -56,13 +56,13 @@ pub(crate) fn routes(
         return notice("The console is turned off by the setting console.");
     }
     // The console must not open a way to the keys that the Redis ports do not have.
-    let needs_certificate = settings.client_certificates == ClientCertificates::Required;
-    let is_safe = match management.console_tls_listen {
-        Some(address) => needs_certificate || address.ip().is_loopback(),
-        None => settings.http.ip().is_loopback() && (settings.resp_plain || !needs_certificate),
-    };
+    let security = settings.live();
+    let is_safe = security.demand(Role::Viewer).needs_certificate()
+        || management.console_tls_listen.unwrap_or(settings.http).ip().is_loopback();
     let api = Api {
         phase,
+        security,
+        has_tls: management.console_tls_listen.is_some(),
         peers: Arc::default(),
         streams: Arc::default(),
         failed_logins: FailedLogins::default(),
@@ -107,6 +107,9 @@ pub(crate) fn notice(reason: &'static str) -> Router {
 #[derive(Clone)]
 struct Api {
     phase: watch::Receiver<Phase>,
+    security: LiveSecurity,
+    /// Whether the listener has TLS. Its handshake then checks the client certificate.
+    has_tls: bool,
     peers: Arc<Peers>,
     streams: Arc<StreamQuota>,
     failed_logins: FailedLogins,
@@ -160,11 +163,30 @@ impl Api {
                     if is_stream && permit.get().is_none() && !view.viewer.is_admin() {
                         let _ = permit.set(api.streams.acquire(view.viewer.name())?);
                     }
-                    snapshot(view).await
+                    // A snapshot can take seconds, in which the user may lose its rights.
+                    let (node, viewer) = (Arc::clone(&view.node), view.viewer.clone());
+                    let value = snapshot(view).await?;
+                    viewer.confirm(&node).map(|()| value)
                 }
             };
             respond(&headers, pause, next).await
         })
+    }
+
+    /// Refuses a connection over which the console must not be served, whoever logs in.
+    fn check_connection(&self, client: Option<SocketAddr>) -> Result<(), ApiError> {
+        let demand = self.security.demand(Role::Viewer);
+        let is_local = client.is_some_and(|it| it.ip().to_canonical().is_loopback());
+        let refusal = if !self.has_tls && demand.needs_certificate() {
+            "The console needs a client certificate. Set tls-listen-console."
+        } else if !self.has_tls && !is_local && demand.needs_tls_or_loopback() {
+            "With a certificate, the console needs TLS or loopback. Set tls-listen-console."
+        } else if self.needs_password && !demand.needs_token() {
+            "The console needs a password at this address. Set requirepass."
+        } else {
+            return Ok(());
+        };
+        Err(ApiError::forbidden(refusal))
     }
 
     async fn view(
@@ -173,6 +195,7 @@ impl Api {
         credentials: Option<Credentials>,
         params: Params,
     ) -> Result<View, ApiError> {
+        self.check_connection(client)?;
         let phase = self.phase.borrow().clone();
         match phase {
             Phase::Starting(reason) => {
@@ -180,13 +203,6 @@ impl Api {
             }
             Phase::Running(node, _) if node.local.stopping.load(Ordering::Relaxed) => {
                 Err(ApiError::unavailable("The node is shutting down."))
-            }
-            Phase::Running(node, _)
-                if self.needs_password && node.control.security.now().password.is_none() =>
-            {
-                Err(ApiError::forbidden(
-                    "The console needs a password at this address. Set requirepass.",
-                ))
             }
             Phase::Running(node, health) => {
                 let user = credentials.as_ref().map(|it| it.user.clone());
@@ -205,3 +221,30 @@ impl Api {
 /// A function that builds the snapshot of a page.
 type Snapshot = Arc<dyn Fn(View) -> SnapshotFuture + Send + Sync>;
 type SnapshotFuture = std::pin::Pin<Box<dyn Future<Output = Result<Value, ApiError>> + Send>>;
+
+#[cfg(test)]
+mod tests {
+    use kontiki_net::{Security, Tls};
+
+    use super::*;
+
+    #[test]
+    fn node_with_a_certificate_serves_remote_viewers_only_over_tls() {
+        let admits = |tls: Option<Tls>, has_tls, client: &str| {
+            let api = Api {
+                phase: watch::channel(Phase::Starting(String::new())).1,
+                security: LiveSecurity::new(Security { tls, ..Security::default() }),
+                has_tls,
+                peers: Arc::default(),
+                streams: Arc::default(),
+                failed_logins: FailedLogins::default(),
+                needs_password: false,
+            };
+            api.check_connection(client.parse().ok()).is_ok()
+        };
+        assert!(admits(None, false, "192.0.2.1:1"));
+        assert!(!admits(Some(Tls::default()), false, "192.0.2.1:1"));
+        assert!(admits(Some(Tls::default()), true, "192.0.2.1:1"));
+        assert!(admits(Some(Tls::default()), false, "[::ffff:127.0.0.1]:1"));
+    }
+}

@@ -57,6 +57,7 @@ impl View {
 }
 
 /// An authenticated user; `None` is `default`, which may do everything.
+#[derive(Clone)]
 pub(super) struct Viewer(Option<Arc<User>>);
 
 impl Viewer {
@@ -77,6 +78,16 @@ impl Viewer {
             users.get(&user).filter(|user| user.accepts(&password)).cloned().map(Some)
         };
         viewer.map(Self).ok_or_else(|| refusal("Wrong user name or password."))
+    }
+
+    /// Fails if the node's cache shows that the user was deleted or changed since it authenticated.
+    pub(super) fn confirm(&self, node: &Shared) -> Result<(), ApiError> {
+        let Some(user) = &self.0 else { return Ok(()) };
+        match node.clients.users.users().get(&user.name) {
+            Some(current) if current == user => Ok(()),
+            Some(_) => Err(ApiError::unavailable("The user's rights have just changed.")),
+            None => Err(ApiError(StatusCode::UNAUTHORIZED, "The user was deleted.".to_owned())),
+        }
     }
 
     pub(super) fn name(&self) -> &[u8] {

@@ -11,6 +11,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use kontiki_client::{AddNode, Change, Client, Error, MoveSlots, Options, Reason, SlotRange};
 use kontiki_console::{ApiError, Credentials, respond};
+use kontiki_net::{LiveSecurity, Role};
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
@@ -80,12 +81,15 @@ impl Playground {
         // The files are read each time, since they can be rotated.
         let security =
             security(&self.config).map_err(|error| ApiError::unavailable(error.to_string()))?;
+        let demand = LiveSecurity::from(&security)
+            .with_client_certificates(self.config.tls_client_certificates)
+            .demand(Role::Viewer);
+        if demand.needs_certificate() {
+            return Err(ApiError::forbidden("The playground cannot check client certificates."));
+        }
         let is_allowed = match credentials {
-            None => security.password.is_none(),
-            Some(Credentials { user, password }) => {
-                user == b"default"
-                    && security.password.as_ref().is_none_or(|it| it.matches(password))
-            }
+            None => !demand.needs_token(),
+            Some(Credentials { user, password }) => user == b"default" && demand.accepts(password),
         };
         if !is_allowed {
             return Err(ApiError::forbidden("The playground needs the user default."));
