@@ -27,6 +27,7 @@ mod log_filter;
 mod memory;
 mod mr;
 mod parent;
+mod secrets;
 mod sim;
 mod usage_hints;
 
@@ -62,10 +63,17 @@ fn main() -> ExitCode {
     // A command that does run out of descriptors reports it.
     let _ = kontiki_platform::process::raise_file_limit(FILE_LIMIT_MIN);
     let arguments = mr::arguments();
+    secrets::hide_from_process_list();
     let cli = Cli::try_parse_from(&arguments).unwrap_or_else(|error| {
         // Only a run that prints help or an error pays for the layout.
         let error = help::command().try_get_matches_from(&arguments).err().unwrap_or(error);
-        usage_hints::improve(error, &arguments).exit()
+        let error = usage_hints::improve(error, &arguments);
+        let (message, redacted) = (error.to_string(), secrets::redact(&error.to_string()));
+        if redacted == message {
+            error.exit()
+        }
+        eprint!("{redacted}");
+        std::process::exit(error.exit_code())
     });
     if !matches!(cli.command, Command::Node(_)) {
         // Simulated nodes log their injected faults, which would read as failures of the run.
@@ -101,7 +109,7 @@ fn main() -> ExitCode {
         // Already reported, in Hadoop's format.
         Err(error) if error.is::<mr::AlreadyReported>() => ExitCode::FAILURE,
         Err(error) => {
-            print_stderr(format_args!("error: {}", error_chain(&error)));
+            print_stderr(format_args!("error: {}", secrets::redact(&error_chain(&error))));
             if error.downcast_ref::<UnknownOutcome>().is_some() {
                 return ExitCode::from(3);
             }

@@ -25,7 +25,7 @@ mod posix;
 mod random;
 mod usage;
 
-pub use random::random_u64;
+pub use random::{random_token, random_u64};
 
 #[cfg(target_os = "linux")]
 use linux as os;

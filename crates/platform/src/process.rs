@@ -1,6 +1,7 @@
 //! Resource limits, priorities and signals of processes.
 
 use std::io;
+use std::ops::Range;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -10,6 +11,18 @@ use crate::{os, posix};
 /// Returns the resource usage of a process, or `None` if it is gone or inaccessible.
 pub fn usage(pid: u32) -> Option<Usage> {
     os::usage(pid)
+}
+
+/// Overwrites a range of bytes of this process's argument at `index` with asterisks, as the process
+/// list and [`std::env::args`] show it. Call it before other threads read the arguments.
+///
+/// # Errors
+/// Fails if the range is not within that argument, or the system denies the access.
+pub fn mask_argument(index: usize, range: Range<usize>) -> io::Result<()> {
+    match std::env::args_os().nth(index) {
+        Some(argument) if range.end <= argument.len() => os::mask_argument(index, range),
+        _ => Err(io::ErrorKind::InvalidInput.into()),
+    }
 }
 
 /// Returns the number of file descriptors that this process may have open.

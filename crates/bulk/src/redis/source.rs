@@ -1,6 +1,7 @@
 //! A source server: its URL, credentials and TLS settings.
 
 use std::fmt;
+use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
@@ -26,9 +27,24 @@ pub struct Source {
 }
 
 impl Source {
+    /// Fails if `name` is no file, but a server's credentials and address without a scheme.
+    pub fn check_file_name(name: &str) -> Result<()> {
+        let Some((credentials, location)) = name.rsplit_once('@') else { return Ok(()) };
+        let host = location.split('/').next().unwrap_or_default();
+        let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        let is_server = (has_port || credentials.starts_with(':')) && !name.contains("://");
+        ensure!(
+            !is_server || Path::new(name).exists(),
+            "the URL has no scheme\nhint: the form is redis://USER:PASSWORD@HOST:PORT/DATABASE"
+        );
+        Ok(())
+    }
+
     /// Parses a `redis://` or `rediss://` URL. Returns `None` if the text is not a URL.
     pub fn from_url(url: &str, access: &SourceAccess) -> Result<Option<Self>> {
-        let Some((scheme, rest)) = url.split_once("://") else { return Ok(None) };
+        let Some((scheme, rest)) = url.split_once("://") else {
+            return Self::check_file_name(url).map(|()| None);
+        };
         let has_tls = scheme.eq_ignore_ascii_case("rediss");
         if !has_tls && !scheme.eq_ignore_ascii_case("redis") {
             bail!("unknown URL scheme {scheme}://\nhint: use redis://, rediss://, or a file");

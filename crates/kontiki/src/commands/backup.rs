@@ -25,6 +25,7 @@ pub(crate) fn export(args: &ExportArgs) -> Result<()> {
             !(overwrite.replace || overwrite.mirror),
             "--replace and --mirror require a redis:// URL\nhint: --force overwrites a file"
         );
+        Source::check_file_name(&url)?;
         return backup::export(connector, &args.file, args.force);
     }
     let access = SourceAccess {

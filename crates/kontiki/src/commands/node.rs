@@ -134,7 +134,7 @@ fn restart_process(error: StartError) -> Result<()> {
     print_stderr(format_args!("error: {error}\nthe node is restarting itself"));
     let program = std::env::current_exe().context("cannot locate the kontiki executable")?;
     let exec_error = std::process::Command::new(program)
-        .args(std::env::args_os().skip(1))
+        .args(crate::secrets::ARGUMENTS.iter().skip(1))
         .env(RESTARTS_VARIABLE, (restarts + 1).to_string())
         .exec();
     bail!("{error}\nand the automatic restart failed: {exec_error}")

@@ -6,8 +6,16 @@ use super::keys::{Key, keys};
 const PREFIX: &str = "KONTIKI_";
 
 /// Variables of other commands, which often share an environment with a node.
-const OTHER_VARIABLES: [&str; 7] =
-    ["ADDR", "PASSWORD", "PASSWORD_FILE", "HDFS", "MOVE_STOPS", "CHAOS_SEED", "CHAOS_BUG"];
+const OTHER_VARIABLES: [&str; 8] = [
+    "ADDR",
+    "PASSWORD",
+    "PASSWORD_FILE",
+    "COORDINATOR_TOKEN",
+    "HDFS",
+    "MOVE_STOPS",
+    "CHAOS_SEED",
+    "CHAOS_BUG",
+];
 
 /// Returns the setting that a variable sets.
 pub(super) fn key_of(name: &str) -> Option<&'static Key> {

@@ -29,17 +29,21 @@ pub(super) fn apply(config: &mut Config, name: &str, text: &str) -> Result<(), C
         let Some(key) = keys().find(|key| key.name == key_name) else {
             return Err(unknown_key(location, key_name, value.get_ref()));
         };
-        (key.set)(config, &to_value(value))
-            .map_err(|problem| ConfigError::new(location, format!("{key_name}: {problem}")))?;
+        (key.set)(config, &to_value(value)).map_err(|problem| {
+            let problem =
+                if key.is_secret() { "expected a non-empty text in quotes" } else { &problem };
+            ConfigError::new(location, format!("{key_name}: {problem}"))
+        })?;
     }
     Ok(())
 }
 
-/// Returns a line with its value quoted, if that is a size. Other values may be secrets.
+/// Returns a line with its value quoted, if that is a size and cannot be a secret.
 fn with_quotes(line: &str) -> Option<String> {
     let (key, value) = line.split('#').next()?.split_once('=')?;
     let (key, value) = (key.trim(), value.trim());
-    parse_size(value).is_ok().then(|| format!("{key} = \"{value}\""))
+    let is_public = keys().any(|known| known.name == key && !known.is_secret());
+    (is_public && parse_size(value).is_ok()).then(|| format!("{key} = \"{value}\""))
 }
 
 fn to_value(value: &Spanned<DeValue<'_>>) -> Value {

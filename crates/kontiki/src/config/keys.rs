@@ -37,6 +37,11 @@ impl Key {
         format!("KONTIKI_{}", self.field.to_ascii_uppercase())
     }
 
+    /// Returns whether the value must never be printed.
+    pub(super) fn is_secret(&self) -> bool {
+        matches!(self.name, "requirepass" | "cluster-secret")
+    }
+
     /// Returns the description as a single line.
     pub(super) fn description(&self) -> String {
         self.doc.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ")
@@ -208,16 +213,17 @@ sections! {
         cluster_version_max: ClusterVersion = ClusterVersion::NEWEST, "6";
     }
     "Security" {
-        /// Password for Redis clients (AUTH, HELLO) and native clients. A flag is visible in the
-        /// process list, so prefer a file or the environment.
+        /// Password for Redis clients (AUTH, HELLO) and native clients, and for nodes without a
+        /// cluster secret or mutual TLS. A flag is briefly visible in the process list, so
+        /// prefer a file or the environment.
         requirepass: Option<String> = None, "\"swordfish\"";
         /// File whose first line is the password.
         requirepass_file: Option<PathBuf> = None, "\"/etc/kontiki/password\"";
         /// File whose first line is the previous password, which is also accepted during a
         /// rotation. The file need not exist.
         requirepass_old_file: Option<PathBuf> = None, "\"/etc/kontiki/password.old\"";
-        /// Shared secret that authenticates the nodes to each other. A flag is visible in the
-        /// process list, so prefer a file or the environment.
+        /// Shared secret that authenticates the nodes to each other. A flag is briefly visible in
+        /// the process list, so prefer a file or the environment.
         cluster_secret: Option<String> = None, "\"a long random text\"";
         /// File whose first line is the cluster secret.
         cluster_secret_file: Option<PathBuf> = None, "\"/etc/kontiki/secret\"";
@@ -237,12 +243,12 @@ sections! {
         tls_peer_certificates: bool = false, "true";
         /// Use of TLS on the gRPC port, for [enabling it node by
         /// node](../operate/security.md#enabling-tls-in-a-running-cluster). `allow` and `prefer`
-        /// also accept plaintext, and suspend `tls-peer-certificates`. With `allow`, the node
+        /// also accept plaintext, so that port demands no certificates. With `allow`, the node
         /// connects in plaintext.
         tls_mode: TlsMode = TlsMode::Require, "\"require\"";
         /// Client certificate policy on `tls-listen`. `off` requests none, `optional` verifies a
-        /// certificate against the CA if one is presented, and `required` demands one. A
-        /// certificate does not replace the password.
+        /// certificate against the CA if one is presented, and `required` demands one, also on
+        /// the gRPC port and for the console. A certificate does not replace the password.
         tls_client_certificates: ClientCertificates = ClientCertificates::Off, "\"off\"";
         /// Allow non-loopback listen addresses without a password and a cluster secret.
         insecure: bool = false, "true";

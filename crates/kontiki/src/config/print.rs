@@ -28,10 +28,9 @@ pub(crate) fn defaults_toml() -> String {
 
 /// Returns a TOML file with every key that has a value. Secrets are redacted and commented out.
 pub(crate) fn effective_toml(config: &Config) -> String {
-    const SECRETS: [&str; 2] = ["requirepass", "cluster-secret"];
     let line = |key: &Key| {
         let value = (key.show)(config)?;
-        Some(match SECRETS.contains(&key.name) {
+        Some(match key.is_secret() {
             true => format!("# {} is set\n", key.name),
             false => format!("{} = {value}\n", key.name),
         })

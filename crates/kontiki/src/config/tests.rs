@@ -93,7 +93,7 @@ fn invalid_value_reports_line() {
         ("insecure = \"yes\"", "kontiki.toml:1: insecure: expected true or false, not \"yes\""),
         ("peer = [\"a:1\"]", "kontiki.toml:1: peer: expected \"ID=HOST:PORT\", not \"a:1\""),
         ("listen = 1979-05-27", "kontiki.toml:1: listen: expected a text, not a datetime"),
-        ("requirepass = \"\"", "kontiki.toml:1: requirepass: expected a text, not \"\""),
+        ("requirepass = \"\"", "kontiki.toml:1: requirepass: expected a non-empty text in quotes"),
     ] {
         assert_eq!(error_for(text), problem);
     }

@@ -1,5 +1,6 @@
 //! The implementation for Linux.
 
+mod arguments;
 mod cgroup;
 mod procfs;
 mod sockets;
@@ -13,6 +14,7 @@ use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_getfl
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
 
+pub(crate) use arguments::mask_argument;
 pub(crate) use cgroup::container_memory_limit;
 pub(crate) use procfs::{boot_id, machine_bytes, peak_resident_bytes, resident_bytes, usage};
 pub(crate) use sockets::{connection_owners, listening_on};

@@ -65,3 +65,13 @@ pub(super) fn set_relative_thread_priority(priority: c_int) -> io::Result<()> {
         code => Err(io::Error::from_raw_os_error(code)),
     }
 }
+
+/// Overwrites a part of an argument, which must have that range.
+pub(super) fn mask_argument(index: usize, range: std::ops::Range<usize>) {
+    // SAFETY: `argv` and its strings are writable for the life of the process, the caller has checked
+    // the bounds, and `std` copies an argument whenever it reads one.
+    unsafe {
+        let argument = *(*libc::_NSGetArgv()).add(index);
+        argument.add(range.start).write_bytes(b'*', range.len());
+    }
+}

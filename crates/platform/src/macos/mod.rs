@@ -20,6 +20,11 @@ pub(crate) use sockets::{connection_owners, listening_on};
 const OPEN_MAX: u64 = 10_240;
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+pub(crate) fn mask_argument(index: usize, range: std::ops::Range<usize>) -> std::io::Result<()> {
+    ffi::mask_argument(index, range);
+    Ok(())
+}
+
 pub(crate) fn since_boot() -> Duration {
     ffi::monotonic_raw_time()
 }

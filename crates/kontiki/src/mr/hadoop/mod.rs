@@ -53,7 +53,7 @@ impl std::error::Error for AlreadyReported {}
 /// Returns the process arguments. If the binary was invoked as `hadoop`, rewrites them to
 /// `kontiki mr hadoop`.
 pub(crate) fn arguments() -> Vec<OsString> {
-    let mut arguments: Vec<OsString> = std::env::args_os().collect();
+    let mut arguments = crate::secrets::ARGUMENTS.clone();
     let program = arguments.first().and_then(|program| Path::new(program).file_name());
     if program.is_some_and(|program| program == "hadoop") {
         arguments.splice(..1, ["kontiki", "mr", "hadoop"].map(OsString::from));
